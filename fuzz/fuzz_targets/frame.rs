@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::{fuzz_mutator, fuzz_target, fuzzer_mutate};
 use vatra_libfuzzer::{Target, prepare};
-use vatra_model::pack::Packer;
+use vatra_protocol::pack::Packer;
 
 fuzz_target!(init: prepare(Target::Frame), |bytes: &[u8]| Target::Frame.run(bytes));
 

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use vatra_model::change::record_id;
-use vatra_model::view::{Digest, View};
-use vatra_model::{Change, ChangeId, CheckedEntry, Hlc, MemberCode, NodeKey, RecordId};
+use vatra_protocol::{ChangeId, CheckedEntry, Hlc, MemberCode, NodeKey, RecordId};
 use vatra_record::{AuthoredChange, view_of_create};
+use vatra_schema::Change;
+use vatra_schema::change::record_id;
+use vatra_schema::view::{Digest, View};
 
 /// A record change in a format that this version understands.
 #[derive(PartialEq)]

@@ -8,24 +8,24 @@ pub mod corruption;
 mod crash;
 pub(crate) mod removals;
 
-pub use crash::{CrashLoss, Keep};
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, LogEnd, Writer};
-use vatra_model::erasure::Statement;
-use vatra_model::fork::fork_head;
-use vatra_model::{
+use vatra_projection::incarnations::IncarnationRequest;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{Charter, LogEnd, Writer};
+use vatra_protocol::erasure::Statement;
+use vatra_protocol::fork::fork_head;
+use vatra_protocol::{
     CheckedEntry, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, NodeKey, Seq,
     WallMs,
 };
-use vatra_projection::incarnations::IncarnationRequest;
 use vatra_replica::{Batch, CheckedFork, LogRow};
 use vatra_store::engine::{Direction, DiskImage, Engine, KeyRange};
 use vatra_store::{Commit, Fence, MemoryDisk, MemoryFence, ReadOnlyReason, Space, Store};
+
+pub use crash::{CrashLoss, Keep};
 
 /// The logical contents of a store at one instant. Cheap enough to clone for a backup.
 #[derive(Clone, Debug, Default)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use vatra_model::EntryHash;
+use vatra_protocol::EntryHash;
 
 /// Maximum number of events that are recorded.
 const EVENTS_MAX: usize = 5_000_000;

@@ -1,11 +1,11 @@
 //! Simulated federation: members, root keys, nodes and charter, all derived from the seed.
 
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{
     Charter, CharterEpoch, CharterMember, Cutoff, MemberCutoff, MemberRole, OwnRevocation,
     Revocation, SignedEpoch,
 };
-use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Secret, Seq, WallMs};
+use vatra_protocol::{EntryHash, LogId, MemberCode, NodeKey, Secret, Seq, WallMs};
 use vatra_seal::{SealingKeys, public_key};
 
 use crate::rng;

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
-use vatra_model::wire::{EntriesFrame, Message, SignedBeacon, WireSlot};
-use vatra_model::{CheckedEntry, LogId, Secret};
+use vatra_protocol::wire::{EntriesFrame, Message, SignedBeacon, WireSlot};
+use vatra_protocol::{CheckedEntry, LogId, Secret};
 
 use crate::checks::l2_convergence;
 use crate::rng::SimRng;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use vatra_core::Output;
 use vatra_core::local::LocalOp;
-use vatra_model::{NodeKey, Scheme, SignatureBytes};
+use vatra_protocol::{NodeKey, Scheme, SignatureBytes};
 
 use crate::signatures::KeyedHash;
 use crate::world::{Setup, World};
@@ -96,7 +96,7 @@ impl Setup {
 
     /// Returns the signature scheme that nodes use.
     #[must_use]
-    pub fn scheme(&self) -> vatra_model::InjectedScheme {
+    pub fn scheme(&self) -> vatra_protocol::InjectedScheme {
         if self.has_bug(Bug::AnySignature) {
             Some(Arc::new(AcceptAll))
         } else {

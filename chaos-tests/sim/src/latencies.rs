@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::LogId;
+use vatra_protocol::LogId;
 
 use crate::scenario::timings::Sample;
 

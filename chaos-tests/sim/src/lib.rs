@@ -31,7 +31,7 @@
 //!
 //! ```
 //! use vatra_sim::{Setup, World};
-//! use vatra_model::Class;
+//! use vatra_protocol::Class;
 //!
 //! let mut world = World::new(Setup::new(1, 3));
 //! world.run_for(1_000);

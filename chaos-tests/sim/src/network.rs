@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use vatra_model::wire::Message;
+use vatra_protocol::wire::Message;
 
 use crate::rng::SimRng;
 

@@ -8,13 +8,13 @@ use vatra_core::local::LocalResult;
 use vatra_core::serve::{ResponseFrame, estimated_size};
 use vatra_core::{CoreInput, NodeCore, Output, SealingConfig};
 use vatra_formats::Formats;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::quarantine::QuarantineRules;
-use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse};
-use vatra_model::{
+use vatra_projection::rows::{STATE, StateRow, stored_state};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::quarantine::QuarantineRules;
+use vatra_protocol::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse};
+use vatra_protocol::{
     CheckedEntry, EntryHash, Hlc, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs, codec,
 };
-use vatra_projection::rows::{STATE, StateRow, stored_state};
 use vatra_replica::{Batch, Now, ReceivedDescriptors, Replica, SentDescriptors};
 use vatra_store::{Commit, Store};
 use vatra_stream::StoreId;

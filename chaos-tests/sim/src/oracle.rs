@@ -7,10 +7,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{Digest, View};
-use vatra_model::{Change, ChangeId, Edit, MemberCode, RecordId, SectionId};
+use vatra_protocol::{ChangeId, MemberCode, RecordId};
 use vatra_record::{ApplyOutcome, Record};
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::{Digest, View};
+use vatra_schema::{Change, Edit, SectionId};
 
 use crate::changes::DecodedChange;
 use crate::injected_bugs::Bug;
@@ -180,7 +181,7 @@ impl ViewOracle {
         let visible = self.records.values().filter(|state| {
             state
                 .view()
-                .is_some_and(|view| view.kind() != vatra_model::RecordKind::Part)
+                .is_some_and(|view| view.kind() != vatra_schema::RecordKind::Part)
         });
         visible.flat_map(|state| match state {
             RecordState::Unedited(create) => vec![create.id],

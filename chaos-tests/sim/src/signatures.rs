@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use vatra_model::keys::SIGNATURE_LEN;
-use vatra_model::{InjectedScheme, NodeKey, Scheme, SignatureBytes};
+use vatra_protocol::keys::SIGNATURE_LEN;
+use vatra_protocol::{InjectedScheme, NodeKey, Scheme, SignatureBytes};
 use xxhash_rust::xxh3::Xxh3;
 
 /// How faithfully a simulation performs the expensive steps that do not affect protocol decisions.

@@ -3,7 +3,7 @@
 //! The constants are calibrated against the real packer on the simulator's workload. A test compares the totals of
 //! whole runs.
 
-use vatra_model::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
+use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
 
 /// Fixed overhead of a frame and its message, in bytes.
 const FRAME: usize = 12;

@@ -1,11 +1,11 @@
 //! Workload generator: new alerts of all classes, edits of visible alerts, and responses to other members' alerts.
 
 use vatra_core::local::LocalOp;
-use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft, SetPatch};
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
-use vatra_model::view::View;
-use vatra_model::{Class, MemberCode, RecordId};
+use vatra_protocol::{Class, MemberCode, RecordId};
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::draft::{AlertDraft, AlertPatch, ResponseDraft, SetPatch};
+use vatra_schema::enums::{AlertKind, Sector, Severity, Tlp};
+use vatra_schema::view::View;
 
 use crate::oracle::ViewOracle;
 use crate::rng::SimRng;

@@ -16,8 +16,8 @@ mod receive;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use vatra_core::CoreInput;
-use vatra_model::pack::Packer;
-use vatra_model::{EntryHash, LogId, NodeKey};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{EntryHash, LogId, NodeKey};
 use vatra_replica::{Cost, Event as ReplicaEvent, Input};
 
 use crate::federation::{Federation, Site};

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use vatra_model::Class;
+use vatra_protocol::Class;
 use vatra_replica::Cost;
 use vatra_sim::link_delays::LinkDelays;
 use vatra_sim::signatures::Fidelity;

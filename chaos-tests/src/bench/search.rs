@@ -9,7 +9,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use vatra_client::reqwest::Method;
 use vatra_client::types::limits::LOOKUP_VALUES_MAX;
-use vatra_model::schema::enums::Sector;
+use vatra_schema::enums::Sector;
 
 use super::latency::{milliseconds, quantile};
 use super::{Figure, Options, throughput};

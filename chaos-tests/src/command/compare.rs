@@ -6,8 +6,9 @@ use std::io;
 use std::path::Path;
 
 use anyhow::Context;
-use vatra_model::change::record_id;
-use vatra_model::{Change, CheckedEntry, EntryHash, LogId};
+use vatra_protocol::{CheckedEntry, EntryHash, LogId};
+use vatra_schema::Change;
+use vatra_schema::change::record_id;
 use vatra_sim::event_log::EventLog;
 use vatra_sim::scenario::batch::RunRequest;
 use vatra_sim::scenario::simulated::{self, Simulation};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
-use vatra_model::Class;
+use vatra_protocol::Class;
 use vatra_sim::rng::SimRng;
 use vatra_sim::scenario::format::verbs::{Action, Reading, Receiving};
 use vatra_sim::workload;

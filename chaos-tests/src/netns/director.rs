@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use parking_lot::Mutex;
-use vatra_model::Class;
+use vatra_protocol::Class;
 use vatra_sim::rng::SimRng;
 use vatra_sim::scenario::format::Scenario;
 use vatra_sim::scenario::format::compare::Condition;

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use vatra_model::MemberCode;
+use vatra_protocol::MemberCode;
 use vatra_sim::scenario::format::Scenario;
 
 use super::history::Event;

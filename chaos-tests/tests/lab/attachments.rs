@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use vatra_client::blocking::wait;
 use vatra_client::reqwest::Method;
 use vatra_client::routes::DownloadAttachment;
-use vatra_model::file::FILE_BYTES_MAX;
+use vatra_schema::file::FILE_BYTES_MAX;
 use vatra_sim::rng::SimRng;
 use vatra_sim::scenario::network::Network as _;
 

@@ -8,7 +8,7 @@ use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, Start, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use crate::erasure::vatra;
 use crate::search::look_up;
@@ -261,7 +261,7 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
             "127.0.0.1",
             "listAlerts",
             "backup",
-            &red.parse::<vatra_model::RecordId>()?.code()
+            &red.parse::<vatra_protocol::RecordId>()?.code()
         ]
         .iter()
         .all(|text| table.contains(text)),

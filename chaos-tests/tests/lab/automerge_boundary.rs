@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use chaos_tests::lab::usage;
 use sha2::{Digest, Sha256};
-use vatra_model::change::{Change, Initiator, Op, Seen, Value};
-use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
-use vatra_model::pack::Packer;
-use vatra_model::wire::Message;
-use vatra_model::{Entry, codec};
+use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::Message;
+use vatra_protocol::{Entry, codec};
 use vatra_record::Record;
+use vatra_schema::change::{Change, Initiator, Op, Seen, Value};
 
 /// The items in Automerge's API that parse bytes .
 const PARSERS: &[&str] = &[
@@ -194,12 +194,12 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
             field: "title".into(),
             value: Value::Text(text.clone()),
         };
-        let edit = vatra_model::change::Edit {
+        let edit = vatra_schema::change::Edit {
             initiator: Initiator::Person,
             seen: Seen::default(),
             audience: None,
-            record: vatra_model::RecordId([1; 16]),
-            section: vatra_model::SectionId::Core,
+            record: vatra_protocol::RecordId([1; 16]),
+            section: vatra_schema::SectionId::Core,
             deps: Vec::new(),
             ops: vec![op],
         };

@@ -195,7 +195,7 @@ fn old_backup_is_reported() -> anyhow::Result<()> {
 
     let path = site.path(0, "latest-backup.json");
     let mut record: Value = serde_json::from_slice(&fs::read(&path)?)?;
-    record["made_at"] = json!(vatra_model::WallMs((made_at - 49 * 3600) * 1000));
+    record["made_at"] = json!(vatra_protocol::WallMs((made_at - 49 * 3600) * 1000));
     fs::write(&path, record.to_string())?;
     // Neither the verification of an existing backup nor a failed backup counts.
     let first = site.lab.dir().join("first");

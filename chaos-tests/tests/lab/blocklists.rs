@@ -11,7 +11,7 @@ use chaos_tests::lab::hosts::{Host, isolated};
 use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use crate::erasure::vatra;
 use crate::outputs::run_script;

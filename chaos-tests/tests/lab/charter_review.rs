@@ -11,9 +11,9 @@ use base64::prelude::BASE64_STANDARD;
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{CommandOutput, Lab, LabConfig, text};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
-use vatra_model::certificate::NodeCertificate;
 use vatra_node::config::NodeConfig;
 use vatra_node::config::keys::{Key, KeyKind};
+use vatra_protocol::certificate::NodeCertificate;
 
 const SECONDS_MAX: u64 = 30;
 const MEMBERS: [&str; 3] = ["UA", "LT", "PL"];

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use crate::clocks::set_clock;
 use crate::erasure::{alert, vatra};

@@ -8,13 +8,11 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleWriter, Manifest};
 use vatra_client::reqwest::Method;
-use vatra_model::change::{Create, IdSeed};
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
-    Change, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, Op, Realm, RecordKind, Seq,
-    WallMs,
-};
 use vatra_node::config::NodeConfig;
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, Realm, Seq, WallMs};
+use vatra_schema::change::{Create, IdSeed};
+use vatra_schema::{Change, Op, RecordKind};
 
 const SECONDS_MAX: u64 = 30;
 const UA: usize = 0;
@@ -427,7 +425,7 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
         ];
         let ops = fields.map(|(field, text)| Op::Set {
             field: field.into(),
-            value: vatra_model::Value::Text(text.into()),
+            value: vatra_schema::Value::Text(text.into()),
         });
         let create = Change::Create(Create {
             kind: RecordKind::Alert,

@@ -52,7 +52,7 @@ fn creating_entry(store: &Path, engine: &str, alert: &str) -> Result<Vec<u8>> {
         .context("the stream row is missing")?;
     let bytes = store.reader().entry(row.log, row.seq)?.unwrap_or_default();
     let shorter = vatra_projection::entry_codec::compress_entry(
-        &mut vatra_model::pack::Packer::default(),
+        &mut vatra_protocol::pack::Packer::default(),
         &bytes,
     );
     anyhow::ensure!(shorter.is_none(), "the node did not compress the entry");

@@ -512,7 +512,7 @@ fn grouping_never_hides_another_members_alert() -> anyhow::Result<()> {
 
     let listed = lab.cli(UA).run(["alert", "list"])?.stdout;
     for id in &ids {
-        let code = id.parse::<vatra_model::RecordId>()?.code();
+        let code = id.parse::<vatra_protocol::RecordId>()?.code();
         assert!(listed.contains(&code), "{listed}");
     }
 

@@ -15,7 +15,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::json;
 use vatra_client::reqwest::Method;
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 use crate::search::look_up;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen, put_sink};

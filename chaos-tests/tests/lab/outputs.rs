@@ -14,9 +14,9 @@ use vatra_client::blocking::{body_from, wait};
 use vatra_client::reqwest::Method;
 use vatra_client::types::{Event, EventData, StreamParameters, StreamStart, SubscriptionName};
 use vatra_client::{Client, Error, Events, routes};
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
-use vatra_model::view::View;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, Sector, Severity, Tlp};
+use vatra_schema::view::View;
 
 const SECONDS_MAX: u64 = 45;
 

@@ -13,9 +13,9 @@ use chaos_tests::lab::{Lab, LabConfig, Topology, text};
 use serde_json::{Value, json};
 use vatra_bundle::{BundleItem, BundleReader, ReadLimits};
 use vatra_client::reqwest::Method;
-use vatra_model::pack::Packer;
-use vatra_model::{Position, Seq};
 use vatra_projection::entry_codec::unpack_entry;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{Position, Seq};
 use vatra_store::{OpenOptions, PageLimits, Store};
 
 use crate::sealing::wait_relayed;

@@ -7,8 +7,10 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft, json};
-use vatra_model::{FieldError, WallMs};
+use vatra_protocol::{FieldError, WallMs};
+use vatra_schema::draft::{
+    AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft, json,
+};
 
 use crate::limits::{BODY_BYTES_MAX, JSON_DEPTH_MAX};
 use crate::*;

@@ -1,7 +1,7 @@
 //! Errors of the node's operations, which the server converts into problems.
 
 use thiserror::Error;
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 
 /// Category of a [`ServiceError`]. Determines the HTTP status and problem type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -53,7 +53,7 @@ pub const SMALL_RESPONSE_BYTES: usize = 16 * 1024;
 /// Maximum duration of a link cut in a drill, in seconds.
 pub const CUT_SECONDS_MAX: u64 = 24 * 60 * 60;
 /// Maximum number of members in one link cut.
-pub const CUT_MEMBERS_MAX: usize = vatra_model::limits::MEMBERS_MAX;
+pub const CUT_MEMBERS_MAX: usize = vatra_protocol::limits::MEMBERS_MAX;
 /// Maximum number of single nodes in a link cut.
 pub const CUT_NODES_MAX: usize = 256;
 /// Maximum length of an idempotency key, in bytes.

@@ -7,12 +7,12 @@ use http::{HeaderName, HeaderValue};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use vatra_model::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
-use vatra_model::exercise::NAME_PATTERN;
-use vatra_model::limits::EXTERNAL_ID_BYTES_MAX;
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
-use vatra_model::schema::string_schemas::Token;
-use vatra_model::{Class, LogId, MemberCode, NodeKey, Position, RecordId, RecordPrefix, WallMs};
+use vatra_protocol::exercise::NAME_PATTERN;
+use vatra_protocol::limits::EXTERNAL_ID_BYTES_MAX;
+use vatra_protocol::{Class, LogId, MemberCode, NodeKey, Position, RecordId, RecordPrefix, WallMs};
+use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_schema::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
+use vatra_schema::string_schemas::Token;
 
 use crate::endpoint::field_name;
 use crate::limits::{

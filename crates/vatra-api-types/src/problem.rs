@@ -8,8 +8,8 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
-use vatra_model::FieldError;
-use vatra_model::view::View;
+use vatra_protocol::FieldError;
+use vatra_schema::view::View;
 
 use crate::{ServiceError, ServiceErrorKind};
 

@@ -356,11 +356,11 @@ mod tests {
     fn since_accepts_position_or_timestamp() {
         assert_eq!(
             decode("since=17").unwrap().since,
-            Some(Since::Position(vatra_model::Position(17)))
+            Some(Since::Position(vatra_protocol::Position(17)))
         );
         assert_eq!(
             decode("since=1970-01-01T00:00:01Z").unwrap().since,
-            Some(Since::Time(vatra_model::WallMs(1000)))
+            Some(Since::Time(vatra_protocol::WallMs(1000)))
         );
     }
 

@@ -71,7 +71,7 @@ pub fn check_reason(reason: &str) -> Result<(), Problem> {
 /// Represents an incarnation as 16 hexadecimal digits, because not all JSON parsers support 64-bit integers.
 mod incarnation_hex {
     use serde::{Deserialize as _, Deserializer, Serializer, de};
-    use vatra_model::Incarnation;
+    use vatra_protocol::Incarnation;
 
     pub(super) fn serialize<S: Serializer>(
         incarnation: &Incarnation,

@@ -6,10 +6,10 @@
 //! `describe` adds what the types do not express.
 
 use serde_json::json;
-use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::ContactView;
-use vatra_model::{LogId, MemberCode, NodeKey, RecordId, RecordPrefix, WallMs};
+use vatra_protocol::{LogId, MemberCode, NodeKey, RecordId, RecordPrefix, WallMs};
+use vatra_schema::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::ContactView;
 
 use crate::endpoint::{field_name, routes};
 use crate::limits::{BULK_BODY_BYTES_MAX, BULK_LINES_MAX};
@@ -130,7 +130,7 @@ routes! {
     } -> WriteResult => incidents::upload, class: Upload, describe: |spec| {
         let description = "The file, up to 16 MiB. The `Content-Type` is recorded as its media type.";
         spec.body(true, description, "application/octet-stream", json!({"type": "string", "format": "binary"}));
-        let line = spec.schemas.request::<vatra_model::schema::string_schemas::Line>();
+        let line = spec.schemas.request::<vatra_schema::string_schemas::Line>();
         spec.parameters.iter_mut().filter(|it| it["name"] == "name").for_each(|it| it["schema"] = line.clone());
     };
 

@@ -13,11 +13,11 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
 use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
-use vatra_model::pacing::Rate;
 use vatra_node::Caller;
 use vatra_node::config::{ACCESS_FILE, NodeConfig};
 use vatra_node::read::RecordReader;
 use vatra_node::{NodeHandle, wall};
+use vatra_protocol::pacing::Rate;
 
 use crate::feed_cache::FeedCache;
 use crate::middleware::auth::{AccessConfig, AccessState, Authenticator, Token};

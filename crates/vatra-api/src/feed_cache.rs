@@ -5,7 +5,7 @@ mod misp_index;
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 pub(crate) use self::misp_index::{IndexEntry, MispIndex};
 

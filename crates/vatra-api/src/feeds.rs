@@ -18,10 +18,10 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, blocklist, cap, csaf};
-use vatra_model::WallMs;
-use vatra_model::schema::enums::Tlp;
 use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, Realm};
 use vatra_node::wall;
+use vatra_protocol::WallMs;
+use vatra_schema::enums::Tlp;
 
 use self::files::FeedFile;
 use self::renderer::Renderer;

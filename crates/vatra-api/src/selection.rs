@@ -5,9 +5,9 @@
 
 use percent_encoding::percent_decode_str;
 use vatra_api_types::Problem;
-use vatra_model::WallMs;
-use vatra_model::schema::enums::Tlp;
 use vatra_node::read::filter_problem;
+use vatra_protocol::WallMs;
+use vatra_schema::enums::Tlp;
 use vatra_stream::Filter;
 
 /// The conditions of the MISP feed. The other feeds lack the last, and TAXII the last two.

@@ -9,10 +9,10 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 use vatra_api_types::Problem;
 use vatra_api_types::limits::BODY_BYTES_MAX;
-use vatra_model::foreign::named_uuid;
-use vatra_model::schema::exercise::TITLE_PREFIX;
 use vatra_node::NodeHandle;
 use vatra_node::read::Realm;
+use vatra_schema::exercise::TITLE_PREFIX;
+use vatra_schema::foreign::named_uuid;
 
 use self::objects::{CollectionKind, Resource};
 use self::query::Query;

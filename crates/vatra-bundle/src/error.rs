@@ -3,9 +3,9 @@
 use std::io;
 
 use thiserror::Error;
-use vatra_model::charter::{AdmitError, CharterError};
-use vatra_model::fork::ForkError;
-use vatra_model::{EntryError, LogId, VerifyError};
+use vatra_protocol::charter::{AdmitError, CharterError};
+use vatra_protocol::fork::ForkError;
+use vatra_protocol::{EntryError, LogId, VerifyError};
 
 /// Reason for rejecting a bundle.
 ///
@@ -189,7 +189,7 @@ pub enum ReceiptError {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::{MemberCode, NodeKey};
+    use vatra_protocol::{MemberCode, NodeKey};
 
     use super::*;
 

@@ -26,7 +26,7 @@
 //!
 //! ```
 //! use vatra_bundle::{BundleItem, BundleReader, ReadError, ReadLimits};
-//! use vatra_model::charter::Charter;
+//! use vatra_protocol::charter::Charter;
 //!
 //! fn count_entries(file: &[u8], charter: Option<&Charter>) -> Result<usize, ReadError> {
 //!     let limits = ReadLimits { inflated_bytes_max: 64 << 20 };

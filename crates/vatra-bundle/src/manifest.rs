@@ -6,9 +6,9 @@
 use std::fmt;
 
 use minicbor::{Decoder, Encoder};
-use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
-use vatra_model::keys::LABEL_BUNDLE;
-use vatra_model::{
+use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
+use vatra_protocol::keys::LABEL_BUNDLE;
+use vatra_protocol::{
     ChangeError, EntryHash, LogId, MemberCode, Public, Secret, Sha256, SignatureBytes, VerifyError,
     WallMs, cbor,
 };

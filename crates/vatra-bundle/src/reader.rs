@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{AdmitError, Charter};
-use vatra_model::codec;
-use vatra_model::pack::Packer;
-use vatra_model::wire::{EntriesFrame, LogDescriptor, Run};
-use vatra_model::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq, Sha256};
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{AdmitError, Charter};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Run};
+use vatra_protocol::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq, Sha256, codec};
 
 use crate::error::ReadError;
 use crate::manifest::{BundleId, Manifest, SignedManifest, StatementError, Trailer};

@@ -4,9 +4,9 @@
 //! format without that information. See `docs/reference/protocol.md`, section 12.1.
 
 use minicbor::{Decoder, Encoder};
-use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
-use vatra_model::keys::LABEL_RECEIPT;
-use vatra_model::{EntryHash, Frontier, Head, LogId, Public, Secret, WallMs, cbor};
+use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
+use vatra_protocol::keys::LABEL_RECEIPT;
+use vatra_protocol::{EntryHash, Frontier, Head, LogId, Public, Secret, WallMs, cbor};
 
 use crate::error::ReceiptError;
 use crate::manifest::{BundleId, StatementError, sign_statement, split_statement};

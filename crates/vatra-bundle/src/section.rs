@@ -5,10 +5,10 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 
-use vatra_model::Sha256;
-use vatra_model::charter::CHARTER_BYTES_MAX;
-use vatra_model::keys::LABEL_BUNDLE;
-use vatra_model::limits::{FRAME_BYTES_MAX, FRAME_INFLATED_BYTES_MAX};
+use vatra_protocol::Sha256;
+use vatra_protocol::charter::CHARTER_BYTES_MAX;
+use vatra_protocol::keys::LABEL_BUNDLE;
+use vatra_protocol::limits::{FRAME_BYTES_MAX, FRAME_INFLATED_BYTES_MAX};
 
 use crate::error::ReadError;
 

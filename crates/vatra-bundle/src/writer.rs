@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use thiserror::Error;
-use vatra_model::codec;
-use vatra_model::entry::SIGNED_HEADER_LEN;
-use vatra_model::limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_model::pack::Packer;
-use vatra_model::wire::{EntriesFrame, LogDescriptor, Run};
-use vatra_model::{Entry, ForkProof, LogId, Secret};
+use vatra_protocol::entry::SIGNED_HEADER_LEN;
+use vatra_protocol::limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Run};
+use vatra_protocol::{Entry, ForkProof, LogId, Secret, codec};
 
 use crate::manifest::{BundleId, Manifest, Trailer};
 use crate::section::{

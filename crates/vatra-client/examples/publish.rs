@@ -8,8 +8,8 @@
 
 use std::env;
 
-use vatra_client::model::draft::AlertDraft;
-use vatra_client::model::schema::enums::{AlertKind, Sector, Severity, Tlp};
+use vatra_client::schema::draft::AlertDraft;
+use vatra_client::schema::enums::{AlertKind, Sector, Severity, Tlp};
 use vatra_client::{Client, routes};
 
 #[tokio::main(flavor = "current_thread")]

@@ -7,7 +7,7 @@
 use std::env;
 
 use vatra_client::Client;
-use vatra_client::model::view::View;
+use vatra_client::schema::view::View;
 use vatra_client::types::{EventData, Filters, StreamParameters, StreamStart, SubscriptionName};
 
 #[tokio::main(flavor = "current_thread")]

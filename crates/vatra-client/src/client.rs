@@ -20,7 +20,7 @@ use vatra_api_types::{
 };
 use vatra_egress::http::{ProxyPolicy, client_builder};
 use vatra_egress::tls::{Roots, client_config};
-use vatra_model::draft::AlertDraft;
+use vatra_schema::draft::AlertDraft;
 
 use crate::{Download, Error, Events, LineStream};
 

@@ -189,8 +189,8 @@ impl Repair<'_> {
 mod tests {
     use serde::{Deserialize, Serialize};
     use serde_json::json;
-    use vatra_model::Class;
-    use vatra_model::schema::enums::{AlertKind, Handling, PhoneUsage, Sector, Tlp};
+    use vatra_protocol::Class;
+    use vatra_schema::enums::{AlertKind, Handling, PhoneUsage, Sector, Tlp};
 
     #[derive(Serialize, Deserialize)]
     struct Record {

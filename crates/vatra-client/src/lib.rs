@@ -43,4 +43,4 @@ pub use error::Error;
 pub use events::Events;
 pub use mirror::{Mirror, MirrorChange};
 pub use vatra_api_types::{self as types, routes};
-pub use {reqwest, rustls, vatra_model as model};
+pub use {reqwest, rustls, vatra_protocol as protocol, vatra_schema as schema};

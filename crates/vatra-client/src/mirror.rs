@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{Event, EventData, Filters, LastEventId, StreamParameters, StreamStart};
-use vatra_model::RecordId;
-use vatra_model::view::{AlertView, View};
+use vatra_protocol::RecordId;
+use vatra_schema::view::{AlertView, View};
 
 use crate::{Client, Error, Events};
 

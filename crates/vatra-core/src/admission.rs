@@ -1,9 +1,9 @@
 //! Check that a charter admits this node, with a remedy for each kind of failure.
 
 use thiserror::Error;
-use vatra_model::MemberCode;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{AdmitError, Charter};
+use vatra_protocol::MemberCode;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{AdmitError, Charter};
 
 /// Error returned when the charter does not admit this node.
 ///

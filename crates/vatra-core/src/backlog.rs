@@ -6,18 +6,17 @@
 
 use std::sync::Arc;
 
-use vatra_model::pack::Packer;
-use vatra_model::{CheckedEntry, MonoMs, Position, Public};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::pending::ChangeLocation;
 use vatra_projection::quarantine::Quarantine;
 use vatra_projection::suppression;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{CheckedEntry, MonoMs, Position, Public};
 use vatra_replica::{Batch, Now};
 
 use crate::deletion::DeletionState;
 use crate::erasure::ErasureState;
 use crate::follow_up::FollowUps;
-
 use crate::pruning::Pruning;
 use crate::recovery::RecoveryState;
 use crate::{CoreError, NodeCore, Output, ReaderUpdate, error_chain};

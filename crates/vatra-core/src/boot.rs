@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::Charter;
-use vatra_model::foreign::ForeignFormats;
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::{Head, Incarnation, LogId, Secret, Seq, Sha256, codec, schema};
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
 use vatra_projection::projector::Projector;
 use vatra_projection::rows::{IncarnationRow, SCHEMA, current_incarnation, stored_state};
 use vatra_projection::strays;
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::Charter;
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::{Head, Incarnation, LogId, Secret, Seq, Sha256, codec};
 use vatra_replica::{AheadRow, LogRow, Now, Replica, ReplicaConfig, Restored, RestoredLog};
+use vatra_schema::foreign::ForeignFormats;
 use vatra_store::{Commit, Fence, FenceState, MetaKey, PAGE_ROWS_MAX, PageLimits, Reader, Store};
 use vatra_stream::StoreId;
 
@@ -170,8 +170,10 @@ impl NodeCore {
 /// Records the schema of a new store in `commit`, and requests a rebuild if the store has another one.
 fn check_schema(reader: &Reader, commit: &mut Commit) -> Result<(), CoreError> {
     match reader.meta(SCHEMA)? {
-        None => commit.meta.push((SCHEMA, schema::fingerprint().to_vec())),
-        Some(stored) if stored == schema::fingerprint() => {}
+        None => commit
+            .meta
+            .push((SCHEMA, vatra_schema::fingerprint().to_vec())),
+        Some(stored) if stored == vatra_schema::fingerprint() => {}
         Some(_) => {
             tracing::warn!("store was written with another schema and must be rebuilt");
             reader.report_inconsistency();

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::MonoMs;
-use vatra_model::charter::QuotaTier;
+use vatra_protocol::MonoMs;
+use vatra_protocol::charter::QuotaTier;
 
 use crate::NodeCore;
 use crate::local::LocalError;

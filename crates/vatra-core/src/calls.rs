@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::charter::{MemberRole, QuotaTier};
-use vatra_model::view::AlertView;
-use vatra_model::{Change, Class, KeyId, LogId, MemberCode, Position, RecordId, Seq};
 use vatra_projection::projector::Positions;
+use vatra_protocol::charter::{MemberRole, QuotaTier};
+use vatra_protocol::{Class, KeyId, LogId, MemberCode, Position, RecordId, Seq};
 use vatra_replica::{Effect, Input, Now};
+use vatra_schema::Change;
+use vatra_schema::view::AlertView;
 use vatra_store::{Health, ReadError, Snapshot};
 
 use crate::NotAdmitted;

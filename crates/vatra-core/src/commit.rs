@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use vatra_model::wire::Message;
-use vatra_model::{EntryHash, LogId, Position, Seq};
 use vatra_projection::lineage::Lineage;
 use vatra_projection::projector::{Positions, ProjectedChunk};
 use vatra_projection::rows::IncarnationRow;
 use vatra_projection::strays::{headers, signed_header, stray_bytes};
+use vatra_protocol::wire::Message;
+use vatra_protocol::{EntryHash, LogId, Position, Seq};
 use vatra_replica::{Batch, Effect, IncarnationReason, Input, Now};
 use vatra_store::Health;
 

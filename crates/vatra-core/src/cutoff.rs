@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::charter::{LogEnd, PinnedRange};
-use vatra_model::erasure::Pruned;
-use vatra_model::{EntryHash, Head, LogId, Seq};
 use vatra_projection::strays;
+use vatra_protocol::charter::{LogEnd, PinnedRange};
+use vatra_protocol::erasure::Pruned;
+use vatra_protocol::{EntryHash, Head, LogId, Seq};
 use vatra_store::Reader;
 
 use crate::CoreError;

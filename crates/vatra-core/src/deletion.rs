@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::erasure::{
+use vatra_projection::rows::DELETION_PROGRESS;
+use vatra_protocol::erasure::{
     ChangeRef, DeletionProgress, Pruned, Statement, is_deletion_authorised,
 };
-use vatra_model::keys::SignatureBytes;
-use vatra_model::pacing::Backoff;
-use vatra_model::{ChangeId, LogId, MonoMs, NodeKey, Position, RecordId, Seq};
-use vatra_projection::rows::DELETION_PROGRESS;
+use vatra_protocol::keys::SignatureBytes;
+use vatra_protocol::pacing::Backoff;
+use vatra_protocol::{ChangeId, LogId, MonoMs, NodeKey, Position, RecordId, Seq};
 use vatra_replica::{Input, Now};
 use vatra_store::{Commit, CommitError, Snapshot};
 

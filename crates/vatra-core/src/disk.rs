@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use vatra_model::{Incarnation, MonoMs, Position, Seq, WallMs, codec};
 use vatra_projection::rows::{IncarnationRow, STATE};
+use vatra_protocol::{Incarnation, MonoMs, Position, Seq, WallMs, codec};
 use vatra_replica::Now;
 use vatra_store::{Commit, CommitError, Fence, FenceError, Health, ReadOnlyReason, Store};
 

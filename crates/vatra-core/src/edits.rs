@@ -1,8 +1,9 @@
 //! The causal context and the section budget of this node's edits.
 
-use vatra_model::{Change, Edit, RecordId};
 use vatra_projection::near_limit;
+use vatra_protocol::RecordId;
 use vatra_record::Editor;
+use vatra_schema::{Change, Edit};
 use vatra_store::Snapshot;
 
 use crate::NodeCore;

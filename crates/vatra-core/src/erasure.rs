@@ -7,16 +7,17 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::erasure::{
-    ChangeRef, ErasedRange, ErasureLedger, HeldStatement, STATEMENT_ITEMS_MAX, Statement,
-};
-use vatra_model::pacing::Backoff;
-use vatra_model::view::View;
-use vatra_model::{Change, MonoMs, RecordId};
 use vatra_projection::ProjectionError;
 use vatra_projection::projector::is_in_grace_period;
 use vatra_projection::views::has_position;
+use vatra_protocol::erasure::{
+    ChangeRef, ErasedRange, ErasureLedger, HeldStatement, STATEMENT_ITEMS_MAX, Statement,
+};
+use vatra_protocol::pacing::Backoff;
+use vatra_protocol::{MonoMs, RecordId};
 use vatra_replica::{Batch, Input, Now};
+use vatra_schema::Change;
+use vatra_schema::view::View;
 use vatra_store::Snapshot;
 
 use crate::calls::Outcome;

@@ -3,10 +3,10 @@
 use std::error::Error;
 
 use thiserror::Error;
-use vatra_model::charter::CharterError;
-use vatra_model::codec::DecodeError;
-use vatra_model::{EntryError, VerifyError};
 use vatra_projection::ProjectionError;
+use vatra_protocol::charter::CharterError;
+use vatra_protocol::codec::DecodeError;
+use vatra_protocol::{EntryError, VerifyError};
 use vatra_store::{CommitError, FenceError, ReadError};
 
 use crate::NotAdmitted;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::erasure::{STATEMENT_ITEMS_MAX, Statement};
-use vatra_model::{Change, Class, Edit, EntryHeader, LogId, SectionId};
 use vatra_projection::views::all_positions;
+use vatra_protocol::erasure::{STATEMENT_ITEMS_MAX, Statement};
+use vatra_protocol::{Class, EntryHeader, LogId};
 use vatra_replica::{Effect, Input, Now};
+use vatra_schema::{Change, Edit, SectionId};
 use vatra_store::Snapshot;
 
 use crate::calls::UNTRACKED_TOKEN;

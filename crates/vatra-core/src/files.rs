@@ -1,15 +1,16 @@
 //! Writes an attachment: one edit that lists it in its alert, and one part per chunk (ADR 0080).
 
-use vatra_model::change::{Create, Op, RecordKind, Value};
-use vatra_model::draft::{AlertPatch, SetPatch};
-use vatra_model::erasure::ErasedRange;
-use vatra_model::file::{CHUNK_BYTES, FILES, FILES_MAX, StoredFile};
-use vatra_model::part::PartName;
-use vatra_model::schema::alert_elements::Attachment;
-use vatra_model::view::AlertView;
-use vatra_model::{Change, FieldError, SectionId, Seq, record_id};
 use vatra_projection::views::{DecodedEntry, has_position};
+use vatra_protocol::erasure::ErasedRange;
+use vatra_protocol::{FieldError, Seq};
 use vatra_record::Record;
+use vatra_schema::alert_elements::Attachment;
+use vatra_schema::change::{Create, Op, RecordKind, Value};
+use vatra_schema::draft::{AlertPatch, SetPatch};
+use vatra_schema::file::{CHUNK_BYTES, FILES, FILES_MAX, StoredFile};
+use vatra_schema::part::PartName;
+use vatra_schema::view::AlertView;
+use vatra_schema::{Change, SectionId, record_id};
 use vatra_store::Snapshot;
 
 use crate::NodeCore;

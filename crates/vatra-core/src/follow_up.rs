@@ -3,12 +3,13 @@
 //! The node scans the follow-up index at startup and whenever a commit may have made one of its rows due. The required
 //! writes depend only on the records, so a scan is idempotent, and several nodes of a member can act independently.
 
-use vatra_model::charter::QuotaTier;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::{Change, Class, MonoMs};
 use vatra_projection::follow_up::{self, FollowUp};
 use vatra_projection::projector::ProjectedChunk;
+use vatra_protocol::charter::QuotaTier;
+use vatra_protocol::{Class, MonoMs};
 use vatra_replica::{Input, Now};
+use vatra_schema::Change;
+use vatra_schema::enums::AlertStatus;
 use vatra_store::Commit;
 
 use crate::calls::UNTRACKED_TOKEN;

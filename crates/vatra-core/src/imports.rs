@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::{CheckedEntry, Frontier, LogId, MemberCode};
+use vatra_protocol::{CheckedEntry, Frontier, LogId, MemberCode};
 use vatra_replica::{CheckedLog, Effect, Event, Input, Now};
 
 use crate::metrics::reject_reason;

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::Change;
-use vatra_model::change::{Op, Value};
-use vatra_model::draft::{AlertPatch, SetPatch};
-use vatra_model::schema::alert_elements::{Indicator, read_element};
-use vatra_model::view::AlertView;
+use vatra_schema::Change;
+use vatra_schema::alert_elements::{Indicator, read_element};
+use vatra_schema::change::{Op, Value};
+use vatra_schema::draft::{AlertPatch, SetPatch};
+use vatra_schema::view::AlertView;
 use vatra_store::Snapshot;
 
 use crate::NodeCore;

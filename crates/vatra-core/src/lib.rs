@@ -28,7 +28,7 @@
 //!
 //! ```
 //! use vatra_core::{CoreInput, NodeCore, Output};
-//! use vatra_model::MonoMs;
+//! use vatra_protocol::MonoMs;
 //! use vatra_replica::Now;
 //!
 //! /// Runs one round, and returns the time at which the next one is due.
@@ -85,19 +85,19 @@ mod upsert;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::view::Summary;
-use vatra_model::wire::{Message, Want};
-use vatra_model::{
-    CheckedEntry, Class, EntryHash, LogId, MonoMs, NodeKey, Position, RecordId, Seq, WallMs,
-};
 use vatra_projection::lineage::Lineage;
 use vatra_projection::pending;
 use vatra_projection::projector::Projector;
 use vatra_projection::rows::{IncarnationRow, StateRow};
 use vatra_projection::suppression::Suppressions;
 use vatra_projection::views::Views;
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::wire::{Message, Want};
+use vatra_protocol::{
+    CheckedEntry, Class, EntryHash, LogId, MonoMs, NodeKey, Position, RecordId, Seq, WallMs,
+};
 use vatra_replica::{Batch, CheckedLog, Effect, Event, Input, Now, Reject, Replica, Workers};
+use vatra_schema::view::Summary;
 use vatra_store::{Commit, CommitError, Health, ReadError};
 use vatra_stream::{KeyTag, StoredEvent};
 
@@ -349,7 +349,7 @@ impl NodeCore {
     }
 
     /// Returns the member that this node belongs to.
-    pub fn member(&self) -> vatra_model::MemberCode {
+    pub fn member(&self) -> vatra_protocol::MemberCode {
         self.me.member
     }
 

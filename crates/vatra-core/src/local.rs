@@ -3,17 +3,16 @@
 //! Operations are evaluated inside the core, one at a time, so concurrent calls cannot race.
 
 use thiserror::Error;
-use vatra_model::change::{Create, Edit, Initiator, TLP, record_id};
-use vatra_model::draft::audience::check_addressable;
-use vatra_model::draft::{AlertPatch, ContactPatch, ResponseDraft, StoredPart};
-use vatra_model::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::view::{AlertView, View};
-use vatra_model::{
-    Change, Class, FieldError, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs,
-};
 use vatra_projection::ProjectionError;
+use vatra_protocol::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
+use vatra_protocol::{Class, FieldError, LogId, MemberCode, Position, RecordId, Seq, WallMs};
 use vatra_record::{Editor, Record};
+use vatra_schema::change::{Create, Edit, Initiator, TLP, record_id};
+use vatra_schema::draft::audience::check_addressable;
+use vatra_schema::draft::{AlertPatch, ContactPatch, ResponseDraft, StoredPart};
+use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::view::{AlertView, View};
+use vatra_schema::{Change, Op, SectionId};
 use vatra_seal::PLAIN_BYTES_MAX;
 use vatra_store::{ReadError, ReadOnlyReason};
 
@@ -116,8 +115,8 @@ pub enum LocalOp {
     /// Ends the grace period of the erase `statements` of a record, with a signature by the member's root key.
     DeleteNow {
         record: RecordId,
-        statements: Vec<vatra_model::ChangeId>,
-        signature: vatra_model::keys::SignatureBytes,
+        statements: Vec<vatra_protocol::ChangeId>,
+        signature: vatra_protocol::keys::SignatureBytes,
     },
     /// Resumes this node's suspended deletions, and signs statements for this member's entries of which no copy is left.
     ConfirmDeletions,

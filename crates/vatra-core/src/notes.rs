@@ -2,13 +2,13 @@
 //!
 //! A note can quote its alert, but it is a separate record that only its own member can edit.
 
-use vatra_model::RecordId;
-use vatra_model::draft::{AlertPatch, Patched};
-use vatra_model::view::View;
 use vatra_projection::projector::is_in_grace_period;
 use vatra_projection::views::has_position;
 use vatra_projection::{ProjectionError, follow_up};
+use vatra_protocol::RecordId;
 use vatra_replica::Now;
+use vatra_schema::draft::{AlertPatch, Patched};
+use vatra_schema::view::View;
 use vatra_store::Snapshot;
 
 use crate::NodeCore;

@@ -8,18 +8,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use vatra_model::change::Tombstone;
-use vatra_model::charter::Retention;
-use vatra_model::erasure::{
-    ChangeRef, DroppedChanges, Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement,
-};
-use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{AlertView, View};
-use vatra_model::{Change, LogId, MemberCode, MonoMs, Position, RecordId, Seq, WallMs, record_id};
 use vatra_projection::projector::is_in_grace_period;
 use vatra_projection::views::{DecodedEntry, Views, has_position};
+use vatra_protocol::charter::Retention;
+use vatra_protocol::erasure::{
+    ChangeRef, DroppedChanges, Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement,
+};
+use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
+use vatra_protocol::{LogId, MemberCode, MonoMs, Position, RecordId, Seq, WallMs};
 use vatra_replica::{IncarnationReason, Now, ReplicaStatus};
+use vatra_schema::change::Tombstone;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::{AlertView, View};
+use vatra_schema::{Change, record_id};
 use vatra_store::Snapshot;
 
 use crate::erasure::STEP_INTERVAL_MS;

@@ -4,14 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::erasure::Pruned;
-use vatra_model::limits::CHANGE_SEEN_MAX;
-use vatra_model::quarantine::{KeptEntries, QuarantineRules, QuarantinedOrigin};
-use vatra_model::view::View;
-use vatra_model::{Change, LogId, Position, SectionId, SeqRange, WallMs};
 use vatra_projection::quarantine::Quarantine;
 use vatra_projection::views::{Views, event_type};
+use vatra_protocol::erasure::Pruned;
+use vatra_protocol::limits::CHANGE_SEEN_MAX;
+use vatra_protocol::quarantine::{KeptEntries, QuarantineRules, QuarantinedOrigin};
+use vatra_protocol::{LogId, Position, SeqRange, WallMs};
 use vatra_record::ends;
+use vatra_schema::view::View;
+use vatra_schema::{Change, SectionId};
 use vatra_store::{PAGE_ROWS_MAX, ReadError};
 
 use crate::pruning::Pruning;

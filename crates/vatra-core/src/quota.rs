@@ -1,10 +1,11 @@
 //! The storage quota in the core: reports stored bytes to the replica, and classifies local writes (ADR 0068).
 
-use vatra_model::change::Value;
-use vatra_model::charter::QuotaTier;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::{Change, Class, Op, SectionId};
 use vatra_projection::{ProjectionError, usage};
+use vatra_protocol::Class;
+use vatra_protocol::charter::QuotaTier;
+use vatra_schema::change::Value;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::{Change, Op, SectionId};
 
 use crate::NodeCore;
 use crate::local::Writes;

@@ -7,14 +7,15 @@ mod endings;
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::{Create, Initiator, TLP};
-use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, SetPatch};
-use vatra_model::schema::alert_elements::TimelineEntry;
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::view::AlertView;
-use vatra_model::{Audience, Change, FieldError, MemberCode, Position, record_id};
+use vatra_protocol::{Audience, FieldError, MemberCode, Position};
 use vatra_record::Record;
 use vatra_replica::Now;
+use vatra_schema::alert_elements::TimelineEntry;
+use vatra_schema::change::{Create, Initiator, TLP};
+use vatra_schema::draft::{AlertCreates, AlertDraft, AlertPatch, SetPatch};
+use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::view::AlertView;
+use vatra_schema::{Change, record_id};
 use vatra_store::Snapshot;
 
 use self::authorship::OwnContent;

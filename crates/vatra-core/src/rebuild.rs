@@ -9,12 +9,6 @@ mod loss;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Charter;
-use vatra_model::erasure::{DeletionProgress, ErasureLedger};
-use vatra_model::foreign::ForeignFormats;
-use vatra_model::pack::Packer;
-use vatra_model::{Incarnation, InjectedScheme, NodeKey, WallMs, schema};
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::metrics::ProjectorMetrics;
@@ -24,7 +18,13 @@ use vatra_projection::rows::{
     DELETION_PROGRESS, IncarnationRow, SCHEMA, current_incarnation, stored_deletion_progress,
     stored_erasure_ledger, stored_state,
 };
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::Charter;
+use vatra_protocol::erasure::{DeletionProgress, ErasureLedger};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{Incarnation, InjectedScheme, NodeKey, WallMs};
 use vatra_replica::{Batch, Trust, Workers};
+use vatra_schema::foreign::ForeignFormats;
 use vatra_seal::SealingKeys;
 use vatra_store::{Commit, Fence, MetaKey, Salvage, Space, Store};
 
@@ -163,7 +163,9 @@ pub fn rebuild(
 
     let mut commit = sources.local_rows();
     commit.meta.push((DELETION_PROGRESS, deletions.encode()));
-    commit.meta.push((SCHEMA, schema::fingerprint().to_vec()));
+    commit
+        .meta
+        .push((SCHEMA, vatra_schema::fingerprint().to_vec()));
 
     // If the store was current and has lost nothing, the node need not recover again.
     let unchanged = sources

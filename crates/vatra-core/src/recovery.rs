@@ -6,9 +6,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use vatra_model::charter::Charter;
-use vatra_model::schema;
-use vatra_model::{MemberCode, MonoMs, codec};
+use vatra_protocol::charter::Charter;
+use vatra_protocol::{MemberCode, MonoMs, codec};
 use vatra_replica::Now;
 use vatra_store::{Commit, CommitError, MetaKey, Reader};
 
@@ -126,7 +125,7 @@ impl NodeCore {
         if !self.backlog.recovery.is_digest_current && self.is_caught_up() && !self.has_quarantine()
         {
             self.replica
-                .set_digest(self.projector.state.digest, schema::fingerprint());
+                .set_digest(self.projector.state.digest, vatra_schema::fingerprint());
             self.backlog.recovery.is_digest_current = true;
         }
         self.replica.compare_digests(now);

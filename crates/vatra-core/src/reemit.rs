@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use vatra_model::{Position, RecordId, WallMs};
 use vatra_projection::{expiry, reemit};
+use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_replica::Now;
 use vatra_store::{Commit, IdRow, Snapshot, StreamRow};
 use vatra_stream::StoredEvent;

@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::EntryHash;
-use vatra_model::codec::{self, DecodeError};
-use vatra_model::entry::SIGNED_HEADER_LEN;
-use vatra_model::erasure::ErasureLedger;
-use vatra_model::pack::{Packer, unpacked_len};
-use vatra_model::wire::LogDescriptor;
 use vatra_projection::entry_codec::{unpack_entry, unpack_header};
 use vatra_projection::strays::stray_bytes;
+use vatra_protocol::EntryHash;
+use vatra_protocol::codec::{self, DecodeError};
+use vatra_protocol::entry::SIGNED_HEADER_LEN;
+use vatra_protocol::erasure::ErasureLedger;
+use vatra_protocol::pack::{Packer, unpacked_len};
+use vatra_protocol::wire::LogDescriptor;
 use vatra_replica::Input;
 use vatra_store::Fence;
 

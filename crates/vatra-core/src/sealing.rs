@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::charter::Charter;
-use vatra_model::{Audience, Change, FieldError, MemberCode};
 use vatra_projection::ProjectionError;
+use vatra_protocol::charter::Charter;
+use vatra_protocol::{Audience, FieldError, MemberCode};
+use vatra_schema::Change;
 use vatra_seal::{Readers, SealingKeys};
 
 use crate::NodeCore;

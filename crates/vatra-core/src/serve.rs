@@ -2,14 +2,14 @@
 //!
 //! The caller owns the link. The daemon's egress threads and the simulator both use [`serve`].
 
-use vatra_model::entry::CompressedChanges;
-use vatra_model::pack::Packer;
-use vatra_model::wire::{FRAME_ENTRIES_BYTES, Want, WantClasses};
-use vatra_model::{Class, Entry, EntryHash, EntryHeader, LogId, Seq};
 use vatra_projection::ProjectionError;
 use vatra_projection::entry_codec::{compressed_changes, unpack_entry, unpack_header};
 use vatra_projection::strays::stray_bytes;
 use vatra_projection::views::Views;
+use vatra_protocol::entry::CompressedChanges;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::{FRAME_ENTRIES_BYTES, Want, WantClasses};
+use vatra_protocol::{Class, Entry, EntryHash, EntryHeader, LogId, Seq};
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError};
 
 use crate::Request;

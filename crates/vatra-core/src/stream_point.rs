@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::limits::SITE_CURSOR_BYTES_MAX;
-use vatra_model::{LogId, Position};
 use vatra_projection::lineage::Lineage;
+use vatra_protocol::limits::SITE_CURSOR_BYTES_MAX;
+use vatra_protocol::{LogId, Position};
 use vatra_stream::{CURSOR_PARTS_MAX, CursorPart, KeyTag, ResumePoint};
 
 /// Number of logs that a portable cursor can list, if they have fewer than 16,384 entries on average.
@@ -87,7 +87,7 @@ mod tests {
             lineage.insert(
                 *log,
                 member,
-                vatra_model::NodeKey([1; 32]),
+                vatra_protocol::NodeKey([1; 32]),
                 Some(Vec::new().into()),
             );
         }

@@ -1,10 +1,10 @@
-use vatra_model::Head;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::draft::{AlertDraft, AlertPatch};
-use vatra_model::foreign::NoFormats;
-use vatra_model::pack::Packer;
-use vatra_model::schema::enums::Tlp;
 use vatra_projection::testing::{self, UA};
+use vatra_protocol::Head;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::pack::Packer;
+use vatra_schema::draft::{AlertDraft, AlertPatch};
+use vatra_schema::enums::Tlp;
+use vatra_schema::foreign::NoFormats;
 use vatra_store::{Fence, FenceMark, FenceState, OpenOptions, Store};
 
 use super::boot::CoreConfig;
@@ -266,8 +266,8 @@ fn entry_suppressed_by_other_version_is_retried() {
         let mut row = vec![u8::try_from(reason.len()).expect("short")];
         let at = WallMs(1);
         row.extend_from_slice(reason.as_bytes());
-        row.extend_from_slice(&vatra_model::codec::encode(&at));
-        row.extend_from_slice(&vatra_model::codec::encode(&version.to_owned()));
+        row.extend_from_slice(&vatra_protocol::codec::encode(&at));
+        row.extend_from_slice(&vatra_protocol::codec::encode(&version.to_owned()));
         row
     };
 

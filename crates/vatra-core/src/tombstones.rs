@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::change::{Create, IdSeed, Tombstone};
-use vatra_model::foreign::{self, ForeignFormats};
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{AlertView, EndReason, View};
-use vatra_model::{Change, Class, RecordId, RecordKind};
 use vatra_projection::views::tombstones::defeating;
+use vatra_protocol::{Class, RecordId};
 use vatra_replica::{Effect, Now};
+use vatra_schema::change::{Create, IdSeed, Tombstone};
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::foreign::{self, ForeignFormats};
+use vatra_schema::view::{AlertView, EndReason, View};
+use vatra_schema::{Change, RecordKind};
 use vatra_store::Snapshot;
 
 use crate::NodeCore;

@@ -1,11 +1,12 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
-use vatra_model::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, Value, record_id};
-use vatra_model::draft::split_edits;
-use vatra_model::schema::alert_elements::{SourceState, write_element};
-use vatra_model::view::{AlertView, View};
-use vatra_model::{Change, Class, Position, SectionId};
 use vatra_projection::views::SOURCE_STATES;
+use vatra_protocol::{Class, Position};
+use vatra_schema::alert_elements::{SourceState, write_element};
+use vatra_schema::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, Value, record_id};
+use vatra_schema::draft::split_edits;
+use vatra_schema::view::{AlertView, View};
+use vatra_schema::{Change, SectionId};
 use vatra_store::{IdRow, Snapshot};
 
 use crate::NodeCore;

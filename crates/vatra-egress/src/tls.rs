@@ -14,7 +14,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use thiserror::Error;
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 
 pub use self::roots::Roots;
 use self::verifier::Verifier;

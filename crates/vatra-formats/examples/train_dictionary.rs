@@ -1,7 +1,7 @@
 //! Trains the zstd dictionary for alert changes and measures the resulting compression.
 //!
 //! ```text
-//! cargo run -p vatra-formats --example train_dictionary -- crates/vatra-model/dict/alert-1.zdict \
+//! cargo run -p vatra-formats --example train_dictionary -- crates/vatra-protocol/dict/alert-1.zdict \
 //!     crates/vatra-formats/data known_exploited_vulnerabilities.json malware-ioc/*/misp-*.json ...
 //! ```
 //!
@@ -19,8 +19,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use vatra_formats::{ImportDefaults, ImportedItem, detect, import};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{Change, MemberCode};
+use vatra_protocol::MemberCode;
+use vatra_schema::Change;
+use vatra_schema::enums::Tlp;
 
 /// Size of the dictionary, in bytes.
 const DICTIONARY_BYTES: usize = 16 * 1024;
@@ -189,7 +190,7 @@ fn synthetic_changes() -> Vec<Vec<u8>> {
         );
 
         // The values do not match their types, so the draft is not normalised.
-        let draft: vatra_model::draft::AlertDraft =
+        let draft: vatra_schema::draft::AlertDraft =
             serde_json::from_str(&line).expect("the synthetic draft is valid");
         let create = draft
             .into_create(member(number), [number as u8; 16])

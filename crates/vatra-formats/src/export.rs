@@ -18,14 +18,13 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use uuid::Uuid;
-use vatra_model::foreign::prefixed_uuid;
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::schema::alert_text::AlertText;
-use vatra_model::schema::enums::{AlertStatus, Sector, Tlp};
-use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, RecordId, WallMs};
-
-use vatra_model::foreign::inventory::{ElementKind, Inventory, Salt};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::alert_text::AlertText;
+use vatra_schema::enums::{AlertStatus, Sector, Tlp};
+use vatra_schema::foreign::inventory::{ElementKind, Inventory, Salt};
+use vatra_schema::foreign::prefixed_uuid;
+use vatra_schema::view::AlertView;
 
 /// Identity of the node that serves exported documents.
 #[derive(Clone, Debug, Default)]

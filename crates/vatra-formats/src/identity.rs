@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::view::AlertView;
-use vatra_model::{Sha256, WallMs};
+use vatra_protocol::{Sha256, WallMs};
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::view::AlertView;
 
 use crate::import::cap::Lineage;
 

@@ -56,9 +56,9 @@ use std::fmt;
 
 use serde::de::IgnoredAny;
 use thiserror::Error;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, Sector, Tlp};
-use vatra_model::{Class, MemberCode, Sha256, WallMs};
+use vatra_protocol::{Class, MemberCode, Sha256, WallMs};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, Sector, Tlp};
 
 pub use detect::{DETECT_HEAD_BYTES, detect};
 pub use json::{ITEMS_MAX, NESTING_MAX};

@@ -4,8 +4,8 @@ mod extraction;
 pub(crate) mod hazards;
 pub(crate) mod pattern;
 
-use vatra_model::observable::{Observable, ValueType};
-use vatra_model::schema::alert_elements::Indicator;
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::observable::{Observable, ValueType};
 
 pub use extraction::{Extraction, Found, Rejected, extract};
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::Op;
-use vatra_model::foreign::ForeignFormats;
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::view::AlertView;
+use vatra_schema::Op;
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::foreign::ForeignFormats;
+use vatra_schema::view::AlertView;
 
 use crate::export::misp;
 use crate::{identity, import};
@@ -34,12 +34,13 @@ impl ForeignFormats for Formats {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::foreign::Uuid;
-    use vatra_model::foreign::inventory::{ElementKind, Inventory, Replay, Salt};
-    use vatra_model::schema::alert_elements::write_element;
-    use vatra_model::schema::enums::Tlp;
-    use vatra_model::view::{Summary, View};
-    use vatra_model::{RecordId, Value};
+    use vatra_protocol::RecordId;
+    use vatra_schema::Value;
+    use vatra_schema::alert_elements::write_element;
+    use vatra_schema::enums::Tlp;
+    use vatra_schema::foreign::Uuid;
+    use vatra_schema::foreign::inventory::{ElementKind, Inventory, Replay, Salt};
+    use vatra_schema::view::{Summary, View};
 
     use super::*;
     use crate::export::fixtures::Fixture;

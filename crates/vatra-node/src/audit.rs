@@ -20,7 +20,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use vatra_model::{Sha256, WallMs};
+use vatra_protocol::{Sha256, WallMs};
 
 pub(crate) use self::cursor::Cursor;
 pub use self::event::{AuditClass, AuditEvent, is_restricted, with_address};

@@ -15,8 +15,8 @@ use tokio::sync::{Semaphore, watch};
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_bundle::{ImportCounts, Receipt};
 use vatra_core::LogInventory;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::{MemberCode, Secret};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::{MemberCode, Secret};
 use vatra_replica::Trust;
 
 pub use self::transfer::{

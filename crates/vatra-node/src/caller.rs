@@ -7,8 +7,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use vatra_api_types::routes::Operation;
 use vatra_api_types::{Problem, Role, ServiceError, ServiceErrorKind};
-use vatra_model::MemberCode;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::MemberCode;
+use vatra_schema::enums::Tlp;
 
 use crate::config::{HELPER_TOKEN_NAME, SSO_PREFIX};
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use vatra_model::{MonoMs, WallMs};
+use vatra_protocol::{MonoMs, WallMs};
 use vatra_replica::Now;
 
 /// Source of [`Now`] values. Monotonic time is measured from the clock's creation.

@@ -22,8 +22,8 @@ use std::sync::atomic::AtomicBool;
 
 use signal_hook::consts::SIGABRT;
 use vatra_core::DiskObserver;
-use vatra_model::EntryHash;
 use vatra_projection::crash_marker::CrashMarker;
+use vatra_protocol::EntryHash;
 use vatra_store::replace_file;
 
 /// Crash score added to the entry in progress when the process aborts.

@@ -2,7 +2,7 @@
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
 

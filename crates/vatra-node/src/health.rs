@@ -24,6 +24,12 @@ mod sinks;
 mod sources;
 mod stopped;
 
+use vatra_api_types::{
+    Diagnosis, Finding, IssueSeverity, QuarantinedOrigin, Reachability, RunState,
+};
+use vatra_projection::incarnations::IncarnationInfo;
+use vatra_protocol::WallMs;
+
 pub use self::configuration::exposed_root_keys;
 pub(crate) use self::configuration::review;
 pub(crate) use self::facts::{
@@ -36,12 +42,6 @@ pub(crate) use self::quota::QuotaFacts;
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
 pub use self::stopped::{RUNNING, SILENT, diagnose_offline};
-
-use vatra_api_types::{
-    Diagnosis, Finding, IssueSeverity, QuarantinedOrigin, Reachability, RunState,
-};
-use vatra_model::WallMs;
-use vatra_projection::incarnations::IncarnationInfo;
 
 /// Maximum number of findings in a diagnosis. A large outage produces more, but they are repetitive.
 const FINDINGS_MAX: usize = 200;

@@ -30,7 +30,7 @@
 //! use prometheus_client::registry::Registry;
 //! use tokio::runtime::Handle;
 //! use vatra_api_types::Role;
-//! use vatra_model::schema::enums::Tlp;
+//! use vatra_schema::enums::Tlp;
 //! use vatra_node::config::NodeConfig;
 //! use vatra_node::{Caller, Node};
 //!

@@ -13,7 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 use vatra_core::metrics::CoreMetrics;
-use vatra_model::erasure::InvalidStatement;
+use vatra_protocol::erasure::InvalidStatement;
 
 /// Label set for the reason why a statement is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use vatra_api_types::Identity;
-use vatra_model::Position;
+use vatra_protocol::Position;
 use vatra_store::{Health, ReadOnlyReason};
 use vatra_stream::{HubStats, StoreId};
 

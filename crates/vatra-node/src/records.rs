@@ -17,8 +17,8 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use vatra_api_types::{IfMatch, Role, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::{self, CallOptions, LocalOp};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, Sha256};
+use vatra_protocol::{MemberCode, Sha256};
+use vatra_schema::enums::Tlp;
 
 pub use self::alerts::CloseAction;
 pub use self::attachments::File;

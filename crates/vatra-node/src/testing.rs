@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use vatra_model::charter::{
+use vatra_protocol::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
 };
-use vatra_model::{MemberCode, RootKey, WallMs};
+use vatra_protocol::{MemberCode, RootKey, WallMs};
 
 use crate::config::directory::{
     NodePlan, PeerAddition, add_peers, create_private_dir, mark_new_member,

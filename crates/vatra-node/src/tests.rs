@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use prometheus_client::registry::Registry;
 use tokio::sync::oneshot;
 use vatra_core::local::{CallOptions, LocalError, LocalOp, LocalResult};
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Tlp;
 
 use crate::config::{NodeConfig, PeerDiscovery};
 use crate::runtime::driver::DriverInput;
@@ -184,7 +184,7 @@ async fn two_nodes_converge() {
     assert!(again[0].as_ref().is_ok_and(|written| !written.changed));
 
     let record = again[0].as_ref().expect("checked above").record;
-    let response = vatra_model::draft::ResponseDraft::from_json(
+    let response = vatra_schema::draft::ResponseDraft::from_json(
         br#"{"assessment":"affected","note":"line 3 is down"}"#,
     );
     let respond = LocalOp::Respond {

@@ -3,7 +3,7 @@
 //! The projector reports which entry it is processing, so that a crash that cannot be caught, such as an abort or a
 //! stack overflow, can be attributed to that entry. The node provides an implementation that survives the process.
 
-use vatra_model::EntryHash;
+use vatra_protocol::EntryHash;
 
 /// Records the entry being processed, and identifies entries that have crashed earlier processes.
 ///
@@ -58,8 +58,8 @@ const CRASH_VARIABLE: &str = "VATRA_TEST_CRASH_ON";
 
 /// Aborts the process if `change` sets a field to the text in `VATRA_TEST_CRASH_ON`. Used for fault injection.
 #[cfg(debug_assertions)]
-pub fn inject_crash(change: &vatra_model::Change) {
-    use vatra_model::{Change, Op, Value};
+pub fn inject_crash(change: &vatra_schema::Change) {
+    use vatra_schema::{Change, Op, Value};
     static TEXT: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
 
     let Some(trigger) = TEXT.get_or_init(|| std::env::var(CRASH_VARIABLE).ok()) else {

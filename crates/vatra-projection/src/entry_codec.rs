@@ -1,12 +1,12 @@
 //! Storage encoding of entries: header, signature and packed changes.
 
-use vatra_model::entry::{
+use vatra_protocol::entry::{
     CompressedChanges, ENCODED_CHANGES_BYTES_MAX, HEADER_LEN, SIGNED_HEADER_LEN,
     SMALL_CHANGES_BYTES_MAX,
 };
-use vatra_model::limits::ENTRY_CHANGES_MAX;
-use vatra_model::pack::{Packer, as_plain, compressed_len, plain_bytes};
-use vatra_model::{Entry, EntryHash, EntryHeader};
+use vatra_protocol::limits::ENTRY_CHANGES_MAX;
+use vatra_protocol::pack::{Packer, as_plain, compressed_len, plain_bytes};
+use vatra_protocol::{Entry, EntryHash, EntryHeader};
 
 use crate::error::Context;
 use crate::{ProjectionError, Result};
@@ -88,7 +88,7 @@ pub fn packed_entry_len(bytes: &[u8]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::{Class, EntryDraft, Hlc, LogId, Realm, Secret, Seq};
+    use vatra_protocol::{Class, EntryDraft, Hlc, LogId, Realm, Secret, Seq};
 
     use super::*;
 

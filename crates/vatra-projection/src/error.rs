@@ -4,10 +4,10 @@ use std::error::Error;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use vatra_model::ChangeError;
-use vatra_model::codec::DecodeError;
-use vatra_model::entry::EntryError;
-use vatra_model::pack::UnpackError;
+use vatra_protocol::ChangeError;
+use vatra_protocol::codec::DecodeError;
+use vatra_protocol::entry::EntryError;
+use vatra_protocol::pack::UnpackError;
 use vatra_store::ReadError;
 
 /// An error that occurs when the store cannot be accessed or its contents are inconsistent.

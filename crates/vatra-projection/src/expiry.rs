@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{Summary, View};
-use vatra_model::{RecordId, WallMs, codec};
+use vatra_protocol::{RecordId, WallMs, codec};
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::{Summary, View};
 use vatra_store::{Commit, MetaKey, ReadError, SmallRows, Snapshot};
 
 use crate::Result;

@@ -3,9 +3,10 @@
 //! Every node writes these rows, and deletes those that do not concern its member. A row is written in the commit of the
 //! change that causes it, so a crash loses no work.
 
-use vatra_model::change::{Create, IdSeed, Op, Value};
-use vatra_model::schema::enums::AlertKind;
-use vatra_model::{Change, RecordId};
+use vatra_protocol::RecordId;
+use vatra_schema::Change;
+use vatra_schema::change::{Create, IdSeed, Op, Value};
+use vatra_schema::enums::AlertKind;
 use vatra_store::{Commit, PAGE_ROWS_MAX, ReadError, Snapshot};
 
 const PREFIX: &[u8] = b"follow/";
@@ -90,7 +91,7 @@ impl FollowUp {
 
     /// Returns the key of the index row.
     pub fn key(self) -> Vec<u8> {
-        [PREFIX, &vatra_model::codec::encode(&self)].concat()
+        [PREFIX, &vatra_protocol::codec::encode(&self)].concat()
     }
 }
 
@@ -134,7 +135,7 @@ pub fn page(
     let corrupt = page.corrupt.iter().map(|corruption| &corruption.key[..]);
     let keys = page.rows.iter().map(|(key, _)| &key[..]).chain(corrupt);
     let items = keys.filter_map(|key| {
-        vatra_model::codec::decode(key.strip_prefix(PREFIX)?, "a follow-up").ok()
+        vatra_protocol::codec::decode(key.strip_prefix(PREFIX)?, "a follow-up").ok()
     });
     Ok((items.collect(), page.last.filter(|_| page.has_more)))
 }

@@ -4,7 +4,7 @@
 //! never reads it. A request is written to an offline store when it is restored or rebuilt, or its key is rotated. It
 //! is stored inside that store so that the two cannot be separated.
 
-use vatra_model::{Incarnation, WallMs, codec};
+use vatra_protocol::{Incarnation, WallMs, codec};
 use vatra_replica::IncarnationReason;
 use vatra_store::{Commit, MetaKey, Reader};
 

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use vatra_model::{Audience, KeyId, MemberCode};
+use vatra_protocol::{Audience, KeyId, MemberCode};
 use vatra_seal::{ContentKey, SealingKeys};
 use vatra_store::{ReadError, Reader};
 
@@ -156,7 +156,7 @@ impl fmt::Debug for KeyRing {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::{LogId, Seq};
+    use vatra_protocol::{LogId, Seq};
     use vatra_seal::{Readers, public_key};
     use vatra_store::{Commit, MemoryDisk, Store};
 

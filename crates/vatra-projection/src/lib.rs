@@ -28,8 +28,8 @@
 //! ```
 //! use std::sync::Arc;
 //!
-//! use vatra_model::foreign::NoFormats;
-//! use vatra_model::{Incarnation, Position, Secret, WallMs};
+//! use vatra_schema::foreign::NoFormats;
+//! use vatra_protocol::{Incarnation, Position, Secret, WallMs};
 //! use vatra_projection::projector::Projector;
 //! use vatra_projection::rows::{IncarnationRow, StateRow};
 //! use vatra_projection::views::Views;

@@ -8,8 +8,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::limits::PREDECESSORS_MAX;
-use vatra_model::{Change, LogId, MemberCode, NodeKey, Seq, Sha256};
+use vatra_protocol::limits::PREDECESSORS_MAX;
+use vatra_protocol::{LogId, MemberCode, NodeKey, Seq, Sha256};
+use vatra_schema::Change;
 use vatra_store::Snapshot;
 
 use crate::origins::OriginInfo;

@@ -10,9 +10,10 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::Summary;
-use vatra_model::{LogId, Position, RecordId, RecordKind, WallMs};
+use vatra_protocol::{LogId, Position, RecordId, WallMs};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::Summary;
 use vatra_store::{PAGE_ROWS_MAX, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
@@ -544,8 +545,8 @@ mod tests {
     const NEXT_YEAR: u64 = TODAY + 365 * DAY;
 
     fn summary() -> Summary {
-        let mut bytes = [0; vatra_model::limits::SUMMARY_BYTES];
-        bytes[0] = (vatra_model::RecordKind::Alert as u8) << 3;
+        let mut bytes = [0; vatra_protocol::limits::SUMMARY_BYTES];
+        bytes[0] = (vatra_schema::RecordKind::Alert as u8) << 3;
         bytes[8..10].copy_from_slice(b"UA");
         Summary::from_bytes(&bytes).expect("summary should be valid")
     }

@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use vatra_model::MemberCode;
+use vatra_protocol::MemberCode;
 
 use crate::suppression::Reason;
 

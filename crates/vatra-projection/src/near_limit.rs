@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::{MemberCode, RecordId};
+use vatra_protocol::{MemberCode, RecordId};
 use vatra_record::Record;
 use vatra_store::{Commit, PAGE_ROWS_MAX, ReadError, Snapshot};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::{NodeKey, Position, RecordId, WallMs};
+use vatra_protocol::{NodeKey, Position, RecordId, WallMs};
 use vatra_replica::Batch;
 use vatra_store::{Commit, Snapshot, Store, StreamRow};
 use vatra_stream::EventType;

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, LogEnd, Writer};
-use vatra_model::erasure::{ChangeRef, DeletionProgress, ErasureLedger};
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{LogId, MemberCode, NodeKey, RecordId, codec};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{Charter, LogEnd, Writer};
+use vatra_protocol::erasure::{ChangeRef, DeletionProgress, ErasureLedger};
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{LogId, MemberCode, NodeKey, RecordId, codec};
 use vatra_replica::{CheckedFork, LogRow};
 use vatra_store::Snapshot;
 

@@ -8,8 +8,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::{ChangeId, LogId, RecordId, SectionId, Seq};
+use vatra_protocol::{ChangeId, LogId, RecordId, Seq};
 use vatra_record::MissingDependency;
+use vatra_schema::SectionId;
 use vatra_store::{ReadError, Snapshot, StreamRow};
 
 use crate::Result;
@@ -232,9 +233,9 @@ pub fn from_entry(entry: Arc<DecodedEntry>, index: u16) -> Result<PendingChange>
 }
 
 /// Returns the section that `change` writes.
-pub fn section_of(change: &vatra_model::Change) -> SectionId {
+pub fn section_of(change: &vatra_schema::Change) -> SectionId {
     match change {
-        vatra_model::Change::Edit(edit) => edit.section,
+        vatra_schema::Change::Edit(edit) => edit.section,
         _ => SectionId::Core,
     }
 }

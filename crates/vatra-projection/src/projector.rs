@@ -26,16 +26,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use vatra_model::change::record_id;
-use vatra_model::charter::Charter;
-use vatra_model::erasure::{DeletionProgress, ErasureLedger};
-use vatra_model::foreign::ForeignFormats;
-use vatra_model::view::Summary;
-use vatra_model::{
-    Change, CheckedEntry, EntryHash, KeyId, LogId, NodeKey, Position, RecordId, Seq, WallMs,
+use vatra_protocol::charter::Charter;
+use vatra_protocol::erasure::{DeletionProgress, ErasureLedger};
+use vatra_protocol::{
+    CheckedEntry, EntryHash, KeyId, LogId, NodeKey, Position, RecordId, Seq, WallMs,
 };
 use vatra_record::MissingDependency;
 use vatra_replica::{Batch, Workers};
+use vatra_schema::Change;
+use vatra_schema::change::record_id;
+use vatra_schema::foreign::ForeignFormats;
+use vatra_schema::view::Summary;
 use vatra_store::{Commit, EntryRow, MetaKey, ReadError, Reader};
 use vatra_stream::StoredEvent;
 
@@ -55,7 +56,6 @@ use crate::rows::{IncarnationRow, StateRow, stored_state};
 use crate::strays::{self, stray_row};
 use crate::suppression::{Reason, SuppressedChange, Suppressions, WHOLE_ENTRY};
 use crate::views::{DecodedEntry, Views};
-
 pub use restoration::is_in_grace_period;
 pub use retraction::{QuarantineChange, revoked_log_ends};
 use retraction::{RETRACTED_MAX, RetractionProgress};
@@ -82,7 +82,7 @@ const _: () = assert!(
     CHUNK_CHANGES
         + CHUNK_UNBLOCKED_MAX
         + RETRACTED_MAX
-        + 2 * vatra_model::limits::ENTRY_CHANGES_MAX
+        + 2 * vatra_protocol::limits::ENTRY_CHANGES_MAX
         <= vatra_store::COMMIT_CHANGES_MAX
 );
 

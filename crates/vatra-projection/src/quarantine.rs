@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::change::ActorId;
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::quarantine::{KeptEntries, QuarantineRules, QuarantinedOrigin};
-use vatra_model::{LogId, MemberCode, Seq, codec};
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::quarantine::{KeptEntries, QuarantineRules, QuarantinedOrigin};
+use vatra_protocol::{LogId, MemberCode, Seq, codec};
+use vatra_schema::change::ActorId;
 use vatra_store::{Commit, MetaKey, PageLimits, Reader};
 
 use crate::Result;

@@ -3,8 +3,9 @@
 //! Stream readers skip an event whose entry is unreadable. Once the entry is repaired, all its events are re-emitted,
 //! so that corruption leaves no gap in a subscription (P7 in docs/concepts/guarantees.md).
 
-use vatra_model::view::Summary;
-use vatra_model::{Position, RecordKind};
+use vatra_protocol::Position;
+use vatra_schema::RecordKind;
+use vatra_schema::view::Summary;
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 

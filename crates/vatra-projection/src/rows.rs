@@ -1,7 +1,7 @@
 //! Meta rows that are updated by commits or at startup.
 
-use vatra_model::erasure::{DeletionProgress, ErasureLedger};
-use vatra_model::{Hlc, Incarnation, WallMs, codec};
+use vatra_protocol::erasure::{DeletionProgress, ErasureLedger};
+use vatra_protocol::{Hlc, Incarnation, WallMs, codec};
 use vatra_store::{MetaKey, Reader};
 
 use crate::Result;

@@ -6,10 +6,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use vatra_model::charter::Charter;
-use vatra_model::limits::SUMMARY_BYTES;
-use vatra_model::view::Summary;
-use vatra_model::{KeyId, MemberCode};
+use vatra_protocol::charter::Charter;
+use vatra_protocol::limits::SUMMARY_BYTES;
+use vatra_protocol::{KeyId, MemberCode};
+use vatra_schema::view::Summary;
 use vatra_seal::ContentKey;
 use vatra_store::{Commit, StreamRow};
 

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::entry::{HEADER_LEN, SIGNED_HEADER_LEN};
-use vatra_model::fork::{ForkProof, SignedHeader, stray_log};
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::{EntryHash, LogId, Seq, codec};
+use vatra_protocol::entry::{HEADER_LEN, SIGNED_HEADER_LEN};
+use vatra_protocol::fork::{ForkProof, SignedHeader, stray_log};
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::{EntryHash, LogId, Seq, codec};
 use vatra_replica::{AheadRow, CheckedFork};
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader, Snapshot, StrayRow};
 

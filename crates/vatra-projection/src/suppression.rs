@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::{Mutex, MutexGuard};
-use vatra_model::{LogId, MemberCode, NodeKey, Seq, WallMs, codec};
+use vatra_protocol::{LogId, MemberCode, NodeKey, Seq, WallMs, codec};
 use vatra_record::{RejectReason, SuppressionReason};
 use vatra_store::{ReadError, Snapshot};
 

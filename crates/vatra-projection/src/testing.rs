@@ -5,19 +5,20 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::change::{Create, Edit, IdSeed, Initiator, RecordKind, Seen};
-use vatra_model::charter::{
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
 };
-use vatra_model::foreign::NoFormats;
-use vatra_model::view::{AlertView, View};
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
-    Change, ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Head, Hlc, Incarnation,
-    LogId, MemberCode, Op, Position, Realm, RecordId, Secret, SectionId, Seq, Value, WallMs,
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{
+    ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Head, Hlc, Incarnation, LogId,
+    MemberCode, Position, Realm, RecordId, Secret, Seq, WallMs,
 };
 use vatra_replica::{Batch, LogRow};
+use vatra_schema::change::{Create, Edit, IdSeed, Initiator, RecordKind, Seen};
+use vatra_schema::foreign::NoFormats;
+use vatra_schema::view::{AlertView, View};
+use vatra_schema::{Change, Op, SectionId, Value};
 use vatra_store::{Commit, EntryRow, MemoryDisk, PAGE_ROWS_MAX, Store};
 use vatra_stream::{EventType, StoredEvent};
 

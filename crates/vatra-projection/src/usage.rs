@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::charter::charged_bytes;
-use vatra_model::entry::SIGNED_HEADER_LEN;
-use vatra_model::fork::stray_log;
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::{LogId, Seq, pack};
+use vatra_protocol::charter::charged_bytes;
+use vatra_protocol::entry::SIGNED_HEADER_LEN;
+use vatra_protocol::fork::stray_log;
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::{LogId, Seq, pack};
 use vatra_store::{Commit, PAGE_ROWS_MAX, PageLimits, ReadError, Snapshot};
 
 use crate::Result;

@@ -15,18 +15,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use vatra_model::draft::StoredPart;
-use vatra_model::erasure::{ChangeRef, ErasedRange, Statement};
-use vatra_model::foreign::ForeignFormats;
-use vatra_model::fork::stray_log;
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::pack::Packer;
-use vatra_model::part::PartRef;
-use vatra_model::view::{AlertView, PartView, Summary, View};
-use vatra_model::{
-    Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs,
-};
+use vatra_protocol::erasure::{ChangeRef, ErasedRange, Statement};
+use vatra_protocol::fork::stray_log;
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{ChangeId, Entry, EntryHash, LogId, Position, RecordId, Seq, WallMs};
 use vatra_record::{AuthoredChange, Record};
+use vatra_schema::draft::StoredPart;
+use vatra_schema::foreign::ForeignFormats;
+use vatra_schema::part::PartRef;
+use vatra_schema::view::{AlertView, PartView, Summary, View};
+use vatra_schema::{Change, RecordKind};
 use vatra_seal::{ContentKey, OpenError};
 use vatra_store::{PageLimits, ReadError, Reader, Snapshot, StreamRow};
 use vatra_stream::{Doubt, EventType, Origin, StoredEvent};
@@ -39,7 +38,6 @@ use crate::origins::{OriginInfo, Origins};
 use crate::projector::is_in_grace_period;
 use crate::sealed::is_masked;
 use crate::{ProjectionError, Result};
-
 pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
 pub(crate) use documents::{EditedRecord, SavedRecord};
 use items::ItemCache;
@@ -437,7 +435,7 @@ impl Views {
     pub(crate) fn is_pruned(&self, location: &crate::pending::ChangeLocation) -> bool {
         let ledger = self.origins.erasure_ledger();
         let origin = self.origins.get(&location.log);
-        let has_pruned = |(member, dropped): (_, &vatra_model::erasure::DroppedChanges)| {
+        let has_pruned = |(member, dropped): (_, &vatra_protocol::erasure::DroppedChanges)| {
             dropped
                 .pruned
                 .has_change(location.log, location.seq, location.index)

@@ -1,11 +1,11 @@
 //! Write authorisation, as a pure function of a change, its author and the record's identity.
 
 use thiserror::Error;
-use vatra_model::change::{Create, Edit, IdSeed, RecordKind, SectionId, record_id};
-use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX};
-use vatra_model::part::PartName;
-use vatra_model::schema::SectionSchema;
-use vatra_model::{Audience, MemberCode, RecordId};
+use vatra_protocol::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX};
+use vatra_protocol::{Audience, MemberCode, RecordId};
+use vatra_schema::change::{Create, Edit, IdSeed, RecordKind, SectionId, record_id};
+use vatra_schema::fields::SectionSchema;
+use vatra_schema::part::PartName;
 
 /// Reason for rejecting a change.
 ///

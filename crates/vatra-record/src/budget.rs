@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::MemberCode;
-use vatra_model::limits::{SECTION_BYTES_MAX, SECTION_HISTORY_MAX, SECTION_WARNING_PERCENT};
+use vatra_protocol::MemberCode;
+use vatra_protocol::limits::{SECTION_BYTES_MAX, SECTION_HISTORY_MAX, SECTION_WARNING_PERCENT};
 
 use crate::effect::KeyHash;
 use crate::graph::{Graph, Node};

@@ -1,9 +1,9 @@
 //! Maps operations to their effect under the schema's merge rules.
 
-use vatra_model::Sha256;
-use vatra_model::change::{Op, TLP, Value};
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
+use vatra_protocol::Sha256;
+use vatra_schema::change::{Op, TLP, Value};
+use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::fields::{Join, Rule, SectionSchema, SetJoin};
 
 /// Address of a value in a section: a register or a set element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,9 +9,10 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use vatra_model::change::{ActorId, Initiator};
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::{ChangeId, Hlc, MemberCode, Sha256, Value, WallMs};
+use vatra_protocol::{ChangeId, Hlc, MemberCode, Sha256, WallMs};
+use vatra_schema::Value;
+use vatra_schema::change::{ActorId, Initiator};
+use vatra_schema::enums::{AlertStatus, Tlp};
 
 use crate::budget::Usage;
 use crate::effect::KeyHash;

@@ -6,12 +6,12 @@
 //! documents that each replica builds itself, so it never parses any bytes.
 //!
 //! This crate performs no I/O and reads no clock. `vatra-replica` authenticates changes, `vatra-store` persists them,
-//! and [`vatra_model::draft`] validates client input.
+//! and [`vatra_schema::draft`] validates client input.
 //!
 //! # Merge rules
 //!
 //! Each field is a multi-value register that retains all concurrent values. The rule for the field in
-//! [`vatra_model::schema`] selects the value to show, and the view lists the concurrent values as a conflict.
+//! [`vatra_schema::fields`] selects the value to show, and the view lists the concurrent values as a conflict.
 //!
 //! | Rule | Example fields |
 //! |---|---|
@@ -41,9 +41,10 @@
 //! # Example
 //!
 //! ```
-//! use vatra_model::change::{Initiator, Seen};
-//! use vatra_model::draft::AlertDraft;
-//! use vatra_model::{Change, ChangeId, Edit, Hlc, MemberCode, NodeKey, Op, SectionId, Value, record_id};
+//! use vatra_schema::change::{Initiator, Seen};
+//! use vatra_schema::draft::AlertDraft;
+//! use vatra_protocol::{ChangeId, Hlc, MemberCode, NodeKey};
+//! use vatra_schema::{Change, Edit, Op, SectionId, Value, record_id};
 //! use vatra_record::{AuthoredChange, Record};
 //!
 //! let author: MemberCode = "UA".parse()?;

@@ -12,12 +12,13 @@ mod response;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::change::{ISSUED_AT, IdSeed, MODIFIED_AT, RecordKind, Value, wall_time};
-use vatra_model::schema::SectionSchema;
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::time::WallMs;
-use vatra_model::view::{MergedFields, View, WallUs};
-use vatra_model::{ChangeId, Hlc, RecordId, SectionId, Sha256};
+use vatra_protocol::time::WallMs;
+use vatra_protocol::{ChangeId, Hlc, RecordId, Sha256};
+use vatra_schema::SectionId;
+use vatra_schema::change::{ISSUED_AT, IdSeed, MODIFIED_AT, RecordKind, Value, wall_time};
+use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::fields::SectionSchema;
+use vatra_schema::view::{MergedFields, View, WallUs};
 
 use crate::authority::Identity;
 use crate::effect::FieldKey;

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use thiserror::Error;
-use vatra_model::change::{Change, Create, Edit, Initiator, Op, Seen, TLP, Value};
-use vatra_model::draft::StoredPart;
-use vatra_model::limits::SECTION_WARNING_PERCENT;
-use vatra_model::schema::SectionSchema;
-use vatra_model::view::View;
-use vatra_model::{Audience, ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId, SectionId};
+use vatra_protocol::limits::SECTION_WARNING_PERCENT;
+use vatra_protocol::{Audience, ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId};
+use vatra_schema::SectionId;
+use vatra_schema::change::{Change, Create, Edit, Initiator, Op, Seen, TLP, Value};
+use vatra_schema::draft::StoredPart;
+use vatra_schema::fields::SectionSchema;
+use vatra_schema::view::View;
 
 use crate::authority::{self, Identity, RejectReason};
 use crate::effect::{ChangeKind, assigned_label};

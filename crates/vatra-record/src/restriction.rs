@@ -4,10 +4,11 @@
 //! whom a stricter label excludes, and stop acting on a record that its owner has ended. Restrictions are kept outside the
 //! causal graph, so they need no dependencies, and local edits do not claim to have seen the withheld change.
 
-use vatra_model::schema::SectionSchema;
-use vatra_model::schema::enums::{AlertStatus, ContactStatus, Tlp};
-use vatra_model::view::View;
-use vatra_model::{Change, ChangeId, SectionId};
+use vatra_protocol::ChangeId;
+use vatra_schema::enums::{AlertStatus, ContactStatus, Tlp};
+use vatra_schema::fields::SectionSchema;
+use vatra_schema::view::View;
+use vatra_schema::{Change, SectionId};
 
 use crate::authority::{self, Identity};
 use crate::effect::{ChangeKind, assigned_label, assigned_status, ends};

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use vatra_model::change::{ActorId, Edit, Initiator, Op, Seen, Value};
-use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_SEEN_MAX, PENDING_CHANGES_MAX};
-use vatra_model::schema::SectionSchema;
-use vatra_model::schema::alert_elements::SourceState;
-use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey};
+use vatra_protocol::limits::{CHANGE_DEPS_MAX, CHANGE_SEEN_MAX, PENDING_CHANGES_MAX};
+use vatra_protocol::{ChangeId, Hlc, MemberCode, NodeKey};
+use vatra_schema::alert_elements::SourceState;
+use vatra_schema::change::{ActorId, Edit, Initiator, Op, Seen, Value};
+use vatra_schema::fields::SectionSchema;
 
 use crate::budget::Usage;
 use crate::effect::{

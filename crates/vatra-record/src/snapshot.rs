@@ -12,11 +12,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use thiserror::Error;
-use vatra_model::change::{ActorId, Change, Edit, IdSeed, Initiator, RecordKind};
-use vatra_model::exercise::Exercise;
-use vatra_model::limits::PENDING_CHANGES_MAX;
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::{Audience, ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId, WallMs};
+use vatra_protocol::exercise::Exercise;
+use vatra_protocol::limits::PENDING_CHANGES_MAX;
+use vatra_protocol::{Audience, ChangeId, Hlc, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_schema::SectionId;
+use vatra_schema::change::{ActorId, Change, Edit, IdSeed, Initiator, RecordKind};
+use vatra_schema::enums::{AlertStatus, Tlp};
 
 use crate::authority::Identity;
 use crate::budget::Usage;

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::SectionId;
-use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, TLP, Value};
-use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
+use vatra_schema::SectionId;
+use vatra_schema::change::{ISSUED_AT, MODIFIED_AT, Op, TLP, Value};
+use vatra_schema::fields::{Join, Rule, SectionSchema, SetJoin};
 
 use crate::effect::{ChangeKind, Effect, FieldKey, KeyHash, assigned_label, digest, effect_of};
 use crate::graph::{Node, Precedence};

@@ -15,8 +15,9 @@ mod three_way;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::schema::{Join, NOTE_BYTES_MAX, Rule, SectionSchema, check};
-use vatra_model::{MemberCode, Value};
+use vatra_protocol::MemberCode;
+use vatra_schema::fields::{Join, NOTE_BYTES_MAX, Rule, SectionSchema};
+use vatra_schema::{Value, check};
 
 use self::ancestry::Ancestry;
 pub(crate) use self::paragraphs::Fingerprint;

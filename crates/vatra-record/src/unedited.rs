@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::change::{Create, RecordKind, SectionId};
-use vatra_model::schema::SectionSchema;
-use vatra_model::view::View;
-use vatra_model::{ChangeId, Hlc, MemberCode, RecordId};
+use vatra_protocol::{ChangeId, Hlc, MemberCode, RecordId};
+use vatra_schema::change::{Create, RecordKind, SectionId};
+use vatra_schema::fields::SectionSchema;
+use vatra_schema::view::View;
 
 use crate::authority::Identity;
 use crate::effect::{ChangeKind, Effect, assigned_label, assigned_status, effect_of};

@@ -8,8 +8,8 @@ mod stranded;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::wire::Message;
-use vatra_model::{CheckedEntry, Class, LogId, MonoMs, NodeKey};
+use vatra_protocol::wire::Message;
+use vatra_protocol::{CheckedEntry, Class, LogId, MonoMs, NodeKey};
 
 use crate::gossip::{Cost, Topology};
 use crate::input::{Effect, Now};
@@ -17,7 +17,6 @@ use crate::log::Logs;
 use crate::peer::{Peer, Peers};
 use crate::replica::Replica;
 use crate::writes::Ingress;
-
 pub(crate) use flash::{RecentFlash, SecondRouteBudget};
 pub use stranded::UNSOLICITED;
 pub(crate) use stranded::{StrandedEntries, StrandedProgress};

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::wire::PULSE_AHEAD_MAX;
-use vatra_model::{LogId, MemberCode, NodeKey};
+use vatra_protocol::wire::PULSE_AHEAD_MAX;
+use vatra_protocol::{LogId, MemberCode, NodeKey};
 
 use crate::{Now, Replica};
 

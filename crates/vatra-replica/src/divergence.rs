@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use vatra_model::wire::StateDigest;
-use vatra_model::{MonoMs, NodeKey, Sha256};
+use vatra_protocol::wire::StateDigest;
+use vatra_protocol::{MonoMs, NodeKey, Sha256};
 
 use crate::{Now, Replica};
 

@@ -19,14 +19,13 @@ mod urgent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::{CheckedEntry, LogId, MonoMs, NodeKey};
+use vatra_protocol::{CheckedEntry, LogId, MonoMs, NodeKey};
 
 use crate::gossip::Beacons;
 use crate::log::Logs;
 use crate::peer::{Peer, Peers};
 use crate::replica::Replica;
 use crate::trust::Trust;
-
 use planner::FetchState;
 pub(crate) use planner::{accepted_height, is_growing};
 use rate::IngestRates;

@@ -4,16 +4,15 @@ mod bisection;
 mod detector;
 mod strays;
 
-pub(crate) use self::detector::HeaderQuery;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::{CheckedEntry, EntryHash, LogId};
+use vatra_protocol::{CheckedEntry, EntryHash, LogId};
 
+pub(crate) use self::detector::HeaderQuery;
 use crate::log::Logs;
 use crate::peer::Peers;
 use crate::replica::Replica;
-
 use bisection::ForkBisections;
 use detector::HeaderLookup;
 pub(crate) use detector::{PAIR, REOPENED_PAGE};

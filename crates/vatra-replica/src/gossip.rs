@@ -7,7 +7,7 @@ mod relay;
 mod schedule;
 mod topology;
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::identity::Identity;
 use crate::input::Now;
@@ -15,7 +15,6 @@ use crate::log::Logs;
 use crate::peer::{Peer, Peers};
 use crate::replica::Replica;
 use crate::trust::Trust;
-
 pub(crate) use beacons::{Beacons, KnownBeacon};
 use schedule::BeaconSchedule;
 pub use topology::Cost;

@@ -1,10 +1,10 @@
 //! Node identity: signing keys, the current incarnation and its log, and the hybrid logical clock (HLC).
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Charter;
-use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
-use vatra_model::wire::{Hello, LogDescriptor, PROTOCOL_VERSION};
-use vatra_model::{
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::Charter;
+use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
+use vatra_protocol::wire::{Hello, LogDescriptor, PROTOCOL_VERSION};
+use vatra_protocol::{
     CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, MonoMs,
     NodeKey, Realm, Secret, Seq, WallMs,
 };

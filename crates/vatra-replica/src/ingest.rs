@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{CheckedEntry, Class, LogId, NodeKey};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{CheckedEntry, Class, LogId, NodeKey};
 
 use crate::fetch::accepted_height;
 use crate::input::{Effect, Event, IncarnationReason, Now, Reject};

@@ -3,18 +3,17 @@
 use core::net::SocketAddr;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use vatra_seal::Readers;
 
-use vatra_model::wire::{Message, Want};
-use vatra_model::{
+use vatra_protocol::wire::{Message, Want};
+use vatra_protocol::{
     CheckedEntry, Class, EntryHash, ForkProof, LogId, MonoMs, NodeKey, Seq, SignedHeader, WallMs,
 };
+use vatra_seal::Readers;
 
 use crate::gossip::Cost;
 use crate::log::{AheadRow, CheckedFork, LogRow};
-use crate::trust::{CheckedBeacon, CheckedLog};
-
 pub use crate::rejection::Reject;
+use crate::trust::{CheckedBeacon, CheckedLog};
 
 /// The current time, as read from the driver's two clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,14 +108,14 @@ pub enum Input {
     /// Changes the local state of statements. The next batch stores the result.
     UpdateStatements {
         /// Statements whose grace period has ended.
-        due: BTreeSet<vatra_model::ChangeId>,
+        due: BTreeSet<vatra_protocol::ChangeId>,
         /// Statements to forget, because their entries are lost and equal statements have been signed.
-        replaced: BTreeSet<vatra_model::ChangeId>,
+        replaced: BTreeSet<vatra_protocol::ChangeId>,
     },
     /// Sets the entries whose deleted bytes are needed again, and requests some of them from every peer. Advertised
     /// heights do not change.
     Refetch {
-        missing: vatra_model::erasure::Pruned,
+        missing: vatra_protocol::erasure::Pruned,
     },
     /// Time has passed. The driver must deliver an input no later than [`crate::Replica::deadline`].
     Tick,
@@ -164,7 +163,7 @@ pub enum Effect {
         /// The sequence number and hash of each stray. All of them are durable.
         items: Vec<(u64, EntryHash)>,
     },
-    /// Respond to a [`vatra_model::wire::Message::Probe`] with the signed header at `seq`.
+    /// Respond to a [`vatra_protocol::wire::Message::Probe`] with the signed header at `seq`.
     ServeHeader { peer: NodeKey, log: LogId, seq: u64 },
     /// Read signed headers of a log from the store, skipping gaps, and report them with [`Input::HeadersLoaded`].
     LoadHeaders {
@@ -223,7 +222,7 @@ pub struct Batch {
     /// Whether `entries` is non-empty and this node has just signed all of them. Such entries exist nowhere else, so
     /// they cannot arrive again if the batch is not stored.
     pub is_just_signed: bool,
-    /// Hashes of the entries that are strays. They are stored under [`vatra_model::fork::stray_log`].
+    /// Hashes of the entries that are strays. They are stored under [`vatra_protocol::fork::stray_log`].
     pub strays: BTreeSet<EntryHash>,
     /// Hashes of the entries that replace corrupt copies. Only their rows are rewritten.
     pub repaired: BTreeSet<EntryHash>,
@@ -237,11 +236,11 @@ pub struct Batch {
     /// The encoded charter, if a newer one was installed.
     pub charter: Option<Vec<u8>>,
     /// The complete erasure and pruning state, if it has changed.
-    pub removals: Option<vatra_model::erasure::ErasureLedger>,
+    pub removals: Option<vatra_protocol::erasure::ErasureLedger>,
     /// A new incarnation, with its start time and the reason for it.
-    pub incarnation: Option<(vatra_model::Incarnation, WallMs, IncarnationReason)>,
+    pub incarnation: Option<(vatra_protocol::Incarnation, WallMs, IncarnationReason)>,
     /// The highest hybrid logical clock (HLC) timestamp issued or observed.
-    pub hlc: vatra_model::Hlc,
+    pub hlc: vatra_protocol::Hlc,
 }
 
 /// A state change that is of interest to operators.
@@ -266,7 +265,7 @@ pub enum Event {
     InvalidStatement {
         log: LogId,
         seq: Seq,
-        reason: vatra_model::erasure::InvalidStatement,
+        reason: vatra_protocol::erasure::InvalidStatement,
     },
     /// The origin of a log was proved to have equivocated. The trunk of the log ends before `seq`.
     Forked { log: LogId, seq: u64 },
@@ -281,7 +280,7 @@ pub enum Event {
     ForkCheckDropped { log: LogId },
     /// This node started a new incarnation and writes to new logs from now on.
     NewIncarnation {
-        incarnation: vatra_model::Incarnation,
+        incarnation: vatra_protocol::Incarnation,
         reason: IncarnationReason,
     },
     /// A newer charter was installed.

@@ -40,9 +40,9 @@
 //! A single node publishes a change, which is acknowledged only after the write:
 //!
 //! ```
-//! use vatra_model::certificate::NodeCertificate;
-//! use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
-//! use vatra_model::{Class, Hlc, Incarnation, MemberCode, MonoMs, Secret, WallMs};
+//! use vatra_protocol::certificate::NodeCertificate;
+//! use vatra_protocol::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
+//! use vatra_protocol::{Class, Hlc, Incarnation, MemberCode, MonoMs, Secret, WallMs};
 //! use vatra_replica::{Effect, Input, Now, Replica, ReplicaConfig, Restored};
 //!
 //! // A federation with one member. Real keys and seeds must be random.

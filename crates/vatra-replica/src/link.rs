@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::AdmitError;
-use vatra_model::entry::EntryError;
-use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
-use vatra_model::wire::{EntriesFrame, LogDescriptor, Run};
-use vatra_model::{CheckedEntry, Entry, LogId, NodeKey, Seq};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::AdmitError;
+use vatra_protocol::entry::EntryError;
+use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
+use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Run};
+use vatra_protocol::{CheckedEntry, Entry, LogId, NodeKey, Seq};
 
 use crate::input::Reject;
 use crate::trust::{CheckedLog, Trust};

@@ -13,17 +13,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
-use vatra_model::charter::MemberRole;
-use vatra_model::erasure::{ChangeRef, DroppedChanges, ErasureLedger};
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
+use vatra_protocol::charter::MemberRole;
+use vatra_protocol::erasure::{ChangeRef, DroppedChanges, ErasureLedger};
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{
     CheckedEntry, EntryHash, Frontier, Head, LogId, MemberCode, NodeKey, Seq, SeqRange,
     SignedHeader,
 };
 
 use crate::input::Batch;
 use crate::trust::CheckedLog;
-
 pub(crate) use append::InsertOutcome;
 pub use fork::CheckedFork;
 pub(crate) use fork::Fork;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use vatra_model::CheckedEntry;
+use vatra_protocol::CheckedEntry;
 
 use crate::gossip::KnownBeacon;
 use crate::log::LogState;

@@ -13,13 +13,12 @@ mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::wire::{Hello, Message, Want};
-use vatra_model::{LogId, MonoMs, NodeKey};
+use vatra_protocol::wire::{Hello, Message, Want};
+use vatra_protocol::{LogId, MonoMs, NodeKey};
 
 use crate::broadcast::StrandedProgress;
 use crate::gossip::Cost;
 use crate::input::{Effect, Now};
-
 pub(crate) use cache::BeaconVersion;
 use cache::PeerCache;
 use heights::ReportedHeights;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use vatra_model::charter::{MemberRole, charged_bytes};
-use vatra_model::control::LogOpen;
-use vatra_model::erasure::Statement;
-use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_model::{Class, KeyRef, LogId, MonoMs, Seq};
+use vatra_protocol::charter::{MemberRole, charged_bytes};
+use vatra_protocol::control::LogOpen;
+use vatra_protocol::erasure::Statement;
+use vatra_protocol::limits::{CHANGE_BYTES_MAX, ENTRY_CHANGES_MAX};
+use vatra_protocol::{Class, KeyRef, LogId, MonoMs, Seq};
 use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
 
 use crate::Workers;
@@ -377,7 +377,7 @@ impl Replica {
     }
 
     /// Sets the logs that entry 0 names if the next flush opens this node's log. They must be sorted, and at most
-    /// [`vatra_model::limits::PREDECESSORS_MAX`].
+    /// [`vatra_protocol::limits::PREDECESSORS_MAX`].
     pub fn set_predecessors(&mut self, predecessors: Vec<(LogId, u64)>) {
         self.writes.outbox.predecessors = predecessors;
     }

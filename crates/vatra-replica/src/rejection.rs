@@ -1,9 +1,9 @@
 //! Reasons for rejecting input from a peer or a file.
 
 use thiserror::Error;
-use vatra_model::charter::AdmitError;
-use vatra_model::fork::ForkError;
-use vatra_model::{EntryError, LogId};
+use vatra_protocol::charter::AdmitError;
+use vatra_protocol::fork::ForkError;
+use vatra_protocol::{EntryError, LogId};
 
 /// The reason why a message, entry, log or charter was rejected. The rejected item does not change the replicated
 /// state.

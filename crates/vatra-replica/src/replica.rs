@@ -1,9 +1,9 @@
 //! The [`Replica`] state machine: construction, input dispatch and timers.
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Charter;
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::Charter;
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{
     EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MonoMs, Secret, Seq, WallMs,
 };
 

@@ -1,6 +1,6 @@
 //! Deterministic pseudo-random numbers, derived from a seed that the driver supplies.
 
-use vatra_model::Sha256;
+use vatra_protocol::Sha256;
 
 /// A deterministic pseudo-random number generator (SHA-256 in counter mode).
 #[derive(Clone, Debug)]

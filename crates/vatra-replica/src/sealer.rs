@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::pack::Packer;
-use vatra_model::{LogId, Seq};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{LogId, Seq};
 use vatra_seal::{ContentKey, Readers};
 
 use crate::Workers;

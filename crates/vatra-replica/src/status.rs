@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::limits::SOFTWARE_BYTES_MAX;
-use vatra_model::{Head, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Seq, WallMs};
+use vatra_protocol::limits::SOFTWARE_BYTES_MAX;
+use vatra_protocol::{Head, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Seq, WallMs};
 
 use crate::gossip::Cost;
 use crate::input::Now;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{AdmitError, Charter, MemberRole, Writer};
-use vatra_model::wire::{Beacon, LogDescriptor, SignedBeacon, SignedPulse};
-use vatra_model::{ForkProof, InjectedScheme, LogId, MemberCode, NodeKey, Public, VerifyError};
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{AdmitError, Charter, MemberRole, Writer};
+use vatra_protocol::wire::{Beacon, LogDescriptor, SignedBeacon, SignedPulse};
+use vatra_protocol::{ForkProof, InjectedScheme, LogId, MemberCode, NodeKey, Public, VerifyError};
 
 use crate::input::Reject;
 use crate::log::CheckedFork;
@@ -171,7 +171,7 @@ impl Trust {
         }
 
         let public = self.public(&key).map_err(|source| {
-            AdmitError::Certificate(vatra_model::certificate::CertificateError::Verify {
+            AdmitError::Certificate(vatra_protocol::certificate::CertificateError::Verify {
                 member: signed.certificate().member,
                 source,
             })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::{CheckedEntry, LogId, MonoMs, NodeKey};
+use vatra_protocol::{CheckedEntry, LogId, MonoMs, NodeKey};
 
 use crate::input::{Batch, Effect, Event, IncarnationReason, Now, RestoredLog};
 use crate::publish::{Outbox, SignedPublication};

@@ -8,7 +8,7 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::{hkdf, hmac};
 use subtle::ConstantTimeEq;
 use thiserror::Error;
-use vatra_model::limits::CHANGE_BYTES_MAX;
+use vatra_protocol::limits::CHANGE_BYTES_MAX;
 use zeroize::Zeroizing;
 
 const FORMAT_VERSION: u8 = 1;

@@ -5,11 +5,11 @@ use std::fmt;
 use std::iter::repeat;
 
 use thiserror::Error;
-use vatra_model::charter::SealingPublicKey;
-use vatra_model::control::KeyAnnouncement;
-use vatra_model::limits::{CHANGE_BYTES_MAX, MEMBERS_MAX};
-use vatra_model::pack::Packer;
-use vatra_model::{Entry, EntryHeader, KeyId, KeyRef, LogId, MemberCode, Realm, Seq};
+use vatra_protocol::charter::SealingPublicKey;
+use vatra_protocol::control::KeyAnnouncement;
+use vatra_protocol::limits::{CHANGE_BYTES_MAX, MEMBERS_MAX};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{Entry, EntryHeader, KeyId, KeyRef, LogId, MemberCode, Realm, Seq};
 use zeroize::Zeroizing;
 
 use crate::cipher::{Cipher, OpenError, PLAIN_BYTES_MAX, mac};

@@ -5,7 +5,7 @@
 
 use std::io::{self, Read, Write};
 
-use vatra_model::charter::SealingPublicKey;
+use vatra_protocol::charter::SealingPublicKey;
 
 use crate::keys::{self, ENC_BYTES, Receiver, SealingKeys, Sender};
 

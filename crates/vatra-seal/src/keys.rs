@@ -11,7 +11,7 @@ use hpke::kdf::HkdfSha256;
 use hpke::kem::XWing;
 use hpke::rand_core::{TryCryptoRng, TryRng};
 use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable};
-use vatra_model::charter::SealingPublicKey;
+use vatra_protocol::charter::SealingPublicKey;
 use zeroize::Zeroizing;
 
 use crate::cipher::{Cipher, mac};

@@ -26,8 +26,8 @@
 //! # Example
 //!
 //! ```
-//! use vatra_model::pack::Packer;
-//! use vatra_model::{Audience, Class, Entry, EntryDraft, EntryHash, Hlc, LogId, MemberCode, Secret, Seq};
+//! use vatra_protocol::pack::Packer;
+//! use vatra_protocol::{Audience, Class, Entry, EntryDraft, EntryHash, Hlc, LogId, MemberCode, Secret, Seq};
 //! use vatra_seal::{ContentKey, Readers, SealingKeys, public_key};
 //!
 //! // Real secrets and seeds must come from a secure random number generator.

@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use vatra_model::charter::{Charter, SealingPublicKey};
-use vatra_model::exercise::Exercise;
-use vatra_model::{Audience, MemberCode};
+use vatra_protocol::charter::{Charter, SealingPublicKey};
+use vatra_protocol::exercise::Exercise;
+use vatra_protocol::{Audience, MemberCode};
 
 use crate::keys;
 

@@ -5,11 +5,11 @@ use std::io::{Read, Write};
 use hpke::kem::XWing;
 use hpke::{Deserializable, Kem, Serializable};
 use proptest::prelude::*;
-use vatra_model::charter::SealingPublicKey;
-use vatra_model::control::KeyAnnouncement;
-use vatra_model::limits::MEMBERS_MAX;
-use vatra_model::pack::Packer;
-use vatra_model::{
+use vatra_protocol::charter::SealingPublicKey;
+use vatra_protocol::control::KeyAnnouncement;
+use vatra_protocol::limits::MEMBERS_MAX;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{
     Audience, Class, Entry, EntryDraft, EntryHash, Hlc, LogId, MemberCode, Realm, Secret, Seq,
 };
 use zeroize::Zeroizing;

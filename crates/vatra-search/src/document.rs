@@ -7,11 +7,11 @@ use tantivy::schema::{
     BytesOptions, Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions,
 };
 use vatra_formats::indicators::observables;
-use vatra_model::MemberCode;
-use vatra_model::observable::Observable;
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::schema::response_elements::Sighting;
-use vatra_model::view::AlertView;
+use vatra_protocol::MemberCode;
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::observable::Observable;
+use vatra_schema::response_elements::Sighting;
+use vatra_schema::view::AlertView;
 
 use crate::terms::{LENGTH_MARKER_BYTES, containers, encode, encode_link, network_of};
 use crate::words::normalize;

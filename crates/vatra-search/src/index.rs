@@ -10,7 +10,7 @@ use tantivy::directory::{Directory, RamDirectory};
 use tantivy::indexer::{IndexWriterOptions, LogMergePolicy, NoMergePolicy};
 use tantivy::{IndexReader, IndexSettings, IndexWriter, ReloadPolicy, TantivyError, Term};
 use thiserror::Error;
-use vatra_model::view::AlertView;
+use vatra_schema::view::AlertView;
 
 use crate::directory::FileDirectory;
 use crate::{Searcher, document, words};

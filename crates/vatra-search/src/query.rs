@@ -2,7 +2,7 @@
 //!
 //! tantivy's parser rejects apostrophes, URLs and IPv6 addresses, so queries are built directly.
 
-use vatra_model::RecordId;
+use vatra_protocol::RecordId;
 
 use crate::{Value, words};
 

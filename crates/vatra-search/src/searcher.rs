@@ -14,7 +14,7 @@ use tantivy::query::{
 };
 use tantivy::schema::{Field, IndexRecordOption};
 use tantivy::{DocId, DocSet as _, InvertedIndexReader, SegmentReader, TERMINATED, Term};
-use vatra_model::observable::Observable;
+use vatra_schema::observable::Observable;
 
 use crate::document::{
     CONTAINERS, CONTEXT, KEY, KEY_NAME, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified,

@@ -7,8 +7,8 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use vatra_model::RecordId;
-use vatra_model::observable::{Observable, endpoint};
+use vatra_protocol::RecordId;
+use vatra_schema::observable::{Observable, endpoint};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// How an indicator relates to a value that is looked up, from the closest relation to the most distant.

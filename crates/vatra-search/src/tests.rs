@@ -3,8 +3,8 @@ use std::fs;
 
 use proptest::prelude::*;
 use serde_json::json;
-use vatra_model::observable::Observable;
-use vatra_model::view::{AlertView, View};
+use vatra_schema::observable::Observable;
+use vatra_schema::view::{AlertView, View};
 
 use super::*;
 

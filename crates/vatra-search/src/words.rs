@@ -5,7 +5,7 @@
 
 use tantivy::tokenizer::{AsciiFoldingFilter, TextAnalyzer, WhitespaceTokenizer};
 use unicode_normalization::UnicodeNormalization;
-use vatra_model::observable::refang;
+use vatra_schema::observable::refang;
 
 /// Length in bytes after which a word is truncated. A SHA-512 hash fits.
 const WORD_BYTES_MAX: usize = 128;

@@ -4,7 +4,7 @@ use lettre::message::Mailbox;
 use url::Url;
 use vatra_egress::address::host;
 use vatra_egress::allowlist::Destination;
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 
 use crate::config::{SinkConfig, SinkKind, checked_url, own_proxy};
 use crate::proxy::Proxy;

@@ -4,8 +4,8 @@ use url::Url;
 use vatra_api_types::SinkPreset;
 pub use vatra_api_types::{SinkConfig, SinkKind};
 use vatra_egress::address::{has_credentials, is_loopback};
-use vatra_model::FieldError;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::FieldError;
+use vatra_schema::enums::Tlp;
 
 /// Parses the URL, and checks that it and the other settings are valid for this kind of sink.
 pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, FieldError> {

@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 use url::Url;
 use vatra_egress::address::{first_private, host};
 use vatra_egress::tls::ServerSettings;
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 
 use crate::config::{SinkConfig, checked_url, is_encrypted};
 

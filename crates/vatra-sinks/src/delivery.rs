@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 pub use vatra_api_types::Failure;
 use vatra_api_types::SinkPreset;
-use vatra_model::pacing::Backoff;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{Class, FieldError, Position, RecordId, WallMs};
+use vatra_protocol::pacing::Backoff;
+use vatra_protocol::{Class, FieldError, Position, RecordId, WallMs};
+use vatra_schema::enums::Tlp;
 use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 
 use crate::config::{SinkConfig, SinkKind};

@@ -10,8 +10,8 @@ use lettre::transport::smtp::client::{
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use url::Url;
 use vatra_egress::address::host;
-use vatra_model::FieldError;
-use vatra_model::schema::alert_text::AlertText;
+use vatra_protocol::FieldError;
+use vatra_schema::alert_text::AlertText;
 
 use crate::config::SinkConfig;
 use crate::defang::defang;

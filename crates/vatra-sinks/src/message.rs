@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
-use vatra_model::RecordId;
+use vatra_protocol::RecordId;
 use vatra_stream::EncodedEvent;
 
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.

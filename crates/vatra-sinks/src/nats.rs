@@ -2,7 +2,7 @@
 
 use async_nats::{Client, ConnectOptions, HeaderMap};
 use serde_json::Value;
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;

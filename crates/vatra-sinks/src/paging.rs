@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{AttentionItem, AttentionKind, Failure, OnShift, TestPage};
-use vatra_model::{RecordId, WallMs};
+use vatra_protocol::{RecordId, WallMs};
 use vatra_stream::Origin;
 
 use self::content::Composer;

@@ -4,7 +4,7 @@ use url::Url;
 use vatra_egress::address::is_loopback;
 use vatra_egress::proxy::{ProxyConfig, ProxyVariables, open_tunnel};
 use vatra_egress::tls::ServerSettings;
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 
 use crate::config::{SinkConfig, is_encrypted, own_proxy};
 use crate::connect::{Endpoint, Stream, check_public};

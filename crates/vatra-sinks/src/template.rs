@@ -7,7 +7,7 @@ use minijinja::{Environment, ErrorKind, UndefinedBehavior};
 use serde::de::IgnoredAny;
 use serde_json::json;
 use vatra_api_types::{SinkConfig, SinkPreset};
-use vatra_model::{FieldError, WallMs};
+use vatra_protocol::{FieldError, WallMs};
 
 use crate::defang::{chat, defang};
 use crate::message::Envelope;

@@ -13,7 +13,7 @@ use url::Position;
 use vatra_api_types::SinkPreset;
 use vatra_egress::address::{host, is_public};
 use vatra_egress::proxy::ProxyVariables;
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;

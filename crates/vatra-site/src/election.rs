@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::messages::{Request, Response};
 use crate::site::Shared;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
-use vatra_model::{WallMs, codec};
+use vatra_protocol::{WallMs, codec};
 
 use crate::site::Host;
 use crate::state::{Changes, Command, Outcome, SiteState};

@@ -25,7 +25,7 @@
 //! Every node applies the committed commands to its own [`SiteState`], so an alert never has two claimants:
 //!
 //! ```
-//! use vatra_model::{RecordId, WallMs};
+//! use vatra_protocol::{RecordId, WallMs};
 //! use vatra_site::{Command, Outcome, SiteState, TimeBounds};
 //!
 //! let claim = |by: &str| Command::Claim {

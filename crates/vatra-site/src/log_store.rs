@@ -11,8 +11,8 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use vatra_model::Incarnation;
-use vatra_model::codec::{self, DecodeError};
+use vatra_protocol::Incarnation;
+use vatra_protocol::codec::{self, DecodeError};
 
 use crate::messages::{Entry, LogId, Types, Vote};
 use crate::site::Host;

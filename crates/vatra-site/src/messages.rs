@@ -11,7 +11,7 @@ use openraft::type_config::alias::{
     EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
 use serde::{Deserialize, Serialize};
-use vatra_model::{NodeKey, WallMs};
+use vatra_protocol::{NodeKey, WallMs};
 
 use crate::election::Offers;
 use crate::snapshot_transfer::Chunk;

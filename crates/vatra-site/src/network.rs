@@ -13,7 +13,7 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use vatra_model::{NodeKey, codec};
+use vatra_protocol::{NodeKey, codec};
 
 use crate::messages::{Node, Packet, Request, Response, Snapshot, Types, Vote};
 use crate::site::Host;

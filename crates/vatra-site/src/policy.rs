@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use vatra_model::{NodeKey, codec};
+use vatra_protocol::{NodeKey, codec};
 
 use crate::messages::Packet;
 use crate::site::Shared;

@@ -11,7 +11,7 @@ use thiserror::Error;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use vatra_model::{Incarnation, NodeKey, WallMs, codec};
+use vatra_protocol::{Incarnation, NodeKey, WallMs, codec};
 
 use crate::election::{self, Deliverer, Election};
 use crate::ledger::{self, Ledger, SavedLedger};

@@ -12,12 +12,12 @@ mod tests;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use vatra_model::{RecordId, WallMs};
+pub use vatra_protocol::quarantine::{QuarantineRule, QuarantinedOrigin};
+use vatra_protocol::{RecordId, WallMs};
 
 pub(crate) use self::merge::{Changes, Scope};
 pub use self::quarantine::QUARANTINES_MAX;
 pub use self::revocations::{REVOKED_PEOPLE_MAX, REVOKED_TOKENS_MAX, Revocations};
-pub use vatra_model::quarantine::{QuarantineRule, QuarantinedOrigin};
 
 /// Duration of a claim unless it is renewed, in milliseconds: one 12-hour shift.
 pub const CLAIM_MS: u64 = 12 * 3_600_000;
@@ -38,7 +38,7 @@ pub const REPORT_BYTES_MAX: usize = 6 * 1024;
 /// Maximum length of the name of a claimant, node or subscription, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum size of each of the two cursors in a [`StreamPosition`], in bytes.
-pub const CURSOR_BYTES_MAX: usize = vatra_model::limits::SITE_CURSOR_BYTES_MAX;
+pub const CURSOR_BYTES_MAX: usize = vatra_protocol::limits::SITE_CURSOR_BYTES_MAX;
 
 /// A time-limited assignment (lease) of an alert to one person or desk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use vatra_model::codec;
+use vatra_protocol::codec;
 
 use crate::ledger::Ledger;
 use crate::log_store::{SNAPSHOT, write};

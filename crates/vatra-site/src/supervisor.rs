@@ -12,7 +12,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{InitializeError, RaftError};
 use openraft::{ChangeMembers, Config, Raft, RaftMetrics, SnapshotPolicy};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
-use vatra_model::{Incarnation, NodeKey};
+use vatra_protocol::{Incarnation, NodeKey};
 
 use crate::log_store::{self, LogStore, PersistentState, RaftIdentity};
 use crate::messages::{MemberStatus, Node, Request, Response, Types};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use vatra_model::wire::SITE_BYTES_MAX;
-use vatra_model::{Incarnation, NodeKey, RecordId, WallMs};
+use vatra_protocol::wire::SITE_BYTES_MAX;
+use vatra_protocol::{Incarnation, NodeKey, RecordId, WallMs};
 
 use crate::{
     Command, Deliverer, Host, NoMajority, Outcome, Row, RowChange, SavedLedger, Sibling, Site,

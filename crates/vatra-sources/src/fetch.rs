@@ -18,7 +18,7 @@ use vatra_egress::address::{first_private, has_credentials, is_loopback};
 use vatra_egress::http::{self, ProxyPolicy};
 use vatra_egress::tls::{self, Roots};
 use vatra_formats::import::DETECT_HEAD_BYTES;
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 
 use crate::cursor::Validator;
 use crate::error::PollError;

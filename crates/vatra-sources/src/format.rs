@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use vatra_api_types::{DocumentFormat, SourceConfig, SourceKind};
 use vatra_formats::{Format, detect};
-use vatra_model::FieldError;
+use vatra_protocol::FieldError;
 
 use crate::error::PollError;
 use crate::fetch::Options;

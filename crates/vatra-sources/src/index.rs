@@ -12,8 +12,8 @@ use vatra_api_types::{SourceConfig, SourceKind};
 use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::feed_links;
 use vatra_formats::import::timestamps;
-use vatra_model::WallMs;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::WallMs;
+use vatra_schema::enums::Tlp;
 
 use crate::error::PollError;
 use crate::fetch::{Response, join};

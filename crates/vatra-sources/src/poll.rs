@@ -9,8 +9,8 @@ use vatra_api_types::{SourceConfig, SourceKind};
 use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::LINKED_MESSAGE;
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{FieldError, WallMs};
+use vatra_protocol::{FieldError, WallMs};
+use vatra_schema::enums::Tlp;
 
 use crate::cursor::{Cursor, Inventory, Mark};
 use crate::document::Document;

@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use url::Url;
 use vatra_formats::{Format, ImportDefaults};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use crate::cursor::{Cursor, Inventory};
 use crate::document::{Document, parse_blocking};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use thiserror::Error;
-use vatra_model::{LogId, Position, RecordId, Seq};
+use vatra_protocol::{LogId, Position, RecordId, Seq};
 
 use crate::corruption::{CHECKSUM_BYTES, checksum};
 use crate::engine::{Batch, EngineError, ReadOnlyReason};

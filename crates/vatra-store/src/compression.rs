@@ -5,7 +5,7 @@
 //! decode both.
 
 use parking_lot::Mutex;
-use vatra_model::pack::Packer;
+use vatra_protocol::pack::Packer;
 
 use crate::corruption::verify_checksum;
 use crate::engine::{Batch, Engine, EngineError, EngineKind, EngineSnapshot, Health, OpRef};

@@ -9,10 +9,9 @@ use std::ops::ControlFlow;
 use std::str::FromStr;
 
 use thiserror::Error;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use crate::space::Space;
-
 pub use batch::{Batch, OpRef};
 pub use memory::{DiskImage, MemoryDisk, MemoryEngine, UnsyncedOp};
 

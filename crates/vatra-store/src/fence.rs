@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use thiserror::Error;
-use vatra_model::{Incarnation, Seq};
+use vatra_protocol::{Incarnation, Seq};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::durable_file;

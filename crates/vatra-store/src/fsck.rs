@@ -5,8 +5,8 @@
 use std::fmt;
 use std::ops::ControlFlow;
 
-use vatra_model::fork::stray_log;
-use vatra_model::{LogId, Position, RecordId, Seq};
+use vatra_protocol::fork::stray_log;
+use vatra_protocol::{LogId, Position, RecordId, Seq};
 
 use crate::corruption::{CorruptionKind, verify_checksum};
 use crate::engine::{Direction, KeyRange};

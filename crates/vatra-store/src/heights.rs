@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use vatra_model::{LogId, Seq};
+use vatra_protocol::{LogId, Seq};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::commit::Commit;

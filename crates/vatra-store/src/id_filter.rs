@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use fastbloom::AtomicBloomFilter;
-use vatra_model::RecordId;
+use vatra_protocol::RecordId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::corruption::verify_checksum;

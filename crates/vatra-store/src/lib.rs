@@ -22,7 +22,7 @@
 //! # Example
 //!
 //! ```
-//! use vatra_model::{LogId, Seq};
+//! use vatra_protocol::{LogId, Seq};
 //! use vatra_store::{Commit, EntryRow, MemoryDisk, Store};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::RecordId;
+use vatra_protocol::RecordId;
 
 use crate::corruption::Corruption;
 use crate::rows::IdRow;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use vatra_model::{EntryHash, LogId, Position, RecordId, Seq};
+use vatra_protocol::{EntryHash, LogId, Position, RecordId, Seq};
 
 use crate::directory::Locks;
 use crate::engine::{

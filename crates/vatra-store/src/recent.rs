@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use vatra_model::{Position, RecordId};
+use vatra_protocol::{Position, RecordId};
 
 use crate::corruption::checksum;
 use crate::engine::Batch;

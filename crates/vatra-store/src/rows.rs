@@ -1,7 +1,7 @@
 //! Row types and their fixed on-disk key and value layouts. All integers are big-endian.
 
-use vatra_model::limits::SUMMARY_BYTES;
-use vatra_model::{EntryHash, KeyId, LogId, Position, RecordId, Seq, WallMs};
+use vatra_protocol::limits::SUMMARY_BYTES;
+use vatra_protocol::{EntryHash, KeyId, LogId, Position, RecordId, Seq, WallMs};
 
 /// A stored entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct EntryRow {
 
 /// A row that lists an entry past a fork under its log.
 ///
-/// The entry itself is stored under [`vatra_model::fork::stray_log`], so that stream rows can reference it like any
+/// The entry itself is stored under [`vatra_protocol::fork::stray_log`], so that stream rows can reference it like any
 /// other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StrayRow {

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use vatra_model::LogId;
+use vatra_protocol::LogId;
 
 use self::intact_rows::IntactRows;
 use crate::directory::{data_path, format_version};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use parking_lot::{Mutex, MutexGuard};
-use vatra_model::{LogId, Seq};
+use vatra_protocol::{LogId, Seq};
 
 use crate::corruption::{Corruption, verify_checksum};
 use crate::engine::{Batch, Direction, EngineError, KeyRange};

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use thiserror::Error;
-use vatra_model::{EntryHash, LogId, RecordId, Seq};
+use vatra_protocol::{EntryHash, LogId, RecordId, Seq};
 
 use crate::corruption::{Corruption, CorruptionKind, verify_checksum};
 use crate::engine::{Direction, EngineError, EngineSnapshot, KeyRange};

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use vatra_model::{Position, RecordId};
+use vatra_protocol::{Position, RecordId};
 
 use crate::commit::{Commit, CommitError};
 use crate::compression::{CompressEntry, CompressingEngine};

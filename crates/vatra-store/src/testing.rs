@@ -1,7 +1,7 @@
 //! Shared test fixtures: commits shaped like those of a node.
 
-use vatra_model::limits::SUMMARY_BYTES;
-use vatra_model::{LogId, Position, RecordId, Seq, WallMs};
+use vatra_protocol::limits::SUMMARY_BYTES;
+use vatra_protocol::{LogId, Position, RecordId, Seq, WallMs};
 
 use crate::{Commit, EntryRow, IdRow, MetaKey, StreamRow};
 

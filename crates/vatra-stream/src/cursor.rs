@@ -11,7 +11,7 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use thiserror::Error;
-use vatra_model::{LogId, Position};
+use vatra_protocol::{LogId, Position};
 
 /// Maximum length of an encoded cursor, in bytes. Comparable to typical HTTP header size limits.
 pub const CURSOR_BYTES_MAX: usize = 16 * 1024;

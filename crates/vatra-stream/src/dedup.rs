@@ -4,9 +4,9 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use vatra_model::RecordId;
-use vatra_model::schema::enums::{AlertStatus, Severity};
-use vatra_model::view::{ItemTag, Summary};
+use vatra_protocol::RecordId;
+use vatra_schema::enums::{AlertStatus, Severity};
+use vatra_schema::view::{ItemTag, Summary};
 
 /// Maximum number of items tracked per subscriber. An alert about an evicted item is delivered again.
 const ITEMS_MAX: usize = 4_096;
@@ -75,9 +75,9 @@ impl ItemDeduplicator {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::Class;
-    use vatra_model::change::RecordKind;
-    use vatra_model::schema::enums::Tlp;
+    use vatra_protocol::Class;
+    use vatra_schema::change::RecordKind;
+    use vatra_schema::enums::Tlp;
 
     use super::*;
 
@@ -98,7 +98,7 @@ mod tests {
             text_hash: 0,
             ack_hash: 0,
             content_hash: 0,
-            attention: vatra_model::view::AttentionLevel::None,
+            attention: vatra_schema::view::AttentionLevel::None,
             contents: Default::default(),
             is_sealed: false,
             is_exercise: false,

@@ -4,8 +4,8 @@
 //! that received the changes in another order. Whatever that state was, a change that assigns a filtered field has ended
 //! it. The doubt therefore follows from the replicated change alone.
 
-use vatra_model::change::Op;
-use vatra_model::view::MATERIAL_FIELDS;
+use vatra_schema::change::Op;
+use vatra_schema::view::MATERIAL_FIELDS;
 
 /// A set of the mutable fields that filters and clearances depend on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

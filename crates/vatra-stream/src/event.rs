@@ -9,9 +9,9 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-pub use vatra_model::event::EventType;
-use vatra_model::view::Summary;
-use vatra_model::{ChangeId, Class, MemberCode, NodeKey, Position, RecordId, Sha256, WallMs};
+use vatra_protocol::{ChangeId, Class, MemberCode, NodeKey, Position, RecordId, Sha256, WallMs};
+pub use vatra_schema::event::EventType;
+use vatra_schema::view::Summary;
 
 pub use self::local::{LocalEvent, NodeChange, NodeChangeCounts};
 use crate::Doubt;
@@ -445,9 +445,9 @@ fn write_infallible(frame: &mut Vec<u8>, text: fmt::Arguments<'_>) {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use vatra_model::Class;
-    use vatra_model::change::RecordKind;
-    use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
+    use vatra_protocol::Class;
+    use vatra_schema::change::RecordKind;
+    use vatra_schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 
     use super::*;
 
@@ -477,7 +477,7 @@ mod tests {
             text_hash: 0,
             ack_hash: 0,
             content_hash: 0,
-            attention: vatra_model::view::AttentionLevel::None,
+            attention: vatra_schema::view::AttentionLevel::None,
             contents: Default::default(),
             is_sealed: false,
             is_exercise: false,

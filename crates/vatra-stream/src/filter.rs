@@ -3,8 +3,6 @@
 //! A filter is a conjunction of `name=value` conditions. Most conditions accept comma-separated alternatives. Query
 //! strings and `--filter` use the same syntax.
 
-use crate::Doubt;
-
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -13,12 +11,14 @@ use std::str::FromStr;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use thiserror::Error;
-use vatra_model::change::RecordKind;
-pub use vatra_model::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
-use vatra_model::exercise::Exercise;
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
-use vatra_model::view::Summary;
-use vatra_model::{Class, MemberCode};
+use vatra_protocol::exercise::Exercise;
+use vatra_protocol::{Class, MemberCode};
+use vatra_schema::change::RecordKind;
+use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+pub use vatra_schema::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
+use vatra_schema::view::Summary;
+
+use crate::Doubt;
 
 /// Maximum number of conditions in one filter.
 pub const FILTER_CONDITIONS_MAX: usize = 32;

@@ -10,8 +10,8 @@ use parking_lot::{Mutex, MutexGuard};
 use thiserror::Error;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep_until};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{Class, Position};
+use vatra_protocol::{Class, Position};
+use vatra_schema::enums::Tlp;
 
 use crate::cursor::{ResumePoint, StoreId};
 use crate::event::{EncodedEvent, Origin};

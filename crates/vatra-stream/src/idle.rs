@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
-use vatra_model::Position;
+use vatra_protocol::Position;
 
 use crate::event::EncodedEvent;
 use crate::interest::Interest;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::Summary;
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::Summary;
 
 use crate::Doubt;
 use crate::event::EncodedEvent;

@@ -24,7 +24,7 @@
 //! # Example
 //!
 //! ```
-//! use vatra_model::Position;
+//! use vatra_protocol::Position;
 //! use vatra_stream::{Cursor, Filter, ResumePoint, Start, StoreId};
 //!
 //! // The conditions of a query string such as `?min_severity=severe&sector=energy,water`.

@@ -1,9 +1,9 @@
 //! The interface through which this crate reads the durable events of a node's store.
 
 use tokio::sync::watch;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{ItemTag, Summary};
-use vatra_model::{Position, RecordId};
+use vatra_protocol::{Position, RecordId};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::{ItemTag, Summary};
 use vatra_store::ReadError;
 
 use crate::cursor::CursorPart;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use vatra_model::Position;
+use vatra_protocol::Position;
 
 use crate::event::EncodedEvent;
 
@@ -115,7 +115,7 @@ impl Ring {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use vatra_model::{MemberCode, NodeKey, WallMs};
+    use vatra_protocol::{MemberCode, NodeKey, WallMs};
 
     use super::*;
     use crate::cursor::StoreId;

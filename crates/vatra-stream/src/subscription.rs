@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 use thiserror::Error;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, Sleep, sleep_until};
-use vatra_model::{Position, WallMs};
+use vatra_protocol::{Position, WallMs};
 use vatra_store::ReadError;
 
 use crate::cursor::{CursorError, CursorPart, ResumePoint};
@@ -347,7 +347,7 @@ impl Subscription {
 
     /// Returns whether a record is no longer visible on this node.
     #[must_use]
-    pub fn is_removed(&self, record: vatra_model::RecordId) -> bool {
+    pub fn is_removed(&self, record: vatra_protocol::RecordId) -> bool {
         self.shared.provider.label(record).is_none()
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustls::ServerConfig;
 use vatra_egress::tls::Roots;
-use vatra_model::{NodeKey, limits};
+use vatra_protocol::{NodeKey, limits};
 
 use crate::address::DialAddress;
 use crate::identity::Identity;

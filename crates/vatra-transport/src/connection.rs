@@ -11,7 +11,7 @@ use std::{fmt, io};
 use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::lane::Lane;
 

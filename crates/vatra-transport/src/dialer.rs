@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::address::DialAddress;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::config::MeshLimits;
 use crate::connection::Transport;

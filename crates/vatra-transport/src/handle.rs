@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::address::{DialAddress, Host};
 use crate::config::{Admission, PeerAddress};

@@ -7,8 +7,8 @@ use libp2p_identity::Keypair;
 use rustls::crypto::ring::sign::any_eddsa_type;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
-use vatra_model::NodeKey;
-use vatra_model::keys::{Public, Secret};
+use vatra_protocol::NodeKey;
+use vatra_protocol::keys::{Public, Secret};
 use zeroize::{Zeroize as _, Zeroizing};
 
 /// DER prefix of an Ed25519 seed in PKCS #8 (RFC 8410, section 7).

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use vatra_model::Class;
+use vatra_protocol::Class;
 
 /// A prioritised channel within a link. Each lane uses its own streams, so a lane that the application does not
 /// read does not block another.

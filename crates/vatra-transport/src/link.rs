@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::config::MeshLimits;
 use crate::connection::{ProcessId, Transport};

@@ -13,7 +13,7 @@ use quinn::{
     ClientConfig, ConnectionError, EndpointConfig, Incoming, RecvStream, Runtime as _, SendStream,
     ServerConfig, TokioRuntime, TransportConfig, VarInt,
 };
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::connection::{
     Authenticated, CloseCause, CloseCode, Connection, DialError, Introduction, Opener, PathStats,

@@ -13,7 +13,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::address::{DialAddress, Host, Scheme};
 use crate::connection::{Authenticated, DialError, Introduction, ProcessId, Transport};

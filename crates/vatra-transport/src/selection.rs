@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::events::{DownReason, LinkId};
 

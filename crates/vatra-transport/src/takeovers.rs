@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 /// Protection period after the first takeover, and its maximum. The period doubles with each further takeover.
 const PROTECTION_MIN: Duration = Duration::from_secs(1);

@@ -26,7 +26,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt as _};
 use tokio_util::io::InspectReader;
 use vatra_egress::tls::{Roots, client_config};
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::address::{DialAddress, Host, Scheme};
 use crate::config::ServerConfigProvider;

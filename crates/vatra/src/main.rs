@@ -29,7 +29,7 @@ const VERSION: &str = env!("VATRA_VERSION");
 fn main() -> ExitCode {
     #[cfg(debug_assertions)]
     if let Ok(names) = std::env::var("VATRA_TEST_SCHEMA_WITHOUT") {
-        vatra_model::schema::omit_for_test(&names);
+        vatra_schema::omit_for_test(&names);
     }
 
     // Installation fails only if a provider is already installed, and no code has run before this line.

@@ -108,8 +108,9 @@ impl World {
         node.replica().is_some_and(|replica| {
             let member = replica.trust().charter().current().member(node.site.member);
             replica.trust().node(&node.key()).is_some()
-                && member
-                    .is_some_and(|member| member.role == vatra_model::charter::MemberRole::Member)
+                && member.is_some_and(|member| {
+                    member.role == vatra_protocol::charter::MemberRole::Member
+                })
         })
     }
 }

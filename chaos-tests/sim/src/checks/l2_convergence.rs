@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use vatra_model::{EntryHash, Frontier, Head, LogId};
+use vatra_protocol::{EntryHash, Frontier, Head, LogId};
 
 use crate::checks::o1_corruption;
 use crate::checks::stored::{running, stored_set};

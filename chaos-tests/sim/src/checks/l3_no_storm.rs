@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use vatra_model::LogId;
-use vatra_model::wire::Message;
+use vatra_protocol::LogId;
+use vatra_protocol::wire::Message;
 
 use crate::world::World;
 

@@ -2,7 +2,7 @@
 //!
 //! An unreadable entry is never sent, is detected at startup, and is repaired once a peer that stores it is connected.
 
-use vatra_model::{Entry, LogId};
+use vatra_protocol::{Entry, LogId};
 
 use crate::node::Node;
 use crate::world::World;

@@ -1,7 +1,7 @@
 //! P2: a node sends or advertises an entry only after the entry is durable on that node.
 
-use vatra_model::wire::Message;
-use vatra_model::{Entry, EntryHash, Frontier, Head, LogId};
+use vatra_protocol::wire::Message;
+use vatra_protocol::{Entry, EntryHash, Frontier, Head, LogId};
 
 use crate::node::Node;
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use vatra_core::NodeCore;
-use vatra_model::charter::Quota;
-use vatra_model::pack::Packer;
-use vatra_model::{MemberCode, NodeKey, Seq};
 use vatra_projection::entry_codec::unpack_entry;
+use vatra_protocol::charter::Quota;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{MemberCode, NodeKey, Seq};
 use vatra_store::{PAGE_ROWS_MAX, PageLimits};
 
 use crate::checks::stored::running;
@@ -37,7 +37,7 @@ pub fn by_origin(core: &NodeCore) -> BTreeMap<(MemberCode, NodeKey), u64> {
         let strays = snapshot.strays(log, limits).expect("readable").rows;
         for stored in strays
             .iter()
-            .map(|stray| vatra_model::fork::stray_log(log, stray.hash))
+            .map(|stray| vatra_protocol::fork::stray_log(log, stray.hash))
             .chain([log])
         {
             let mut from = Some(Seq(0));

@@ -1,6 +1,6 @@
 //! R3: link queues and queued responses stay bounded.
 
-use vatra_model::limits::FRAME_BYTES_MAX;
+use vatra_protocol::limits::FRAME_BYTES_MAX;
 
 use crate::network::{LANE_BYTES_MAX, LANE_FRAMES_MAX, LANES};
 use crate::world::World;

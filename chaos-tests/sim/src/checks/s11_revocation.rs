@@ -4,9 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::record_id;
-use vatra_model::charter::Cutoff;
-use vatra_model::{Change, LogId, MemberCode, NodeKey, Seq};
+use vatra_protocol::charter::Cutoff;
+use vatra_protocol::{LogId, MemberCode, NodeKey, Seq};
+use vatra_schema::Change;
+use vatra_schema::change::record_id;
 
 use crate::checks::stored::running;
 use crate::world::World;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::{EntryHash, Hlc, LogId, NodeKey};
+use vatra_protocol::{EntryHash, Hlc, LogId, NodeKey};
 
 use crate::disk::Image;
 use crate::node::Node;

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use vatra_core::local::{LocalOp, WriteResult};
-use vatra_model::change::{IdSeed, Initiator, record_id};
-use vatra_model::draft::Patched;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::View;
-use vatra_model::{LogId, MemberCode, RecordId};
+use vatra_protocol::{LogId, MemberCode, RecordId};
+use vatra_schema::change::{IdSeed, Initiator, record_id};
+use vatra_schema::draft::Patched;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::View;
 
 use crate::checks::s1_acknowledged::EntryKey;
 use crate::checks::stored::idle;
@@ -59,7 +59,7 @@ impl Intents {
     fn note(&mut self, member: MemberCode, op: &LocalOp) -> Purpose {
         let (record, purpose) = match op {
             LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } => {
-                let expires = |op: &vatra_model::Op| matches!(op, vatra_model::Op::Set { field, .. } if field == "expires");
+                let expires = |op: &vatra_schema::Op| matches!(op, vatra_schema::Op::Set { field, .. } if field == "expires");
                 let alert = self
                     .alerts
                     .entry(record_id(member, create))

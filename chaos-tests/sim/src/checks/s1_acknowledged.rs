@@ -3,8 +3,8 @@
 //! An entry that a revocation later retracts is kept as evidence, but need not replicate. A pruned entry need
 //! not be stored.
 
-use vatra_model::charter::Cutoff;
-use vatra_model::{EntryHash, EntryHeader, LogId, Seq};
+use vatra_protocol::charter::Cutoff;
+use vatra_protocol::{EntryHash, EntryHeader, LogId, Seq};
 
 use crate::disk::removals::read_entry;
 use crate::node::Node;

@@ -1,10 +1,10 @@
 //! S2: nodes with the same entries have the same views. Under a quarantine, a node has the views of the entries that it
 //! keeps, with the labels and endings of all entries.
 
-use vatra_core::NodeCore;
-use vatra_model::view::View;
-
 use std::collections::BTreeMap;
+
+use vatra_core::NodeCore;
+use vatra_schema::view::View;
 
 use crate::checks::stored::{StoredSet, running, stored_set};
 use crate::node::Node;

@@ -1,7 +1,7 @@
 //! S3, S4: every stored entry is complete and was signed by the origin of its log.
 
-use vatra_model::Public;
-use vatra_model::entry::Slot;
+use vatra_protocol::Public;
+use vatra_protocol::entry::Slot;
 
 use crate::world::World;
 

@@ -2,8 +2,8 @@
 //!
 //! The charter is the one exception: an active alert ends when all its writers have been removed from the federation.
 
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::View;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::View;
 
 use crate::checks::stored::idle;
 use crate::world::World;

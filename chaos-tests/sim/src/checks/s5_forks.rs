@@ -4,7 +4,7 @@
 //! entry that was signed, but lost with its batch before it was sent or acknowledged, is not a fork. A disk stores two
 //! entries with the same sequence number only if it has a fork proof for the log.
 
-use vatra_model::{EntryHash, LogId};
+use vatra_protocol::{EntryHash, LogId};
 
 use crate::world::World;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::RecordId;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::View;
+use vatra_protocol::RecordId;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::View;
 
 use crate::disk::Image;
 use crate::oracle::ViewOracle;

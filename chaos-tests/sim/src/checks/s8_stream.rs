@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_core::NodeCore;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::Summary;
-use vatra_model::{ChangeId, Position, RecordId, RecordKind};
+use vatra_protocol::{ChangeId, Position, RecordId};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::Summary;
 use vatra_stream::{EncodedEvent, StoreId, StoredEvent};
 
 use self::mirror::Mirror;

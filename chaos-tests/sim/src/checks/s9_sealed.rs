@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::pack::Packer;
-use vatra_model::view::{Summary, View};
-use vatra_model::{Change, Position, RecordId, record_id};
 use vatra_projection::listing::Listing;
 use vatra_projection::origins::Origins;
 use vatra_projection::views::{DocumentRow, Views};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{Position, RecordId};
 use vatra_record::Record;
+use vatra_schema::view::{Summary, View};
+use vatra_schema::{Change, record_id};
 use vatra_seal::ContentKey;
 
 use super::s2_views::is_restricted_view;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_core::NodeCore;
-use vatra_model::{ChangeId, EntryHash, LogId};
+use vatra_protocol::{ChangeId, EntryHash, LogId};
 
 use crate::disk::Image;
 use crate::node::Node;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_core::rebuild::{Sources, StoreOwner, rebuild};
-use vatra_model::{EntryHash, Head, LogId, Seq, WallMs};
+use vatra_protocol::{EntryHash, Head, LogId, Seq, WallMs};
 use vatra_replica::Batch;
 use vatra_store::{Fence, FenceState, MemoryDisk, Salvage, Space, Store};
 

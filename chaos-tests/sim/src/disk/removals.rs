@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vatra_core::{NodeCore, cutoff};
-use vatra_model::charter::LogEnd;
-use vatra_model::erasure::{ChangeRef, ErasureLedger, Pruned};
-use vatra_model::pack::Packer;
-use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public, Seq};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::strays::stray_bytes;
+use vatra_protocol::charter::LogEnd;
+use vatra_protocol::erasure::{ChangeRef, ErasureLedger, Pruned};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public, Seq};
 use vatra_store::{MemoryDisk, Salvage};
 
 use crate::disk::{Disk, Image};

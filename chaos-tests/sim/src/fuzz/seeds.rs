@@ -2,22 +2,23 @@
 
 use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleId, BundleWriter, ImportCounts, Manifest, Receipt};
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::change::{
-    Change, Create, Edit, IdSeed, Initiator, Op, RecordKind, Seen, Value, record_id,
-};
-use vatra_model::charter::{
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
 };
-use vatra_model::control::LogOpen;
-use vatra_model::pack::Packer;
-use vatra_model::wire::{
+use vatra_protocol::control::LogOpen;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::{
     Beacon, EntriesFrame, FrontierDigest, Hello, LogDescriptor, Message, Neighbour, Run,
     SignedBeacon, Want, WantClasses,
 };
-use vatra_model::{
+use vatra_protocol::{
     ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation,
-    LogId, MemberCode, NodeKey, Realm, RecordId, Secret, SectionId, Seq, WallMs, codec,
+    LogId, MemberCode, NodeKey, Realm, RecordId, Secret, Seq, WallMs, codec,
+};
+use vatra_schema::SectionId;
+use vatra_schema::change::{
+    Change, Create, Edit, IdSeed, Initiator, Op, RecordKind, Seen, Value, record_id,
 };
 use vatra_seal::{ContentKey, Readers, public_key};
 
@@ -396,7 +397,7 @@ pub(super) const SEALING_SECRET: [u8; 32] = [5; 32];
 pub(super) fn content_key() -> ContentKey {
     let audience = vec![member()].try_into().expect("valid audience");
     let readers = Readers::with_keys(&audience, |_| Some(public_key(&SEALING_SECRET)));
-    ContentKey::derive(&[6; 32], vatra_model::LogId([7; 16]), Seq(1), readers)
+    ContentKey::derive(&[6; 32], vatra_protocol::LogId([7; 16]), Seq(1), readers)
 }
 
 /// Returns the announcement of the content key, and one sealed change.
@@ -413,7 +414,7 @@ pub(super) fn sealed() -> Vec<Vec<u8>> {
 fn messages_match_golden_file() {
     let encoded = messages()
         .into_iter()
-        .map(|message| hex::encode(vatra_model::codec::encode(&message)) + "\n");
+        .map(|message| hex::encode(vatra_protocol::codec::encode(&message)) + "\n");
     let actual: String = encoded.collect();
     assert!(
         actual == include_str!("../../../golden/messages-v5.hex"),

@@ -7,23 +7,23 @@ use std::sync::LazyLock;
 
 use vatra_bundle::{BundleItem, BundleReader, ReadLimits, SignedReceipt};
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::change::Change;
-use vatra_model::charter::{Charter, SignedEpoch};
-use vatra_model::entry::{HEADER_LEN, Slot};
-use vatra_model::limits::{
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{Charter, SignedEpoch};
+use vatra_protocol::entry::{HEADER_LEN, Slot};
+use vatra_protocol::limits::{
     CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX,
     FRAME_INFLATED_BYTES_MAX,
 };
-use vatra_model::pack::Packer;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::wire::{Beacon, Message, SignedBeacon};
-use vatra_model::{
-    ChangeId, Class, Entry, EntryDraft, EntryHash, EntryHeader, Hlc, Public, Realm, SectionId,
-    codec,
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::{Beacon, Message, SignedBeacon};
+use vatra_protocol::{
+    ChangeId, Class, Entry, EntryDraft, EntryHash, EntryHeader, Hlc, Public, Realm, codec,
 };
 use vatra_record::{ApplyOutcome, AuthoredChange, Record};
 use vatra_replica::{ReceivedDescriptors, Trust};
+use vatra_schema::SectionId;
+use vatra_schema::change::Change;
+use vatra_schema::enums::Tlp;
 use vatra_seal::{ContentKey, SealingKeys};
 
 use super::seeds;
@@ -291,7 +291,7 @@ fn change(bytes: &[u8]) {
 
     let newer = ops
         .iter()
-        .any(|op| matches!(op, vatra_model::Op::Unknown { .. }));
+        .any(|op| matches!(op, vatra_schema::Op::Unknown { .. }));
     if known && !newer {
         assert_eq!(
             Change::decode(&change.encode()).as_ref(),

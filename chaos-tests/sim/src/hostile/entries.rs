@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::change::{Initiator, Seen};
-use vatra_model::entry::Slot;
-use vatra_model::keys::LABEL_ENTRY;
-use vatra_model::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
-use vatra_model::{
-    Change, ChangeId, CheckedEntry, Class, Edit, Entry, EntryDraft, EntryHash, Hlc, LogId, Realm,
-    RecordId, Secret, SectionId, Seq,
-};
-
 use vatra_core::local::LocalOp;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::entry::Slot;
+use vatra_protocol::keys::LABEL_ENTRY;
+use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
+use vatra_protocol::{
+    ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, LogId, Realm, RecordId,
+    Secret, Seq,
+};
+use vatra_schema::change::{Initiator, Seen};
+use vatra_schema::{Change, Edit, SectionId};
 
 use super::{Act, FLOOD_ENTRIES, HostileNode};
 use crate::network::CONTROL;

@@ -1,7 +1,9 @@
 //! Attacks with messages other than entries: malformed frames, false heights and heads, and unbounded requests.
 
-use vatra_model::wire::{EntriesFrame, FrontierDigest, Message, Run, RunEntry, Want, WantClasses};
-use vatra_model::{EntryHash, LogId};
+use vatra_protocol::wire::{
+    EntriesFrame, FrontierDigest, Message, Run, RunEntry, Want, WantClasses,
+};
+use vatra_protocol::{EntryHash, LogId};
 
 use super::HostileNode;
 use crate::network::{CONTROL, Frame, LANES};

@@ -1,7 +1,7 @@
 //! Attacks with stolen keys: forged erasures and checkpoints, and nodes certified with a stolen root key.
 
-use vatra_model::erasure::{ChangeRef, Pruned, Statement};
-use vatra_model::{Secret, Seq};
+use vatra_protocol::erasure::{ChangeRef, Pruned, Statement};
+use vatra_protocol::{Secret, Seq};
 
 use super::HostileNode;
 use crate::changes;

@@ -1,7 +1,7 @@
 //! Replay of a trace that records when real alerts were issued, updated and responded to.
 
 use serde::Deserialize;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::format::Scenario;
 use super::format::error::FileError;

@@ -2,7 +2,7 @@
 
 use vatra_core::StartError;
 use vatra_core::local::LocalOp;
-use vatra_model::Class;
+use vatra_protocol::Class;
 use vatra_replica::Input;
 use vatra_store::ReadOnlyReason;
 

@@ -8,7 +8,7 @@ use vatra_core::error_chain;
 use vatra_core::rebuild::StoreOwner;
 use vatra_core::serve::{ResponseFrame, serve};
 use vatra_formats::Formats;
-use vatra_model::{LogId, Seq};
+use vatra_protocol::{LogId, Seq};
 use vatra_replica::Input;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, Space};
 

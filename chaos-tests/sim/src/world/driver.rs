@@ -6,8 +6,8 @@ use std::sync::Arc;
 use vatra_core::local::LocalResult;
 use vatra_core::serve::ResponseFrame;
 use vatra_core::{CoreInput, NodeCore, Output};
-use vatra_model::wire::Message;
-use vatra_model::{CheckedEntry, Class, Entry, codec};
+use vatra_protocol::wire::Message;
+use vatra_protocol::{CheckedEntry, Class, Entry, codec};
 use vatra_replica::{Batch, Input, Now};
 use vatra_store::ReadOnlyReason;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::CheckedEntry;
+use vatra_protocol::CheckedEntry;
 use vatra_replica::Input;
 
 use crate::checks;
@@ -302,7 +302,7 @@ impl World {
 
     /// Returns the index of the node with `key`. If [`World::clone_node`] has duplicated the key, prefers the node
     /// connected to `from`.
-    pub(crate) fn index_of(&self, from: usize, key: &vatra_model::NodeKey) -> Option<usize> {
+    pub(crate) fn index_of(&self, from: usize, key: &vatra_protocol::NodeKey) -> Option<usize> {
         let first = self.index.get(key).copied()?;
         let Some(twins) = self.twins.get(key) else {
             return Some(first);

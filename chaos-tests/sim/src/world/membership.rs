@@ -5,9 +5,9 @@
 //! node's directory, and installs the new charter there. The charter replicates from that node.
 
 use vatra_core::CoreInput;
-use vatra_model::charter::{CharterEpoch, Cutoff, LogEnd, MemberCutoff, Retention, Revocation};
-use vatra_model::erasure::Statement;
-use vatra_model::{LogId, MemberCode, NodeKey, Seq};
+use vatra_protocol::charter::{CharterEpoch, Cutoff, LogEnd, MemberCutoff, Retention, Revocation};
+use vatra_protocol::erasure::Statement;
+use vatra_protocol::{LogId, MemberCode, NodeKey, Seq};
 use vatra_replica::Input;
 
 use crate::checks::s1_acknowledged;

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_core::{CoreInput, NodeCore};
-use vatra_model::draft::{AlertCreates, AlertDraft};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::View;
-use vatra_model::{RecordId, WallMs};
+use vatra_protocol::{RecordId, WallMs};
 use vatra_replica::Input;
+use vatra_schema::draft::{AlertCreates, AlertDraft};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::View;
 
 use crate::disk::Keep;
 use crate::node::WALL_START_MS;

@@ -1,8 +1,8 @@
 //! An operator's quarantine and release of another member at one node.
 
 use vatra_core::quarantine::heights_at;
-use vatra_model::WallMs;
-use vatra_model::quarantine::{QuarantineRule, QuarantinedOrigin};
+use vatra_protocol::WallMs;
+use vatra_protocol::quarantine::{QuarantineRule, QuarantinedOrigin};
 use vatra_replica::Input;
 
 use super::World;

@@ -3,9 +3,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
-use vatra_model::wire::{EntriesFrame, Message};
-use vatra_model::{Class, codec};
+use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
+use vatra_protocol::wire::{EntriesFrame, Message};
+use vatra_protocol::{Class, codec};
 use vatra_replica::{Input, Reject, UNSOLICITED};
 
 use crate::checks::o4_no_panic;
@@ -197,7 +197,7 @@ impl World {
                         .is_some_and(|signed| signed.contains(&entry.hash()))
                 });
 
-                let forged = |header: &vatra_model::EntryHeader| {
+                let forged = |header: &vatra_protocol::EntryHeader| {
                     format!(
                         "node {to} accepted the corrupt entry {}/{} (S3)",
                         header.log, header.seq

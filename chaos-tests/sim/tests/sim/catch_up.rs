@@ -1,8 +1,8 @@
 //! Catch-up (anti-entropy): urgent entries come first, nothing is fetched twice, no peer can stall it, and its cost is
 //! bounded.
 
-use vatra_model::wire::Message;
-use vatra_model::{Class, LogId};
+use vatra_protocol::wire::Message;
+use vatra_protocol::{Class, LogId};
 use vatra_replica::{Cost, Input};
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Setup, Shape, Topology, World, seeds, workload};

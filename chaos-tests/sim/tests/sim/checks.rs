@@ -1,7 +1,7 @@
 //! Negative tests of the invariant checkers: each is given a state that violates its invariant.
 
-use vatra_model::Class;
-use vatra_model::wire::{Message, Want};
+use vatra_protocol::Class;
+use vatra_protocol::wire::{Message, Want};
 use vatra_replica::Cost;
 use vatra_sim::checks::r4_traffic;
 use vatra_sim::{Setup, Shape, World, checks};
@@ -214,7 +214,7 @@ fn repeated_empty_responses_are_detected() {
         let log = world.nodes[0].replica().expect("it runs").own_log();
         for request in 1_000..1_000 + times {
             let tracker = world.monitor.requests.entry((0, 1)).or_default();
-            let classes = vatra_model::wire::WantClasses::All;
+            let classes = vatra_protocol::wire::WantClasses::All;
             tracker.on_sent(&Message::Want(Want {
                 request,
                 log,

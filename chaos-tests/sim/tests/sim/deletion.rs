@@ -2,12 +2,12 @@
 
 use serde_json::json;
 use vatra_core::local::LocalOp;
-use vatra_model::charter::{Cutoff, Retention, Revocation};
-use vatra_model::draft::{AlertPatch, ResponseDraft};
-use vatra_model::erasure::{ChangeRef, Statement};
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::{Class, Position, RecordId};
+use vatra_protocol::charter::{Cutoff, Retention, Revocation};
+use vatra_protocol::erasure::{ChangeRef, Statement};
+use vatra_protocol::{Class, Position, RecordId};
 use vatra_replica::Input;
+use vatra_schema::draft::{AlertPatch, ResponseDraft};
+use vatra_schema::enums::AlertStatus;
 use vatra_sim::disk::Keep;
 use vatra_sim::federation::Federation;
 use vatra_sim::{Setup, World};

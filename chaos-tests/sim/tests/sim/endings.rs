@@ -3,14 +3,15 @@
 use serde_json::{Value, json};
 use vatra_core::ReaddressParams;
 use vatra_core::local::{LocalError, LocalOp};
-use vatra_model::change::{Initiator, Tombstone};
-use vatra_model::charter::{Quota, Retention};
-use vatra_model::draft::AlertPatch;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{AlertView, Summary};
-use vatra_model::{Audience, Change, Class, Op, Position, RecordId};
 use vatra_projection::listing::Listing;
+use vatra_protocol::charter::{Quota, Retention};
+use vatra_protocol::{Audience, Class, Position, RecordId};
 use vatra_replica::Input;
+use vatra_schema::change::{Initiator, Tombstone};
+use vatra_schema::draft::AlertPatch;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::{AlertView, Summary};
+use vatra_schema::{Change, Op};
 use vatra_sim::{Federation, Setup, World};
 use vatra_stream::EventType;
 
@@ -526,7 +527,7 @@ fn imports_are_pruned_when_the_quota_admits_no_more_endings() {
 
         create.ops.push(Op::Set {
             field: "body".to_owned(),
-            value: vatra_model::Value::Text(text.clone()),
+            value: vatra_schema::Value::Text(text.clone()),
         });
         records.extend(
             world

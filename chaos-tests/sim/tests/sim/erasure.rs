@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use vatra_core::local::LocalOp;
-use vatra_model::charter::Retention;
-use vatra_model::draft::{AlertPatch, ResponseDraft};
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::{LogId, Position, Realm, RecordId, Seq};
 use vatra_projection::listing::Listing;
+use vatra_protocol::charter::Retention;
+use vatra_protocol::{LogId, Position, Realm, RecordId, Seq};
+use vatra_schema::draft::{AlertPatch, ResponseDraft};
+use vatra_schema::enums::AlertStatus;
 use vatra_sim::checks::l2_convergence::subset_converged;
 use vatra_sim::disk::{Backup, Keep};
 use vatra_sim::rng::SimRng;
@@ -350,10 +350,10 @@ impl Harness {
                 (0..entry.entry.header.change_count).filter_map(|index| entry.change(index).ok())
             {
                 let record = match change {
-                    vatra_model::Change::Create(create) => {
-                        vatra_model::record_id(entry.origin.member, &create)
+                    vatra_schema::Change::Create(create) => {
+                        vatra_schema::record_id(entry.origin.member, &create)
                     }
-                    vatra_model::Change::Edit(edit) => edit.record,
+                    vatra_schema::Change::Edit(edit) => edit.record,
                     _ => continue,
                 };
                 ensure!(

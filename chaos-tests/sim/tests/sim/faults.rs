@@ -1,6 +1,6 @@
 //! Partitions, crashes, full disks and restored backups. No acknowledged write is lost, and all nodes converge.
 
-use vatra_model::Class;
+use vatra_protocol::Class;
 use vatra_replica::Event;
 use vatra_sim::disk::Keep;
 use vatra_sim::{Setup, Shape, Topology, World, seeds};

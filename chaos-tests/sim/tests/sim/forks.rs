@@ -1,7 +1,7 @@
 //! Forks caused by undetectable rollbacks. No acknowledged write is lost, all nodes converge, and every node can keep
 //! writing.
 
-use vatra_model::Class;
+use vatra_protocol::Class;
 use vatra_sim::disk::Keep;
 use vatra_sim::{Setup, Topology, World, seeds};
 

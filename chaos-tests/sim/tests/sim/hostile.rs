@@ -1,7 +1,7 @@
 //! Byzantine members with a valid key. Honest nodes keep equal views, lose none of each other's entries, stay within
 //! their resource bounds and never panic.
 
-use vatra_model::Class;
+use vatra_protocol::Class;
 use vatra_sim::hostile::Act;
 use vatra_sim::{Setup, World, seeds};
 

@@ -3,8 +3,8 @@
 //!
 //! They need the feature `injected-bugs`.
 
-use vatra_model::charter::Revocation;
-use vatra_model::{Class, Seq};
+use vatra_protocol::charter::Revocation;
+use vatra_protocol::{Class, Seq};
 use vatra_replica::Input;
 use vatra_sim::checks::{code_of, l3_no_storm, r4_traffic};
 use vatra_sim::disk::Keep;

@@ -1,12 +1,13 @@
 //! Key announcements inside a node's single log: their cost, their delivery, and hostile use.
 
 use vatra_core::local::LocalOp;
-use vatra_model::charter::Retention;
-use vatra_model::control::KeyAnnouncement;
-use vatra_model::draft::AlertPatch;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::{Audience, Class, Create, Seq, record_id};
+use vatra_protocol::charter::Retention;
+use vatra_protocol::control::KeyAnnouncement;
+use vatra_protocol::{Audience, Class, Seq};
 use vatra_replica::Input;
+use vatra_schema::draft::AlertPatch;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::{Create, record_id};
 use vatra_sim::federation::Federation;
 use vatra_sim::network::Shape;
 use vatra_sim::rng::derive_bytes;
@@ -29,7 +30,12 @@ fn with_absent_members(seed: u64, nodes: usize) -> World {
 }
 
 /// Publishes an alert from node 0 to node 1 and to the other members that the bits of `subset` select.
-fn publish_to(world: &mut World, subset: u64, number: u64, class: Class) -> vatra_model::RecordId {
+fn publish_to(
+    world: &mut World,
+    subset: u64,
+    number: u64,
+    class: Class,
+) -> vatra_protocol::RecordId {
     let sites = world.federation.sites().iter().enumerate();
     let members = sites
         .filter(|(index, _)| (subset << 2 | 3) >> index & 1 == 1)

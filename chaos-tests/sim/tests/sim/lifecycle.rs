@@ -1,10 +1,10 @@
 //! Stolen keys, the end of a membership, and imports of items that were cancelled or erased.
 
 use vatra_core::local::LocalOp;
-use vatra_model::charter::Retention;
-use vatra_model::draft::AlertPatch;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::{Class, RecordId};
+use vatra_protocol::charter::Retention;
+use vatra_protocol::{Class, RecordId};
+use vatra_schema::draft::AlertPatch;
+use vatra_schema::enums::AlertStatus;
 use vatra_sim::hostile::Act;
 use vatra_sim::{Federation, Setup, World};
 

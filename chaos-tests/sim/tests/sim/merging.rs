@@ -2,10 +2,10 @@
 
 use serde_json::json;
 use vatra_core::local::LocalOp;
-use vatra_model::RecordId;
-use vatra_model::draft::AlertPatch;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::AlertView;
+use vatra_protocol::RecordId;
+use vatra_schema::draft::AlertPatch;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::AlertView;
 use vatra_sim::federation::Federation;
 use vatra_sim::{Setup, World};
 

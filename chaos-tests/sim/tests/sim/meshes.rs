@@ -1,6 +1,6 @@
 //! Replication in every topology: each write reaches every node, about once.
 
-use vatra_model::Class;
+use vatra_protocol::Class;
 use vatra_sim::{Setup, Shape, Topology, World, seeds};
 
 /// Maximum time to converge after the last write, in milliseconds.

@@ -1,7 +1,7 @@
 //! Faults of single nodes and links: paused processes, bad disks, wrong clocks and partitions. Each fault must take
 //! effect, and no acknowledged write may be lost.
 
-use vatra_model::Class;
+use vatra_protocol::Class;
 use vatra_sim::{Setup, Shape, World, seeds};
 
 const SETTLE_MS: u64 = 15_000;

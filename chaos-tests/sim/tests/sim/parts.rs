@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::charter::Revocation;
-use vatra_model::{Class, RecordId, Seq};
+use vatra_protocol::charter::Revocation;
+use vatra_protocol::{Class, RecordId, Seq};
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Setup, World, seeds, workload};
 

@@ -1,7 +1,7 @@
 //! Push along the shortest-path broadcast tree: one copy per node in meshes of every size and topology, and the cost of
 //! a failed tree edge.
 
-use vatra_model::{Class, LogId};
+use vatra_protocol::{Class, LogId};
 use vatra_replica::Cost;
 use vatra_sim::link_delays::LinkDelays;
 use vatra_sim::{Setup, Shape, Topology, World, seeds};

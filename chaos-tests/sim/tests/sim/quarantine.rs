@@ -1,7 +1,7 @@
 //! Quarantine and release in random sequences with edits, erasures, crashes, restores and partitions.
 
 use vatra_core::local::LocalOp;
-use vatra_model::draft::AlertPatch;
+use vatra_schema::draft::AlertPatch;
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Setup, World, seeds};
 

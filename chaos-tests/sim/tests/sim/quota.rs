@@ -2,11 +2,12 @@
 
 use serde_json::json;
 use vatra_core::local::{LocalError, LocalOp, LocalResult};
-use vatra_model::charter::{Quota, Retention};
-use vatra_model::draft::AlertPatch;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::{Change, Class, RecordId, record_id};
+use vatra_protocol::charter::{Quota, Retention};
+use vatra_protocol::{Class, RecordId};
 use vatra_replica::Input;
+use vatra_schema::draft::AlertPatch;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::{Change, record_id};
 use vatra_sim::checks::r2_disk;
 use vatra_sim::world::{Setup, World};
 

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use vatra_core::local::LocalOp;
-use vatra_model::draft::AlertPatch;
-use vatra_model::{Class, RecordId};
+use vatra_protocol::{Class, RecordId};
 use vatra_replica::Input;
+use vatra_schema::draft::AlertPatch;
 use vatra_sim::disk::Keep;
 use vatra_sim::{Setup, Shape, Topology, World, rng, seeds};
 

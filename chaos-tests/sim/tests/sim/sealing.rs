@@ -5,18 +5,19 @@ use std::sync::Arc;
 
 use vatra_core::local::LocalOp;
 use vatra_core::{NodeCore, ReaddressParams};
-use vatra_model::change::{Initiator, Seen};
-use vatra_model::control::KeyAnnouncement;
-use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
-use vatra_model::pack::Packer;
-use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
-use vatra_model::view::View;
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
-    Audience, Change, CheckedEntry, Class, Create, Edit, Entry, EntryDraft, EntryHash, Hlc,
-    Incarnation, LogId, Op, RecordId, Secret, SectionId, Seq, Value, record_id,
+use vatra_protocol::control::KeyAnnouncement;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{
+    Audience, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, RecordId,
+    Secret, Seq,
 };
 use vatra_replica::Input;
+use vatra_schema::change::{Initiator, Seen};
+use vatra_schema::draft::{AlertDraft, AlertPatch, ResponseDraft};
+use vatra_schema::enums::{AlertKind, Sector, Severity, Tlp};
+use vatra_schema::view::View;
+use vatra_schema::{Change, Create, Edit, Op, SectionId, Value, record_id};
 use vatra_seal::{ContentKey, Readers};
 use vatra_sim::checks::s9_sealed;
 use vatra_sim::disk::Keep;
@@ -379,7 +380,7 @@ pub(crate) fn signed<'k>(
         .with_scheme(world.setup.fidelity.scheme());
     let mut prev = EntryHash::ZERO;
     let sign = |(seq, (key, change))| {
-        let realm = vatra_model::Realm::OPS;
+        let realm = vatra_protocol::Realm::OPS;
         let hlc = Hlc(1 + seq);
         let class = Class::Routine;
         let draft = EntryDraft {

@@ -4,9 +4,9 @@
 
 use serde_json::json;
 use vatra_core::local::LocalOp;
-use vatra_model::RecordId;
-use vatra_model::draft::{AlertPatch, Patched};
-use vatra_model::view::{AlertView, View};
+use vatra_protocol::RecordId;
+use vatra_schema::draft::{AlertPatch, Patched};
+use vatra_schema::view::{AlertView, View};
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Setup, World, seeds};
 

@@ -1,7 +1,7 @@
 //! Catch-up over low-bandwidth links and with a lying peer, and urgent entries that overtake a backlog on every hop.
 
-use vatra_model::wire::{Hello, Message, PROTOCOL_VERSION};
-use vatra_model::{Class, LogId, MonoMs};
+use vatra_protocol::wire::{Hello, Message, PROTOCOL_VERSION};
+use vatra_protocol::{Class, LogId, MonoMs};
 use vatra_replica::{Cost, Input};
 use vatra_sim::rng;
 use vatra_sim::{Setup, Shape, Topology, World, seeds};
@@ -151,7 +151,7 @@ fn forged_hello(world: &World, node: usize) -> Message {
         version: PROTOCOL_VERSION,
         version_min: PROTOCOL_VERSION,
         certificate: site.certificate.encode(),
-        incarnation: vatra_model::Incarnation(7),
+        incarnation: vatra_protocol::Incarnation(7),
         founding: site.charter.founding_hash(),
         charter_epoch: site.charter.current().epoch,
         charter_hash: site.charter.hash(),

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{MemberRole, Revocation};
-use vatra_model::wire::{Hello, Message, PROTOCOL_VERSION, Want};
-use vatra_model::{Class, Incarnation, LogId, Seq, WallMs};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{MemberRole, Revocation};
+use vatra_protocol::wire::{Hello, Message, PROTOCOL_VERSION, Want};
+use vatra_protocol::{Class, Incarnation, LogId, Seq, WallMs};
 use vatra_replica::{Event, Input, Reject};
 use vatra_sim::federation::Site;
 use vatra_sim::{Federation, Setup, Topology, World, seeds};
@@ -326,7 +326,7 @@ fn node_survives_protocol_violations() {
         world.converge(SETTLE_MS);
 
         let peer = world.nodes[1].key();
-        let unknown_peer = vatra_model::NodeKey([7; 32]);
+        let unknown_peer = vatra_protocol::NodeKey([7; 32]);
         let log = world.nodes[0]
             .replica()
             .expect("the node is running")
@@ -352,7 +352,7 @@ fn node_survives_protocol_violations() {
             log,
             from,
             to,
-            classes: vatra_model::wire::WantClasses::All,
+            classes: vatra_protocol::wire::WantClasses::All,
             budget: u32::MAX,
         };
 
@@ -388,9 +388,9 @@ fn node_survives_protocol_violations() {
             Message::Have {
                 heights: vec![(log, 1); 5_000],
             },
-            Message::Frontier(vatra_model::wire::FrontierDigest {
+            Message::Frontier(vatra_protocol::wire::FrontierDigest {
                 complete: true,
-                heads: vec![(LogId([6; 16]), u64::MAX, vatra_model::EntryHash([1; 32]))],
+                heads: vec![(LogId([6; 16]), u64::MAX, vatra_protocol::EntryHash([1; 32]))],
             }),
         ];
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use vatra_model::RecordId;
 use vatra_projection::lineage::{Heights, Lineage};
+use vatra_protocol::RecordId;
 use vatra_sim::federation::Federation;
 use vatra_sim::world::{Setup, Topology, World};
 use vatra_stream::ResumePoint;

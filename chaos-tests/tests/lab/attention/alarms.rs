@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
 use chaos_tests::prerequisites::has_programs;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::paging::{now, write};
 use super::*;

@@ -13,7 +13,7 @@ const SENDER: usize = 1;
 
 /// Writes message `number` of a storm warning, which differs from the first only in its identity and its expiry.
 fn warning(lab: &Lab, number: u64, issued_ms: u64) -> Result<String> {
-    let time = |ms: u64| format!("{:.19}-00:00", vatra_model::WallMs(ms).to_string());
+    let time = |ms: u64| format!("{:.19}-00:00", vatra_protocol::WallMs(ms).to_string());
     let sent = |number: u64| time(issued_ms + number * 1000);
     let (kind, references) = match number {
         0 => ("Alert", String::new()),

@@ -7,7 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use chaos_tests::clients::tools_dir;
 use chaos_tests::prerequisites::has_file;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::*;
 use crate::sources::server::Server;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::schema::ELEMENTS_MAX;
-use vatra_model::schema::enums::{AlertStatus, Severity, Tlp};
-use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::enums::{AlertStatus, Severity, Tlp};
+use vatra_schema::fields::ELEMENTS_MAX;
 
 /// The open attention items of this member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -4,11 +4,11 @@ use std::borrow::Cow;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::limits::MEMBERS_MAX;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::schema::string_schemas::{Line, Token};
-use vatra_model::view::Digest;
-use vatra_model::{Audience, MemberCode};
+use vatra_protocol::limits::MEMBERS_MAX;
+use vatra_protocol::{Audience, MemberCode};
+use vatra_schema::enums::Tlp;
+use vatra_schema::string_schemas::{Line, Token};
+use vatra_schema::view::Digest;
 
 use crate::WriteResult;
 

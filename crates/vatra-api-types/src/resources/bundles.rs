@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
-use vatra_model::{MemberCode, NodeKey, WallMs};
+use vatra_protocol::{MemberCode, NodeKey, WallMs};
 
 use crate::Problem;
 

@@ -2,8 +2,8 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::schema::string_schemas::Line;
-use vatra_model::{RecordId, WallMs};
+use vatra_protocol::{RecordId, WallMs};
+use vatra_schema::string_schemas::Line;
 
 /// Maximum length of a claimant's name, in bytes.
 pub const CLAIMANT_BYTES_MAX: usize = 64;

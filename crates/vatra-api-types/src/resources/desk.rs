@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::schema::contact_elements::{Phone, Shift};
-use vatra_model::schema::enums::{Assessment, Severity, ShiftDuty, Tlp};
-use vatra_model::schema::string_schemas::Note;
-use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_protocol::{Audience, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_schema::contact_elements::{Phone, Shift};
+use vatra_schema::enums::{Assessment, Severity, ShiftDuty, Tlp};
+use vatra_schema::string_schemas::Note;
 
 use crate::{Attention, Claim};
 
@@ -192,7 +192,7 @@ pub struct DutyAlert {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub assessment: Option<Assessment>,
     /// Status of the alert.
-    pub status: vatra_model::schema::enums::AlertStatus,
+    pub status: vatra_schema::enums::AlertStatus,
     /// Alert severity.
     pub severity: Severity,
     /// TLP label of the alert.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::{MemberCode, NodeKey, RecordId, WallMs};
+use vatra_protocol::{MemberCode, NodeKey, RecordId, WallMs};
 
 use crate::Issue;
 

@@ -2,9 +2,9 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::erasure::STATEMENT_ITEMS_MAX;
-use vatra_model::schema::string_schemas::Line;
-use vatra_model::{ChangeId, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_protocol::erasure::STATEMENT_ITEMS_MAX;
+use vatra_protocol::{ChangeId, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_schema::string_schemas::Line;
 
 use crate::NodeReach;
 

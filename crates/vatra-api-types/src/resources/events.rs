@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use vatra_model::event::EventType;
-use vatra_model::view::View;
-use vatra_model::{Position, RecordId, WallMs};
+use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_schema::event::EventType;
+use vatra_schema::view::View;
 
 use crate::CursorText;
 

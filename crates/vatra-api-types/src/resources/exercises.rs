@@ -7,13 +7,13 @@ use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::exercise::{Exercise, NAME_PATTERN};
-use vatra_model::limits::MEMBERS_MAX;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::schema::exercise::ANNOUNCEMENT;
-use vatra_model::schema::string_schemas::Token;
-use vatra_model::view::AlertView;
-use vatra_model::{Audience, MemberCode, RecordId, WallMs};
+use vatra_protocol::exercise::{Exercise, NAME_PATTERN};
+use vatra_protocol::limits::MEMBERS_MAX;
+use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::exercise::ANNOUNCEMENT;
+use vatra_schema::string_schemas::Token;
+use vatra_schema::view::AlertView;
 
 use crate::{ServiceError, ServiceErrorKind};
 

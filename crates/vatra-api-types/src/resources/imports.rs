@@ -8,9 +8,9 @@ use schemars::JsonSchema;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use vatra_model::WallMs;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::WallMs;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Tlp;
 
 /// Items to import, in the order of their document.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::schema::string_schemas::Line;
-use vatra_model::{Audience, MemberCode, RecordId, WallMs};
+use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
+use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::string_schemas::Line;
 
 /// Review state of a submission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -6,10 +6,10 @@ use std::str::FromStr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::schema::ID_CHARS_MAX;
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, WallMs};
+use vatra_protocol::{MemberCode, WallMs};
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::enums::Tlp;
+use vatra_schema::fields::ID_CHARS_MAX;
 
 /// One page of an alert's indicators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

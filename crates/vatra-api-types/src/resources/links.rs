@@ -3,9 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use vatra_model::draft::json;
-use vatra_model::schema::string_schemas::Line;
-use vatra_model::{MemberCode, NodeKey, WallMs};
+use vatra_protocol::{MemberCode, NodeKey, WallMs};
+use vatra_schema::draft::json;
+use vatra_schema::string_schemas::Line;
 
 use crate::limits::{CUT_MEMBERS_MAX, CUT_NODES_MAX, CUT_SECONDS_MAX};
 use crate::{Problem, check_reason};

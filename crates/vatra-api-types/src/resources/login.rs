@@ -2,8 +2,8 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::WallMs;
-use vatra_model::schema::string_schemas::Line;
+use vatra_protocol::WallMs;
+use vatra_schema::string_schemas::Line;
 
 /// A one-time code that signs a browser in to the console.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -2,8 +2,8 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::charter::PinnedRange;
-use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
+use vatra_protocol::charter::PinnedRange;
+use vatra_protocol::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
 
 /// What this node stores of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq, WallMs};
+use vatra_protocol::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq, WallMs};
 
 use crate::ReplicationLag;
 

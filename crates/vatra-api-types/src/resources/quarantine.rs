@@ -2,8 +2,8 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::WallMs;
-use vatra_model::schema::string_schemas::Line;
+use vatra_protocol::WallMs;
+use vatra_schema::string_schemas::Line;
 
 /// Request to quarantine or release an origin.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::change::Initiator;
-use vatra_model::schema::enums::{AlertStatus, Severity};
-use vatra_model::schema::string_schemas::Line;
-use vatra_model::view::{AlertView, ContactView};
-use vatra_model::{
-    ChangeId, LogId, MemberCode, NodeKey, Op, Position, RecordId, SectionId, Seq, WallMs,
-};
+use vatra_protocol::{ChangeId, LogId, MemberCode, NodeKey, Position, RecordId, Seq, WallMs};
+use vatra_schema::change::Initiator;
+use vatra_schema::enums::{AlertStatus, Severity};
+use vatra_schema::string_schemas::Line;
+use vatra_schema::view::{AlertView, ContactView};
+use vatra_schema::{Op, SectionId};
 
 use crate::{Claim, ConflictWriters, CursorText, MemberProgress, Problem};
 
@@ -130,7 +129,7 @@ pub struct SameItem {
     pub owner: MemberCode,
     pub status: AlertStatus,
     pub severity: Severity,
-    pub tlp: vatra_model::schema::enums::Tlp,
+    pub tlp: vatra_schema::enums::Tlp,
     pub title: String,
     pub issued_at: WallMs,
 }
@@ -269,12 +268,12 @@ impl From<&Op> for HistoryOp {
     }
 }
 
-fn to_json(value: &vatra_model::Value) -> serde_json::Value {
+fn to_json(value: &vatra_schema::Value) -> serde_json::Value {
     match value {
-        vatra_model::Value::Null => serde_json::Value::Null,
-        vatra_model::Value::Bool(value) => (*value).into(),
-        vatra_model::Value::Int(value) => (*value).into(),
-        vatra_model::Value::Text(value) => value.as_str().into(),
+        vatra_schema::Value::Null => serde_json::Value::Null,
+        vatra_schema::Value::Bool(value) => (*value).into(),
+        vatra_schema::Value::Int(value) => (*value).into(),
+        vatra_schema::Value::Text(value) => value.as_str().into(),
     }
 }
 

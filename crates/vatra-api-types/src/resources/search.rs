@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::schema::enums::{AlertStatus, Severity, SightingKind, Tlp};
-use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::enums::{AlertStatus, Severity, SightingKind, Tlp};
 
 use crate::limits::{EXTRACT_BYTES_MAX, LOOKUP_VALUES_MAX};
 

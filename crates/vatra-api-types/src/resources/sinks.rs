@@ -6,8 +6,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
-use vatra_model::schema::enums::{ShiftDuty, Tlp};
-use vatra_model::{RecordId, WallMs};
+use vatra_protocol::{RecordId, WallMs};
+use vatra_schema::enums::{ShiftDuty, Tlp};
 
 /// The protocol that a sink uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

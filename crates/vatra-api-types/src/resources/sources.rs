@@ -6,8 +6,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use url::Url;
-use vatra_model::schema::enums::{Sector, Tlp};
-use vatra_model::{Class, WallMs};
+use vatra_protocol::{Class, WallMs};
+use vatra_schema::enums::{Sector, Tlp};
 
 use crate::{Failure, ImportCounts, NoticeKind, SinkCreator};
 

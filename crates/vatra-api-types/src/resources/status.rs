@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::view::Digest;
-use vatra_model::{Incarnation, MemberCode, NodeKey, Position, WallMs};
+use vatra_protocol::{Incarnation, MemberCode, NodeKey, Position, WallMs};
+use vatra_schema::view::Digest;
 
 use crate::{
     CutStatus, ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, RunState,

@@ -4,7 +4,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use crate::{CursorText, SinkConfig, SinkStatus};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::schema::enums::{AlertStatus, Severity, Tlp};
-use vatra_model::schema::string_schemas::{Line, Note};
-use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::enums::{AlertStatus, Severity, Tlp};
+use vatra_schema::string_schemas::{Line, Note};
 
 /// A new comment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -132,7 +132,7 @@ pub struct VcardBody {
 pub struct ExtractedContacts {
     /// One request body for `POST /api/v1/contacts` per usable card. If its label is stricter than green, add an `audience`.
     #[schemars(with = "Vec<serde_json::Map<String, serde_json::Value>>")]
-    pub contacts: Vec<vatra_model::draft::ContactDraft>,
+    pub contacts: Vec<vatra_schema::draft::ContactDraft>,
     /// The cards and values that were skipped, each with the reason.
     pub warnings: Vec<String>,
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use uuid::Uuid;
 use vatra_formats::export::{Publication, misp, record_uuid};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{RecordId, WallMs};
+use vatra_protocol::{RecordId, WallMs};
+use vatra_schema::enums::Tlp;
 
 /// Maximum size of the cache in bytes. It holds about 300,000 alerts with five indicators each.
 const BYTES_MAX: usize = if cfg!(test) { 2_000 } else { 160 << 20 };

@@ -6,8 +6,8 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use vatra_api_types::Problem;
 use vatra_formats::export::blocklist::Format;
-use vatra_model::event::FILTER_KEYS;
 use vatra_node::read::{Realm, filter_problem};
+use vatra_schema::event::FILTER_KEYS;
 use vatra_stream::Filter;
 
 use super::validators::{has_etag, headers};

@@ -2,9 +2,10 @@
 
 use uuid::Uuid;
 use vatra_formats::export::record_uuid;
-use vatra_model::schema::enums::AlertKind;
-use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 use vatra_node::read::ArchiveEntry;
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::AlertKind;
 
 use crate::selection::{FEED_KEYS, Selection};
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, cap, csaf, icalendar, misp, vcard};
-use vatra_model::WallMs;
-use vatra_model::schema::enums::{ContactStatus, Tlp};
-use vatra_model::view::ContactView;
 use vatra_node::read::{Archive, ArchiveEntry, Export, ExportedRecord};
 use vatra_node::wall;
+use vatra_protocol::WallMs;
+use vatra_schema::enums::{ContactStatus, Tlp};
+use vatra_schema::view::ContactView;
 
 use super::files::FeedFile;
 use crate::context::Api;

@@ -3,8 +3,8 @@
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use axum::http::{HeaderMap, HeaderName};
 use vatra_formats::export::tlp_label;
-use vatra_model::Sha256;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::Sha256;
+use vatra_schema::enums::Tlp;
 
 /// Response header with the strictest TLP label of the records in a file. Index files have no other place for it.
 const TLP_HEADER: HeaderName = HeaderName::from_static("vatra-tlp");

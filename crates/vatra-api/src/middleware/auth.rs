@@ -18,13 +18,12 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use vatra_api_types::routes::Operation;
 use vatra_api_types::{Problem, Query, Role};
-use vatra_model::pacing::{Rate, TokenBucket};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, MonoMs, Sha256, WallMs};
 use vatra_node::Caller;
-
 use vatra_node::config::OidcConfig;
 use vatra_node::{Restrictions, wall};
+use vatra_protocol::pacing::{Rate, TokenBucket};
+use vatra_protocol::{MemberCode, MonoMs, Sha256, WallMs};
+use vatra_schema::enums::Tlp;
 
 pub(crate) use self::sessions::Credential;
 pub use self::sessions::{AccessState, Session};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq as _;
-use vatra_model::Sha256;
+use vatra_protocol::Sha256;
 
 /// Lifetime of a login code.
 pub(crate) const CODE_TTL: Duration = Duration::from_secs(60);

@@ -29,8 +29,8 @@ use subtle::ConstantTimeEq as _;
 use tokio::sync::{Mutex, Semaphore};
 use vatra_egress::http::{ProxyPolicy, client_builder};
 use vatra_egress::tls::ServerSettings;
-use vatra_model::Sha256;
 use vatra_node::config::OidcConfig;
+use vatra_protocol::Sha256;
 
 /// Timeout for one request to the provider.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

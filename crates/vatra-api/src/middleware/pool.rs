@@ -147,7 +147,7 @@ impl Drop for Reservation {
 #[cfg(test)]
 mod tests {
     use vatra_api_types::Role;
-    use vatra_model::schema::enums::Tlp;
+    use vatra_schema::enums::Tlp;
 
     use super::*;
 

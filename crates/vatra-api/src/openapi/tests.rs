@@ -123,8 +123,8 @@ fn all_references_resolve() {
 fn string_schemas_agree_with_validation() {
     use proptest::prelude::*;
     use schemars::JsonSchema;
-    use vatra_model::schema::check::{self, CheckResult};
-    use vatra_model::schema::string_schemas::*;
+    use vatra_schema::check::{self, CheckResult};
+    use vatra_schema::string_schemas::*;
 
     fn agree<T: JsonSchema>(texts: &str, check: impl Fn(&str) -> CheckResult) {
         let schema = Schemas::new().request::<T>();

@@ -10,10 +10,11 @@ use vatra_api_types::{
     AlertDetail, AlertListItem, ClosingBody, HistoryItem, IfMatch, IndicatorPage, PageResponse,
     Preview, Problem, Reach, ReaddressResult, WriteResult, check_reason,
 };
-use vatra_model::view::with_field;
-use vatra_model::{RecordId, RecordKind};
 use vatra_node::read::{HistoryQuery, IndicatorsQuery, RecordReader};
 use vatra_node::records::{CloseAction, NewAlert, OnExisting, idempotent_nonce};
+use vatra_protocol::RecordId;
+use vatra_schema::RecordKind;
+use vatra_schema::view::with_field;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};

@@ -9,11 +9,11 @@ use vatra_api_types::{
     ExtractedContacts, ListParameters, PageResponse, Problem, RosterPage, Rota, Stored, WriteResult,
 };
 use vatra_formats::import::vcard::{self, Cards};
-use vatra_model::RecordKind;
-use vatra_model::view::ContactView;
 use vatra_node::read::ListQuery;
 use vatra_node::read::filter_problem;
 use vatra_node::records::{NewContact, idempotent_nonce};
+use vatra_schema::RecordKind;
+use vatra_schema::view::ContactView;
 
 use crate::blocking::blocking;
 use crate::context::Call;

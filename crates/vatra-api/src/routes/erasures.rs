@@ -4,8 +4,8 @@ use vatra_api_types::routes::{ConfirmDeletions, DeleteNow, Erase, ListDeletions,
 use vatra_api_types::{
     DeleteNowBody, EraseBody, Erasure, OpenDeletions, ServiceError, check_reason,
 };
-use vatra_model::FieldError;
-use vatra_model::erasure::STATEMENT_ITEMS_MAX;
+use vatra_protocol::FieldError;
+use vatra_protocol::erasure::STATEMENT_ITEMS_MAX;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};

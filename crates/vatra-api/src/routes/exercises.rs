@@ -4,13 +4,13 @@ use vatra_api_types::routes::{ControlExercise, ListExercises, StartExercise};
 use vatra_api_types::{
     ControlCommand, ExerciseStatus, Exercises, IfMatch, Problem, SPEED_MAX, StartBody,
 };
-use vatra_model::draft::{AlertDraft, AlertPatch, SetPatch};
-use vatra_model::exercise::Exercise;
-use vatra_model::schema::alert_elements::TimelineEntry;
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
-use vatra_model::schema::exercise::ANNOUNCEMENT;
 use vatra_node::records::{NewAlert, OnExisting};
 use vatra_node::wall;
+use vatra_protocol::exercise::Exercise;
+use vatra_schema::alert_elements::TimelineEntry;
+use vatra_schema::draft::{AlertDraft, AlertPatch, SetPatch};
+use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_schema::exercise::ANNOUNCEMENT;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};

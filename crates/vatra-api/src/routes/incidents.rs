@@ -12,10 +12,10 @@ use vatra_api_types::{
     Attachments, Attention, CommentBody, Comments, IfMatch, Problem, Raw, RelatedAlerts,
     WriteResult,
 };
-use vatra_model::Sha256;
-use vatra_model::draft::{CommentDraft, ResponseDraft};
-use vatra_model::file::FILE_BYTES_MAX;
 use vatra_node::records::{File, idempotent_nonce};
+use vatra_protocol::Sha256;
+use vatra_schema::draft::{CommentDraft, ResponseDraft};
+use vatra_schema::file::FILE_BYTES_MAX;
 
 use crate::blocking::blocking;
 use crate::context::Call;

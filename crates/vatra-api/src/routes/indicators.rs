@@ -7,8 +7,8 @@ use vatra_api_types::{
 };
 use vatra_formats::export::blocklist::Policy;
 use vatra_formats::indicators::{self, Extraction};
-use vatra_model::schema::PATTERN_BYTES_MAX;
 use vatra_node::read::LookupQuery;
+use vatra_schema::fields::PATTERN_BYTES_MAX;
 
 use crate::blocking::blocking;
 use crate::context::Call;

@@ -13,8 +13,8 @@ use vatra_api_types::{
     ContactChanges, Diagnosis, Logs, Problem, Raw, RecoveryEnded, ReloadResult, StatusResponse,
     StreamsStatus,
 };
-use vatra_model::Seq;
 use vatra_node::admin::LogsQuery;
+use vatra_protocol::Seq;
 
 use self::metrics::{Format, sink_metrics, source_metrics, status_metrics};
 use crate::context::Call;

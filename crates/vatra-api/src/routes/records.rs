@@ -2,8 +2,9 @@
 
 use axum::http::header::{ETAG, LOCATION};
 use vatra_api_types::{IfMatch, Problem, ServiceError, ServiceErrorKind, WriteResult};
-use vatra_model::{RecordId, RecordKind};
 use vatra_node::read::{RecordReader, ViewJson};
+use vatra_protocol::RecordId;
+use vatra_schema::RecordKind;
 
 use crate::response::{Handled, JSON, Reply};
 

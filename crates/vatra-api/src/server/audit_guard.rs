@@ -4,10 +4,10 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use vatra_api_types::routes::Operation;
 use vatra_api_types::{Access, Problem, Role, Route};
-use vatra_model::RecordId;
-use vatra_model::schema::enums::Tlp;
 use vatra_node::Caller;
 use vatra_node::audit::{AuditClass, AuditEvent, is_restricted};
+use vatra_protocol::RecordId;
+use vatra_schema::enums::Tlp;
 
 use crate::context::{ApiState, Call};
 use crate::response::AuditDetail;

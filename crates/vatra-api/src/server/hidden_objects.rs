@@ -2,8 +2,8 @@
 
 use uuid::Uuid;
 use vatra_api_types::routes::Operation;
-use vatra_model::RecordId;
 use vatra_node::{Caller, NodeHandle};
+use vatra_protocol::RecordId;
 
 use crate::blocking::blocking;
 

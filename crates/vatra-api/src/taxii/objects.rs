@@ -12,9 +12,10 @@ use serde_json::json;
 use uuid::Uuid;
 use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, stix};
-use vatra_model::view::WallUs;
-use vatra_model::{Audience, Position, RecordId, RecordKind, WallMs};
 use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportedRecord};
+use vatra_protocol::{Audience, Position, RecordId, WallMs};
+use vatra_schema::RecordKind;
+use vatra_schema::view::WallUs;
 
 use super::query::{ObjectPosition, Query, version_of};
 use super::{STIX, taxii_response};

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use vatra_api_types::Problem;
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
-use vatra_model::WallMs;
-use vatra_model::foreign::named_uuid;
-use vatra_model::view::WallUs;
 use vatra_node::read::Archive;
+use vatra_protocol::WallMs;
+use vatra_schema::foreign::named_uuid;
+use vatra_schema::view::WallUs;
 use vatra_stream::{Filter, StoreId};
 
 use crate::selection::Selection;

@@ -4,10 +4,10 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use vatra_api_types::Problem;
 use vatra_formats::export::{History, Publisher};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::View;
-use vatra_model::{Position, WallMs};
 use vatra_node::read::{ArchiveEntry, ArchiveQuery, ExportedRecord};
+use vatra_protocol::{Position, WallMs};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::View;
 use vatra_stream::StoreId;
 
 use super::objects::{CollectionKind, RecordPages, Resource, page};

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use vatra_api_types::{Endpoint, Lines, Problem, Raw, routes};
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 use crate::client::{Response, alert};
 use crate::harness::{Server, TestConfig};

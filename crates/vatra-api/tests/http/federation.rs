@@ -3,11 +3,13 @@
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Quota, SignedEpoch};
-use vatra_model::{MemberCode, RootKey};
 use vatra_node::config::directory::{NodePlan, mark_new_member};
 use vatra_node::config::keys::{Key, KeyKind, Purpose};
 use vatra_node::config::{EngineKind, NodeConfig, PeerDiscovery, sealing};
+use vatra_protocol::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, Quota, SignedEpoch,
+};
+use vatra_protocol::{MemberCode, RootKey};
 
 /// The keys of a member.
 struct Member {

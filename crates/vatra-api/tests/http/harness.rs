@@ -13,10 +13,10 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use vatra_api::{Api, ApiConfig, ApiMetrics, ServerConfig, Token, serve};
 use vatra_api_types::Role;
-use vatra_model::Sha256;
-use vatra_model::schema::enums::Tlp;
 use vatra_node::Node;
 use vatra_node::config::{NodeConfig, PeerConfig};
+use vatra_protocol::Sha256;
+use vatra_schema::enums::Tlp;
 use vatra_stream::HubConfig;
 
 use crate::client::{Client, TEST_TIMEOUT};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use vatra_api_types::{Access, Role, Route, routes::ROUTES};
-use vatra_model::Sha256;
+use vatra_protocol::Sha256;
 
 use crate::harness::{Server, TestConfig, wait_until};
 

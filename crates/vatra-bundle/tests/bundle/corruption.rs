@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use vatra_bundle::ReadError;
-use vatra_model::{Secret, VerifyError};
+use vatra_protocol::{Secret, VerifyError};
 
 use crate::support::*;
 
@@ -80,7 +80,7 @@ fn unknown_exporter_and_stolen_certificate_are_rejected() {
 fn bundle_signed_by(
     secret: &Secret,
     manifest: &vatra_bundle::Manifest,
-    entries: &[vatra_model::Entry],
+    entries: &[vatra_protocol::Entry],
 ) -> Vec<u8> {
     let charter = charter().encode();
     let mut writer =

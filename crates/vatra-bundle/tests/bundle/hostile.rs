@@ -2,9 +2,9 @@
 
 use proptest::prelude::*;
 use vatra_bundle::{BUNDLE_MAGIC, CHUNK_BYTES_MAX, FORMAT_VERSION, ReadError, ReadLimits};
-use vatra_model::Sha256;
-use vatra_model::keys::LABEL_BUNDLE;
-use vatra_model::pack::Packer;
+use vatra_protocol::Sha256;
+use vatra_protocol::keys::LABEL_BUNDLE;
+use vatra_protocol::pack::Packer;
 
 use crate::support::*;
 

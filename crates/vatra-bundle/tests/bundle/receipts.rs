@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use vatra_bundle::{BundleId, ImportCounts, Receipt, ReceiptError, SignedReceipt};
-use vatra_model::{EntryHash, Frontier, Head, LogId, WallMs};
+use vatra_protocol::{EntryHash, Frontier, Head, LogId, WallMs};
 
 use crate::support::*;
 

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use vatra_bundle::{BundleItem, BundleReader, BundleWriter, ReadError};
-use vatra_model::charter::Revocation;
-use vatra_model::{Entry, ForkProof, SignedHeader};
+use vatra_protocol::charter::Revocation;
+use vatra_protocol::{Entry, ForkProof, SignedHeader};
 
 use crate::support::*;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use vatra_bundle::{
     BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadError, ReadLimits, WriteSummary,
 };
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
 };
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{
     CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Realm, Secret, Seq,
     Sha256, WallMs,
 };
@@ -30,7 +30,7 @@ pub(crate) fn node(member: u8) -> Secret {
     Secret::from_seed(&[member; 32])
 }
 
-fn code(member: u8) -> vatra_model::MemberCode {
+fn code(member: u8) -> vatra_protocol::MemberCode {
     ["UA", "LT", "PL"][usize::from(member)].parse().unwrap()
 }
 

@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::change::{Change, Op, SectionId, Value};
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::alert_elements::{Keyed, Translation, write_element};
-use vatra_model::view::{AlertView, View};
-use vatra_model::{ChangeId, FieldError, Hlc, RecordId};
 use vatra_projection::follow_up::FollowUp;
 use vatra_projection::views::Views;
+use vatra_protocol::{ChangeId, FieldError, Hlc, RecordId};
 use vatra_record::{ParagraphKind, Record};
+use vatra_schema::alert_elements::{Keyed, Translation, write_element};
+use vatra_schema::change::{Change, Op, SectionId, Value};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::view::{AlertView, View};
 use vatra_store::Snapshot;
 
 use crate::local::LocalError;

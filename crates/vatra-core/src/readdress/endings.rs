@@ -5,15 +5,16 @@
 
 use std::sync::Arc;
 
-use vatra_model::change::{Op, SectionId, Value};
-use vatra_model::draft::{AlertPatch, SetPatch};
-use vatra_model::schema::alert_elements::TimelineEntry;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{AlertView, Scalar, View};
-use vatra_model::{Change, RecordId};
 use vatra_projection::views::{DecodedEntry, Views, has_position};
+use vatra_protocol::RecordId;
 use vatra_record::{AuthoredChange, Record};
 use vatra_replica::Now;
+use vatra_schema::Change;
+use vatra_schema::alert_elements::TimelineEntry;
+use vatra_schema::change::{Op, SectionId, Value};
+use vatra_schema::draft::{AlertPatch, SetPatch};
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::{AlertView, Scalar, View};
 use vatra_store::Snapshot;
 
 use crate::NodeCore;

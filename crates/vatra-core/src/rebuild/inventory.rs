@@ -2,19 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::MemberRole;
-use vatra_model::entry::ENTRY_VERSION;
-use vatra_model::erasure::ErasureLedger;
-use vatra_model::fork::{ForkProof, SignedHeader};
-use vatra_model::pack::Packer;
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
-    Change, CheckedEntry, Entry, EntryHash, Head, LogId, MemberCode, Position, Seq, WallMs, codec,
-};
 use vatra_projection::entry_codec::{PACKED_ENTRY_BYTES_MAX, packed_entry_len, unpack_entry};
 use vatra_projection::{incarnations, strays};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::MemberRole;
+use vatra_protocol::entry::ENTRY_VERSION;
+use vatra_protocol::erasure::ErasureLedger;
+use vatra_protocol::fork::{ForkProof, SignedHeader};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{
+    CheckedEntry, Entry, EntryHash, Head, LogId, MemberCode, Position, Seq, WallMs, codec,
+};
 use vatra_replica::{CheckedFork, CheckedLog, LogRow, Trust};
+use vatra_schema::Change;
 use vatra_store::{FenceState, FileSpan, PageLimits, Reader, Salvage, Space, StreamRow};
 
 use super::Sources;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use vatra_model::erasure::Pruned;
-use vatra_model::fork::stray_log;
-use vatra_model::{LogId, RecordId, codec};
+use vatra_protocol::erasure::Pruned;
+use vatra_protocol::fork::stray_log;
+use vatra_protocol::{LogId, RecordId, codec};
 use vatra_replica::LogRow;
 use vatra_store::{Salvage, Space};
 

@@ -8,7 +8,7 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
-use vatra_model::{FieldError, Sha256};
+use vatra_protocol::{FieldError, Sha256};
 
 use super::{Roots, parse_certificates, provider};
 

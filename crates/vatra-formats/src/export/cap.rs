@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::WallMs;
-use vatra_model::foreign::named_uuid;
-use vatra_model::schema::alert_text::AlertText;
-use vatra_model::schema::area::Area;
-use vatra_model::schema::enums::{Action, AlertStatus, Handling, Tlp};
-use vatra_model::view::AlertView;
+use vatra_protocol::WallMs;
+use vatra_schema::alert_text::AlertText;
+use vatra_schema::area::Area;
+use vatra_schema::enums::{Action, AlertStatus, Handling, Tlp};
+use vatra_schema::foreign::named_uuid;
+use vatra_schema::view::AlertView;
 
 use super::{
     Publication, Publisher, classification, encode_uri, sector_names, timestamp_prefix, tlp_label,

@@ -3,7 +3,7 @@
 //! Uses the base profile, because an alert has no product tree, which the other profiles require.
 
 use serde_json::{Value, json};
-use vatra_model::{MemberCode, WallMs};
+use vatra_protocol::{MemberCode, WallMs};
 
 use super::{
     Publication, Publisher, encode_uri, is_cve, strip_empty, timestamp_prefix, tlp_label,

@@ -4,8 +4,8 @@
 //! the diff.
 
 use serde_json::json;
-use vatra_model::foreign::inventory::Element;
-use vatra_model::view::ContactView;
+use vatra_schema::foreign::inventory::Element;
+use vatra_schema::view::ContactView;
 
 use super::*;
 

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::WallMs;
-use vatra_model::schema::contact_elements::Shift;
-use vatra_model::schema::enums::{ShiftDuty, Tlp};
-use vatra_model::view::ContactView;
+use vatra_protocol::WallMs;
+use vatra_schema::contact_elements::Shift;
+use vatra_schema::enums::{ShiftDuty, Tlp};
+use vatra_schema::view::ContactView;
 
 use super::vcard::{escape_text, fold_line};
 use super::{record_uuid, timestamp_prefix, tlp_label};
@@ -102,8 +102,8 @@ fn time(at: WallMs) -> String {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::RecordId;
-    use vatra_model::schema::contact_elements::Shift;
+    use vatra_protocol::RecordId;
+    use vatra_schema::contact_elements::Shift;
 
     use super::*;
     use crate::export::fixtures::contact;

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
 use uuid::Uuid;
-use vatra_model::WallMs;
-use vatra_model::foreign::inventory::ElementKind;
-use vatra_model::foreign::named_uuid;
-use vatra_model::schema::ID_CHARS_MAX;
-use vatra_model::schema::alert_elements::{Indicator, Keyed};
-use vatra_model::schema::enums::{Handling, Sector, Severity, Tlp};
-use vatra_model::view::AlertView;
+use vatra_protocol::WallMs;
+use vatra_schema::alert_elements::{Indicator, Keyed};
+use vatra_schema::enums::{Handling, Sector, Severity, Tlp};
+use vatra_schema::fields::ID_CHARS_MAX;
+use vatra_schema::foreign::inventory::ElementKind;
+use vatra_schema::foreign::named_uuid;
+use vatra_schema::view::AlertView;
 
 use super::{
     Publication, classification, element_uuid, is_cve, is_reserved_code, record_uuid, sector_names,
@@ -445,7 +445,7 @@ pub fn hashes(publication: Publication<'_>) -> Vec<[u8; 16]> {
 #[cfg(test)]
 mod tests {
     use insta::assert_snapshot;
-    use vatra_model::foreign::inventory::Element;
+    use vatra_schema::foreign::inventory::Element;
 
     use super::*;
     use crate::export::fixtures::{Fixture, pretty};

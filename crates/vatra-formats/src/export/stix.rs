@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use uuid::Uuid;
-use vatra_model::foreign::inventory::ElementKind;
-use vatra_model::schema::alert_elements::{Indicator, Keyed};
-use vatra_model::schema::enums::{AlertKind, ContactStatus, Handling, Party, Tlp};
-use vatra_model::schema::response_elements::attribution;
-use vatra_model::view::{ContactView, Contents};
-use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::alert_elements::{Indicator, Keyed};
+use vatra_schema::enums::{AlertKind, ContactStatus, Handling, Party, Tlp};
+use vatra_schema::foreign::inventory::ElementKind;
+use vatra_schema::response_elements::attribution;
+use vatra_schema::view::{ContactView, Contents};
 
 pub use self::indicators::{indicators_revision, is_indicator_or_observable};
 pub use self::shared::all_shared;

@@ -1,8 +1,8 @@
 //! Export of contacts as vCard 4.0 (RFC 6350).
 
-use vatra_model::schema::alert_elements::Keyed;
-use vatra_model::schema::enums::{ChatService, Party, PhoneUsage};
-use vatra_model::view::ContactView;
+use vatra_schema::alert_elements::Keyed;
+use vatra_schema::enums::{ChatService, Party, PhoneUsage};
+use vatra_schema::view::ContactView;
 
 use super::{History, Publisher, encode_uri, record_uuid, timestamp_prefix, tlp_label};
 

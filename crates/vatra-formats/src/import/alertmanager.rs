@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
-use vatra_model::schema::alert_elements::Reference;
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp, Urgency};
-use vatra_model::{Class, Sha256, WallMs};
+use vatra_protocol::{Class, Sha256, WallMs};
+use vatra_schema::alert_elements::Reference;
+use vatra_schema::enums::{AlertKind, AlertStatus, Severity, Tlp, Urgency};
 
 use super::builder::DraftBuilder;
 use super::text::push_paragraph;

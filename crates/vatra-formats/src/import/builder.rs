@@ -5,19 +5,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::draft::AlertDraft;
-use vatra_model::limits::EXTERNAL_ID_BYTES_MAX;
-use vatra_model::schema::alert_elements::{
+use vatra_protocol::limits::EXTERNAL_ID_BYTES_MAX;
+use vatra_protocol::{Class, FieldError, MemberCode, WallMs};
+use vatra_schema::alert_elements::{
     Element, Indicator, Keyed, Reference, TimelineEntry, Translation, write_element,
 };
-use vatra_model::schema::alert_text::AlertText;
-use vatra_model::schema::area::Area;
-use vatra_model::schema::enums::{
+use vatra_schema::alert_text::AlertText;
+use vatra_schema::area::Area;
+use vatra_schema::check;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{
     Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency,
 };
-use vatra_model::schema::{ELEMENTS_MAX, INDICATORS_TOTAL_MAX, LINE_CHARS_MAX, check};
-use vatra_model::view::IMPORT_NOTES_HEADING;
-use vatra_model::{Class, FieldError, MemberCode, WallMs};
+use vatra_schema::fields::{ELEMENTS_MAX, INDICATORS_TOTAL_MAX, LINE_CHARS_MAX};
+use vatra_schema::view::IMPORT_NOTES_HEADING;
 
 use super::cap::fit_areas;
 use super::count;

@@ -18,8 +18,8 @@ mod xml;
 use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::Node;
-use vatra_model::WallMs;
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_protocol::WallMs;
+use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 
 pub use self::feed::{FeedLink, feed_links};
 pub(super) use self::fitting::fit_areas;

@@ -18,9 +18,9 @@ mod vulnerabilities;
 use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
-use vatra_model::WallMs;
-use vatra_model::schema::alert_elements::Reference;
-use vatra_model::schema::enums::{AlertKind, Severity};
+use vatra_protocol::WallMs;
+use vatra_schema::alert_elements::Reference;
+use vatra_schema::enums::{AlertKind, Severity};
 
 use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items};

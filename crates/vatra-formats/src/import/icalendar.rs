@@ -19,7 +19,7 @@ use calcard::{Entry, Parser};
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use vatra_model::{FieldError, WallMs};
+use vatra_protocol::{FieldError, WallMs};
 
 pub use self::titles::{Names, NoShift};
 use self::zones::Zones;

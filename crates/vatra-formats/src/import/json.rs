@@ -9,7 +9,7 @@ use std::fmt;
 
 use serde::de::{self, Deserialize, DeserializeSeed as _, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 pub use self::items::ITEMS_MAX;
 pub(crate) use self::items::Items;

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
-use vatra_model::WallMs;
-use vatra_model::schema::alert_elements::Reference;
-use vatra_model::schema::enums::{Action, AlertKind, Severity, Tlp};
+use vatra_protocol::WallMs;
+use vatra_schema::alert_elements::Reference;
+use vatra_schema::enums::{Action, AlertKind, Severity, Tlp};
 
 use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items, number};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::schema::enums::{Handling, Tlp};
+use vatra_schema::enums::{Handling, Tlp};
 
 use crate::import::json::{Fields, scalar};
 use crate::import::text::excerpt;

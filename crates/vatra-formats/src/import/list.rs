@@ -7,10 +7,10 @@ mod table;
 
 use std::collections::BTreeMap;
 
-use vatra_model::Sha256;
-use vatra_model::schema::INDICATORS_TOTAL_MAX;
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::schema::enums::{AlertKind, Severity};
+use vatra_protocol::Sha256;
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::enums::{AlertKind, Severity};
+use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 
 use super::Converted;
 use crate::identity::fingerprint;

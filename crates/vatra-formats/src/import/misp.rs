@@ -24,9 +24,9 @@ mod tags;
 
 use std::collections::BTreeMap;
 
-use vatra_model::WallMs;
-use vatra_model::schema::alert_elements::Reference;
-use vatra_model::schema::enums::{AlertKind, Severity, Tlp};
+use vatra_protocol::WallMs;
+use vatra_schema::alert_elements::Reference;
+use vatra_schema::enums::{AlertKind, Severity, Tlp};
 
 use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items, elements, parse_object, scalar};

@@ -1,7 +1,7 @@
 //! Importer for Vatra alert drafts in NDJSON, one object per line.
 
-use vatra_model::draft::AlertDraft;
-use vatra_model::{FieldError, Sha256};
+use vatra_protocol::{FieldError, Sha256};
+use vatra_schema::draft::AlertDraft;
 
 use crate::import::json::{self, ITEMS_MAX, NESTING_MAX};
 use crate::import::text::excerpt;
@@ -82,7 +82,7 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
 
 /// Parses, normalises and validates a draft, with the audience in `defaults` unless it has its own.
 fn parse_draft(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, FieldError> {
-    let mut draft: AlertDraft = vatra_model::draft::json::parse(line, &[])?;
+    let mut draft: AlertDraft = vatra_schema::draft::json::parse(line, &[])?;
 
     // A line must not override the audience that the operator specified for the import.
     if let (Some(own), Some(given)) = (&draft.audience, &defaults.audience)

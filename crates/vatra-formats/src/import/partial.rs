@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::{Op, Value};
-use vatra_model::schema::enums::Sector;
-use vatra_model::view::AlertView;
+use vatra_schema::change::{Op, Value};
+use vatra_schema::enums::Sector;
+use vatra_schema::view::AlertView;
 
 use crate::import::text::{push_paragraph, truncate};
 

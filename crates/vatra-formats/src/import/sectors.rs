@@ -1,6 +1,6 @@
 //! Mapping from third-party sector vocabularies to Vatra sectors.
 
-use vatra_model::schema::enums::Sector;
+use vatra_schema::enums::Sector;
 
 /// Returns the sector that a MISP tag denotes, if any.
 ///

@@ -30,7 +30,7 @@ mod observables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::schema::enums::{AlertKind, Severity};
+use vatra_schema::enums::{AlertKind, Severity};
 
 use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items, parse_object};

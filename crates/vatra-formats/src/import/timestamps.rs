@@ -1,8 +1,8 @@
 //! Lenient parsing of the timestamp notations that third-party tools produce.
 
 use jiff::fmt::rfc2822::DateTimeParser;
-use vatra_model::WallMs;
-use vatra_model::time::WALL_MS_MAX;
+use vatra_protocol::WallMs;
+use vatra_protocol::time::WALL_MS_MAX;
 
 use crate::import::json::number;
 

@@ -5,11 +5,11 @@ use calcard::vcard::{
     VCardType, VCardValue,
 };
 use calcard::{Entry, Parser};
-use vatra_model::draft::ContactDraft;
-use vatra_model::schema::alert_elements::Keyed;
-use vatra_model::schema::contact_elements::{Email, Phone};
-use vatra_model::schema::enums::{ContactRole, Party, PhoneUsage, Tlp};
-use vatra_model::{FieldError, Sha256};
+use vatra_protocol::{FieldError, Sha256};
+use vatra_schema::alert_elements::Keyed;
+use vatra_schema::contact_elements::{Email, Phone};
+use vatra_schema::draft::ContactDraft;
+use vatra_schema::enums::{ContactRole, Party, PhoneUsage, Tlp};
 
 use crate::export::tlp_label;
 
@@ -426,7 +426,7 @@ mod tests {
             history, publisher, ..
         } = Fixture::active();
         let original = contact();
-        let original = vatra_model::view::ContactView {
+        let original = vatra_schema::view::ContactView {
             tlp: Tlp::AmberStrict,
             ..original
         };

@@ -6,9 +6,9 @@
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use vatra_model::schema::alert_elements::Indicator;
 
-use vatra_model::observable::{Observable, endpoint, refang};
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::observable::{Observable, endpoint, refang};
 
 use super::hazards::{has_known_suffix, top_level};
 use crate::export::is_cve;

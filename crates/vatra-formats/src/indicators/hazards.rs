@@ -3,7 +3,7 @@
 use core::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use vatra_model::observable::{HashAlgorithm, Observable};
+use vatra_schema::observable::{HashAlgorithm, Observable};
 
 /// Shortest IPv4 prefix that may be blocked.
 const IPV4_PREFIX_MIN: u8 = 16;

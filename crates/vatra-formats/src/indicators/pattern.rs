@@ -1,6 +1,6 @@
 //! Reader for the equality comparisons in a STIX pattern (STIX 2.1 section 9).
 
-use vatra_model::observable::{Observable, ValueType};
+use vatra_schema::observable::{Observable, ValueType};
 
 /// The part of a pattern that names concrete values.
 #[derive(Debug)]

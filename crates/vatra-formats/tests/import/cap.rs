@@ -7,9 +7,9 @@ use proptest::sample::Index;
 use serde_json::json;
 use vatra_formats::import::cap::{FeedLink, Lineage, XML_BYTES_MAX, feed_links};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
-use vatra_model::Class;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertStatus, Severity, Tlp};
+use vatra_protocol::Class;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertStatus, Severity, Tlp};
 
 use crate::{all, drafts, problems, skipped};
 

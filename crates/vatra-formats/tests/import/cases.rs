@@ -1,8 +1,8 @@
 //! Regression tests for cases reported by operators of MISP, OpenCTI and TAXII servers.
 
 use vatra_formats::{Format, ImportDefaults, ProblemCause, detect};
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, Severity};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, Severity};
 
 use crate::{all, drafts, problems, unlabelled_is_clear};
 
@@ -58,7 +58,7 @@ fn opencti_case_becomes_one_alert() {
 
 #[test]
 fn misp_float_timestamps_and_offsets_without_colon_are_parsed() {
-    let text = |at: Option<vatra_model::WallMs>| at.map(|at| at.to_string()).unwrap_or_default();
+    let text = |at: Option<vatra_protocol::WallMs>| at.map(|at| at.to_string()).unwrap_or_default();
     let draft = single_draft(
         include_bytes!("../../data/cases/misp-float-timestamp.json"),
         Format::Misp,

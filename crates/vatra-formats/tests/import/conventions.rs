@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use vatra_formats::import::OWN_ALERT;
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause};
-use vatra_model::Class;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, Severity, Tlp};
+use vatra_protocol::Class;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, Severity, Tlp};
 
 use crate::misp::event;
 use crate::{all, skipped};

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
-use vatra_model::schema::enums::{Action, AlertKind, Sector, Severity, Tlp};
+use vatra_schema::enums::{Action, AlertKind, Sector, Severity, Tlp};
 
 use crate::{all, drafts, skipped, unlabelled_is_clear};
 

@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use vatra_formats::import::INPUT_BYTES_MAX;
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ItemLocation, detect};
-use vatra_model::Class;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::Class;
+use vatra_schema::enums::Tlp;
 
 use crate::{EXTRACTS, KEV, all, problems, unlabelled_is_clear};
 

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ItemLocation, import};
-use vatra_model::Class;
-use vatra_model::schema::enums::{Action, AlertKind, Sector, Severity, Tlp};
+use vatra_protocol::Class;
+use vatra_schema::enums::{Action, AlertKind, Sector, Severity, Tlp};
 
 use crate::{KEV, all, drafts, problems, valid_drafts};
 

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::INDICATORS_TOTAL_MAX;
-use vatra_model::schema::enums::{Handling, Tlp};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{Handling, Tlp};
+use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 
 use crate::{all, drafts, problems, skipped, unlabelled_is_clear};
 

@@ -13,8 +13,8 @@ mod ndjson;
 mod stix;
 
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, ItemLocation, detect, import};
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Tlp;
 
 const KEV: &[u8] = include_bytes!("../../data/kev/kev-extract.json");
 const ALDERAAN: &[u8] = include_bytes!("../../data/misp/alderaan.json");

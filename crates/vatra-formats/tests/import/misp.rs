@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ProblemCause};
-use vatra_model::Class;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, Handling, Sector, Severity, Tlp};
+use vatra_protocol::Class;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, Handling, Sector, Severity, Tlp};
 
 use crate::{
     ALDERAAN, CRUTCH, TELEBOTS, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts,

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ProblemCause};
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 use crate::misp::{draft, event, problem};
 use crate::{CRUTCH, all, drafts, problems, skipped, unlabelled_is_clear};

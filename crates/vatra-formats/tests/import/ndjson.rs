@@ -2,7 +2,7 @@
 
 use vatra_formats::import::LINE_BYTES_MAX;
 use vatra_formats::{Format, ImportDefaults, ItemLocation};
-use vatra_model::Class;
+use vatra_protocol::Class;
 
 use crate::{all, drafts, problems};
 

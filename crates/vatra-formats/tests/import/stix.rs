@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ItemLocation, ProblemCause, detect};
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, Sector, Severity, Tlp};
 
 use crate::{C2, POISON_IVY, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts};
 

@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 use vatra_api_types::{BundleImportResult, ServiceError, ServiceErrorKind};
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 use super::Admin;
 use crate::bundles::{BundleDownload, BundleProgressSender, BundleRequest, BundleUpload, Bundles};

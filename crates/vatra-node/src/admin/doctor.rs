@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use vatra_api_types::{Diagnosis, ServiceError};
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::{Incarnation, LogId, NodeKey, Seq, WallMs};
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations;
 use vatra_projection::views::Views;
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::{Incarnation, LogId, NodeKey, Seq, WallMs};
 use vatra_replica::{ReplicaStatus, Trust};
 use vatra_store::Health;
 
@@ -315,11 +315,11 @@ impl Incarnations {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::Change;
+    use vatra_projection::testing::{ProjectorFixture, UA, create};
+    use vatra_schema::Change;
     use vatra_store::Commit;
 
     use super::*;
-    use vatra_projection::testing::{ProjectorFixture, UA, create};
 
     #[test]
     fn foreign_incarnations_are_found_with_last_write_time() {

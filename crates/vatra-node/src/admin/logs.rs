@@ -10,14 +10,15 @@ use vatra_api_types::{
     LogContents, LogEntry, LogHead, ServiceError, ServiceErrorKind, UnconfirmedMembers,
 };
 use vatra_core::cutoff::stored_ranges;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::PinnedRange;
-use vatra_model::fork::stray_log;
-use vatra_model::{Change, EntryHash, Head, LogId, NodeKey, RecordKind, SectionId, Seq, record_id};
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::strays;
 use vatra_projection::views::Views;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::PinnedRange;
+use vatra_protocol::fork::stray_log;
+use vatra_protocol::{EntryHash, Head, LogId, NodeKey, Seq};
 use vatra_replica::LogStatus;
+use vatra_schema::{Change, RecordKind, SectionId, record_id};
 use vatra_store::{PageLimits, ReadError};
 
 use super::Admin;

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use vatra_api_types::{QuarantinedOrigin as OriginStatus, ServiceError, ServiceErrorKind};
 use vatra_core::quarantine::heights_at;
-use vatra_model::WallMs;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::quarantine::KeptEntries;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::WallMs;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::quarantine::KeptEntries;
 use vatra_replica::Trust;
+use vatra_schema::enums::Tlp;
 use vatra_site::{QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
 
 use super::Admin;
@@ -235,7 +235,7 @@ fn display_name(trust: &Trust, origin: QuarantinedOrigin) -> String {
 
 /// Returns whether `text` is the code, name or key of `origin`. A key may be abbreviated as in the node's status.
 fn is_named(name: &str, origin: QuarantinedOrigin, text: &str) -> bool {
-    let is_node = |key: vatra_model::NodeKey| {
+    let is_node = |key: vatra_protocol::NodeKey| {
         name.split_once('/').is_some_and(|(_, node)| node == text)
             || (text.len() >= key.short().len() && key.to_string().starts_with(text))
     };

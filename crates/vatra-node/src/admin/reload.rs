@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
-use vatra_model::charter::Charter;
+use vatra_protocol::charter::Charter;
 use vatra_replica::Input;
 use vatra_site::Site;
 use vatra_store::replace_file;

@@ -9,10 +9,10 @@ use vatra_api_types::{
     FrontierStatus, IncarnationStatus, ServiceError, SiteGroup, SiteMember, Status, StoreState,
     StoreStatus, SuppressionStatus,
 };
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::Digest;
 use vatra_projection::suppression::WHOLE_ENTRY;
 use vatra_replica::ReplicaStatus;
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::Digest;
 use vatra_store::{FORMAT_VERSION, Health};
 
 use super::Admin;

@@ -1,8 +1,8 @@
 //! Revocation of a token, or of the sessions of a person, at every node of the site (ADR 0110).
 
 use vatra_api_types::{ServiceError, ServiceErrorKind, TokenRevocation};
-use vatra_model::WallMs;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::WallMs;
+use vatra_schema::enums::Tlp;
 use vatra_site::{REVOKED_PEOPLE_MAX, Revocations};
 
 use super::Admin;

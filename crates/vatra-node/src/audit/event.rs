@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use vatra_model::RecordId;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::RecordId;
+use vatra_schema::enums::Tlp;
 
 use crate::caller::Caller;
 

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 use hashbrown::HashMap;
-use vatra_model::{RecordId, WallMs};
+use vatra_protocol::{RecordId, WallMs};
 
 pub(crate) use self::reads::Disclosure;
 use self::reads::ReadTracker;

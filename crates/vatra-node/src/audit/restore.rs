@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::{Appender, AuditLine, Entry, files, read};
 use crate::audit::AuditEvent;

@@ -1,6 +1,6 @@
 //! Verification of the audit log's hash chain, of its beginning and of a recorded head.
 
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::{AuditLine, RETENTION_MS, ROTATE};
 

@@ -13,12 +13,12 @@ use tokio::sync::mpsc;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_bundle::{BundleWriter, LogRange, Manifest, SignedReceipt, WriteError, signer_remedy};
 use vatra_core::LogInventory;
-use vatra_model::charter::LogEnd;
-use vatra_model::pack::Packer;
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{Class, Entry, ForkProof, Frontier, Head, LogId, MemberCode, Seq, Sha256};
 use vatra_projection::entry_codec::{unpack_entry, unpack_header};
 use vatra_projection::strays;
+use vatra_protocol::charter::LogEnd;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{Class, Entry, ForkProof, Frontier, Head, LogId, MemberCode, Seq, Sha256};
 use vatra_replica::Trust;
 use vatra_store::{PageLimits, Reader};
 

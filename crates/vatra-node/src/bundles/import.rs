@@ -14,9 +14,9 @@ use vatra_bundle::{
 };
 use vatra_core::ImportResult;
 use vatra_core::metrics::reject_reason;
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::Charter;
-use vatra_model::{CheckedEntry, ForkProof, LogId, WallMs};
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::charter::Charter;
+use vatra_protocol::{CheckedEntry, ForkProof, LogId, WallMs};
 use vatra_replica::{CheckedLog, Input, Trust};
 use vatra_store::{Health, ReadOnlyReason};
 

@@ -8,15 +8,16 @@ use vatra_bundle::{
     BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadLimits, Receipt, SignedReceipt,
 };
 use vatra_core::local::LocalOp;
-use vatra_model::charter::{Revocation, SignedEpoch};
-use vatra_model::draft::AlertDraft;
-use vatra_model::limits::AHEAD_ENTRIES_MAX;
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
-    Change, Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation, Position, Realm,
-    Seq, WallMs,
+use vatra_protocol::charter::{Revocation, SignedEpoch};
+use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{
+    Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation, Position, Realm, Seq,
+    WallMs,
 };
 use vatra_replica::Input;
+use vatra_schema::Change;
+use vatra_schema::draft::AlertDraft;
 
 use super::*;
 use crate::bundles::{BundleRequest, BundleUpload};
@@ -299,7 +300,7 @@ fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescrip
 
 /// Builds a bundle from LT's node that contains `entries` in the given order.
 fn bundle_of_lt(config: &NodeConfig, descriptor: &LogDescriptor, entries: &[&Entry]) -> Vec<u8> {
-    use vatra_model::Sha256;
+    use vatra_protocol::Sha256;
 
     let charter = config.charter.encode();
     let range = LogRange {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use vatra_api_types::{BundleImportProgress, ServiceError, ServiceErrorKind};
-use vatra_model::MemberCode;
+use vatra_protocol::MemberCode;
 
 /// Configuration key that limits the size of imported bundles.
 pub const LIMIT_FIELD: &str = "limits.bundle_mib";

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use age::{Identity, Recipient, pq, x25519};
 use bech32::{Bech32, Hrp};
-use vatra_model::Sha256;
+use vatra_protocol::Sha256;
 
 use super::keys::Key;
 use super::retired_keys::{local_secret, local_secrets};

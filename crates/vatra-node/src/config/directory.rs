@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
-use vatra_model::certificate::{
+use vatra_protocol::certificate::{
     CERTIFICATE_BYTES_MAX, NodeCertificate, SignedCertificate, check_name,
 };
-use vatra_model::{MemberCode, NodeKey, Sha256, WallMs};
+use vatra_protocol::{MemberCode, NodeKey, Sha256, WallMs};
 use vatra_store::replace_file;
 use vatra_transport::DialAddress;
 

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use thiserror::Error;
-use vatra_model::charter::CharterError;
+use vatra_protocol::charter::CharterError;
 
 /// Error from loading or validating a node's configuration. No files have been changed.
 #[derive(Debug, Error)]

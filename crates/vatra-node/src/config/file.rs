@@ -10,9 +10,9 @@ use base64::prelude::BASE64_STANDARD;
 use toml::Spanned;
 use vatra_egress::allowlist::Destination;
 use vatra_formats::export::blocklist::{self, ValueSet};
-use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
-use vatra_model::charter::Charter;
-use vatra_model::{MemberCode, NodeKey};
+use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
+use vatra_protocol::charter::Charter;
+use vatra_protocol::{MemberCode, NodeKey};
 use vatra_transport::{DialAddress, Proxy};
 
 use super::error::ConfigError;

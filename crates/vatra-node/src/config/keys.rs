@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use vatra_model::Secret;
+use vatra_protocol::Secret;
 use vatra_seal::passphrase;
 
 use super::secret_file::{self, Readers};

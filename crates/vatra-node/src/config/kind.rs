@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use vatra_bundle::{BUNDLE_MAGIC, RECEIPT_MAGIC};
-use vatra_model::charter::Charter;
+use vatra_protocol::charter::Charter;
 
 use super::decode_certificate;
 use super::error::ConfigError;

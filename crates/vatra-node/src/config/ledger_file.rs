@@ -6,8 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use vatra_model::Sha256;
-use vatra_model::codec;
+use vatra_protocol::{Sha256, codec};
 use vatra_site::{Revocations, SavedLedger, SiteState};
 use vatra_store::replace_file;
 

@@ -7,7 +7,7 @@ use toml::Spanned;
 use url::Url;
 use vatra_api_types::Role;
 use vatra_egress::address::is_loopback;
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 use super::error::ConfigError;
 use super::schema::{GROUPS_CLAIM, NAME_CLAIM, RawGroup, RawOidc, SCOPE};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use vatra_model::{NodeKey, Sha256};
+use vatra_protocol::{NodeKey, Sha256};
 use vatra_seal::SettingsKey;
 use vatra_store::replace_file;
 

@@ -71,7 +71,7 @@ fn read(dir: &Path) -> anyhow::Result<Revocations> {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::WallMs;
+    use vatra_protocol::WallMs;
 
     use super::*;
 

@@ -6,10 +6,10 @@
 use serde::Deserialize;
 use toml::Spanned;
 use vatra_formats::export::blocklist::Settings;
-use vatra_model::MemberCode;
-use vatra_model::limits::LINKS_MAX;
+use vatra_protocol::MemberCode;
+use vatra_protocol::limits::LINKS_MAX;
 #[cfg(test)]
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 #[cfg(test)]
 use super::values::{EngineKind, LogLevel, PeerDiscovery, TokenRole};

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 use toml::Spanned;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, WallMs};
+use vatra_protocol::{MemberCode, WallMs};
+use vatra_schema::enums::Tlp;
 
 use super::error::ConfigError;
 use super::schema::RawToken;

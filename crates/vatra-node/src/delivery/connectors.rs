@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 use vatra_site::{
     Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
 };

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use vatra_core::StreamPoint;
-use vatra_model::Position;
+use vatra_protocol::Position;
 use vatra_site::SUBSCRIPTIONS_MAX;
 
 /// For each subscription, the recorded stream point that it has not reached yet.
@@ -43,8 +43,8 @@ impl PortableCursors {
 mod tests {
     use std::sync::Arc;
 
-    use vatra_model::LogId;
     use vatra_projection::lineage::Lineage;
+    use vatra_protocol::LogId;
 
     use super::*;
 
@@ -56,7 +56,7 @@ mod tests {
             lineage.insert(
                 *log,
                 member,
-                vatra_model::NodeKey([1; 32]),
+                vatra_protocol::NodeKey([1; 32]),
                 Some(Vec::new().into()),
             );
         }

@@ -1,7 +1,7 @@
 //! Authorisation of changes to sinks, and their status.
 
 use vatra_api_types::{Role, ServiceError, ServiceErrorKind, SinkCreator, SinkStatus};
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 use vatra_sinks::{Failure, Report, SinkConfig};
 use vatra_site::{Deliverer, Subscription};
 

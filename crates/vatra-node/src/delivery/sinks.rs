@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use vatra_model::Position;
+use vatra_protocol::Position;
 use vatra_sinks::{Attempt, Progress, Sink, SinkConfig, SinkStopReason};
 use vatra_site::Subscription;
 use vatra_stream::{Cursor, Filter, ResumePoint, Start};

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use tokio::sync::watch;
 use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_core::StreamPoint;
-use vatra_model::{Position, WallMs};
+use vatra_protocol::{Position, WallMs};
 use vatra_sinks::Report;
 use vatra_site::{StreamPosition, Subscription, Version};
 use vatra_stream::{Cursor, KeyTag, ResumePoint, Start};

@@ -14,9 +14,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use vatra_api_types::{Attention, AttentionItem, IfMatch, ServiceError, WriteResult};
-use vatra_model::draft::ResponseDraft;
-use vatra_model::view::ContactView;
-use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::draft::ResponseDraft;
+use vatra_schema::view::ContactView;
 use vatra_sinks::{DeskState, SinkConfig};
 use vatra_stream::Filter;
 

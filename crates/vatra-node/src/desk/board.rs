@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use vatra_api_types::{AlertProgress, MemberProgress, Reach, ServiceError, ServiceErrorKind};
-use vatra_model::view::with_field;
-use vatra_model::{MemberCode, RecordId, RecordKind};
 use vatra_projection::views::ListItem;
+use vatra_protocol::{MemberCode, RecordId};
+use vatra_schema::RecordKind;
+use vatra_schema::view::with_field;
 
 use super::Desk;
 use crate::caller::Caller;

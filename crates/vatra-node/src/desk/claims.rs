@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use vatra_api_types::{Claim, ClaimedAlert, ServiceError, ServiceErrorKind};
-use vatra_model::schema::response_elements::attribution;
-use vatra_model::{NodeKey, RecordId, WallMs};
+use vatra_protocol::{NodeKey, RecordId, WallMs};
+use vatra_schema::response_elements::attribution;
 use vatra_site::{CLAIM_MS, Command, Outcome, TimeBounds};
 
 use super::Desk;

@@ -6,11 +6,11 @@
 use std::sync::{Arc, OnceLock};
 
 use vatra_api_types::{IfMatch, PagingPolicy, ServiceError, WriteResult};
-use vatra_model::draft::{ContactPatch, SetPatch};
-use vatra_model::schema::contact_elements::Shift;
-use vatra_model::schema::enums::{ContactStatus, ShiftDuty};
-use vatra_model::view::{ContactView, View};
-use vatra_model::{FieldError, MemberCode, RecordId};
+use vatra_protocol::{FieldError, MemberCode, RecordId};
+use vatra_schema::contact_elements::Shift;
+use vatra_schema::draft::{ContactPatch, SetPatch};
+use vatra_schema::enums::{ContactStatus, ShiftDuty};
+use vatra_schema::view::{ContactView, View};
 
 use super::Desk;
 use crate::caller::Caller;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
 use vatra_api_types::{AttentionItem, DutyAlert, DutyReport, ServiceError};
-use vatra_model::WallMs;
-use vatra_model::schema::enums::Tlp;
 use vatra_projection::listing::ListRow;
+use vatra_protocol::WallMs;
+use vatra_schema::enums::Tlp;
 
 use super::Desk;
 use super::attention::{Situation, add_phones};

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use parking_lot::MutexGuard;
-use vatra_model::schema::enums::{AlertKind, Severity, Tlp};
-use vatra_model::view::AttentionLevel;
-use vatra_model::{MemberCode, Position, RecordKind};
 use vatra_projection::listing::{JournalMark, ListRow};
+use vatra_protocol::{MemberCode, Position};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::{AlertKind, Severity, Tlp};
+use vatra_schema::view::AttentionLevel;
 
 use super::Desk;
 use super::attention::Derived;

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{CallOutcome, DeskNote, IfMatch, NoteBody, ServiceError, WriteResult};
 use vatra_core::local::LocalError;
-use vatra_model::draft::{AlertDraft, ResponseDraft};
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
-use vatra_model::schema::exercise::TITLE_PREFIX;
-use vatra_model::schema::{NOTE_BYTES_MAX, check};
-use vatra_model::view::AlertView;
-use vatra_model::{Position, RecordId, WallMs};
+use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_schema::check;
+use vatra_schema::draft::{AlertDraft, ResponseDraft};
+use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_schema::exercise::TITLE_PREFIX;
+use vatra_schema::fields::NOTE_BYTES_MAX;
+use vatra_schema::view::AlertView;
 
 use super::Desk;
 use crate::caller::Caller;

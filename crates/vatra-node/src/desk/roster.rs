@@ -4,10 +4,11 @@ use std::collections::{HashMap, HashSet};
 
 use vatra_api_types::{OnCall, OnShift, Period, ServiceError, ServiceErrorKind};
 use vatra_formats::import::icalendar::ID_PREFIX;
-use vatra_model::schema::contact_elements::{Phone, Shift};
-use vatra_model::schema::enums::{ContactRole, ContactStatus, PhoneUsage, ShiftDuty};
-use vatra_model::view::ContactView;
-use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::RecordKind;
+use vatra_schema::contact_elements::{Phone, Shift};
+use vatra_schema::enums::{ContactRole, ContactStatus, PhoneUsage, ShiftDuty};
+use vatra_schema::view::ContactView;
 
 use super::Desk;
 use super::attention::Situation;

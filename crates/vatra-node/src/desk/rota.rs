@@ -6,12 +6,12 @@ use std::sync::Arc;
 use vatra_api_types::{IfMatch, Rota, RotaBody, ServiceError};
 use vatra_core::local::LocalError;
 use vatra_formats::import::icalendar::{self, Event, ID_PREFIX, Names, NoShift};
-use vatra_model::draft::{ContactPatch, SetPatch};
-use vatra_model::schema::ELEMENTS_MAX;
-use vatra_model::schema::contact_elements::Shift;
-use vatra_model::schema::enums::{ContactStatus, Party};
-use vatra_model::view::ContactView;
-use vatra_model::{FieldError, RecordId, WallMs};
+use vatra_protocol::{FieldError, RecordId, WallMs};
+use vatra_schema::contact_elements::Shift;
+use vatra_schema::draft::{ContactPatch, SetPatch};
+use vatra_schema::enums::{ContactStatus, Party};
+use vatra_schema::fields::ELEMENTS_MAX;
+use vatra_schema::view::ContactView;
 
 use super::Desk;
 use super::contacts::names_of;

@@ -6,9 +6,9 @@ use vatra_api_types::{
     AlertRelation, Comments, RelatedAlert, RelatedAlerts, ServiceError, ThreadComment,
 };
 use vatra_core::local::LocalError;
-use vatra_model::schema::response_elements::Comment;
-use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, RecordId};
+use vatra_protocol::{MemberCode, RecordId};
+use vatra_schema::response_elements::Comment;
+use vatra_schema::view::AlertView;
 
 use super::Desk;
 use crate::caller::Caller;

@@ -2,7 +2,7 @@
 
 use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::{Note, Warning};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::{FindingExt, finding};
 use crate::config::NodeConfig;

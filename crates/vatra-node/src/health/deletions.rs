@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use vatra_api_types::IssueSeverity::{Critical, Warning};
 use vatra_api_types::{MissingEntries, OpenDeletions, SuspendedDeletion};
-use vatra_model::MemberCode;
 use vatra_projection::origins::Origins;
+use vatra_protocol::MemberCode;
 use vatra_replica::Trust;
 
 use super::{FindingExt, Findings, finding};

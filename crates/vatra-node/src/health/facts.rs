@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use vatra_api_types::{CutStatus, ForkStatus, MemberStatus, QuarantinedOrigin, SuppressionStatus};
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::{Incarnation, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_projection::incarnations::IncarnationInfo;
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::{Incarnation, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_store::ReadOnlyReason;
 
 use super::{RosterContact, STARTUP_GRACE_MS, SealingFacts};

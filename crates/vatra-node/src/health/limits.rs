@@ -1,18 +1,18 @@
 //! Diagnostic rule for the fixed limits that a federation can approach as it ages.
 
 use vatra_api_types::IssueSeverity;
-use vatra_model::charter::{
-    CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, GROUPS_MAX, OWN_REVOCATIONS_MAX,
-};
-use vatra_model::erasure::RANGES_MAX;
-use vatra_model::limits::MEMBERS_MAX;
+use vatra_core::CURSOR_LOGS_MAX;
 use vatra_projection::lineage::Lineage;
 use vatra_projection::views::Views;
+use vatra_protocol::charter::{
+    CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, GROUPS_MAX, OWN_REVOCATIONS_MAX,
+};
+use vatra_protocol::erasure::RANGES_MAX;
+use vatra_protocol::limits::MEMBERS_MAX;
 use vatra_replica::ReplicaStatus;
 
 use super::quota::is_near;
 use super::{FindingExt, Findings, finding};
-use vatra_core::CURSOR_LOGS_MAX;
 
 /// The usage of one limit.
 #[derive(Clone, Debug)]

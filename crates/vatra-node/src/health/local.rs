@@ -2,10 +2,10 @@
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::Reachability;
-use vatra_model::WallMs;
-use vatra_model::charter::AdmitError;
-use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_projection::incarnations::{REVEALED, format_incarnation};
+use vatra_protocol::WallMs;
+use vatra_protocol::charter::AdmitError;
+use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 
 use super::{Facts, FindingExt, Findings, IncarnationInfo, STARTUP_GRACE_MS, SharedKey, finding};
 

@@ -2,7 +2,7 @@
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{LinkStatus, LinkTransport, Reachability};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::{Facts, FindingExt, Findings, finding};
 use crate::config::NodeConfig;

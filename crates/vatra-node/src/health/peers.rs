@@ -7,10 +7,10 @@ use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{
     Finding, ForkStatus, MemberStatus, NodeStatus, Reachability, SuppressionStatus,
 };
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
-use vatra_model::{LogId, MemberCode};
 use vatra_projection::incarnations::REVEALED;
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
+use vatra_protocol::{LogId, MemberCode};
 
 use super::{Facts, FindingExt, Findings, IncarnationInfo, finding};
 use crate::config::is_sibling;

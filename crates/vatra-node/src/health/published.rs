@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use vatra_api_types::{Finding, IssueSeverity};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::finding;
 use crate::metrics::disk_wait::DiskWait;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use vatra_api_types::IssueSeverity;
-use vatra_model::MemberCode;
-use vatra_model::charter::{Quota, format_bytes};
+use vatra_protocol::MemberCode;
+use vatra_protocol::charter::{Quota, format_bytes};
 use vatra_replica::OriginUsage;
 
 use super::{FindingExt, Findings, finding};
@@ -100,7 +100,7 @@ fn report(
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::NodeKey;
+    use vatra_protocol::NodeKey;
 
     use super::*;
 

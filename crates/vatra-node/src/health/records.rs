@@ -2,7 +2,7 @@
 
 use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::Note;
-use vatra_model::limits::SECTION_WARNING_PERCENT;
+use vatra_protocol::limits::SECTION_WARNING_PERCENT;
 
 use super::{Facts, Findings, finding};
 

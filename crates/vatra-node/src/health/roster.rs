@@ -4,7 +4,7 @@
 
 use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::Note;
-use vatra_model::{RecordId, WallMs};
+use vatra_protocol::{RecordId, WallMs};
 
 use super::{Facts, Findings, finding};
 

@@ -1,8 +1,8 @@
 //! Diagnostic rules for a node's sealing keys.
 
 use vatra_api_types::IssueSeverity;
-use vatra_model::MemberCode;
-use vatra_model::charter::Charter;
+use vatra_protocol::MemberCode;
+use vatra_protocol::charter::Charter;
 
 use super::{FindingExt, Findings, finding};
 use crate::config::NodeConfig;

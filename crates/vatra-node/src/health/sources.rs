@@ -1,7 +1,7 @@
 //! Diagnostic rules for sources. The messages name no item, because every token can read them.
 
 use vatra_api_types::{IssueSeverity, NoticeKind, SourceKind, SourceStatus};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::{FindingExt, Findings, finding};
 

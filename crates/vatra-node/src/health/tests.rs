@@ -4,9 +4,9 @@ use vatra_api_types::{
     CutStatus, CutTarget, ForkStatus, MemberStatus, NodeStatus, Reachability, ReplicationLag,
     SuppressionStatus,
 };
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::AdmitError;
-use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::charter::AdmitError;
+use vatra_protocol::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
 use vatra_store::ReadOnlyReason;
 
 use super::*;

@@ -7,9 +7,9 @@ use vatra_api_types::{
 };
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::{ImportDefaults, alertmanager};
-use vatra_model::draft::AlertDraft;
-use vatra_model::foreign::alert_id;
-use vatra_model::schema::enums::{AlertKind, Sector, Tlp};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, Sector, Tlp};
+use vatra_schema::foreign::alert_id;
 
 use super::plan::alarms::{latest, next_occurrence};
 use super::{Imports, admit};

@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use vatra_api_types::{Problem, Role, Submission, SubmissionState, WaitingDrafts};
 use vatra_formats::identity::stix_ids;
 use vatra_formats::origin::federation_id;
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 use self::storage::{Entry, InboxStorage};
 pub(super) use self::submissions::Proposal;

@@ -11,8 +11,8 @@ use vatra_api_types::{
 };
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::cap::Lineage;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::AlertView;
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::AlertView;
 use vatra_site::StreamPosition;
 use vatra_sources::{Absence, Consumer, Cursor, Document, Inventory, PollError};
 

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 
 use vatra_formats::identity::{self, fingerprint};
-use vatra_model::view::AlertView;
+use vatra_schema::view::AlertView;
 use vatra_sources::{Cursor, Inventory, PollError, Source};
 use vatra_store::{create_private_dir, replace_file};
 

@@ -13,10 +13,10 @@ use vatra_api_types::{
     ServiceError, WriteResult,
 };
 use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
-use vatra_model::draft::AlertDraft;
-use vatra_model::foreign::alert_id;
-use vatra_model::view::AlertView;
-use vatra_model::{Audience, RecordId, WallMs};
+use vatra_protocol::{Audience, RecordId, WallMs};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::foreign::alert_id;
+use vatra_schema::view::AlertView;
 
 use super::plan::{Doubt, INDICATORS, Plan, Planner, Step, related_items};
 use super::report::ItemName;

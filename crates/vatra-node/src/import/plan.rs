@@ -15,10 +15,10 @@ use vatra_core::local::{LocalError, check_source};
 use vatra_formats::identity::{self, RELISTED_SUFFIX, item_of};
 use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::Lineage;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::view::AlertView;
-use vatra_model::{Audience, MemberCode, WallMs};
+use vatra_protocol::{Audience, MemberCode, WallMs};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::view::AlertView;
 
 pub(super) use self::indicators::INDICATORS;
 use super::pipeline::Provenance;

@@ -8,7 +8,7 @@ use vatra_api_types::{
 };
 use vatra_formats::import::OWN_ALERT;
 use vatra_formats::{Imported, ImportedItem, ProblemCause};
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 /// Converts the output of an importer to an item for the pipeline, and reports what the importer has left out.
 ///

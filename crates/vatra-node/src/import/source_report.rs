@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{Failure, ImportCounts, NoticeKind, SourceProblem};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 use vatra_site::Subscription;
 use vatra_sources::PollError;
 

@@ -18,10 +18,10 @@ use std::sync::Mutex;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use vatra_core::boot::restore_logs;
-use vatra_model::WallMs;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Charter;
 use vatra_projection::rows::current_incarnation;
+use vatra_protocol::WallMs;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::Charter;
 use vatra_store::{MetaKey, OpenError, Reader, Salvage, StoreLock, create_private_dir};
 
 pub use self::archive::Manifest;
@@ -339,7 +339,7 @@ fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()>
 }
 
 /// Fails if the copy has a `node.toml` that names another node's key.
-fn check_declared_owner(from: &Path, own: &[vatra_model::NodeKey]) -> anyhow::Result<()> {
+fn check_declared_owner(from: &Path, own: &[vatra_protocol::NodeKey]) -> anyhow::Result<()> {
     if from
         .join(CONFIG_FILE)
         .try_exists()

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use vatra_core::rebuild::Loss;
-use vatra_model::{Seq, WallMs};
+use vatra_protocol::{Seq, WallMs};
 use vatra_store::{Reader, replace_file};
 
 use super::files::{display_path, remove_dir, sibling_path, sync_parent};

@@ -7,12 +7,6 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use vatra_formats::Formats;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, LogEnd};
-use vatra_model::erasure::{DroppedChanges, ErasureLedger, Pruned};
-use vatra_model::pack::Packer;
-use vatra_model::view::Digest;
-use vatra_model::{Change, CheckedEntry, Entry, Head, LogId, Public, RecordId, Seq, codec, schema};
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::origins::Origins;
 use vatra_projection::quarantine::Quarantine;
@@ -20,7 +14,14 @@ use vatra_projection::rows::{SCHEMA, STATE, StateRow};
 use vatra_projection::sealed::is_masked;
 use vatra_projection::strays::{forks, is_storage_id_of};
 use vatra_projection::views::{DocumentRow, Views};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{Charter, LogEnd};
+use vatra_protocol::erasure::{DroppedChanges, ErasureLedger, Pruned};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{CheckedEntry, Entry, Head, LogId, Public, RecordId, Seq, codec};
 use vatra_replica::{CheckedFork, LogRow};
+use vatra_schema::Change;
+use vatra_schema::view::Digest;
 use vatra_store::engine::EngineError;
 use vatra_store::fsck::{Finding, FsckReport, Inspector, verify};
 use vatra_store::{EntryRow, MetaKey, OpenError, ReadError, Reader, StreamRow};
@@ -60,7 +61,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
         vatra_projection::rows::stored_deletion_progress(&reader).unwrap_or_default();
     // Documents and a digest that another version derived cannot be checked. The node rebuilds them when it starts.
     let has_other_schema =
-        matches!(reader.meta(SCHEMA), Ok(Some(stored)) if stored != schema::fingerprint());
+        matches!(reader.meta(SCHEMA), Ok(Some(stored)) if stored != vatra_schema::fingerprint());
     let mut inspector = NodeInspector {
         has_other_schema,
         unrestored: progress_row
@@ -190,7 +191,7 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
         let is_excused = self.unrestored.has_entry(owner_log, seq.0)
             || end.is_some_and(|end| !end.covers(seq, entry.hash()));
         if !is_excused && !state.dropped.permits_omissions(&entry) {
-            return Err(vatra_model::EntryError::Erased.to_string());
+            return Err(vatra_protocol::EntryError::Erased.to_string());
         }
         if owner_log != log && !is_storage_id_of(log, owner_log, entry.hash()) {
             return Err(

@@ -6,11 +6,11 @@ use anyhow::Context;
 use vatra_api_types::{LogStatement, StatementKind};
 use vatra_core::boot::restore_logs;
 use vatra_core::cutoff::stored_ranges;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Cutoff;
-use vatra_model::erasure::{ChangeRef, HeldStatement, Statement};
-use vatra_model::{Incarnation, LogId};
 use vatra_projection::rows::stored_erasure_ledger;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::Cutoff;
+use vatra_protocol::erasure::{ChangeRef, HeldStatement, Statement};
+use vatra_protocol::{Incarnation, LogId};
 use vatra_store::{Reader, StoreLock};
 
 use crate::config::NodeConfig;

@@ -11,7 +11,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
 use vatra_core::rebuild::{Loss, Rebuilt, Sources, StoreOwner};
 use vatra_formats::Formats;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 use vatra_store::{Fence, Salvage, StoreLock};
 
 use super::damaged;

@@ -8,11 +8,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use vatra_core::boot::{new_incarnation_reason, restore_logs};
 use vatra_core::recovery::Recovery;
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::Cutoff;
-use vatra_model::{NodeKey, WallMs};
 use vatra_projection::incarnations::IncarnationRequest;
 use vatra_projection::rows;
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::Cutoff;
+use vatra_protocol::{NodeKey, WallMs};
 use vatra_store::{Commit, Fence, Reader, StoreLock, replace_file};
 
 use super::relay::strip_for_relay;

@@ -4,15 +4,16 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::change::record_id;
-use vatra_model::charter::{Charter, LogEnd, Writer};
-use vatra_model::fork::stray_log;
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::pack::Packer;
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{Change, LogId, MemberCode, RecordId, Seq};
 use vatra_projection::entry_codec::{unpack_entry, unpack_header};
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{Charter, LogEnd, Writer};
+use vatra_protocol::fork::stray_log;
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{LogId, MemberCode, RecordId, Seq};
+use vatra_schema::Change;
+use vatra_schema::change::record_id;
 use vatra_store::{PageLimits, ReadError, Reader};
 
 /// Entries that follow the last valid entry in a log of a revoked key.
@@ -196,11 +197,12 @@ impl Evidence {
 mod tests {
     use std::collections::BTreeSet;
 
-    use vatra_model::change::{Create, record_id};
-    use vatra_model::fork::stray_log;
-    use vatra_model::{Change, Head, RecordId};
     use vatra_projection::testing::*;
+    use vatra_protocol::fork::stray_log;
+    use vatra_protocol::{Head, RecordId};
     use vatra_replica::Batch;
+    use vatra_schema::Change;
+    use vatra_schema::change::{Create, record_id};
 
     use super::*;
 

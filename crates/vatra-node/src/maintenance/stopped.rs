@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use vatra_api_types::ForkStatus;
 use vatra_core::boot::{StoredLogs, new_incarnation_reason, newest_charter, restore_logs};
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
 use vatra_projection::rows::{current_incarnation, stored_state};
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::{MemberCode, NodeKey, WallMs};
 use vatra_replica::RestoredLog;
 use vatra_store::{Fence, FenceState, Health, OpenError, ReadOnlyReason, Reader, StoreLock};
 

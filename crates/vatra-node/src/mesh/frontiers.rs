@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vatra_api_types::{MeshLink, MeshNode, MeshStatus, ServiceError};
-use vatra_model::{Audience, LogId, MemberCode, NodeKey, Position};
 use vatra_projection::listing::ListRow;
 use vatra_projection::origins::Origins;
 use vatra_projection::views::{ListItem, RecordEntry};
+use vatra_protocol::{Audience, LogId, MemberCode, NodeKey, Position};
 use vatra_replica::{Cost, Replica, Trust};
 
 use super::MeshView;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use vatra_api_types::{LinkState, LinkStatus, LinkTransport};
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::{NodeKey, WallMs};
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::{NodeKey, WallMs};
 use vatra_replica::ReplicaStatus;
 use vatra_transport::{LinkInfo, Transport};
 

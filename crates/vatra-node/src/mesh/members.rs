@@ -8,9 +8,9 @@ use vatra_api_types::{
     ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, Reachability, ReplicationLag,
     ServiceError,
 };
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::CharterMember;
-use vatra_model::{MemberCode, NodeKey, WallMs};
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::charter::CharterMember;
+use vatra_protocol::{MemberCode, NodeKey, WallMs};
 use vatra_replica::{MemberLag, ReplicaStatus, Trust};
 
 use super::MeshView;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_api_types::{
     Delivery, MemberReach, NodeReach, NodeStatus, Reach, Reachability, ServiceError,
 };
-use vatra_model::{KeyId, LogId, NodeKey, RecordId, Seq};
+use vatra_protocol::{KeyId, LogId, NodeKey, RecordId, Seq};
 use vatra_replica::{Reach as LogReach, Replica};
 
 use super::MeshView;
@@ -117,7 +117,7 @@ fn delivery(node: &NodeStatus, logs: &[(Seq, LogReach)]) -> NodeReach {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::WallMs;
+    use vatra_protocol::WallMs;
 
     use super::*;
 

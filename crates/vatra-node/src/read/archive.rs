@@ -10,11 +10,12 @@ use std::sync::atomic::Ordering;
 use vatra_api_types::Problem;
 use vatra_formats::export::Publisher;
 use vatra_formats::origin::federation_id;
-use vatra_model::foreign::{RECORD_PREFIX_BYTES, Uuid};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::Summary;
-use vatra_model::{Position, RecordId, RecordKind, WallMs};
 use vatra_projection::listing::{ListRow, Listing, Revision};
+use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::Tlp;
+use vatra_schema::foreign::{RECORD_PREFIX_BYTES, Uuid};
+use vatra_schema::view::Summary;
 use vatra_stream::Filter;
 
 pub use self::export::{Export, ExportedRecord};

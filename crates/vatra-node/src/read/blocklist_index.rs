@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use url::{Host, Url};
 use vatra_formats::export::blocklist::{Excess, Policy, Segment, Selection, ValueSet};
-use vatra_model::observable::{Observable, ValueType};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::View;
-use vatra_model::{Position, RecordKind, WallMs};
 use vatra_projection::listing::ListRow;
+use vatra_protocol::{Position, WallMs};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::Tlp;
+use vatra_schema::observable::{Observable, ValueType};
+use vatra_schema::view::View;
 use vatra_transport::DialAddress;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

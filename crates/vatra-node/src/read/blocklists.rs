@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use vatra_api_types::{Blocking, Problem, ServiceError, ServiceErrorKind, ValueListing};
 use vatra_formats::export::blocklist::{Decision, File, Format, Policy, Reason, Selection};
-use vatra_model::observable::Observable;
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::AlertView;
-use vatra_model::{RecordId, WallMs};
 use vatra_projection::listing::ListRow;
+use vatra_protocol::{RecordId, WallMs};
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::enums::Tlp;
+use vatra_schema::observable::Observable;
+use vatra_schema::view::AlertView;
 use vatra_search::{Hit, Relation};
 use vatra_stream::Filter;
 

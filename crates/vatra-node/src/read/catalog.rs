@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use vatra_api_types::ServiceError;
 use vatra_core::StreamPoint;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::Summary;
-use vatra_model::{Audience, LogId, Position, RecordId, WallMs};
+use vatra_protocol::{Audience, LogId, Position, RecordId, WallMs};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::Summary;
 use vatra_store::PAGE_ROWS_MAX;
 use vatra_stream::{Hub, HubConfig, HubStats, Origin};
 

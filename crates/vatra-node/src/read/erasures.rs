@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{Deletion, ErasableContact, ServiceError};
-use vatra_model::erasure::{ChangeRef, Statement};
-use vatra_model::part::PartName;
-use vatra_model::view::View;
-use vatra_model::{Change, LogId, MemberCode, RecordId, RecordKind, Seq, WallMs, codec, record_id};
 use vatra_projection::views::Views;
+use vatra_protocol::erasure::{ChangeRef, Statement};
+use vatra_protocol::{LogId, MemberCode, RecordId, Seq, WallMs, codec};
+use vatra_schema::part::PartName;
+use vatra_schema::view::View;
+use vatra_schema::{Change, RecordKind, record_id};
 use vatra_store::Snapshot;
 
 use super::RecordReader;

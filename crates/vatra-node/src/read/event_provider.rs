@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
-
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::view::{ItemTag, Summary};
-use vatra_model::{Class, Position, RecordId, WallMs};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::{Views, event_type, is_restoration};
+use vatra_protocol::{Class, Position, RecordId, WallMs};
+use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::view::{ItemTag, Summary};
 use vatra_store::engine::EngineError;
 use vatra_store::{ReadError, StreamRow};
 use vatra_stream::{

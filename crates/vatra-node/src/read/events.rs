@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{Position, RecordId};
+use vatra_protocol::{Position, RecordId};
+use vatra_schema::enums::Tlp;
 use vatra_sinks::Sink;
 use vatra_stream::{EncodedEvent, Filter, Item, Start, StreamError, SubscribeError, Subscription};
 

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
-use vatra_model::RecordKind;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{ItemTag, with_field};
 use vatra_projection::listing::ListRow;
+use vatra_schema::RecordKind;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::{ItemTag, with_field};
 
 use super::lists::{List, PageItem, urgency};
 use super::query::ListQuery;

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context;
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_api_types::{ConflictWriters, ConflictingValue, HistoryItem, HistoryOp};
-use vatra_model::view::{Scalar, Summary, View};
-use vatra_model::{Change, Position, RecordId, SectionId};
 use vatra_projection::pending::ChangeLocation;
 use vatra_projection::views::{DecodedEntry, RecordWithParts, Views, event_type, has_position};
+use vatra_protocol::{Position, RecordId};
+use vatra_schema::view::{Scalar, Summary, View};
+use vatra_schema::{Change, SectionId};
 use vatra_store::{Snapshot, StreamRow};
 use vatra_stream::EventType;
 

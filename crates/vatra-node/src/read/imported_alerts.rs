@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use vatra_api_types::ServiceError;
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
-use vatra_model::schema::enums::AlertKind;
-use vatra_model::view::{AlertView, View};
-use vatra_model::{MemberCode, Position, RecordId};
 use vatra_projection::listing::ListRow;
+use vatra_protocol::{MemberCode, Position, RecordId};
+use vatra_schema::enums::AlertKind;
+use vatra_schema::view::{AlertView, View};
 
 use super::reader::RecordReader;
 use super::visible_records::VisibleRecords;

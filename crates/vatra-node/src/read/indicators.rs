@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use vatra_api_types::limits::PAGE_BYTES_MAX;
 use vatra_api_types::{IndicatorCursor, IndicatorPage};
-use vatra_model::part::PartRef;
-use vatra_model::schema::alert_elements::{Indicator, write_element};
-use vatra_model::view::View;
-use vatra_model::{MemberCode, RecordId};
 use vatra_projection::views::{Views, has_position};
+use vatra_protocol::{MemberCode, RecordId};
+use vatra_schema::alert_elements::{Indicator, write_element};
+use vatra_schema::part::PartRef;
+use vatra_schema::view::View;
 use vatra_store::Snapshot;
 
 use super::blocklist_index::BlocklistIndex;

@@ -3,10 +3,11 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use vatra_model::view::Summary;
-use vatra_model::{Class, Position, RecordKind};
 use vatra_projection::listing::ListRow;
 use vatra_projection::views::ListItem;
+use vatra_protocol::{Class, Position};
+use vatra_schema::RecordKind;
+use vatra_schema::view::Summary;
 
 use super::grouping::SeenItems;
 use super::query::{ListQuery, Page, ViewJson};

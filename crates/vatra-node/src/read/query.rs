@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use vatra_api_types::{IndicatorCursor, Problem, Since};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::Summary;
-use vatra_model::{Position, RecordId, RecordPrefix};
 use vatra_projection::views::ListItem;
+use vatra_protocol::{Position, RecordId, RecordPrefix};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::Summary;
 use vatra_stream::{Filter, FilterError};
 
 use crate::clock::wall;

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use vatra_api_types::{HistoryItem, IndicatorPage, LookupResult, ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{AlertView, with_field};
-use vatra_model::{RecordId, RecordKind};
+use vatra_protocol::RecordId;
+use vatra_schema::RecordKind;
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::{AlertView, with_field};
 
 use super::catalog::Catalog;
 use super::query::{HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson};

@@ -13,11 +13,11 @@ use vatra_api_types::{
 };
 use vatra_formats::export::blocklist::Selection;
 use vatra_formats::indicators::observables;
-use vatra_model::observable::Observable;
-use vatra_model::schema::enums::{SightingKind, Tlp};
-use vatra_model::view::View;
-use vatra_model::{Position, RecordId};
 use vatra_projection::listing::{ListRow, Listing};
+use vatra_protocol::{Position, RecordId};
+use vatra_schema::enums::{SightingKind, Tlp};
+use vatra_schema::observable::Observable;
+use vatra_schema::view::View;
 use vatra_search::{Hit, IndexError, Lookup, Query, Relation, Value, sighted_indicators};
 
 use super::blocklist_index::BlocklistIndex;

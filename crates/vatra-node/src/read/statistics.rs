@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use vatra_api_types::AudienceStatus;
-use vatra_model::view::Digest;
-use vatra_model::{MemberCode, RecordId, RecordKind};
 use vatra_projection::listing::ListRow;
+use vatra_protocol::{MemberCode, RecordId};
+use vatra_schema::RecordKind;
+use vatra_schema::view::Digest;
 
 use super::visible_records::VisibleRecords;
 

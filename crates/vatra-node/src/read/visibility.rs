@@ -9,9 +9,8 @@
 //!    realm with a filter instead, which is not a permission.
 
 use vatra_api_types::Problem;
-
-use vatra_model::schema::enums::{AlertKind, Tlp};
 use vatra_projection::listing::ListRow;
+use vatra_schema::enums::{AlertKind, Tlp};
 
 use crate::caller::Caller;
 

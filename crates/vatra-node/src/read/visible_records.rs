@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
-use vatra_model::erasure::ChangeRef;
-use vatra_model::file::StoredFile;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{AlertView, View};
-use vatra_model::{KeyId, LogId, MemberCode, Position, RecordId, RecordKind, Seq, WallMs};
 use vatra_projection::listing::{JournalMark, ListRow, Listing};
 use vatra_projection::views::{DecodedEntry, ListItem, RecordEntry, Views};
+use vatra_protocol::erasure::ChangeRef;
+use vatra_protocol::{KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::Tlp;
+use vatra_schema::file::StoredFile;
+use vatra_schema::view::{AlertView, View};
 use vatra_store::{ReadError, Snapshot};
 
 use super::query::ViewJson;

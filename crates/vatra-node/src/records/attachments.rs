@@ -10,10 +10,10 @@ use vatra_api_types::{
 };
 use vatra_core::Upload;
 use vatra_core::local::LocalOp;
-use vatra_model::file::{CHUNK_BYTES, StoredFile};
-use vatra_model::schema::alert_elements::{Attachment, Element as _};
-use vatra_model::view::AlertView;
-use vatra_model::{FieldError, MemberCode, RecordId, Sha256};
+use vatra_protocol::{FieldError, MemberCode, RecordId, Sha256};
+use vatra_schema::alert_elements::{Attachment, Element as _};
+use vatra_schema::file::{CHUNK_BYTES, StoredFile};
+use vatra_schema::view::AlertView;
 
 use super::Records;
 use crate::caller::Caller;
@@ -28,7 +28,7 @@ pub struct File {
     pub name: String,
     /// Media type, as claimed by the uploader.
     pub mime: String,
-    /// The content, of up to [`FILE_BYTES_MAX`](vatra_model::file::FILE_BYTES_MAX) bytes.
+    /// The content, of up to [`FILE_BYTES_MAX`](vatra_schema::file::FILE_BYTES_MAX) bytes.
     pub content: Bytes,
 }
 

@@ -5,11 +5,11 @@ use vatra_api_types::{
 };
 use vatra_core::ReaddressParams;
 use vatra_core::local::{LocalError, LocalOp};
-use vatra_model::draft::AlertDraft;
-use vatra_model::draft::audience::{self, check_addressable};
-use vatra_model::schema::alert_elements::TimelineEntry;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{Audience, MemberCode, RecordId};
+use vatra_protocol::{Audience, MemberCode, RecordId};
+use vatra_schema::alert_elements::TimelineEntry;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::draft::audience::{self, check_addressable};
+use vatra_schema::enums::Tlp;
 use vatra_seal::Readers;
 
 use super::labels::LabelAudit;

@@ -2,10 +2,10 @@
 
 use vatra_api_types::{IfMatch, ServiceError, WriteResult};
 use vatra_core::local::LocalOp;
-use vatra_model::RecordId;
-use vatra_model::draft::{ContactDraft, ContactPatch, Patched, SetPatch};
-use vatra_model::schema::enums::{ContactStatus, Tlp};
-use vatra_model::view::{ContactView, View};
+use vatra_protocol::RecordId;
+use vatra_schema::draft::{ContactDraft, ContactPatch, Patched, SetPatch};
+use vatra_schema::enums::{ContactStatus, Tlp};
+use vatra_schema::view::{ContactView, View};
 
 use super::publication::CallCache;
 use super::{Records, check_clearance, nonce};

@@ -7,9 +7,9 @@ use vatra_api_types::{
     ServiceError, ServiceErrorKind,
 };
 use vatra_core::local::LocalOp;
-use vatra_model::erasure::Statement;
-use vatra_model::keys::SignatureBytes;
-use vatra_model::{ChangeId, MemberCode, RecordId, RecordPrefix};
+use vatra_protocol::erasure::Statement;
+use vatra_protocol::keys::SignatureBytes;
+use vatra_protocol::{ChangeId, MemberCode, RecordId, RecordPrefix};
 
 use super::Records;
 use crate::caller::Caller;

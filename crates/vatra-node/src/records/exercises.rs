@@ -1,11 +1,11 @@
 //! Exercises, which are stored in the alerts that announce them, and the rules for alerts that belong to one.
 
 use vatra_api_types::{ExerciseStatus, Problem, Role, ServiceError, ServiceErrorKind};
-use vatra_model::RecordId;
-use vatra_model::draft::AlertDraft;
-use vatra_model::exercise::Exercise;
-use vatra_model::schema::enums::AlertKind;
-use vatra_model::schema::exercise::ANNOUNCEMENT;
+use vatra_protocol::RecordId;
+use vatra_protocol::exercise::Exercise;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::AlertKind;
+use vatra_schema::exercise::ANNOUNCEMENT;
 
 use super::{Records, probes};
 use crate::caller::Caller;

@@ -2,10 +2,10 @@
 
 use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
-use vatra_model::change::TLP;
-use vatra_model::draft::audience::FEDERATION;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{Audience, RecordId};
+use vatra_protocol::{Audience, RecordId};
+use vatra_schema::change::TLP;
+use vatra_schema::draft::audience::FEDERATION;
+use vatra_schema::enums::Tlp;
 
 use super::{Records, check_clearance};
 use crate::audit::{AuditEvent, AuditWriter};

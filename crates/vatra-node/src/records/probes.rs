@@ -6,9 +6,9 @@
 
 use vatra_api_types::{Role, ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalOp;
-use vatra_model::Class;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_protocol::Class;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 
 use super::Records;
 use crate::caller::Caller;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::{LocalOp, UpsertOptions};
-use vatra_model::change::{Create, IdSeed, Initiator, record_id};
-use vatra_model::draft::{AlertCreates, AlertDraft};
-use vatra_model::schema::enums::{AlertKind, Tlp};
-use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
+use vatra_protocol::{Audience, MemberCode, RecordId};
+use vatra_schema::RecordKind;
+use vatra_schema::change::{Create, IdSeed, Initiator, record_id};
+use vatra_schema::draft::{AlertCreates, AlertDraft};
+use vatra_schema::enums::{AlertKind, Tlp};
 
 use super::labels::LabelAudit;
 use super::{Records, check_clearance, nonce};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use vatra_model::{MemberCode, NodeKey, codec};
+use vatra_protocol::{MemberCode, NodeKey, codec};
 use vatra_replica::Trust;
 use vatra_store::{Commit, MetaKey, Reader};
 use vatra_transport::ResolvedNames;

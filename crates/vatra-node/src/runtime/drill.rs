@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use vatra_api_types::{CutNode, CutRequest, CutStatus, CutTarget};
-use vatra_model::{NodeKey, WallMs};
+use vatra_protocol::{NodeKey, WallMs};
 use vatra_transport::{Mesh, PeerSet};
 
 use crate::clock::wall;

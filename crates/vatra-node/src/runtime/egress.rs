@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use vatra_core::error_chain;
 use vatra_core::serve::{ResponseFrame, estimated_size, serve};
-use vatra_model::pack::Packer;
-use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message};
-use vatra_model::{CheckedEntry, NodeKey};
 use vatra_projection::origins::Origins;
 use vatra_projection::views::Views;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::{FRAME_ENTRIES_BYTES, Message};
+use vatra_protocol::{CheckedEntry, NodeKey};
 use vatra_transport::{Lane, Mesh, SendError};
 
 use crate::metrics::Metrics;

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 /// Maximum number of peers whose usage is tracked. This exceeds the maximum number of links.
-const PEERS_MAX: usize = 4 * vatra_model::limits::LINKS_MAX;
+const PEERS_MAX: usize = 4 * vatra_protocol::limits::LINKS_MAX;
 
 /// Per-peer queues, scheduled by accumulated processing time.
 pub(crate) struct FairQueue<T> {

@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::codec;
-use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
-use vatra_model::pack::Packer;
-use vatra_model::wire::{EntriesFrame, Message, SignedBeacon};
-use vatra_model::{Change, CheckedEntry, NodeKey};
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::{EntriesFrame, Message, SignedBeacon};
+use vatra_protocol::{CheckedEntry, NodeKey, codec};
 use vatra_replica::{CheckedBeacon, Input, ReceivedDescriptors, Reject, Trust, UNSOLICITED};
+use vatra_schema::Change;
 use vatra_site::Site;
 use vatra_transport::{Frame, Frames, Lane, LinkId};
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 use vatra_replica::{Cost, Input};
 use vatra_transport::{Frame, Frames, LOW_BANDWIDTH_RTT, LinkEvent, LinkEvents, Mesh};
 

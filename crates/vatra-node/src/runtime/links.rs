@@ -6,15 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use vatra_model::codec;
-use vatra_model::entry::CompressedChanges;
-use vatra_model::pack::Packer;
-use vatra_model::wire::{EntriesFrame, Message};
-use vatra_model::{Entry, NodeKey, WallMs};
+use vatra_projection::origins::Origins;
+use vatra_protocol::entry::CompressedChanges;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::{EntriesFrame, Message};
+use vatra_protocol::{Entry, NodeKey, WallMs, codec};
 use vatra_replica::SentDescriptors;
 use vatra_transport::{Lane, LinkId, Mesh, SendError};
-
-use vatra_projection::origins::Origins;
 
 use crate::runtime::trace;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 /// Priority of a mailbox item. Lower values are received first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

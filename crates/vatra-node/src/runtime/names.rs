@@ -1,6 +1,6 @@
 //! Node names for log messages and doctor findings.
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 use vatra_replica::Trust;
 
 use crate::runtime::ingest::SharedTrust;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use vatra_model::{MemberCode, NodeKey};
+use vatra_protocol::{MemberCode, NodeKey};
 use vatra_replica::Trust;
 use vatra_transport::{Admission, PeerAddress};
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use vatra_model::limits::LINKS_MAX;
-use vatra_model::pacing::{Rate, TokenBucket};
-use vatra_model::{MonoMs, NodeKey};
+use vatra_protocol::limits::LINKS_MAX;
+use vatra_protocol::pacing::{Rate, TokenBucket};
+use vatra_protocol::{MonoMs, NodeKey};
 
 /// Number of changes that cost one token, so that packing changes into a large entry does not evade the limit.
 const CHANGES_PER_TOKEN: usize = 16;

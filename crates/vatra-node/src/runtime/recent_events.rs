@@ -4,7 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
-use vatra_model::Position;
+use vatra_protocol::Position;
 use vatra_stream::{EventType, StoredEvent};
 
 /// Maximum number of cached events. This matches the size of the stream's ring buffer, which is filled from this cache.

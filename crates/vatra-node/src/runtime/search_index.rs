@@ -5,7 +5,7 @@ mod indexer;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use vatra_model::Position;
+use vatra_protocol::Position;
 use vatra_search::{IndexError, Searcher};
 
 pub(crate) use self::indexer::Indexer;

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use vatra_model::NodeKey;
-
 use vatra_core::Request;
+use vatra_protocol::NodeKey;
 
 /// Maximum number of queued requests per peer.
 const REQUESTS_PER_PEER_MAX: usize = 8;
@@ -151,8 +150,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::LogId;
-    use vatra_model::wire::{Want, WantClasses};
+    use vatra_protocol::LogId;
+    use vatra_protocol::wire::{Want, WantClasses};
 
     use super::*;
 

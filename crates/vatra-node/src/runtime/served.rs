@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use crate::config::layout::SERVED_FILE;
 

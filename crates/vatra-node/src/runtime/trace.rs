@@ -10,11 +10,12 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use tracing::{Level, Span, field};
 use vatra_core::local::LocalResult;
-use vatra_model::change::record_id;
-use vatra_model::{Change, CheckedEntry, Entry, MemberCode, NodeKey, RecordId};
 use vatra_projection::listing::Listing;
 use vatra_projection::origins::Origins;
+use vatra_protocol::{CheckedEntry, Entry, MemberCode, NodeKey, RecordId};
 use vatra_replica::Input;
+use vatra_schema::Change;
+use vatra_schema::change::record_id;
 use vatra_transport::Lane;
 
 use crate::runtime::ingest::SharedTrust;

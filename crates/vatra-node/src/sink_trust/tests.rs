@@ -1,7 +1,7 @@
 //! Tests of what a node accepts from a sibling that writes arbitrary sinks into the site's state.
 
 use serde_json::json;
-use vatra_model::charter::Charter;
+use vatra_protocol::charter::Charter;
 use vatra_seal::{SealingKeys, public_key};
 
 use super::*;

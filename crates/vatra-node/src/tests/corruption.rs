@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use vatra_model::{ChangeId, LogId, Position, RecordId, Seq};
+use vatra_protocol::{ChangeId, LogId, Position, RecordId, Seq};
 use vatra_store::Space;
 
 use super::*;
@@ -61,13 +61,13 @@ async fn populate_store(dir: &Path) {
 
     let patch = |json: &str| {
         Box::new(
-            vatra_model::draft::AlertPatch::from_json(json.as_bytes()).expect("patch is valid"),
+            vatra_schema::draft::AlertPatch::from_json(json.as_bytes()).expect("patch is valid"),
         )
     };
 
-    let response = vatra_model::draft::ResponseDraft::from_json(br#"{"assessment":"affected"}"#)
+    let response = vatra_schema::draft::ResponseDraft::from_json(br#"{"assessment":"affected"}"#)
         .expect("response is valid");
-    let contact = vatra_model::draft::ContactDraft::from_json(br#"{"name":"Duty desk"}"#);
+    let contact = vatra_schema::draft::ContactDraft::from_json(br#"{"name":"Duty desk"}"#);
     let contact = contact
         .expect("contact is valid")
         .into_create("UA".parse().expect("member code is valid"), [7; 16])
@@ -88,7 +88,7 @@ async fn populate_store(dir: &Path) {
         LocalOp::Create {
             create: Box::new(contact),
             parts: Vec::new(),
-            class: vatra_model::Class::Routine,
+            class: vatra_protocol::Class::Routine,
         },
     ];
     let done = call(&node, ops).await;
@@ -309,7 +309,7 @@ async fn skipped_events_are_reemitted_after_repair() {
     // Entry 0 opens the log, so the fifth alert is in entry 5.
     let record = made[4].record;
     let log = made[4].log;
-    let patch = vatra_model::draft::AlertPatch::from_json(br#"{"status":"cancelled"}"#)
+    let patch = vatra_schema::draft::AlertPatch::from_json(br#"{"status":"cancelled"}"#)
         .expect("patch is valid");
     call(
         &ua,

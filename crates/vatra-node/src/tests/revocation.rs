@@ -1,10 +1,10 @@
 //! Tests for the report of entries that a revoked key wrote before the revocation arrived.
 
 use vatra_core::boot;
-use vatra_model::charter::{
+use vatra_protocol::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
 };
-use vatra_model::{EntryHash, LogId, NodeKey, Secret, Seq};
+use vatra_protocol::{EntryHash, LogId, NodeKey, Secret, Seq};
 
 use super::*;
 use crate::maintenance::revoked;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use vatra_model::Position;
+use vatra_protocol::Position;
 
 /// Maximum number of changes that are remembered.
 const CHANGES_MAX: usize = 65_536;

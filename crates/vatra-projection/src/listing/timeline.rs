@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use vatra_model::{Position, WallMs};
+use vatra_protocol::{Position, WallMs};
 
 /// Minimum backward step of the clock that counts as a correction, in milliseconds.
 const STEP_BACK_MS_MIN: u64 = 60_000;

@@ -1,7 +1,8 @@
 //! Application of a single change to its record, and emission of the resulting events.
 
-use vatra_model::{Change, Position, RecordId, SectionId};
+use vatra_protocol::{Position, RecordId};
 use vatra_record::{ApplyOutcome, MissingDependency, Record, view_of_create};
+use vatra_schema::{Change, SectionId};
 use vatra_store::IdRow;
 
 use super::preparation::PreparedCreate;

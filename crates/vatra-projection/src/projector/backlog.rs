@@ -1,6 +1,6 @@
 //! Application of pending changes whose dependencies have arrived.
 
-use vatra_model::RecordId;
+use vatra_protocol::RecordId;
 use vatra_record::{ApplyOutcome, MissingDependency, Record};
 
 use super::record_state::{RecordState, UnblockedChange};

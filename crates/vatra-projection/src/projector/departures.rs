@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::charter::Charter;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{Summary, View};
-use vatra_model::{MemberCode, Position, RecordKind};
+use vatra_protocol::charter::Charter;
+use vatra_protocol::{MemberCode, Position};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::{Summary, View};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 

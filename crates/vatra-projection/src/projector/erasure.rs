@@ -7,15 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::entry::CompressedChanges;
-use vatra_model::erasure::ErasureLedger;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{Summary, View};
-use vatra_model::{
-    Change, LogId, MemberCode, NodeKey, Position, RecordId, RecordKind, Seq, WallMs, codec,
-};
+use vatra_protocol::entry::CompressedChanges;
+use vatra_protocol::erasure::ErasureLedger;
+use vatra_protocol::{LogId, MemberCode, NodeKey, Position, RecordId, Seq, WallMs, codec};
 use vatra_record::{MissingDependency, Record};
 use vatra_replica::Batch;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::{Summary, View};
+use vatra_schema::{Change, RecordKind};
 use vatra_store::{EntryRow, IdRow, MetaKey, PageLimits, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
@@ -81,7 +80,7 @@ struct RebuiltRecord {
     dropped_pending: Vec<Vec<u8>>,
     has_pending: bool,
     after: Record,
-    missing: BTreeMap<vatra_model::ChangeId, MissingDependency>,
+    missing: BTreeMap<vatra_protocol::ChangeId, MissingDependency>,
 }
 
 impl Projector {

@@ -3,9 +3,10 @@
 //! Emits one event when a record expires, and a correcting event if the record had only expired because the clock was
 //! wrong.
 
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::Summary;
-use vatra_model::{Position, RecordId, RecordKind, WallMs};
+use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::Summary;
 use vatra_store::{Commit, Snapshot, StreamRow};
 use vatra_stream::{EventType, StoredEvent};
 

@@ -5,10 +5,11 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use vatra_model::part::PartName;
-use vatra_model::view::View;
-use vatra_model::{Change, Position, RecordId, RecordKind};
+use vatra_protocol::{Position, RecordId};
 use vatra_record::Record;
+use vatra_schema::part::PartName;
+use vatra_schema::view::View;
+use vatra_schema::{Change, RecordKind};
 use vatra_store::StreamRow;
 use vatra_stream::EventType;
 

@@ -7,11 +7,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use vatra_model::change::record_id;
-use vatra_model::fork::stray_log;
-use vatra_model::view::{Summary, View};
-use vatra_model::{Change, CheckedEntry, RecordId};
+use vatra_protocol::fork::stray_log;
+use vatra_protocol::{CheckedEntry, RecordId};
 use vatra_record::view_of_create;
+use vatra_schema::Change;
+use vatra_schema::change::record_id;
+use vatra_schema::view::{Summary, View};
 
 use super::round::Round;
 use super::{CHUNK_BYTES, Projector, inject_faults};

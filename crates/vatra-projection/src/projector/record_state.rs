@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::view::{Summary, View};
-use vatra_model::{Position, RecordId, RecordKind};
+use vatra_protocol::{Position, RecordId};
 use vatra_record::{MissingDependency, Record};
+use vatra_schema::RecordKind;
+use vatra_schema::view::{Summary, View};
 use vatra_store::IdRow;
 
 use super::departures::has_derived_ending;

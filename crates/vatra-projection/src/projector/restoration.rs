@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::erasure::DeletionProgress;
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::{Change, CheckedEntry, LogId, RecordId, RecordKind, Seq, SeqRange, record_id};
+use vatra_protocol::erasure::DeletionProgress;
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::{CheckedEntry, LogId, RecordId, Seq, SeqRange};
+use vatra_schema::{Change, RecordKind, record_id};
 use vatra_store::{PageLimits, ReadError, Snapshot, StreamRow};
 use vatra_stream::{EventType, StoredEvent};
 

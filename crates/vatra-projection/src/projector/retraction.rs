@@ -11,12 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use vatra_model::charter::{Charter, LogEnd};
-use vatra_model::fork::stray_log;
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::view::Summary;
-use vatra_model::{Change, ChangeId, EntryHash, LogId, RecordId, RecordKind, Seq, codec};
+use vatra_protocol::charter::{Charter, LogEnd};
+use vatra_protocol::fork::stray_log;
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::{ChangeId, EntryHash, LogId, RecordId, Seq, codec};
 use vatra_record::{MissingDependency, Record, may_restrict};
+use vatra_schema::view::Summary;
+use vatra_schema::{Change, RecordKind};
 use vatra_store::{Commit, PAGE_ROWS_MAX, PageLimits, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 

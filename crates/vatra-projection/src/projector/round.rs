@@ -4,14 +4,13 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use vatra_model::change::{Tombstone, record_id};
-use vatra_model::erasure::ErasureLedger;
-use vatra_model::view::{Digest, Summary, View};
-use vatra_model::{
-    Change, MemberCode, NodeKey, Op, Position, RecordId, RecordKind, SectionId, Value, WallMs,
-};
+use vatra_protocol::erasure::ErasureLedger;
+use vatra_protocol::{MemberCode, NodeKey, Position, RecordId, WallMs};
 use vatra_record::{MissingDependency, Record};
 use vatra_replica::Batch;
+use vatra_schema::change::{Tombstone, record_id};
+use vatra_schema::view::{Digest, Summary, View};
+use vatra_schema::{Change, Op, RecordKind, SectionId, Value};
 use vatra_store::{Commit, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 

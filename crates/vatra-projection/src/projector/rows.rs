@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vatra_model::{Head, KeyId, LogId, codec};
+use vatra_protocol::{Head, KeyId, LogId, codec};
 use vatra_replica::LogRow;
 use vatra_seal::ContentKey;
 use vatra_store::{MetaKey, Snapshot};

@@ -1,5 +1,6 @@
-use vatra_model::change::{Create, Edit, IdSeed};
-use vatra_model::{ChangeId, Head, Op, SectionId, Value};
+use vatra_protocol::{ChangeId, Head};
+use vatra_schema::change::{Create, Edit, IdSeed};
+use vatra_schema::{Op, SectionId, Value};
 use vatra_store::{MemoryDisk, PAGE_ROWS_MAX, Store};
 use vatra_stream::EventType;
 
@@ -81,7 +82,7 @@ fn early_response_is_emitted_after_its_alert() {
 
 #[test]
 fn pending_changes_beyond_record_limit_are_applied() {
-    let count = vatra_model::limits::PENDING_CHANGES_MAX + 40;
+    let count = vatra_protocol::limits::PENDING_CHANGES_MAX + 40;
     let mut fixture = ProjectorFixture::new();
     let alert = create(1);
     let record = record_id(member(UA), &alert);

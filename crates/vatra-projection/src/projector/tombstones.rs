@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::Tombstone;
-use vatra_model::view::View;
-use vatra_model::{NodeKey, Position, RecordId, WallMs};
+use vatra_protocol::{NodeKey, Position, RecordId, WallMs};
 use vatra_record::Record;
 use vatra_replica::Batch;
+use vatra_schema::change::Tombstone;
+use vatra_schema::view::View;
 
 use super::round::Round;
 use super::{ProjectedChunk, Projector};

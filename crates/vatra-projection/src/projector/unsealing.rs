@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::{KeyId, LogId, MonoMs, NodeKey, Seq};
+use vatra_protocol::{KeyId, LogId, MonoMs, NodeKey, Seq};
 use vatra_seal::{ContentKey, SealingKeys, UnwrapError};
 use vatra_store::{PAGE_ROWS_MAX, ReadError, Snapshot};
 

@@ -3,9 +3,9 @@
 //! Nothing proves that the author owned a record that no longer exists. A withdrawal therefore has no effect on any record
 //! that this node knows to be another member's, and a record that arrives later replaces its placeholder.
 
-use vatra_model::change::{RecordKind, Withdrawal};
-use vatra_model::foreign::RECORD_PREFIX_BYTES;
-use vatra_model::{Position, RecordId};
+use vatra_protocol::{Position, RecordId};
+use vatra_schema::change::{RecordKind, Withdrawal};
+use vatra_schema::foreign::RECORD_PREFIX_BYTES;
 use vatra_store::StreamRow;
 
 use super::Projector;

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use vatra_model::{Change, RecordId};
+use vatra_protocol::RecordId;
 use vatra_record::{MissingDependency, may_restrict};
+use vatra_schema::Change;
 
 use super::Projector;
 use super::record_state::{RecordState, UnblockedChange};

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::charter::LogEnd;
-use vatra_model::{KeyId, LogId, RecordId, codec};
+use vatra_protocol::charter::LogEnd;
+use vatra_protocol::{KeyId, LogId, RecordId, codec};
 use vatra_record::Record;
 use vatra_seal::ContentKey;
 use vatra_store::{Commit, ReadError, Snapshot};

@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::change::Withdrawal;
-use vatra_model::foreign::Uuid;
-use vatra_model::foreign::inventory::{Element, ElementKind, Inventory, Part, Replay, Salt};
-use vatra_model::limits::SUMMARY_BYTES;
-use vatra_model::part::{PartName, part_id};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{AlertView, Summary, View};
-use vatra_model::{Change, Position, RecordId, RecordKind, SectionId, WallMs};
+use vatra_protocol::limits::SUMMARY_BYTES;
+use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_schema::change::Withdrawal;
+use vatra_schema::enums::Tlp;
+use vatra_schema::foreign::Uuid;
+use vatra_schema::foreign::inventory::{Element, ElementKind, Inventory, Part, Replay, Salt};
+use vatra_schema::part::{PartName, part_id};
+use vatra_schema::view::{AlertView, Summary, View};
+use vatra_schema::{Change, RecordKind, SectionId};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use vatra_model::schema::enums::Assessment;
-use vatra_model::view::{ResponseView, Summary, View, with_field};
-use vatra_model::{Audience, KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
+use vatra_protocol::{Audience, KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
+use vatra_schema::enums::Assessment;
+use vatra_schema::view::{ResponseView, Summary, View, with_field};
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
 

@@ -4,7 +4,7 @@
 //! invalidation, and never bypasses the sealing of that header.
 
 use lru::LruCache;
-use vatra_model::RecordId;
+use vatra_protocol::RecordId;
 use vatra_record::Record;
 
 /// Maximum total [`Record::weight`] in bytes.

@@ -1,8 +1,9 @@
 //! History of the updates that a record received from its external source (ADR 0072).
 
-use vatra_model::change::{Edit, Op, RecordKind};
-use vatra_model::schema::alert_elements::SourceState;
-use vatra_model::{Change, RecordId, SectionId};
+use vatra_protocol::RecordId;
+use vatra_schema::alert_elements::SourceState;
+use vatra_schema::change::{Edit, Op, RecordKind};
+use vatra_schema::{Change, SectionId};
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
 

@@ -1,7 +1,7 @@
 //! Application of the charter to the views of records whose owner was removed or demoted (ADR 0070).
 
-use vatra_model::view::View;
-use vatra_model::{MemberCode, RecordId};
+use vatra_protocol::{MemberCode, RecordId};
+use vatra_schema::view::View;
 use vatra_store::{Snapshot, StreamRow};
 
 use super::{Views, all_positions};

@@ -1,6 +1,6 @@
 //! The event kinds of stream rows, and the stream positions of a record.
 
-use vatra_model::{Position, RecordId};
+use vatra_protocol::{Position, RecordId};
 use vatra_store::{PAGE_ROWS_MAX, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 

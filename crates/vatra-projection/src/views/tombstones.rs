@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use vatra_model::change::Tombstone;
-use vatra_model::foreign::erasure_mark;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{EndReason, View};
-use vatra_model::{Change, LogId, MemberCode, RecordId, Seq, WallMs};
+use vatra_protocol::{LogId, MemberCode, RecordId, Seq, WallMs};
 use vatra_record::Record;
+use vatra_schema::Change;
+use vatra_schema::change::Tombstone;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::foreign::erasure_mark;
+use vatra_schema::view::{EndReason, View};
 use vatra_store::{ReadError, Snapshot};
 
 use super::{DecodedEntry, Views};

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::change::Value;
-use vatra_model::file::{FILES, FILES_LISTED_MAX, StoredFile};
-use vatra_model::schema::alert_elements::{Translation, write_element};
-use vatra_model::schema::enums::{
+use vatra_protocol::{Class, MemberCode, RecordId};
+use vatra_schema::alert_elements::{Translation, write_element};
+use vatra_schema::change::Value;
+use vatra_schema::check;
+use vatra_schema::enums::{
     Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Urgency,
 };
-use vatra_model::schema::exercise::TITLE_PREFIX;
-use vatra_model::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
-use vatra_model::view::{AlertView, Scalar};
-use vatra_model::{Class, MemberCode, RecordId};
+use vatra_schema::exercise::TITLE_PREFIX;
+use vatra_schema::fields::{BODY_BYTES_MAX, CONFIDENCE_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX};
+use vatra_schema::file::{FILES, FILES_LISTED_MAX, StoredFile};
+use vatra_schema::view::{AlertView, Scalar};
 
 use crate::effect::FieldKey;
 use crate::project::merger::{

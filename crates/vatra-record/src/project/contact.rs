@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::change::Value;
-use vatra_model::schema::alert_elements::write_element;
-use vatra_model::schema::contact_elements::WeekHours;
-use vatra_model::schema::enums::{ContactRole, ContactStatus, Party, Tlp};
-use vatra_model::schema::{NOTE_BYTES_MAX, check};
-use vatra_model::view::{ContactView, Scalar};
+use vatra_schema::alert_elements::write_element;
+use vatra_schema::change::Value;
+use vatra_schema::check;
+use vatra_schema::contact_elements::WeekHours;
+use vatra_schema::enums::{ContactRole, ContactStatus, Party, Tlp};
+use vatra_schema::fields::NOTE_BYTES_MAX;
+use vatra_schema::view::{ContactView, Scalar};
 
 use crate::project::merger::{Merger, RemoveWins, as_text, enum_value, line, long_text, time, url};
 use crate::project::{Cell, ViewHeader};

@@ -5,13 +5,14 @@
 
 use std::fmt::Display;
 
-use vatra_model::change::Value;
-use vatra_model::schema::alert_elements::{Element, IsNewer, Keyed, read_element, write_element};
-use vatra_model::schema::check::CheckResult;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::schema::{CONFLICT_VALUES_MAX, check};
-use vatra_model::time::{WALL_MS_MAX, WallMs};
-use vatra_model::view::{Conflicts, Scalar, Shared};
+use vatra_protocol::time::{WALL_MS_MAX, WallMs};
+use vatra_schema::alert_elements::{Element, IsNewer, Keyed, read_element, write_element};
+use vatra_schema::change::Value;
+use vatra_schema::check;
+use vatra_schema::check::CheckResult;
+use vatra_schema::enums::Tlp;
+use vatra_schema::fields::CONFLICT_VALUES_MAX;
+use vatra_schema::view::{Conflicts, Scalar, Shared};
 
 use crate::effect::FieldKey;
 use crate::project::Cell;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::file::CONTENT;
-use vatra_model::limits::CHANGE_BYTES_MAX;
-use vatra_model::part::PartName;
-use vatra_model::view::PartView;
+use vatra_protocol::limits::CHANGE_BYTES_MAX;
+use vatra_schema::file::CONTENT;
+use vatra_schema::part::PartName;
+use vatra_schema::view::PartView;
 
 use crate::project::merger::{Merger, RemoveWins, as_text, long_text};
 use crate::project::{Cell, ViewHeader};

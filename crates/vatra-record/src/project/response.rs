@@ -1,11 +1,11 @@
 //! Projection of a response's cells to its view.
 
-use vatra_model::change::Value;
-use vatra_model::schema::NOTE_BYTES_MAX;
-use vatra_model::schema::alert_elements::write_element;
-use vatra_model::schema::enums::{Agreement, Assessment, Assistance};
-use vatra_model::schema::response_elements::{Acknowledgement, Answered, Impact};
-use vatra_model::view::{ResponseView, Scalar};
+use vatra_schema::alert_elements::write_element;
+use vatra_schema::change::Value;
+use vatra_schema::enums::{Agreement, Assessment, Assistance};
+use vatra_schema::fields::NOTE_BYTES_MAX;
+use vatra_schema::response_elements::{Acknowledgement, Answered, Impact};
+use vatra_schema::view::{ResponseView, Scalar};
 
 use crate::project::merger::{
     Merger, RemoveWins, as_text, enum_value, line, long_text, structured, time,

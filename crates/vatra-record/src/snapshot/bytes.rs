@@ -1,7 +1,7 @@
 //! Snapshot primitives: little-endian and variable-length (LEB128) integers, and length-prefixed strings and blobs.
 
-use vatra_model::Value;
-use vatra_model::limits::CHANGE_OPS_MAX;
+use vatra_protocol::limits::CHANGE_OPS_MAX;
+use vatra_schema::Value;
 
 use crate::snapshot::{LoadError, corrupt};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
-use vatra_model::Sha256;
+use vatra_protocol::Sha256;
 
 /// Lengths in characters at which editors and mail programs wrap lines.
 const WRAPPED_LINE_CHARS: RangeInclusive<usize> = 60..=100;

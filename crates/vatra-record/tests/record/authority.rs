@@ -1,10 +1,11 @@
 //! Tests of write authorisation and dependency buffering.
 
-use vatra_model::change::{Change, Create, Edit, IdSeed, Initiator, RecordKind, Seen};
-use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, PENDING_CHANGES_MAX};
-use vatra_model::part::{PartName, part_id};
-use vatra_model::{ChangeId, RecordId, SectionId};
+use vatra_protocol::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, PENDING_CHANGES_MAX};
+use vatra_protocol::{ChangeId, RecordId};
 use vatra_record::{ApplyOutcome, Record, RejectReason};
+use vatra_schema::SectionId;
+use vatra_schema::change::{Change, Create, Edit, IdSeed, Initiator, RecordKind, Seen};
+use vatra_schema::part::{PartName, part_id};
 
 use crate::support::*;
 
@@ -76,7 +77,7 @@ fn create_by_other_author_is_rejected() {
         writers: vec![member("LT")],
         ..joint_create(alert_ops())
     };
-    let id = vatra_model::record_id(member("UA"), &unwritable);
+    let id = vatra_schema::record_id(member("UA"), &unwritable);
     let signed = TestChange {
         change: Change::Create(unwritable),
         ..create(1, 0, Vec::new())
@@ -299,7 +300,7 @@ fn part_must_identify_its_alert() {
     );
 
     let orphan = part(IdSeed::External("vatra-test:1".into()));
-    let id = vatra_model::record_id(member("UA"), &orphan);
+    let id = vatra_schema::record_id(member("UA"), &orphan);
     assert_eq!(
         Record::new(id).apply(signed(orphan).authored()),
         ApplyOutcome::Rejected(RejectReason::NoAlert)

@@ -1,8 +1,8 @@
 //! Automatic changes (imports and the node's bookkeeping) never compete with a person's.
 
-use vatra_model::change::{Change, Initiator, Op};
-use vatra_model::schema::enums::{AlertStatus, Severity, Tlp};
-use vatra_model::view::View;
+use vatra_schema::change::{Change, Initiator, Op};
+use vatra_schema::enums::{AlertStatus, Severity, Tlp};
+use vatra_schema::view::View;
 
 use crate::support::*;
 

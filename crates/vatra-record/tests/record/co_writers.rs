@@ -1,9 +1,9 @@
 //! A co-writer that removes its own changes cannot undo or dispute another member's later changes.
 
 use proptest::prelude::*;
-use vatra_model::change::{ActorId, Change, Op};
-use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_record::Record;
+use vatra_schema::change::{ActorId, Change, Op};
+use vatra_schema::enums::{AlertStatus, Tlp};
 
 use crate::support::*;
 

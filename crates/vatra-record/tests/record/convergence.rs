@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use vatra_model::change::{ActorId, Change, Edit, Initiator, Op, Seen};
-use vatra_model::{ChangeId, Hlc, SectionId};
+use vatra_protocol::{ChangeId, Hlc};
 use vatra_record::{ApplyOutcome, Record, RejectReason};
+use vatra_schema::SectionId;
+use vatra_schema::change::{ActorId, Change, Edit, Initiator, Op, Seen};
 
 use crate::support::*;
 
@@ -256,7 +257,7 @@ proptest! {
         let made = changes(steps);
         let record = Record::from_changes(joint_record(), made.iter().map(TestChange::authored));
         let view = record.view().expect("the create was applied");
-        let parsed: vatra_model::view::View =
+        let parsed: vatra_schema::view::View =
             serde_json::from_slice(&view.canonical_bytes()).expect("parses");
         prop_assert_eq!(parsed, view);
     }

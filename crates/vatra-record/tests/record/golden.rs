@@ -2,11 +2,11 @@
 //!
 //! Never edit a golden file. If the format must change, add a file for the new version.
 
-use vatra_model::change::Change;
-use vatra_model::draft::AlertDraft;
-use vatra_model::view::Digest;
-use vatra_model::{SectionId, record_id};
 use vatra_record::{Record, view_of_create};
+use vatra_schema::change::Change;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::view::Digest;
+use vatra_schema::{SectionId, record_id};
 
 use crate::support::*;
 

@@ -1,13 +1,14 @@
 //! Malicious changes must not cause a panic, grow a record without bound, or make an alert impossible to end.
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Edit, Initiator, Op, Seen, Value};
-use vatra_model::limits::{
+use vatra_protocol::ChangeId;
+use vatra_protocol::limits::{
     CHANGE_BYTES_MAX, CHANGE_OPS_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX,
 };
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
-use vatra_model::{ChangeId, SectionId};
 use vatra_record::{ApplyOutcome, LoadError, Record, SuppressionReason};
+use vatra_schema::SectionId;
+use vatra_schema::change::{Change, Edit, Initiator, Op, Seen, Value};
+use vatra_schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 
 use crate::support::*;
 use crate::unedited::any_op;

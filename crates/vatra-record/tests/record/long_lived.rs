@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::SectionId;
-use vatra_model::view::View;
 use vatra_record::Record;
+use vatra_schema::SectionId;
+use vatra_schema::view::View;
 
 use crate::support::*;
 

@@ -1,12 +1,14 @@
 //! Tests of the merge rule for each type of field.
 
+use vatra_protocol::{Class, WallMs};
+use vatra_schema::Op;
+use vatra_schema::enums::{AlertStatus, ContactStatus, Sector, Severity, Tlp};
+use vatra_schema::view::{Scalar, View};
+
 use crate::support::*;
-use vatra_model::schema::enums::{AlertStatus, ContactStatus, Sector, Severity, Tlp};
-use vatra_model::view::{Scalar, View};
-use vatra_model::{Class, Op, WallMs};
 
 /// Returns the view of an alert after two concurrent edits.
-fn concurrent(mine: Vec<Op>, theirs: Vec<Op>) -> vatra_model::view::AlertView {
+fn concurrent(mine: Vec<Op>, theirs: Vec<Op>) -> vatra_schema::view::AlertView {
     alert_of(&[
         create(1, 0, alert_ops()),
         edit(2, "UA", 10, &[1], mine),
@@ -168,7 +170,7 @@ fn timeline_is_grow_only_and_sorted_by_time() {
     let entry =
         |at: &str, key: &str| add_json("timeline", key, &format!(r#"{{"at":"{at}","text":"x"}}"#));
     let json = |at: u64| {
-        use vatra_model::schema::alert_elements::{Keyed, TimelineEntry, write_element};
+        use vatra_schema::alert_elements::{Keyed, TimelineEntry, write_element};
         let entry = TimelineEntry {
             at: WallMs(at),
             author: None,

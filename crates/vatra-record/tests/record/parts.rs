@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Edit, Initiator, Seen, record_id};
-use vatra_model::draft::{AlertDraft, AlertPatch, SetPatch};
-use vatra_model::limits::{CHANGE_BYTES_MAX, SECTION_HISTORY_MAX};
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::schema::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX};
-use vatra_model::{RecordId, SectionId};
+use vatra_protocol::RecordId;
+use vatra_protocol::limits::{CHANGE_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_record::{ApplyOutcome, Record};
+use vatra_schema::SectionId;
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::change::{Change, Edit, Initiator, Seen, record_id};
+use vatra_schema::draft::{AlertDraft, AlertPatch, SetPatch};
+use vatra_schema::fields::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX};
 
 use crate::support::*;
 
@@ -40,7 +41,7 @@ impl TestNode {
         );
     }
 
-    fn alert(&self, id: RecordId) -> vatra_model::view::AlertView {
+    fn alert(&self, id: RecordId) -> vatra_schema::view::AlertView {
         alert(&self.records[&id])
     }
 
@@ -103,7 +104,7 @@ fn signed_change(author: &str, number: u64, change: Change) -> TestChange {
     bytes[..8].copy_from_slice(&number.to_be_bytes());
 
     TestChange {
-        id: vatra_model::ChangeId(bytes),
+        id: vatra_protocol::ChangeId(bytes),
         author: member(author),
         hlc: hlc(number),
         change,

@@ -1,8 +1,8 @@
 //! Tests of the three-way merge on re-import, outdated acknowledgements, and explicit change times.
 
-use vatra_model::change::{Change, Op};
-use vatra_model::schema::enums::Severity;
-use vatra_model::{Hlc, WallMs};
+use vatra_protocol::{Hlc, WallMs};
+use vatra_schema::change::{Change, Op};
+use vatra_schema::enums::Severity;
 
 use crate::support::{
     add, alert, alert_ops, built, clear, create, edit, member, remove, respond, set,

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::{
+use vatra_protocol::{ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_record::{ApplyOutcome, AuthoredChange, Editor, Record};
+use vatra_schema::SectionId;
+use vatra_schema::change::{
     Change, Create, Edit, IdSeed, Initiator, Op, RecordKind, Seen, Value, record_id,
 };
-use vatra_model::view::{AlertView, View};
-use vatra_model::{ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId, SectionId, WallMs};
-use vatra_record::{ApplyOutcome, AuthoredChange, Editor, Record};
+use vatra_schema::view::{AlertView, View};
 
 /// A change with its author, id and timestamp.
 #[derive(Clone, Debug)]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use vatra_model::view::{AlertView, Scalar, View};
 use vatra_record::Record;
+use vatra_schema::view::{AlertView, Scalar, View};
 
 use crate::support::*;
 
@@ -26,8 +26,8 @@ impl Sites {
 
         let mut shared = joint_create(ops);
         shared.writers = WRITERS.map(member).into();
-        let id = vatra_model::record_id(member("UA"), &shared);
-        let change = vatra_model::Change::Create(shared);
+        let id = vatra_schema::record_id(member("UA"), &shared);
+        let change = vatra_schema::Change::Create(shared);
         let changes = vec![TestChange {
             change,
             ..create(1, 0, Vec::new())

@@ -1,11 +1,11 @@
 //! Equivalence of the fast path for unedited records and the general path.
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Create, IdSeed, Initiator, Op, RecordKind, Value, record_id};
-use vatra_model::draft::{AlertDraft, ContactDraft};
-use vatra_model::part::PartName;
-use vatra_model::view::View;
 use vatra_record::{Record, view_of_create};
+use vatra_schema::change::{Change, Create, IdSeed, Initiator, Op, RecordKind, Value, record_id};
+use vatra_schema::draft::{AlertDraft, ContactDraft};
+use vatra_schema::part::PartName;
+use vatra_schema::view::View;
 
 use crate::support::*;
 
@@ -108,7 +108,7 @@ fn any_value() -> impl Strategy<Value = Value> {
 }
 
 fn any_name() -> impl Strategy<Value = String> {
-    use vatra_model::schema::SectionSchema;
+    use vatra_schema::fields::SectionSchema;
 
     let known: Vec<String> = [
         SectionSchema::Alert,

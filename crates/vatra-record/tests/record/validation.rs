@@ -1,12 +1,12 @@
 //! Creation and update enforce the same rules on local input, and none of them applies to replicated changes.
 
 use serde_json::{Value, json};
-use vatra_model::FieldError;
-use vatra_model::change::Op;
-use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch};
-use vatra_model::schema::ELEMENTS_MAX;
-use vatra_model::schema::enums::{AlertStatus, Sector};
-use vatra_model::view::{AlertView, View};
+use vatra_protocol::FieldError;
+use vatra_schema::change::Op;
+use vatra_schema::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch};
+use vatra_schema::enums::{AlertStatus, Sector};
+use vatra_schema::fields::ELEMENTS_MAX;
+use vatra_schema::view::{AlertView, View};
 
 use crate::support::*;
 

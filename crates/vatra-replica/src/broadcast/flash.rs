@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{CheckedEntry, LogId, MonoMs, NodeKey, Seq};
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{CheckedEntry, LogId, MonoMs, NodeKey, Seq};
 
 use crate::ingest::entry_bytes;
 use crate::input::{Effect, Now};

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{CheckedEntry, LogId, MonoMs};
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{CheckedEntry, LogId, MonoMs};
 
 use crate::input::{Effect, Now};
 use crate::log::{LogState, Logs};

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::erasure::Statement;
-use vatra_model::pacing::Backoff;
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{CheckedEntry, LogId, MemberCode, MonoMs, NodeKey};
+use vatra_protocol::erasure::Statement;
+use vatra_protocol::pacing::Backoff;
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{CheckedEntry, LogId, MemberCode, MonoMs, NodeKey};
 
 use super::Fetcher;
 use crate::peer::BUDGET_MAX;

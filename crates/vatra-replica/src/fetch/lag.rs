@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::{LogId, MemberCode, NodeKey};
+use vatra_protocol::{LogId, MemberCode, NodeKey};
 
 use super::planner::accepted_height;
 use super::{Fetch, Fetcher};

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::limits::AHEAD_ENTRIES_MAX;
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{LogId, MonoMs, NodeKey, SeqRange};
+use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{LogId, MonoMs, NodeKey, SeqRange};
 
 use super::ranges::{newest, oldest, without};
 use super::responses::Completion;

@@ -1,6 +1,6 @@
 //! Sets of sequence number ranges, and the choice of the range to request next.
 
-use vatra_model::SeqRange;
+use vatra_protocol::SeqRange;
 
 /// Maximum number of ranges in a `Ranges` set.
 const RANGES_MAX: usize = 64;

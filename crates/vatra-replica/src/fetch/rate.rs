@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::{MemberCode, MonoMs};
+use vatra_protocol::{MemberCode, MonoMs};
 
 /// Length of each of the two counting windows, in milliseconds.
 const WINDOW_MS: u64 = 5_000;

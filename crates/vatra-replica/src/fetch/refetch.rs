@@ -3,9 +3,9 @@
 //! These entries lie below heights that were already advertised, and no height shows which peer still has their bytes.
 //! Every peer is therefore asked. The caller owns the set of missing entries and the retry timer.
 
-use vatra_model::erasure::Pruned;
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{CheckedEntry, LogId, NodeKey};
+use vatra_protocol::erasure::Pruned;
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{CheckedEntry, LogId, NodeKey};
 
 use super::Fetcher;
 use crate::input::{Effect, Now};

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::LogId;
-use vatra_model::charter::{Charter, MemberRole, Writer};
-use vatra_model::limits::UNKNOWN_LOGS_MAX;
+use vatra_protocol::LogId;
+use vatra_protocol::charter::{Charter, MemberRole, Writer};
+use vatra_protocol::limits::UNKNOWN_LOGS_MAX;
 
 use super::{Fetch, Fetcher};
 
@@ -82,7 +82,7 @@ impl Fetcher<'_> {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::NodeKey;
+    use vatra_protocol::NodeKey;
 
     use super::*;
 

@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::pacing::Backoff;
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{CheckedEntry, EntryHash, Head, LogId, MonoMs, NodeKey, Seq, SignedHeader};
+use vatra_protocol::pacing::Backoff;
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{CheckedEntry, EntryHash, Head, LogId, MonoMs, NodeKey, Seq, SignedHeader};
 
 use super::Fetcher;
 use crate::input::{Effect, Event, Now};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::limits::AHEAD_ENTRIES_MAX;
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{LogId, MemberCode, NodeKey};
+use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{LogId, MemberCode, NodeKey};
 
 use super::Fetcher;
 use super::planner::accepted_height;

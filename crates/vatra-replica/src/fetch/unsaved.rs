@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::erasure::Statement;
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{CheckedEntry, LogId, NodeKey, SeqRange};
+use vatra_protocol::erasure::Statement;
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{CheckedEntry, LogId, NodeKey, SeqRange};
 
 use super::Fetcher;
 use crate::input::{Effect, Now};

@@ -4,9 +4,9 @@
 //! to delay them. It is therefore trusted only once a peer of a different member confirms it, if such a peer is
 //! available.
 
-use vatra_model::limits::AHEAD_ENTRIES_MAX;
-use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{Class, LogId, MemberCode, NodeKey, SeqRange};
+use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
+use vatra_protocol::wire::{Want, WantClasses};
+use vatra_protocol::{Class, LogId, MemberCode, NodeKey, SeqRange};
 
 use super::Fetcher;
 use super::planner::accepted_height;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::wire::Message;
-use vatra_model::{ForkProof, LogId, MonoMs, NodeKey, SignedHeader};
+use vatra_protocol::wire::Message;
+use vatra_protocol::{ForkProof, LogId, MonoMs, NodeKey, SignedHeader};
 
 use super::{ForkExchange, Forks};
 use crate::input::{Effect, Now, Reject};

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::charter::LogEnd;
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::wire::Message;
-use vatra_model::{CheckedEntry, EntryHash, ForkProof, LogId, Seq, SignedHeader};
+use vatra_protocol::charter::LogEnd;
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::wire::Message;
+use vatra_protocol::{CheckedEntry, EntryHash, ForkProof, LogId, Seq, SignedHeader};
 
 use super::Forks;
 use crate::input::{Batch, Effect, Event, IncarnationReason, Now, Reject};
@@ -368,8 +368,8 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         // Verify signatures only if the proof would lower the end of the log.
-        let signed = vatra_model::certificate::SignedCertificate::decode(&proof.log.certificate)
-            .map_err(vatra_model::charter::AdmitError::Certificate)?;
+        let signed = vatra_protocol::certificate::SignedCertificate::decode(&proof.log.certificate)
+            .map_err(vatra_protocol::charter::AdmitError::Certificate)?;
         let log = signed.certificate().log(proof.log.incarnation);
         let fork_seq = proof
             .fork_point(log)

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::limits::{MESSAGE_STRAYS_MAX, WANT_STRAYS_MAX};
-use vatra_model::pacing::Backoff;
-use vatra_model::wire::{Message, StrayList};
-use vatra_model::{EntryHash, Head, LogId, MonoMs, NodeKey};
+use vatra_protocol::limits::{MESSAGE_STRAYS_MAX, WANT_STRAYS_MAX};
+use vatra_protocol::pacing::Backoff;
+use vatra_protocol::wire::{Message, StrayList};
+use vatra_protocol::{EntryHash, Head, LogId, MonoMs, NodeKey};
 
 use super::ForkExchange;
 use crate::input::{Effect, Now, Reject};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::limits::{LINKS_MAX, MEMBERS_MAX, UNKNOWN_LOGS_MAX};
-use vatra_model::wire::{
+use vatra_protocol::limits::{LINKS_MAX, MEMBERS_MAX, UNKNOWN_LOGS_MAX};
+use vatra_protocol::wire::{
     BEACON_ADDRESSES_MAX, Beacon, MESSAGE_LOGS_MAX, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse,
     SignedBeacon, SignedPulse, StoreReport,
 };
-use vatra_model::{Frontier, LogId, MemberCode, MonoMs, NodeKey};
+use vatra_protocol::{Frontier, LogId, MemberCode, MonoMs, NodeKey};
 
 use crate::input::Now;
 
@@ -318,8 +318,8 @@ impl Beacons {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::wire::Neighbour;
-    use vatra_model::{Incarnation, Secret, WallMs};
+    use vatra_protocol::wire::Neighbour;
+    use vatra_protocol::{Incarnation, Secret, WallMs};
 
     use super::*;
 

@@ -3,10 +3,10 @@
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
-use vatra_model::wire::{
+use vatra_protocol::wire::{
     Beacon, FRAME_ENTRIES_BYTES, Message, PULSES_MAX, Pulse, SignedBeacon, SignedPulse,
 };
-use vatra_model::{LogId, NodeKey};
+use vatra_protocol::{LogId, NodeKey};
 
 use super::{Cost, Gossiper, KnownBeacon};
 use crate::input::{Effect, Event, Now, Reject};
@@ -423,7 +423,7 @@ fn beacon_version(latest: &KnownBeacon) -> BeaconVersion {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::wire::PULSE_BYTES_MAX;
+    use vatra_protocol::wire::PULSE_BYTES_MAX;
 
     use super::*;
 

@@ -9,12 +9,12 @@
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
-use vatra_model::limits::LINKS_MAX;
-use vatra_model::wire::{
+use vatra_protocol::limits::LINKS_MAX;
+use vatra_protocol::wire::{
     BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse,
     SignedBeacon, SignedPulse, StateDigest, StoreReport,
 };
-use vatra_model::{Frontier, LogId, MonoMs, NodeKey};
+use vatra_protocol::{Frontier, LogId, MonoMs, NodeKey};
 
 use super::{Cost, Gossip, Gossiper};
 use crate::input::{Effect, Now};
@@ -271,7 +271,7 @@ impl Gossiper<'_> {
         let is_refresh = now.mono.since(self.gossip.schedule.last_refresh) >= self.refresh_ms();
         let window = usize::try_from(self.gossip.window_logs()).unwrap_or(0);
         let schedule = &mut self.gossip.schedule;
-        let height = |(log, head): (&LogId, &vatra_model::Head)| (*log, head.height);
+        let height = |(log, head): (&LogId, &vatra_protocol::Head)| (*log, head.height);
         let all = || frontier.0.iter().map(height);
         let changed =
             all().filter(|(log, height)| schedule.advertised_heights.get(log) != Some(height));

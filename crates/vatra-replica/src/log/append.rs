@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use vatra_model::charter::MemberRole;
-use vatra_model::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, AHEAD_RESERVE, MEMBER_AHEAD_MAX};
-use vatra_model::{CheckedEntry, EntryError, EntryHash, ForkProof, Head, LogId, MemberCode};
+use vatra_protocol::charter::MemberRole;
+use vatra_protocol::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, AHEAD_RESERVE, MEMBER_AHEAD_MAX};
+use vatra_protocol::{CheckedEntry, EntryError, EntryHash, ForkProof, Head, LogId, MemberCode};
 
 use super::quota::is_reserved;
 use super::{Ahead, AheadRow, Fork, LogState, Logs};

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::charter::{Charter, MemberRole};
-use vatra_model::erasure::{ChangeRef, ERASED_MAX, ErasureLedger};
-use vatra_model::{ChangeId, CheckedEntry, EntryHash, Head, LogId};
+use vatra_protocol::charter::{Charter, MemberRole};
+use vatra_protocol::erasure::{ChangeRef, ERASED_MAX, ErasureLedger};
+use vatra_protocol::{ChangeId, CheckedEntry, EntryHash, Head, LogId};
 
 use super::{LogState, Logs};
 use crate::input::{Effect, Event, IncarnationReason, Now};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::charter::LogEnd;
-use vatra_model::fork::fork_head;
-use vatra_model::limits::STRAYS_MAX;
-use vatra_model::{CheckedEntry, EntryHash, ForkProof, LogId, Seq};
+use vatra_protocol::charter::LogEnd;
+use vatra_protocol::fork::fork_head;
+use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::{CheckedEntry, EntryHash, ForkProof, LogId, Seq};
 
 use super::{AheadRow, InsertOutcome};
 use crate::input::Reject;
@@ -275,8 +275,8 @@ fn durable(row: &AheadRow) -> ((u64, EntryHash), Stray) {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::wire::LogDescriptor;
-    use vatra_model::{Class, Entry, EntryDraft, Hlc, Incarnation, Realm, Secret, SignedHeader};
+    use vatra_protocol::wire::LogDescriptor;
+    use vatra_protocol::{Class, Entry, EntryDraft, Hlc, Incarnation, Realm, Secret, SignedHeader};
 
     use super::*;
 

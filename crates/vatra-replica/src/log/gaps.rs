@@ -1,6 +1,6 @@
 //! Enumeration of the missing ranges of a log.
 
-use vatra_model::SeqRange;
+use vatra_protocol::SeqRange;
 
 use super::LogState;
 

@@ -1,6 +1,6 @@
 //! Push arrival timing, used to predict whether more pushes of a log are in flight.
 
-use vatra_model::{LogId, MonoMs};
+use vatra_protocol::{LogId, MonoMs};
 
 use super::{LogState, Logs};
 

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::charter::{MemberRole, Quota, QuotaTier};
-use vatra_model::erasure::Statement;
-use vatra_model::{CheckedEntry, Class, Head, LogId, MemberCode, NodeKey};
+use vatra_protocol::charter::{MemberRole, Quota, QuotaTier};
+use vatra_protocol::erasure::Statement;
+use vatra_protocol::{CheckedEntry, Class, Head, LogId, MemberCode, NodeKey};
 
 use super::{LogState, Logs};
 use crate::input::Reject;
@@ -106,7 +106,7 @@ pub struct QuotaExceeded {
 impl std::fmt::Display for QuotaExceeded {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let member = self.member;
-        let limit = vatra_model::charter::format_bytes(self.limit_bytes);
+        let limit = vatra_protocol::charter::format_bytes(self.limit_bytes);
         match self.node {
             Some(node) => write!(
                 f,
@@ -124,7 +124,7 @@ impl std::error::Error for QuotaExceeded {}
 pub(super) fn is_reserved(entry: &CheckedEntry) -> bool {
     let header = entry.header();
     let is_statement =
-        |slot: &vatra_model::entry::Slot| slot.bytes().and_then(Statement::decode).is_some();
+        |slot: &vatra_protocol::entry::Slot| slot.bytes().and_then(Statement::decode).is_some();
 
     // A sealed flash entry is unreadable without its key announcement, and statements can free space.
     header.class == Class::Flash
@@ -247,7 +247,7 @@ impl Replica {
     /// Replaces the bytes that the store has of each log, not counting entries that the charter voids.
     ///
     /// Call this after startup, after a batch with a charter is durable, and after a failed write. Sizes are those of
-    /// [`vatra_model::Entry::charged_bytes`].
+    /// [`vatra_protocol::Entry::charged_bytes`].
     pub fn set_stored_bytes(&mut self, stored: BTreeMap<LogId, u64>) {
         self.logs.usage.stored = stored;
         self.logs.usage.stored.retain(|_, bytes| *bytes > 0);

@@ -4,8 +4,8 @@
 //! entries arrived. The end is a function of the charter, just as a fork point is a function of its proof, so all nodes
 //! with that charter converge. Stored entries past the end are kept but not served.
 
-use vatra_model::charter::{MemberRole, Writer};
-use vatra_model::{LogId, SignedHeader};
+use vatra_protocol::charter::{MemberRole, Writer};
+use vatra_protocol::{LogId, SignedHeader};
 
 use super::{AheadRow, LogState};
 use crate::fetch::is_void_log;

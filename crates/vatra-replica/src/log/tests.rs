@@ -1,10 +1,10 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::MemberRole;
-use vatra_model::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, MEMBER_AHEAD_MAX};
-use vatra_model::{
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::charter::MemberRole;
+use vatra_protocol::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, MEMBER_AHEAD_MAX};
+use vatra_protocol::{
     CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs,
 };
 

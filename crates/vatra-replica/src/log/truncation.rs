@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::charter::{Charter, LogEnd};
-use vatra_model::{EntryHash, Head, LogId, Seq};
+use vatra_protocol::charter::{Charter, LogEnd};
+use vatra_protocol::{EntryHash, Head, LogId, Seq};
 
 use super::{Ahead, AheadRow, LogState, Logs};
 

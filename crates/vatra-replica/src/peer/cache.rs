@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use vatra_model::limits::LINKS_MAX;
-use vatra_model::{Frontier, MonoMs, NodeKey};
+use vatra_protocol::limits::LINKS_MAX;
+use vatra_protocol::{Frontier, MonoMs, NodeKey};
 
 use super::rate_limit::RateLimiter;
 
@@ -180,8 +180,8 @@ impl PeerCache {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::wire::Message;
-    use vatra_model::{EntryHash, Head, LogId};
+    use vatra_protocol::wire::Message;
+    use vatra_protocol::{EntryHash, Head, LogId};
 
     use super::*;
 

@@ -3,9 +3,9 @@
 //! The sender sends the first part and keeps no state. The receiver requests each further part, so that a large charter
 //! cannot overflow the control lane.
 
-use vatra_model::NodeKey;
-use vatra_model::charter::CHARTER_BYTES_MAX;
-use vatra_model::wire::{CHARTER_PART_BYTES_MAX, CharterPart, Message};
+use vatra_protocol::NodeKey;
+use vatra_protocol::charter::CHARTER_BYTES_MAX;
+use vatra_protocol::wire::{CHARTER_PART_BYTES_MAX, CharterPart, Message};
 
 use crate::input::{Effect, Now, Reject};
 use crate::replica::Replica;

@@ -4,9 +4,9 @@
 //! whose advertised hash differs from ours are also polled periodically in round-robin order. A large frontier is sent
 //! in pages, each of which is a delta against the pages before it.
 
-use vatra_model::limits::UNKNOWN_LOGS_MAX;
-use vatra_model::wire::{FRONTIER_PAGE_LOGS, FrontierDigest, Message};
-use vatra_model::{Frontier, Head, NodeKey};
+use vatra_protocol::limits::UNKNOWN_LOGS_MAX;
+use vatra_protocol::wire::{FRONTIER_PAGE_LOGS, FrontierDigest, Message};
+use vatra_protocol::{Frontier, Head, NodeKey};
 
 use super::Peers;
 use crate::fetch::{accepted_height, is_growing};
@@ -51,7 +51,7 @@ impl Peers {
     }
 
     /// Returns the heights in the last frontier received from each linked peer.
-    pub(crate) fn last_frontiers(&self) -> Vec<(NodeKey, Vec<(vatra_model::LogId, u64)>)> {
+    pub(crate) fn last_frontiers(&self) -> Vec<(NodeKey, Vec<(vatra_protocol::LogId, u64)>)> {
         let received = self
             .greeted()
             .filter_map(|(key, _)| Some((*key, &self.cache.get(key)?.received.as_ref()?.frontier)));
@@ -70,7 +70,7 @@ impl Peers {
     }
 
     /// Returns the highest height of `log` in the last frontier received from any linked peer.
-    pub(crate) fn highest_in_frontiers(&self, log: &vatra_model::LogId) -> u64 {
+    pub(crate) fn highest_in_frontiers(&self, log: &vatra_protocol::LogId) -> u64 {
         let received = self
             .greeted()
             .filter_map(|(key, _)| self.cache.get(key)?.received.as_ref());

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::LogId;
-use vatra_model::limits::UNKNOWN_LOGS_MAX;
-use vatra_model::wire::Want;
+use vatra_protocol::LogId;
+use vatra_protocol::limits::UNKNOWN_LOGS_MAX;
+use vatra_protocol::wire::Want;
 
 /// Number of consecutive timed-out or deferred requests for a log after which the peer's height is no longer credible.
 const FAILURES_MAX: u8 = 8;

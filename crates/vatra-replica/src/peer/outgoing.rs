@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::{LogId, MonoMs, NodeKey};
+use vatra_protocol::{LogId, MonoMs, NodeKey};
 
 use crate::gossip::Cost;
 

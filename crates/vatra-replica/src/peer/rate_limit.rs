@@ -4,9 +4,9 @@
 //! peer delays only itself. A message over the limit is counted and dropped, and the protocol recovers as it does from
 //! a lost announcement.
 
-use vatra_model::MonoMs;
-use vatra_model::pacing::{Rate, TokenBucket};
-use vatra_model::wire::Message;
+use vatra_protocol::MonoMs;
+use vatra_protocol::pacing::{Rate, TokenBucket};
+use vatra_protocol::wire::Message;
 
 use crate::rejection::Reject;
 
@@ -137,7 +137,7 @@ impl RateLimiter {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::LogId;
+    use vatra_protocol::LogId;
 
     use super::*;
 

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::MonoMs;
-use vatra_model::pacing::Backoff;
-use vatra_model::wire::Want;
+use vatra_protocol::MonoMs;
+use vatra_protocol::pacing::Backoff;
+use vatra_protocol::wire::Want;
 
 use crate::gossip::Cost;
 

@@ -1,8 +1,8 @@
 //! The serving side of catch-up: validates and rate-limits range requests from peers.
 
-use vatra_model::NodeKey;
-use vatra_model::limits::ENTRY_BYTES_MAX;
-use vatra_model::wire::{Message, Want, WantClasses};
+use vatra_protocol::NodeKey;
+use vatra_protocol::limits::ENTRY_BYTES_MAX;
+use vatra_protocol::wire::{Message, Want, WantClasses};
 
 use super::{BUDGET_MAX, BUDGET_MIN, Peer};
 use crate::input::{Effect, Event, Now, Reject};

@@ -1,10 +1,10 @@
 //! Link lifecycle: the hello handshake, control message dispatch and charter exchange.
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{AdmitError, CHARTER_BYTES_MAX, Charter, CharterError};
-use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
-use vatra_model::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message, PROTOCOL_VERSION};
-use vatra_model::{NodeKey, WallMs};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{AdmitError, CHARTER_BYTES_MAX, Charter, CharterError};
+use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
+use vatra_protocol::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message, PROTOCOL_VERSION};
+use vatra_protocol::{NodeKey, WallMs};
 
 use super::{AHEAD_OF_REQUEST, Peer};
 use crate::gossip::Cost;

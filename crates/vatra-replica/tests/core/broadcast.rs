@@ -1,7 +1,7 @@
 //! Dissemination: pushes along the broadcast tree, announcements on other links, and pacing on metered links.
 
-use vatra_model::wire::{Beacon, Message, Neighbour, SignedBeacon};
-use vatra_model::{Class, Frontier, NodeKey};
+use vatra_protocol::wire::{Beacon, Message, Neighbour, SignedBeacon};
+use vatra_protocol::{Class, Frontier, NodeKey};
 use vatra_replica::{Cost, Effect, Input};
 
 use crate::support::*;
@@ -129,11 +129,11 @@ fn head_start_is_ignored_until_a_frontier_could_have_revealed_a_rollback() {
         cost: Cost::Wan,
     }]);
     node.act([writer.sent(&node, 1, Some(u32::MAX), &[(log, 1)])]);
-    assert!(!node.replica.has_entry(&log, vatra_model::Seq(1)));
+    assert!(!node.replica.has_entry(&log, vatra_protocol::Seq(1)));
 
     node.greet(2, &node.replica.frontier());
     node.act([writer.sent(&node, 1, Some(u32::MAX), &[(log, 1)])]);
-    assert!(node.replica.has_entry(&log, vatra_model::Seq(1)));
+    assert!(node.replica.has_entry(&log, vatra_protocol::Seq(1)));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::wire::{Message, Want, WantClasses};
-use vatra_model::{Class, Frontier, LogId};
+use vatra_protocol::wire::{Message, Want, WantClasses};
+use vatra_protocol::{Class, Frontier, LogId};
 use vatra_replica::{Effect, Event, Input, Reject};
 
 use crate::support::*;
@@ -124,7 +124,7 @@ fn request_budget_halves_after_timeout() {
 
 #[test]
 fn empty_urgent_response_is_confirmed_by_second_member() {
-    let flash_of = |requests: &[(vatra_model::NodeKey, Want)]| -> Vec<_> {
+    let flash_of = |requests: &[(vatra_protocol::NodeKey, Want)]| -> Vec<_> {
         let flash = requests
             .iter()
             .filter(|(_, want)| want.classes == WantClasses::Flash);
@@ -407,7 +407,7 @@ fn busy_peer_is_retried_after_backoff() {
     );
 
     let retried = wants(&node.run_for(1_100));
-    let contents = |requests: &[(vatra_model::NodeKey, Want)]| {
+    let contents = |requests: &[(vatra_protocol::NodeKey, Want)]| {
         requests
             .iter()
             .map(|(_, want)| (want.log, want.classes, want.from, want.to))

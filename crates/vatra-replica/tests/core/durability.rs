@@ -1,8 +1,8 @@
 //! Durability: failed writes, restarts, stranded entries and timer deadlines.
 
-use vatra_model::charter::MemberRole;
-use vatra_model::wire::{FrontierDigest, Message};
-use vatra_model::{Class, EntryHash, Frontier, Head, Hlc, Incarnation};
+use vatra_protocol::charter::MemberRole;
+use vatra_protocol::wire::{FrontierDigest, Message};
+use vatra_protocol::{Class, EntryHash, Frontier, Head, Hlc, Incarnation};
 use vatra_replica::{
     Effect, Event, IncarnationReason, Input, LogRow, Reject, Replica, Restored, RestoredLog,
     UNSOLICITED,
@@ -150,7 +150,7 @@ fn restart_restores_heights_and_entries_beyond_gap() {
     assert_eq!(node.replica.own_log(), own);
     assert_eq!(node.replica.frontier(), frontier);
     assert!(
-        node.replica.has_entry(&log, vatra_model::Seq(5)),
+        node.replica.has_entry(&log, vatra_protocol::Seq(5)),
         "entries beyond a gap are restored"
     );
 
@@ -451,7 +451,7 @@ fn incarnation_start_follows_wall_clock_and_increases() {
         let mut old = node.restarted(0);
         node.publish(Class::Routine, 1);
         let before = old.replica.status(old.now).opened;
-        old.now.wall = vatra_model::WallMs(old.now.wall.0 + passed - behind);
+        old.now.wall = vatra_protocol::WallMs(old.now.wall.0 + passed - behind);
 
         let newest = node.sent(&old, 1, None, &[(node.replica.own_log(), 3)]);
         old.greet(1, &Frontier::default());
@@ -469,7 +469,7 @@ fn incarnation_start_follows_wall_clock_and_increases() {
 #[test]
 fn hlc_exceeds_received_timestamps() {
     let mut ahead = Node::new(9);
-    ahead.now.wall = vatra_model::WallMs(ahead.now.wall.0 + 20_000);
+    ahead.now.wall = vatra_protocol::WallMs(ahead.now.wall.0 + 20_000);
     ahead.publish(Class::Routine, 1);
 
     let log = ahead.replica.own_log();

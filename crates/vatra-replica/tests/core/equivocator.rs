@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Charter;
-use vatra_model::wire::LogDescriptor;
-use vatra_model::{
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::Charter;
+use vatra_protocol::wire::LogDescriptor;
+use vatra_protocol::{
     CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Hlc, Incarnation, LogId, Realm,
     Secret, Seq,
 };

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use vatra_model::charter::{Charter, CharterError};
-use vatra_model::wire::{EntriesFrame, Message};
-use vatra_model::{Class, EntryHash, Frontier, LogId};
+use vatra_protocol::charter::{Charter, CharterError};
+use vatra_protocol::wire::{EntriesFrame, Message};
+use vatra_protocol::{Class, EntryHash, Frontier, LogId};
 use vatra_replica::{Cost, Effect, Event, Input, ReceivedDescriptors, Reject, UNSOLICITED};
 
 use crate::equivocator::{descriptor, sign_entry};

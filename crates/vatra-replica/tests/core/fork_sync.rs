@@ -1,8 +1,8 @@
 //! Fork and stray reconciliation between two nodes: they converge despite gaps and malicious peers, and then stop
 //! exchanging lists.
 
-use vatra_model::wire::{Message, StrayList};
-use vatra_model::{CheckedEntry, EntryHash, Frontier, LogId, SignedHeader};
+use vatra_protocol::wire::{Message, StrayList};
+use vatra_protocol::{CheckedEntry, EntryHash, Frontier, LogId, SignedHeader};
 
 use crate::equivocator::*;
 use crate::pair::*;

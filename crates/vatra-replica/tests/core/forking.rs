@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use vatra_model::wire::{FrontierDigest, Message};
-use vatra_model::{CheckedEntry, Class, EntryHash, Frontier};
+use vatra_protocol::wire::{FrontierDigest, Message};
+use vatra_protocol::{CheckedEntry, Class, EntryHash, Frontier};
 use vatra_replica::{Effect, Event, IncarnationReason, Input};
 
 use crate::equivocator::*;
@@ -171,7 +171,7 @@ fn fork_proof_ends_log_without_affecting_others() {
     let mut forged = proof.clone();
     forged.second.signature[5] ^= 1;
 
-    let twice = vatra_model::ForkProof {
+    let twice = vatra_protocol::ForkProof {
         second: proof.first,
         ..proof.clone()
     };

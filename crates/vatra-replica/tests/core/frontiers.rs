@@ -1,7 +1,7 @@
 //! Frontier exchange: deltas across reconnections, and round-robin polling of peers whose frontier differs.
 
-use vatra_model::wire::{Beacon, FrontierDigest, Message, SignedBeacon};
-use vatra_model::{Class, EntryHash, Frontier, Head, LogId, NodeKey, WallMs};
+use vatra_protocol::wire::{Beacon, FrontierDigest, Message, SignedBeacon};
+use vatra_protocol::{Class, EntryHash, Frontier, Head, LogId, NodeKey, WallMs};
 use vatra_replica::{CheckedBeacon, Effect, Input};
 
 use crate::support::*;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::wire::{FRONTIER_PAGE_LOGS, Message};
-use vatra_model::{CheckedEntry, EntryHash, Frontier};
+use vatra_protocol::wire::{FRONTIER_PAGE_LOGS, Message};
+use vatra_protocol::{CheckedEntry, EntryHash, Frontier};
 use vatra_replica::{CheckedLog, Effect, Input, ReceivedDescriptors, SentDescriptors};
 
 use crate::equivocator::{descriptor, sign_entry};

@@ -1,11 +1,11 @@
 //! Cutoffs of members that are removed, demoted or given a new root key, and the transfer of large charters.
 
-use vatra_model::charter::{
+use vatra_protocol::charter::{
     Charter, CharterEpoch, Cutoff, MemberCutoff, MemberRole, OwnRevocation, Revocation,
     SealingPublicKey,
 };
-use vatra_model::wire::Message;
-use vatra_model::{Class, EntryHash, Frontier, LogId, Seq};
+use vatra_protocol::wire::Message;
+use vatra_protocol::{Class, EntryHash, Frontier, LogId, Seq};
 use vatra_replica::{Effect, Input};
 
 use crate::support::*;

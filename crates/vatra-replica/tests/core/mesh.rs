@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use vatra_model::wire::Message;
-use vatra_model::{Class, NodeKey};
+use vatra_protocol::wire::Message;
+use vatra_protocol::{Class, NodeKey};
 use vatra_replica::{Effect, Input};
 
 use crate::support::*;
@@ -116,7 +116,13 @@ impl Mesh {
         }
     }
 
-    fn send(&mut self, from: u8, to: u8, request: Option<u32>, ids: &[(vatra_model::LogId, u64)]) {
+    fn send(
+        &mut self,
+        from: u8,
+        to: u8,
+        request: Option<u32>,
+        ids: &[(vatra_protocol::LogId, u64)],
+    ) {
         let input =
             self.nodes[usize::from(from)].sent(&self.nodes[usize::from(to)], from, request, ids);
         self.in_flight.push_back((to, input));
@@ -290,7 +296,7 @@ fn gossip_reaches_all_nodes_without_redundant_relaying() {
     );
 }
 
-fn sender_of(signed: &vatra_model::wire::SignedBeacon) -> NodeKey {
+fn sender_of(signed: &vatra_protocol::wire::SignedBeacon) -> NodeKey {
     signed.beacon().expect("beacon is well-formed").node
 }
 

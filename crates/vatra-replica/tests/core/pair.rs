@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use vatra_model::wire::Message;
-use vatra_model::{CheckedEntry, EntryHash, LogId, MonoMs, SignedHeader};
+use vatra_protocol::wire::Message;
+use vatra_protocol::{CheckedEntry, EntryHash, LogId, MonoMs, SignedHeader};
 use vatra_replica::{Cost, Effect, Input};
 
 use crate::equivocator::log;
@@ -279,7 +279,7 @@ pub(crate) fn conflicting_head(height: u64) -> Input {
     let heads = vec![(log(), height, EntryHash([1; 32]))];
     message(
         THIRD,
-        Message::Frontier(vatra_model::wire::FrontierDigest {
+        Message::Frontier(vatra_protocol::wire::FrontierDigest {
             complete: true,
             heads,
         }),

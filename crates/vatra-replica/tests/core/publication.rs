@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use vatra_model::limits::CHANGE_BYTES_MAX;
-use vatra_model::wire::Message;
-use vatra_model::{Class, Frontier, LogId};
+use vatra_protocol::limits::CHANGE_BYTES_MAX;
+use vatra_protocol::wire::Message;
+use vatra_protocol::{Class, Frontier, LogId};
 use vatra_replica::{Effect, Event, FLASH_ENTRY_CHANGES_MAX, IncarnationReason, Input};
 use vatra_seal::Readers;
 
@@ -58,11 +58,11 @@ fn changes_are_batched_with_flash_first() {
     };
     assert_eq!(
         location_of(299),
-        Some((log, vec![(vatra_model::Seq(5), 43)]))
+        Some((log, vec![(vatra_protocol::Seq(5), 43)]))
     );
     assert_eq!(
         location_of(300),
-        Some((log, vec![(vatra_model::Seq(1), 0)]))
+        Some((log, vec![(vatra_protocol::Seq(1), 0)]))
     );
 }
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{Charter, Quota, Revocation};
-use vatra_model::wire::{LogDescriptor, Message, WantClasses};
-use vatra_model::{
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::charter::{Charter, Quota, Revocation};
+use vatra_protocol::wire::{LogDescriptor, Message, WantClasses};
+use vatra_protocol::{
     CheckedEntry, EntryHash, ForkProof, Frontier, Incarnation, LogId, Secret, Seq, SignedHeader,
     WallMs,
 };

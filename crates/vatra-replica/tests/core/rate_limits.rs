@@ -1,7 +1,7 @@
 //! Rate limiting and fairness: a flooding or slow peer does not delay other peers or logs.
 
-use vatra_model::wire::{Message, Want, WantClasses};
-use vatra_model::{Class, Frontier, LogId};
+use vatra_protocol::wire::{Message, Want, WantClasses};
+use vatra_protocol::{Class, Frontier, LogId};
 use vatra_replica::{Effect, Event, Reject};
 
 use crate::support::*;

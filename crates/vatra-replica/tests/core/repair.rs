@@ -1,7 +1,7 @@
 //! Repair of corrupt entries: they are fetched again, and restored only if their hash matches.
 
-use vatra_model::wire::{Message, Want};
-use vatra_model::{Class, Frontier, LogId, Seq};
+use vatra_protocol::wire::{Message, Want};
+use vatra_protocol::{Class, Frontier, LogId, Seq};
 use vatra_replica::{Effect, Event, IncarnationReason, Input};
 
 use crate::support::*;
@@ -52,7 +52,7 @@ fn done(peer: u8, request: u32) -> Input {
     )
 }
 
-fn ranges(requests: &[(vatra_model::NodeKey, Want)]) -> Vec<(u64, u64)> {
+fn ranges(requests: &[(vatra_protocol::NodeKey, Want)]) -> Vec<(u64, u64)> {
     let mut ranges: Vec<_> = requests
         .iter()
         .map(|(_, want)| (want.from, want.to))

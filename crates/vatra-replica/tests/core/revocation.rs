@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::charter::{Charter, Revocation};
-use vatra_model::fork::ForkProof;
-use vatra_model::wire::{Message, Want, WantClasses};
-use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId, Seq, SignedHeader};
+use vatra_protocol::charter::{Charter, Revocation};
+use vatra_protocol::fork::ForkProof;
+use vatra_protocol::wire::{Message, Want, WantClasses};
+use vatra_protocol::{CheckedEntry, EntryHash, Frontier, Head, LogId, Seq, SignedHeader};
 use vatra_replica::{Effect, Event, Input, Reject};
 
 use crate::equivocator::*;
@@ -687,8 +687,8 @@ mod trees {
     }
 }
 
-fn writer_of(node: u8) -> vatra_model::charter::Writer {
-    vatra_model::charter::Writer {
+fn writer_of(node: u8) -> vatra_protocol::charter::Writer {
+    vatra_protocol::charter::Writer {
         member: code(node),
         key: key(node),
         term: 0,

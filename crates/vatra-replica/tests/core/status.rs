@@ -1,7 +1,7 @@
 //! Status reports on links, reachability and replication lag.
 
-use vatra_model::wire::{Beacon, Message, Neighbour, SignedBeacon};
-use vatra_model::{Class, Frontier, LogId, MonoMs};
+use vatra_protocol::wire::{Beacon, Message, Neighbour, SignedBeacon};
+use vatra_protocol::{Class, Frontier, LogId, MonoMs};
 use vatra_replica::{Effect, Input, MemberLag};
 
 use crate::support::*;

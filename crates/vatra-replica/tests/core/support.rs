@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
 };
-use vatra_model::wire::{Beacon, Hello, Message, PROTOCOL_VERSION, SignedBeacon, Want};
-use vatra_model::{
+use vatra_protocol::wire::{Beacon, Hello, Message, PROTOCOL_VERSION, SignedBeacon, Want};
+use vatra_protocol::{
     CheckedEntry, Class, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, MonoMs,
     NodeKey, Secret, SignedHeader, WallMs,
 };
@@ -143,7 +143,7 @@ pub(crate) fn next_epoch(
     change(&mut epoch);
 
     if epoch.cutoffs.is_empty() {
-        let nothing = |member| vatra_model::charter::MemberCutoff {
+        let nothing = |member| vatra_protocol::charter::MemberCutoff {
             member,
             trusted: vec![],
             cutoff: Default::default(),

@@ -1,9 +1,9 @@
 //! Permission to write and to link, for observers, revoked nodes, unknown nodes and new members.
 
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, MemberRole, Revocation, SealingPublicKey};
-use vatra_model::wire::{Beacon, EntriesFrame, Message, SignedBeacon};
-use vatra_model::{Class, Frontier, Seq};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{Charter, MemberRole, Revocation, SealingPublicKey};
+use vatra_protocol::wire::{Beacon, EntriesFrame, Message, SignedBeacon};
+use vatra_protocol::{Class, Frontier, Seq};
 use vatra_replica::{
     Cost, Effect, Event, Input, ReceivedDescriptors, Reject, SentDescriptors, Trust,
 };
@@ -251,7 +251,7 @@ fn assert_skipped_until_charter(mut newcomer: Node, new: Charter) {
             .iter()
             .map(|n| n.entries[&(n.replica.own_log(), seq)].entry().clone())
             .collect();
-        let descriptor = |log: &vatra_model::LogId| {
+        let descriptor = |log: &vatra_protocol::LogId| {
             nodes
                 .iter()
                 .find_map(|n| n.replica.descriptor(log).cloned())
@@ -534,7 +534,7 @@ fn member_cannot_claim_node_of_another_member() {
         .descriptor(&log)
         .expect("writer has a log")
         .clone();
-    let forged = vatra_model::wire::LogDescriptor {
+    let forged = vatra_protocol::wire::LogDescriptor {
         certificate: stolen().encode().into(),
         ..honest
     };

@@ -1,9 +1,9 @@
 //! Prioritised catch-up: a new urgent entry overtakes a backlog without being pushed, even if the backlog has few,
 //! large entries.
 
-use vatra_model::limits::CHANGE_BYTES_MAX;
-use vatra_model::wire::{Message, Want};
-use vatra_model::{Class, Frontier, LogId};
+use vatra_protocol::limits::CHANGE_BYTES_MAX;
+use vatra_protocol::wire::{Message, Want};
+use vatra_protocol::{Class, Frontier, LogId};
 use vatra_replica::{BATCH_ENTRY_BYTES_MAX, FLASH_ENTRY_BYTES_MAX, Input};
 
 use crate::support::*;

@@ -13,9 +13,10 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity};
-use vatra_model::view::Summary;
-use vatra_model::{ChangeId, Class, NodeKey, RecordKind};
+use vatra_protocol::{ChangeId, Class, NodeKey};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::{AlertKind, AlertStatus, Severity};
+use vatra_schema::view::Summary;
 use vatra_store::ReadError;
 use vatra_stream::{
     Doubt, EventBatch, EventProvider, Filter, Hub, HubConfig, Origin, Start, StoreId, StoredEvent,
@@ -71,7 +72,7 @@ fn event(number: u64) -> StoredEvent {
             text_hash: 0,
             ack_hash: 0,
             content_hash: 0,
-            attention: vatra_model::view::AttentionLevel::None,
+            attention: vatra_schema::view::AttentionLevel::None,
             contents: Default::default(),
             is_sealed: false,
             is_exercise: false,

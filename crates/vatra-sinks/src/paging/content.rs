@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use vatra_api_types::AttentionItem;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{RecordId, Sha256, WallMs};
+use vatra_protocol::{RecordId, Sha256, WallMs};
+use vatra_schema::enums::Tlp;
 use vatra_stream::Origin;
 
 use super::recipients::Recipient;
@@ -206,8 +206,8 @@ mod tests {
 
     use serde_json::Value;
     use vatra_api_types::OnShift;
-    use vatra_model::NodeKey;
-    use vatra_model::schema::enums::ShiftDuty;
+    use vatra_protocol::NodeKey;
+    use vatra_schema::enums::ShiftDuty;
 
     use super::*;
     use crate::paging::DeskState;

@@ -5,8 +5,8 @@
 
 use url::Url;
 use vatra_api_types::SinkPreset;
-use vatra_model::schema::enums::ShiftDuty;
-use vatra_model::{FieldError, RecordId};
+use vatra_protocol::{FieldError, RecordId};
+use vatra_schema::enums::ShiftDuty;
 
 use super::DeskState;
 use crate::{SinkConfig, SinkKind};

@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{AttentionItem, AttentionKind};
-use vatra_model::RecordId;
-use vatra_model::schema::enums::{AlertStatus, ShiftDuty};
-use vatra_model::{Sha256, WallMs};
+use vatra_protocol::{RecordId, Sha256, WallMs};
+use vatra_schema::enums::{AlertStatus, ShiftDuty};
 
 use super::recipients::{BACKUP, BOTH, PRIMARY, Recipient};
 

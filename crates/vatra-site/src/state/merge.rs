@@ -4,7 +4,7 @@
 //! and separately created groups merge. Every item therefore has a version, and a merge keeps the higher one.
 //! An old copy of the state can be merged at any time without undoing anything.
 
-use vatra_model::{RecordId, WallMs};
+use vatra_protocol::{RecordId, WallMs};
 
 use super::{
     CLAIMS_MAX, Claim, Command, REMOVED_MAX, SUBSCRIPTIONS_MAX, SiteState, StreamPosition,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::quarantine::{QuarantineRule, QuarantinedOrigin};
+use vatra_protocol::quarantine::{QuarantineRule, QuarantinedOrigin};
 
 use super::SiteState;
 

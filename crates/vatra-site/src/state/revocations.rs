@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 /// Maximum number of people that a node revokes for its site. Concurrent revocations may double it.
 pub const REVOKED_PEOPLE_MAX: usize = 1024;

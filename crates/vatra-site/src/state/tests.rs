@@ -1,8 +1,8 @@
 //! Tests of the commands, and of the laws of the merge.
 
 use proptest::prelude::*;
-use vatra_model::codec;
-use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
+use vatra_protocol::codec;
+use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
 
 use super::*;
 
@@ -334,11 +334,11 @@ fn maximal_state_fits_in_one_frame() {
         assert_eq!(put(&mut state, &name(number), now.0, new), Outcome::Done);
     }
 
-    let kept = (0..vatra_model::quarantine::QUARANTINE_RANGES_MAX)
+    let kept = (0..vatra_protocol::quarantine::QUARANTINE_RANGES_MAX)
         .map(|log| {
             (
-                vatra_model::LogId([log as u8; 16]),
-                vatra_model::SeqRange::new(1 << 29, 1 << 30),
+                vatra_protocol::LogId([log as u8; 16]),
+                vatra_protocol::SeqRange::new(1 << 29, 1 << 30),
             )
         })
         .collect();
@@ -358,7 +358,7 @@ fn maximal_state_fits_in_one_frame() {
             &QuarantineRule::default()
         };
         state.merge_quarantine_rule(
-            QuarantinedOrigin::Node(vatra_model::NodeKey([number as u8; 32])),
+            QuarantinedOrigin::Node(vatra_protocol::NodeKey([number as u8; 32])),
             rule,
         );
     }
@@ -408,7 +408,7 @@ fn states() -> impl Strategy<Value = SiteState> {
                             ..QuarantineRule::default()
                         };
                         state.merge_quarantine_rule(
-                            QuarantinedOrigin::Node(vatra_model::NodeKey([1; 32])),
+                            QuarantinedOrigin::Node(vatra_protocol::NodeKey([1; 32])),
                             &rule,
                         );
                         Outcome::Done

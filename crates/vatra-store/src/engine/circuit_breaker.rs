@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, MutexGuard};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use crate::engine::{Health, ReadOnlyReason};
 

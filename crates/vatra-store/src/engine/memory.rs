@@ -8,7 +8,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use vatra_model::{LogId, Seq, WallMs};
+use vatra_protocol::{LogId, Seq, WallMs};
 
 use crate::engine::{
     Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange,

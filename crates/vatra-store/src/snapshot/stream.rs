@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use vatra_model::{Position, RecordId};
+use vatra_protocol::{Position, RecordId};
 
 use super::{ReadError, Snapshot};
 use crate::corruption::verify_checksum;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use vatra_model::Seq;
-use vatra_model::limits::SUMMARY_BYTES;
+use vatra_protocol::Seq;
+use vatra_protocol::limits::SUMMARY_BYTES;
 
 use super::*;
 use crate::testing::{LOG, create_commit, edit_commit, entry_bytes, record};

@@ -1,7 +1,8 @@
+use vatra_protocol::{Seq, WallMs};
+
 use super::*;
 use crate::testing::{LOG, create_commit, edit_commit, entry_bytes, record};
 use crate::{CorruptionKind, MetaKey, PageLimits, ReadError, ReadOnlyReason, Space};
-use vatra_model::{Seq, WallMs};
 
 fn engines() -> Vec<EngineKind> {
     vec![EngineKind::Redb, EngineKind::Sled]

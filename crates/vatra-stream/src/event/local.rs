@@ -1,6 +1,6 @@
 //! Control events, which this node generates to tell a subscriber about the stream or about the node.
 
-use vatra_model::{Position, WallMs};
+use vatra_protocol::{Position, WallMs};
 
 use super::{EncodedEvent, Origin, close_frame, open_frame, write_infallible};
 use crate::cursor::{Cursor, StoreId};

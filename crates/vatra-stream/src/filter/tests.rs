@@ -21,7 +21,7 @@ fn alert() -> Summary {
         text_hash: 0,
         ack_hash: 0,
         content_hash: 0,
-        attention: vatra_model::view::AttentionLevel::None,
+        attention: vatra_schema::view::AttentionLevel::None,
         contents: Default::default(),
         is_sealed: false,
         is_exercise: false,

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-use vatra_model::Position;
+use vatra_protocol::Position;
 
 use super::Subscription;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::view::Summary;
-use vatra_model::{ChangeId, Position, RecordId, WallMs};
+use vatra_protocol::{ChangeId, Position, RecordId, WallMs};
+use vatra_schema::view::Summary;
 
 use super::{StreamError, Subscription};
 use crate::Doubt;

@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 use serde_json::Value;
 use tokio::sync::watch;
-use vatra_model::change::RecordKind;
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
-use vatra_model::view::Summary;
-use vatra_model::{ChangeId, Class, NodeKey, RecordId};
+use vatra_protocol::{ChangeId, Class, NodeKey, RecordId};
+use vatra_schema::change::RecordKind;
+use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_schema::view::Summary;
 
 use super::*;
 use crate::Doubt;
@@ -85,7 +85,7 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
             text_hash: 0,
             ack_hash: 0,
             content_hash: 0,
-            attention: vatra_model::view::AttentionLevel::None,
+            attention: vatra_schema::view::AttentionLevel::None,
             contents: Default::default(),
             is_sealed: false,
             is_exercise: false,

@@ -1,6 +1,6 @@
 //! Tracking of the stored events that a subscriber with a portable cursor has not received from its previous node.
 
-use vatra_model::Position;
+use vatra_protocol::Position;
 
 /// Inclusive, ascending ranges of undelivered positions up to `end`. Every position after `end` is undelivered.
 #[derive(Clone, Debug, Default)]

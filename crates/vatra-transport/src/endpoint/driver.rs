@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::future::Either;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use super::handshakes::Handshakes;
 use super::rejections::RejectionLimiter;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 /// Minimum interval between events about the same key.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);

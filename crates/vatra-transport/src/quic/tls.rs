@@ -16,7 +16,7 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
     PeerIncompatible, ServerConfig, SignatureScheme,
 };
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use crate::identity::{Identity, decode_raw_key};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 use vatra_transport::{Lane, PeerAddress};
 
 use crate::harness::{Node, TEST_TIMEOUT, eventually};

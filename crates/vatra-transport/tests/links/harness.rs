@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 use vatra_transport::{
     DialAddress, FallbackConfig, Frame, Frames, Identity, Lane, LinkEvent, Mesh, MeshConfig,
     MeshEvents, MeshLimits, PeerAddress, SendError, start,

@@ -16,7 +16,7 @@ mod view;
 use clap::{Args, Subcommand};
 use vatra_api_types::routes::{CancelAlert, ResolveAlert};
 use vatra_api_types::{ClosingBody, IfMatch, WriteResult};
-use vatra_model::RecordPrefix;
+use vatra_protocol::RecordPrefix;
 
 pub(crate) use self::search::{SearchArgs, search};
 pub(crate) use self::view::short_minutes;

@@ -6,9 +6,6 @@ mod import;
 mod inspect;
 mod summary;
 
-pub(crate) use self::files::AtomicFile;
-pub(crate) use self::import::progress_bar;
-
 use std::io::{IsTerminal, stdout};
 use std::path::PathBuf;
 
@@ -16,8 +13,10 @@ use clap::{Args, Subcommand};
 use vatra_api_types::routes::ReadFrontier;
 use vatra_bundle::RECEIPT_BYTES_MAX;
 use vatra_client::blocking::wait;
-use vatra_model::MemberCode;
+use vatra_protocol::MemberCode;
 
+pub(crate) use self::files::AtomicFile;
+pub(crate) use self::import::progress_bar;
 use super::exit::{Exit, usage};
 use super::print::Printer;
 use super::target::Target;

@@ -16,14 +16,15 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::charter::{
     Charter, CharterMember, Cutoff, MemberCutoff, MemberRole, Retention, Revocation, SignedEpoch,
 };
-use vatra_model::{Audience, MemberCode};
+use vatra_protocol::{Audience, MemberCode};
 
 use self::heads::{extended_cutoff, record_heads};
 use self::review::{Review, Witness};
+pub(super) use self::revoke::{RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::{Exit, usage};
 use super::input::read_charter;
 use super::print::{self, Printer};
@@ -37,8 +38,6 @@ use crate::founding::{
     CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft,
     is_request, write_public,
 };
-
-pub(super) use self::revoke::{RevocationPlan, RevokedNode, plan_revocation};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CharterCommand {

@@ -16,11 +16,11 @@ use vatra_api_types::{
     Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Period, RotaBody,
     Stored, VcardBody, WriteResult,
 };
-use vatra_model::draft::{ContactDraft, ContactPatch};
-use vatra_model::schema::contact_elements::ContactKey;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::ContactView;
-use vatra_model::{MemberCode, RecordPrefix};
+use vatra_protocol::{MemberCode, RecordPrefix};
+use vatra_schema::contact_elements::ContactKey;
+use vatra_schema::draft::{ContactDraft, ContactPatch};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::ContactView;
 
 use self::fields::ContactFields;
 use super::alert::short_minutes;

@@ -192,7 +192,7 @@ const INDENT: &str = "         ";
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::WallMs;
+    use vatra_protocol::WallMs;
 
     use super::*;
 

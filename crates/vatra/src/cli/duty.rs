@@ -11,8 +11,8 @@ use vatra_api_types::{
     DutyAlert, DutyReport, NoteBody, OnCall, WaitingDrafts,
 };
 use vatra_formats::export::tlp_label;
-use vatra_model::schema::response_elements::attribution;
-use vatra_model::{MemberCode, RecordPrefix, WallMs};
+use vatra_protocol::{MemberCode, RecordPrefix, WallMs};
+use vatra_schema::response_elements::attribution;
 
 use super::alert::short_minutes;
 use super::exit::Exit;

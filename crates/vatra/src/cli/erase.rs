@@ -11,8 +11,8 @@ use vatra_api_types::routes::{
 use vatra_api_types::{
     DeleteNowBody, Deletion, EraseBody, Erasure, MissingEntries, SuspendedDeletion,
 };
-use vatra_model::erasure::authorise_deletion;
-use vatra_model::{MemberCode, RecordId, RecordPrefix};
+use vatra_protocol::erasure::authorise_deletion;
+use vatra_protocol::{MemberCode, RecordId, RecordPrefix};
 
 use super::api::Api;
 use super::exit::{Exit, usage};

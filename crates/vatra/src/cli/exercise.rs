@@ -14,9 +14,9 @@ use vatra_api_types::{
     ControlCommand, CursorText, ExerciseStatus, Filters, ListParameters, PageResponse, StartBody,
 };
 use vatra_client::Error;
-use vatra_model::WallMs;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::AlertView;
+use vatra_protocol::WallMs;
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::AlertView;
 
 use self::script::{ExerciseTime, Script, Step};
 use super::api::Api;

@@ -6,10 +6,8 @@ use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use vatra_model::schema::enums::{
-    Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency,
-};
-use vatra_model::{Class, MemberCode, RecordPrefix, WallMs};
+use vatra_protocol::{Class, MemberCode, RecordPrefix, WallMs};
+use vatra_schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 
 use super::exit::usage;
 use super::input;

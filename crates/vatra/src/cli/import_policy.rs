@@ -1,8 +1,8 @@
 //! The options that `vatra alert import` and `vatra source add` share.
 
 use clap::Args;
-use vatra_model::Class;
-use vatra_model::schema::enums::{Sector, Tlp};
+use vatra_protocol::Class;
+use vatra_schema::enums::{Sector, Tlp};
 
 use super::fields::enum_parser;
 

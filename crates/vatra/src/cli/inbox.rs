@@ -11,7 +11,7 @@ use vatra_api_types::routes::{
 use vatra_api_types::{
     Drafts, RejectBody, ReleaseBody, Submission, SubmissionId, SubmissionState, SubmissionTarget,
 };
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 use super::api::Api;
 use super::audience::To;

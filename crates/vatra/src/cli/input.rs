@@ -11,9 +11,9 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use vatra_api_types::patch_problem;
 use vatra_client::Error;
-use vatra_model::charter::Charter;
-use vatra_model::{FieldError, WallMs};
 use vatra_node::privileges::as_owner;
+use vatra_protocol::charter::Charter;
+use vatra_protocol::{FieldError, WallMs};
 
 use super::exit::usage;
 use super::print;
@@ -242,7 +242,7 @@ pub(crate) fn patch(
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use vatra_model::draft::{AlertPatch, ResponseDraft};
+    use vatra_schema::draft::{AlertPatch, ResponseDraft};
 
     use super::*;
 

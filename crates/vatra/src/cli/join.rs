@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_model::MemberCode;
 use vatra_node::config::directory::NodePlan;
 use vatra_node::config::keys::Purpose;
 use vatra_node::config::{CHARTER_FILE, EngineKind, PeerDiscovery};
 use vatra_node::privileges::{as_owner, without_aliases};
+use vatra_protocol::MemberCode;
 use vatra_transport::DialAddress;
 
 use super::charter::{members_json, print_members};

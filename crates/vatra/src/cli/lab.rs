@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_model::MemberCode;
+use vatra_protocol::MemberCode;
 
 use self::directory::{DEFAULT_DIR, Lab};
 use self::supervisor::Supervisor;

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use vatra_api_types::limits::CUT_SECONDS_MAX;
 use vatra_api_types::routes::{CutLinks, HealLinks};
 use vatra_api_types::{CutRequest, CutTarget};
-use vatra_model::MemberCode;
+use vatra_protocol::MemberCode;
 
 use super::exit::{Exit, usage};
 use super::print::Printer;

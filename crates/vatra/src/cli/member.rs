@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_model::MemberCode;
 use vatra_node::config::keys::Purpose;
+use vatra_protocol::MemberCode;
 use vatra_transport::DialAddress;
 
 use super::exit::Exit;

@@ -10,12 +10,12 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_model::MemberCode;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Charter;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers, certificate_text};
 use vatra_node::config::keys::Purpose;
 use vatra_node::config::{ConfigFile, EngineKind, NodeConfig, PeerDiscovery};
+use vatra_protocol::MemberCode;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::Charter;
 use vatra_transport::DialAddress;
 
 use super::backup::{self, BackupArgs, RestoreArgs};

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
-use vatra_model::MemberCode;
-use vatra_model::charter::{Charter, OwnRevocation, Revocation};
 use vatra_node::config::{ConfigFile, NodeConfig, PeerDiscovery};
 use vatra_node::maintenance;
 use vatra_node::maintenance::replace_key;
+use vatra_protocol::MemberCode;
+use vatra_protocol::charter::{Charter, OwnRevocation, Revocation};
 
 use super::charter::{RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::Exit;

@@ -6,13 +6,13 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_api_types::LinkState;
 use vatra_api_types::routes::ReadStatus;
-use vatra_model::NodeKey;
-use vatra_model::certificate::NodeCertificate;
 use vatra_node::config::directory::{
     PeerAddition, add_peer, read_certificate, remove_peer, set_peer,
 };
 use vatra_node::config::{ConfigFile, PeerConfig};
 use vatra_node::privileges::as_owner;
+use vatra_protocol::NodeKey;
+use vatra_protocol::certificate::NodeCertificate;
 use vatra_transport::DialAddress;
 
 use super::exit::{Exit, usage};

@@ -11,8 +11,8 @@ use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
 use serde_json::{Value, json};
 use vatra_api_types::IssueSeverity;
-use vatra_model::schema::enums::Severity;
 use vatra_node::privileges::without_aliases;
+use vatra_schema::enums::Severity;
 
 /// Maximum table width in columns.
 const COLUMNS_MAX: u16 = 100;

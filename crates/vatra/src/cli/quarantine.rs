@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use vatra_api_types::routes::{ListQuarantine, QuarantineOrigin, ReleaseOrigin};
 use vatra_api_types::{QuarantineBody, QuarantinedOrigin};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::api::Api;
 use super::exit::Exit;

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_model::MemberCode;
-use vatra_model::charter::Charter;
 use vatra_node::config::keys::{Key, KeyKind};
 use vatra_node::config::{NodeConfig, sealing};
 use vatra_node::privileges::as_owner;
+use vatra_protocol::MemberCode;
+use vatra_protocol::charter::Charter;
 
 use super::exit::Exit;
 use super::print::{self, Printer};

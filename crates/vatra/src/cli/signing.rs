@@ -8,9 +8,6 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use serde_json::json;
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::Charter;
-use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::directory::{
     NodePlan, PeerAddition, add_peers, create_private_dir, ensure_absent,
 };
@@ -20,6 +17,9 @@ use vatra_node::config::{CONFIG_FILE, EngineKind, NodeConfig, PeerDiscovery, dec
 use vatra_node::maintenance;
 use vatra_node::maintenance::install_key;
 use vatra_node::privileges::as_owner;
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::Charter;
+use vatra_protocol::{MemberCode, NodeKey};
 use vatra_store::replace_file;
 
 use super::exit::Exit;

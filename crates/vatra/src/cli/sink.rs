@@ -9,7 +9,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use vatra_api_types::routes::TestSink;
 use vatra_api_types::{PagingPolicy, SinkConfig, SinkKind, SinkPreset, SubscriptionName, TestPage};
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 use super::api::Api;
 use super::exit::Exit;

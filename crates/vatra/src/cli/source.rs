@@ -10,8 +10,8 @@ use vatra_api_types::routes::{ListSources, PutSource, RemoveSource, RunSource};
 use vatra_api_types::{
     DocumentFormat, SourceConfig, SourceKind, SourceName, SourceRequest, SourceStatus,
 };
-use vatra_model::WallMs;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::WallMs;
+use vatra_schema::enums::Tlp;
 
 use super::api::Api;
 use super::audience::To;

@@ -8,7 +8,7 @@ use vatra_api_types::{
     SiteMember, Status, StoreStatus,
 };
 use vatra_client::blocking::wait;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::exit::Exit;
 use super::print::{self, Printer, health, wrap};

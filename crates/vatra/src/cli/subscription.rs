@@ -8,7 +8,7 @@ use vatra_api_types::routes::{
 use vatra_api_types::{
     DiscardBody, Failure, NamedSubscription, ReplayBody, SinkConfig, SubscriptionRequest,
 };
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use super::api::Api;
 use super::exit::Exit;

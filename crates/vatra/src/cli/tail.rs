@@ -14,8 +14,8 @@ use vatra_api_types::{
 };
 use vatra_client::blocking::wait;
 use vatra_client::{Error, LineStream};
-use vatra_model::pacing::Backoff;
-use vatra_model::view::View;
+use vatra_protocol::pacing::Backoff;
+use vatra_schema::view::View;
 
 use super::api::Api;
 use super::exit::Exit;

@@ -3,9 +3,9 @@
 //! A document starts with the strictest label of its content. In a list, each restricted row has its own label.
 
 use vatra_formats::export::tlp_label;
-use vatra_model::Audience;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{AlertView, ContactView};
+use vatra_protocol::Audience;
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::{AlertView, ContactView};
 
 use super::print;
 

@@ -11,14 +11,14 @@ use vatra_api::AccessState;
 use vatra_api_types::routes::RevokeToken;
 use vatra_api_types::{CreatedConnector, RevokeTokenBody, TokenRevocation};
 use vatra_client::Error;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, Sha256, WallMs};
 use vatra_node::config::directory::{lock_files, random_token};
 use vatra_node::config::revocations::{self, Revocations};
 use vatra_node::config::{
     ACCESS_FILE, CONFIG_FILE, ConfigFile, SSO_PREFIX, TOKENS_FILE, TokenConfig, TokenRole,
     TokensFile, check_token_name, parse_token_hash,
 };
+use vatra_protocol::{MemberCode, Sha256, WallMs};
+use vatra_schema::enums::Tlp;
 use vatra_store::replace_file;
 
 use super::exit::Exit;

@@ -12,11 +12,11 @@ use tokio::task::{JoinHandle, JoinSet};
 use vatra_api::{Api, ApiConfig, ApiMetrics, ServeError, ServerConfig, Token};
 use vatra_api_types::Role;
 use vatra_api_types::routes::Operation;
-use vatra_model::Sha256;
-use vatra_model::schema::enums::Tlp;
 use vatra_node::Node;
 use vatra_node::config::directory::random_token;
 use vatra_node::config::{HELPER_TOKEN_FILE, HELPER_TOKEN_NAME, NodeConfig, Tls};
+use vatra_protocol::Sha256;
+use vatra_schema::enums::Tlp;
 
 use super::logging::LogControl;
 

@@ -3,8 +3,8 @@
 //! The drafter is not trusted. Descriptions derive from the signed fields and from verified certificates, and free text
 //! is quoted. Structs are destructured exhaustively, so that a new signed field cannot be left out.
 
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::charter::{
     CharterEpoch, CharterMember, Cutoff, MemberCutoff, Quota, Retention, Revocation, format_bytes,
 };
 
@@ -357,7 +357,7 @@ pub(crate) fn abbreviate(items: impl ExactSizeIterator<Item = String>) -> String
 
 /// Describes a grace period.
 pub(crate) fn describe_grace(seconds: Option<u32>) -> String {
-    let time = format_period(seconds.unwrap_or(vatra_model::charter::GRACE_SECONDS_DEFAULT));
+    let time = format_period(seconds.unwrap_or(vatra_protocol::charter::GRACE_SECONDS_DEFAULT));
     let is_short = seconds.is_some_and(|seconds| seconds < 86_400);
     let warning = if is_short {
         "; this is TOO SHORT to undo the erasures of a stolen key"

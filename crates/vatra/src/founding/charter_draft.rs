@@ -11,16 +11,16 @@ use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{
-    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberCutoff, MemberRole, Quota,
-    Retention, Revocation, SignedEpoch,
-};
-use vatra_model::erasure::ChangeRef;
-use vatra_model::{Audience, MemberCode, NodeKey, RecordId, codec};
 use vatra_node::config::{FileKind, decode_certificate};
 use vatra_node::maintenance::StoredHead;
 use vatra_node::privileges::as_owner;
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{
+    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberCutoff, MemberRole, Quota,
+    Retention, Revocation, SignedEpoch,
+};
+use vatra_protocol::erasure::ChangeRef;
+use vatra_protocol::{Audience, MemberCode, NodeKey, RecordId, codec};
 
 use super::charter_changes::changes;
 use super::charter_file::encode_within_limit;

@@ -6,9 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_node::config::{ConfigFile, NotAdmitted, read_charter};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{CHARTER_BYTES_MAX, Charter};
 
 use super::{lock_files, replace_file};
 

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{
-    Charter, CharterEpoch, Cutoff, LogEnd, MemberCutoff, PinnedRange, Revocation, Writer,
-};
-use vatra_model::{ChangeId, EntryHash, LogId, MemberCode, Seq};
 use vatra_node::config::decode_certificate;
 use vatra_node::maintenance::StoredHead;
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{
+    Charter, CharterEpoch, Cutoff, LogEnd, MemberCutoff, PinnedRange, Revocation, Writer,
+};
+use vatra_protocol::{ChangeId, EntryHash, LogId, MemberCode, Seq};
 
 /// A node that the drafter's node knows, and what the drafter's node stores of its logs.
 #[derive(Clone, Debug)]

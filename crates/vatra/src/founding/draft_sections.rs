@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{CharterMember, MemberCutoff, MemberRole, Revocation, SealingPublicKey};
-use vatra_model::{ChangeId, MemberCode, NodeKey, RootKey};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{
+    CharterMember, MemberCutoff, MemberRole, Revocation, SealingPublicKey,
+};
+use vatra_protocol::{ChangeId, MemberCode, NodeKey, RootKey};
 
 use super::charter_heads::DraftEntry;
 

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde::Serialize;
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{MEMBER_ADDRESSES_MAX, MemberRole};
-use vatra_model::limits::MEMBERS_MAX;
-use vatra_model::{MemberCode, WallMs};
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
 use vatra_node::config::keys::{Purpose, write_new};
 use vatra_node::config::{CHARTER_FILE, EngineKind, PeerDiscovery};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{MEMBER_ADDRESSES_MAX, MemberRole};
+use vatra_protocol::limits::MEMBERS_MAX;
+use vatra_protocol::{MemberCode, WallMs};
 use vatra_transport::DialAddress;
 
 use super::{CharterDraft, MemberKeys, create_private_dir};

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use vatra_model::charter::{
-    CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterMember, MEMBER_ADDRESSES_MAX, MemberRole,
-    SealingPublicKey,
-};
-use vatra_model::{MemberCode, Public, RootKey, Sha256};
 use vatra_node::config::keys::{Key, KeyError, KeyKind, Purpose, ROOT_FILE, write_new};
 use vatra_node::config::{CONFIG_FILE, FileKind, read_file, sealing};
 use vatra_node::privileges::as_owner;
+use vatra_protocol::charter::{
+    CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterMember, MEMBER_ADDRESSES_MAX, MemberRole,
+    SealingPublicKey,
+};
+use vatra_protocol::{MemberCode, Public, RootKey, Sha256};
 use vatra_store::replace_file;
 use vatra_transport::DialAddress;
 

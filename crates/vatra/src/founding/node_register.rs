@@ -7,10 +7,10 @@ use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::decode_certificate;
 use vatra_node::config::directory::PeerAddition;
 use vatra_node::privileges::as_owner;
+use vatra_protocol::certificate::SignedCertificate;
 use vatra_transport::DialAddress;
 
 use super::{read_named, replace_file};

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use vatra_model::charter::SignedEpoch;
 use vatra_node::config::read_file;
 use vatra_node::privileges::as_owner;
+use vatra_protocol::charter::SignedEpoch;
 
 use super::replace_file;
 

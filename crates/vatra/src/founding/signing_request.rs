@@ -12,9 +12,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use vatra_model::charter::{CHARTER_BYTES_MAX, Charter, Cutoff, LogEnd, PinnedRange};
-use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::FileKind;
+use vatra_protocol::charter::{CHARTER_BYTES_MAX, Charter, Cutoff, LogEnd, PinnedRange};
+use vatra_protocol::{MemberCode, NodeKey};
 
 pub(crate) use super::draft_sections::DraftRevocation;
 use super::member::short_hash;

@@ -2,14 +2,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use vatra_model::charter::{Charter, MemberRole};
-use vatra_model::{MemberCode, WallMs};
-use vatra_node::config::keys::Purpose;
-use vatra_node::config::{NodeConfig, PeerDiscovery};
-
 use vatra_node::config::directory::{
     PeerAddition, add_peer, certificate_text, read_certificate, remove_peer, set_peer,
 };
+use vatra_node::config::keys::Purpose;
+use vatra_node::config::{NodeConfig, PeerDiscovery};
+use vatra_protocol::charter::{Charter, MemberRole};
+use vatra_protocol::{MemberCode, WallMs};
 
 use super::*;
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::Deserialize;
-use vatra_model::RecordId;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::Summary;
+use vatra_protocol::RecordId;
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::Summary;
 use vatra_stream::{EncodedEvent, Filter, Interest};
 
 /// The minimum severity and the clearance of each consumer.

@@ -4,8 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 use toml::Value;
-
-use vatra_model::Class;
+use vatra_protocol::Class;
 
 use crate::hostile::Act;
 use crate::scenario::format::error::{FileError, Keys, expected};

@@ -1,6 +1,6 @@
 //! Simulated charter changes: members that join or leave, the rotation and revocation of keys, and retention.
 
-use vatra_model::charter::{CharterMember, MemberRole, Retention};
+use vatra_protocol::charter::{CharterMember, MemberRole, Retention};
 
 use crate::scenario::format::quantity::Span;
 use crate::scenario::simulated::simulation::Simulation;

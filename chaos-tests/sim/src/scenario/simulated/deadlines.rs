@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::RecordId;
+use vatra_protocol::RecordId;
 
 use crate::checks::s1_acknowledged::EntryKey;
-
 use crate::scenario::format::compare::Condition;
 use crate::scenario::format::quantity::Span;
 use crate::scenario::simulated::counters;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::{CheckedEntry, EntryHash};
+use vatra_protocol::{CheckedEntry, EntryHash};
 use vatra_replica::Input;
 
 use crate::disk::{Image, Keep};

@@ -1,9 +1,9 @@
 //! Simulated steps that import, cancel and erase alerts.
 
 use vatra_core::local::LocalOp;
-use vatra_model::RecordId;
-use vatra_model::draft::AlertPatch;
-use vatra_model::schema::enums::AlertStatus;
+use vatra_protocol::RecordId;
+use vatra_schema::draft::AlertPatch;
+use vatra_schema::enums::AlertStatus;
 
 use crate::scenario::format::verbs::Action;
 use crate::scenario::simulated::simulation::Simulation;

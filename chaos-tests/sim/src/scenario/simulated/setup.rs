@@ -1,6 +1,6 @@
 //! Construction of a simulated world from a scenario.
 
-use vatra_model::charter::MemberRole;
+use vatra_protocol::charter::MemberRole;
 use vatra_replica::Cost;
 
 use crate::checks::l4_recovery::Recovery;

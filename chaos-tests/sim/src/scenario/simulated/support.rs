@@ -1,6 +1,6 @@
 //! Checks that the simulator supports a scenario. Unsupported features are rejected before the run starts.
 
-use vatra_model::schema::BODY_BYTES_MAX;
+use vatra_schema::fields::BODY_BYTES_MAX;
 
 use crate::scenario::format::error::FileError;
 use crate::scenario::format::mesh::SizeDistribution;

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use vatra_core::local::LocalOp;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
-use vatra_model::{Class, Create, RecordId, record_id};
+use vatra_protocol::{Class, RecordId};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, Sector, Severity, Tlp};
+use vatra_schema::{Create, record_id};
 
 use crate::rng::SimRng;
 use crate::scenario::format::verbs::Action;

@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use vatra_model::WallMs;
 use vatra_node::config::revoked_until;
+use vatra_protocol::WallMs;
 
 use super::{AccessConfig, Token};
 

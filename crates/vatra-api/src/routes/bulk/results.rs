@@ -94,7 +94,7 @@ impl ResultSender {
 mod tests {
     use futures::StreamExt;
     use vatra_api_types::Role;
-    use vatra_model::schema::enums::Tlp;
+    use vatra_schema::enums::Tlp;
 
     use super::*;
 

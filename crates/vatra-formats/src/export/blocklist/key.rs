@@ -8,7 +8,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
-use vatra_model::observable::{HashAlgorithm, Observable};
+use vatra_schema::observable::{HashAlgorithm, Observable};
 
 pub(super) const IPV4: u8 = 0;
 pub(super) const IPV6: u8 = 1;

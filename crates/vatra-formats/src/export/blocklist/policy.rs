@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use vatra_model::draft::AlertDraft;
-use vatra_model::observable::{Observable, ValueType};
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::schema::response_elements::Sighting;
-use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, WallMs};
+use vatra_protocol::{MemberCode, WallMs};
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::observable::{Observable, ValueType};
+use vatra_schema::response_elements::Sighting;
+use vatra_schema::view::AlertView;
 
 use super::{ValueSet, Warninglist, key};
 use crate::indicators::hazards::{hazard, is_page};

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::{Range, RangeInclusive};
 
-use vatra_model::observable::Observable;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::AlertView;
-use vatra_model::{Class, MemberCode, RecordId, WallMs};
+use vatra_protocol::{Class, MemberCode, RecordId, WallMs};
+use vatra_schema::enums::Tlp;
+use vatra_schema::observable::Observable;
+use vatra_schema::view::AlertView;
 
 use super::{Policy, Reason, key};
 

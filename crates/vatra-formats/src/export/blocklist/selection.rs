@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use vatra_model::observable::Observable;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{Class, MemberCode, RecordId, WallMs};
+use vatra_protocol::{Class, MemberCode, RecordId, WallMs};
+use vatra_schema::enums::Tlp;
+use vatra_schema::observable::Observable;
 
 use super::segment::{Segment, Source, Usage};
 use super::value_set::with_containers;

@@ -5,9 +5,9 @@ use insta::assert_snapshot;
 use ipnet::IpNet;
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{AlertView, WallUs};
-use vatra_model::{Class, RecordId, WallMs};
+use vatra_protocol::{Class, RecordId, WallMs};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::{AlertView, WallUs};
 
 use super::*;
 use crate::export::fixtures::Fixture;
@@ -234,7 +234,7 @@ fn list_follows_the_rule_as_time_passes() {
         alert(4, json!([{"type": "ip", "value": "192.0.2.4"}])),
     ];
     alerts[2].expires = Some(NOW.plus(30));
-    alerts[3].status = vatra_model::schema::enums::AlertStatus::Cancelled;
+    alerts[3].status = vatra_schema::enums::AlertStatus::Cancelled;
     alerts[3].tlp = Tlp::Red;
 
     let mut now = Some(NOW);

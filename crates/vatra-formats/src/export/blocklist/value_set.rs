@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 use thiserror::Error;
-use vatra_model::observable::Observable;
+use vatra_schema::observable::Observable;
 
 use super::key;
 use crate::import::text::excerpt;

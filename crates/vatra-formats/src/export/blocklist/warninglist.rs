@@ -5,8 +5,8 @@ use std::sync::{Arc, LazyLock};
 use regex::{Regex, RegexBuilder};
 use serde::Deserialize;
 use thiserror::Error;
-use vatra_model::Sha256;
-use vatra_model::observable::{Observable, ValueType};
+use vatra_protocol::Sha256;
+use vatra_schema::observable::{Observable, ValueType};
 
 use super::ValueSet;
 use super::value_set::with_containers;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde_json::json;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{RecordId, Sha256, WallMs};
+use vatra_protocol::{RecordId, Sha256, WallMs};
+use vatra_schema::enums::Tlp;
 
 use super::selection::Item;
 use super::{Format, Reason, Selection, key};

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use uuid::Uuid;
-use vatra_model::WallMs;
-use vatra_model::foreign::inventory::ElementKind;
-use vatra_model::observable::{Observable, ValueType};
-use vatra_model::schema::alert_elements::Indicator;
+use vatra_protocol::WallMs;
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::foreign::inventory::ElementKind;
+use vatra_schema::observable::{Observable, ValueType};
 
 use super::{ObjectListBuilder, extension, revision_of};
 use crate::export::{Publication, strip_empty};

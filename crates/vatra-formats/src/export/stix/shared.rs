@@ -4,9 +4,9 @@
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
-use vatra_model::MemberCode;
-use vatra_model::foreign::named_uuid;
-use vatra_model::schema::enums::{Handling, Sector, Tlp};
+use vatra_protocol::MemberCode;
+use vatra_schema::enums::{Handling, Sector, Tlp};
+use vatra_schema::foreign::named_uuid;
 
 use crate::export::{Publisher, sector_names, strip_empty, tlp_label};
 

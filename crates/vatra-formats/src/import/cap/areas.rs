@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::Node;
-use vatra_model::schema::area::{Area, check_circle, check_code, point};
-use vatra_model::schema::{LINE_CHARS_MAX, check};
+use vatra_schema::area::{Area, check_circle, check_code, point};
+use vatra_schema::check;
+use vatra_schema::fields::LINE_CHARS_MAX;
 
 use super::warnings::Warning;
 use super::xml::{children, content, text};

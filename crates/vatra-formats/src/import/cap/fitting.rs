@@ -1,8 +1,8 @@
 //! Reduction of a warning's areas to the size of an alert. Detail goes first, and coverage only as a last resort.
 
-use vatra_model::schema::alert_elements::write_element;
-use vatra_model::schema::area::{Area, POLYGONS_MAX, SHAPE_BYTES_MAX};
-use vatra_model::schema::{ELEMENTS_MAX, LINE_CHARS_MAX};
+use vatra_schema::alert_elements::write_element;
+use vatra_schema::area::{Area, POLYGONS_MAX, SHAPE_BYTES_MAX};
+use vatra_schema::fields::{ELEMENTS_MAX, LINE_CHARS_MAX};
 
 use super::hull;
 use crate::import::text::single_line;

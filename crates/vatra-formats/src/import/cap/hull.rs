@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use vatra_model::schema::area::point;
+use vatra_schema::area::point;
 
 /// Number of vertices on each side of a step that are checked for self-intersection.
 const CHECKED_VERTICES_MAX: usize = 3_000;
@@ -266,7 +266,7 @@ impl Rings {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use vatra_model::schema::area::check_polygon;
+    use vatra_schema::area::check_polygon;
 
     use super::*;
 

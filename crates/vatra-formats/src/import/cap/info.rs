@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roxmltree::Node;
-use vatra_model::Class;
-use vatra_model::schema::alert_elements::Reference;
-use vatra_model::schema::alert_text::AlertText;
-use vatra_model::schema::enums::{
+use vatra_protocol::Class;
+use vatra_schema::alert_elements::Reference;
+use vatra_schema::alert_text::AlertText;
+use vatra_schema::enums::{
     Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency,
 };
 

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::WallMs;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::alert_elements::TimelineEntry;
-use vatra_model::view::AlertView;
+use vatra_protocol::WallMs;
+use vatra_schema::alert_elements::TimelineEntry;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::view::AlertView;
 
 /// What a message is to an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

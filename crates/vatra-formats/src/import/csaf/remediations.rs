@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::schema::enums::Action;
+use vatra_schema::enums::Action;
 
 use super::products::Products;
 use super::vulnerabilities::vulnerability_id;

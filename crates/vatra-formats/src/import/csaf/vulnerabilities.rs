@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use vatra_model::schema::enums::Severity;
+use vatra_schema::enums::Severity;
 
 use super::{rating, remediations};
 use crate::import::builder::DraftBuilder;

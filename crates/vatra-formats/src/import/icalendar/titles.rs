@@ -3,8 +3,8 @@
 //! Every scheduler has its own pattern, such as `NAME On-Call (GoAlert: SCHEDULE)` or `TEAM ROLE shift: NAME`. A title is
 //! therefore searched for the names in the roster, and its punctuation means nothing.
 
-use vatra_model::RecordId;
-use vatra_model::schema::enums::ShiftDuty;
+use vatra_protocol::RecordId;
+use vatra_schema::enums::ShiftDuty;
 
 use super::Event;
 
@@ -129,7 +129,7 @@ fn has_words(text: &str, words: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::WallMs;
+    use vatra_protocol::WallMs;
 
     use super::*;
 

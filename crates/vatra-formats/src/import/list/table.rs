@@ -2,8 +2,8 @@
 
 use csv::StringRecord;
 use ipnet::{Ipv4Net, Ipv4Subnets};
-use vatra_model::observable::{Observable, ValueType};
-use vatra_model::schema::alert_elements::Indicator;
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::observable::{Observable, ValueType};
 
 use super::{Row, data_lines, is_value};
 use crate::import::label::{self, Label};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
-use vatra_model::schema::alert_elements::{Indicator, Reference};
-use vatra_model::schema::enums::Handling;
-use vatra_model::{Sha256, WallMs};
+use vatra_protocol::{Sha256, WallMs};
+use vatra_schema::alert_elements::{Indicator, Reference};
+use vatra_schema::enums::Handling;
 
 use crate::import::builder::{DraftBuilder, comment};
 use crate::import::json::{Fields, elements, parse_object, scalar};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 
 use crate::import::json::{Fields, elements, parse_object};
 use crate::import::misp::tags::Tags;

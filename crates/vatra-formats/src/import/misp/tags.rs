@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use vatra_model::schema::enums::{AlertKind, Handling, Sector, Tlp};
+use vatra_schema::enums::{AlertKind, Handling, Sector, Tlp};
 
 use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};

@@ -6,8 +6,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
-use vatra_model::WallMs;
-use vatra_model::schema::enums::Handling;
+use vatra_protocol::WallMs;
+use vatra_schema::enums::Handling;
 
 use crate::import::json::{Fields, ITEMS_MAX, elements_up_to, texts};
 use crate::import::label::Label;

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use vatra_model::schema::alert_elements::{Indicator, Reference};
-use vatra_model::schema::alert_text::AlertText;
+use vatra_schema::alert_elements::{Indicator, Reference};
+use vatra_schema::alert_text::AlertText;
 
 use crate::export::stix::indicators::WITHDRAWN_SUFFIX;
 use crate::import::builder::{DraftBuilder, comment};

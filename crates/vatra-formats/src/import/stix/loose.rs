@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::Sha256;
-use vatra_model::schema::INDICATORS_TOTAL_MAX;
+use vatra_protocol::Sha256;
+use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 
 use crate::import::stix::bundle::Bundle;
 use crate::import::stix::{is_exercise, is_stix_id};

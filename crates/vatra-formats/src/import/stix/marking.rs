@@ -1,6 +1,6 @@
 //! Interpretation of STIX markings: the various encodings of TLP, PAP, statements and unrecognised markings.
 
-use vatra_model::schema::enums::{Handling, Tlp};
+use vatra_schema::enums::{Handling, Tlp};
 
 use crate::import::json::{Fields, elements, parse_object, scalar, texts};
 use crate::import::label::{self, Label};

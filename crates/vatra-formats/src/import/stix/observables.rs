@@ -1,6 +1,6 @@
 //! Conversion of STIX cyber-observable objects (STIX 2.1 section 6) to indicators.
 
-use vatra_model::schema::alert_elements::Indicator;
+use vatra_schema::alert_elements::Indicator;
 
 use crate::import::json::{Fields, scalar};
 use crate::import::patterns;

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use hashbrown::{HashMap, HashSet};
-use vatra_model::RecordId;
+use vatra_protocol::RecordId;
 
 use super::{Account, BUDGET_BYTES, Batch, Entry, ID_BYTES, LINE_BYTES, Now, Omission, Reads};
 use crate::audit::AuditEvent;

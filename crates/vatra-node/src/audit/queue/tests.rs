@@ -1,5 +1,5 @@
 use vatra_api_types::Role;
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
 
 use super::*;
 

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_api_types::{
     AttentionAction, AttentionItem, AttentionKind, CallOutcome, IfMatch, OnCall, ServiceError,
 };
-use vatra_model::draft::ResponseDraft;
-use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::draft::ResponseDraft;
 
 use super::rules::ATTEMPT_PREFIX;
 use crate::caller::Caller;

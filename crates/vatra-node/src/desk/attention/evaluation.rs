@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, HashMap};
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{Attention, AttentionItem, AttentionKind, ExerciseStatus};
 use vatra_formats::export::blocklist::Excess;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::AttentionLevel;
-use vatra_model::{MemberCode, Position, RecordId, WallMs};
 use vatra_projection::listing::ListRow;
+use vatra_protocol::{MemberCode, Position, RecordId, WallMs};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::AttentionLevel;
 use vatra_stream::Filter;
 
 use super::Situation;

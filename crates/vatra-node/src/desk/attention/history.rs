@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 
-use vatra_model::change::{Initiator, Op, Value};
-use vatra_model::schema::enums::{Severity, Urgency};
-use vatra_model::view::{AlertView, AttentionLevel, MATERIAL_FIELDS};
-use vatra_model::{Change, LogId, MemberCode, SectionId, Seq, WallMs};
+use vatra_protocol::{LogId, MemberCode, Seq, WallMs};
+use vatra_schema::change::{Initiator, Op, Value};
+use vatra_schema::enums::{Severity, Urgency};
+use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS};
+use vatra_schema::{Change, SectionId};
 
 use crate::read::VisibleRecords;
 

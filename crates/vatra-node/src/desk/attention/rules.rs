@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 use vatra_api_types::{AttentionAction, AttentionItem, AttentionKind};
 use vatra_formats::export::blocklist::Excess;
-use vatra_model::observable::{Observable, defang};
-use vatra_model::schema::enums::{AlertStatus, Assistance, Severity};
-use vatra_model::schema::response_elements::Answered;
-use vatra_model::view::{AlertView, AttentionLevel, MATERIAL_FIELDS, ResponseView};
-use vatra_model::{MemberCode, Sha256, WallMs};
 use vatra_projection::views::RecordEntry;
+use vatra_protocol::{MemberCode, Sha256, WallMs};
+use vatra_schema::enums::{AlertStatus, Assistance, Severity};
+use vatra_schema::observable::{Observable, defang};
+use vatra_schema::response_elements::Answered;
+use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS, ResponseView};
 
 use super::diff::{truncated, word_diff};
 use super::history::{History, Write};

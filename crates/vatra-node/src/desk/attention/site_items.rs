@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_api_types::{AttentionItem, AttentionKind, Finding, IssueSeverity};
-use vatra_model::WallMs;
-use vatra_model::view::ContactView;
+use vatra_protocol::WallMs;
+use vatra_schema::view::ContactView;
 
 use super::Situation;
 use super::diff::truncated;

@@ -10,9 +10,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use vatra_api_types::Problem;
-use vatra_model::WallMs;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::WallMs;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Tlp;
 
 use super::storage::Entry;
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 use vatra_api_types::{Problem, SubmissionState};
-use vatra_model::erasure::ErasureLedger;
-use vatra_model::pacing::Backoff;
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::erasure::ErasureLedger;
+use vatra_protocol::pacing::Backoff;
+use vatra_schema::enums::Tlp;
 
 use super::Inbox;
 use super::collection::Group;

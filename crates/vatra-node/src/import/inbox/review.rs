@@ -6,10 +6,10 @@ use vatra_api_types::{
     ServiceErrorKind, Submission, SubmissionId, SubmissionState,
 };
 use vatra_formats::identity::fingerprint;
-use vatra_model::draft::AlertDraft;
-use vatra_model::draft::audience::check_addressable;
-use vatra_model::foreign::Uuid;
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::draft::audience::check_addressable;
+use vatra_schema::enums::Tlp;
+use vatra_schema::foreign::Uuid;
 use vatra_site::Deliverer;
 
 use super::Inbox;
@@ -159,7 +159,7 @@ impl Inbox {
         id: &SubmissionId,
         reason: &str,
     ) -> Result<Submission, Problem> {
-        vatra_model::schema::check::line("reason", reason)?;
+        vatra_schema::check::line("reason", reason)?;
 
         let _turn = self.turn.lock().await;
         let submission = self.pending(caller, id).await?;

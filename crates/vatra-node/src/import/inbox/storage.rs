@@ -11,7 +11,7 @@ use std::{fs, io};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{Problem, ServiceError, ServiceErrorKind, Submission, SubmissionState};
-use vatra_model::WallMs;
+use vatra_protocol::WallMs;
 use vatra_store::{create_private_dir, replace_file};
 
 use super::collection::Collection;

@@ -11,11 +11,11 @@ use vatra_api_types::{
 use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::Lineage;
 use vatra_formats::{Format, ImportDefaults, import};
-use vatra_model::WallMs;
-use vatra_model::draft::AlertDraft;
-use vatra_model::foreign::named_uuid;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::WallUs;
+use vatra_protocol::WallMs;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Tlp;
+use vatra_schema::foreign::named_uuid;
+use vatra_schema::view::WallUs;
 
 use super::collection::{CollectedDraft, Group, Request};
 use super::storage::{Entry, InboxStorage};

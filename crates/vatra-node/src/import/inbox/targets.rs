@@ -7,10 +7,10 @@ use vatra_api_types::{
     ImportItem, Problem, ServiceError, ServiceErrorKind, Submission, SubmissionTarget,
 };
 use vatra_formats::identity::fingerprint;
-use vatra_model::draft::audience::check_addressable;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::AlertView;
-use vatra_model::{Audience, FieldError, MemberCode};
+use vatra_protocol::{Audience, FieldError, MemberCode};
+use vatra_schema::draft::audience::check_addressable;
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::AlertView;
 
 use super::Inbox;
 use super::storage::InboxStorage;

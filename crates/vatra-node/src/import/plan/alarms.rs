@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_formats::identity::{occurrence_id, occurrence_of};
-use vatra_model::WallMs;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::AlertView;
+use vatra_protocol::WallMs;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::AlertView;
 
 use super::{Plan, Planner, Step, amendment, is_readdressed};
 

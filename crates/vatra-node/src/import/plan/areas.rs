@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::schema::area::Area;
+use vatra_schema::area::Area;
 
 /// Separator of the names of an area that consists of several.
 const SEPARATOR: &str = "; ";

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use vatra_api_types::ServiceError;
 use vatra_formats::identity::{is_loose, is_stix_indicator, item_of};
-use vatra_model::WallMs;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::view::AlertView;
+use vatra_protocol::WallMs;
+use vatra_schema::alert_elements::Indicator;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::view::AlertView;
 
 use super::{Doubt, Plan, Planner, Step, amendment, erased_error};
 

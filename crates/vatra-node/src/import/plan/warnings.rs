@@ -5,10 +5,10 @@ use std::sync::Arc;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
 use vatra_formats::import::cap::{Lineage, Role};
-use vatra_model::Class;
-use vatra_model::draft::AlertDraft;
-use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity};
-use vatra_model::view::AlertView;
+use vatra_protocol::Class;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, AlertStatus, Severity};
+use vatra_schema::view::AlertView;
 
 use super::{
     Doubt, Plan, Planner, Step, amendment, areas, erased_error, is_readdressed, was_absent,

@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use age::{DecryptError, Decryptor, Encryptor, Identity};
 use anyhow::{Context, anyhow, ensure};
 use serde::{Deserialize, Serialize};
-use vatra_model::{MemberCode, NodeKey, Public, Sha256, WallMs};
+use vatra_protocol::{MemberCode, NodeKey, Public, Sha256, WallMs};
 use vatra_store::create_private_dir;
 
 use crate::config::NodeConfig;

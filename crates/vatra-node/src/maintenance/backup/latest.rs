@@ -7,7 +7,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
 use serde::{Deserialize, Serialize};
-use vatra_model::{NodeKey, WallMs};
+use vatra_protocol::{NodeKey, WallMs};
 use vatra_store::replace_file;
 
 use super::Manifest;

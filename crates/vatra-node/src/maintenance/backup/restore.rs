@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use age::{Identity, IdentityFile};
 use anyhow::{Context, bail, ensure};
-use vatra_model::{NodeKey, WallMs};
+use vatra_protocol::{NodeKey, WallMs};
 use vatra_seal::SEALING_KEYS_MAX;
 use vatra_store::{StoreLock, create_private_dir, replace_file};
 

@@ -3,12 +3,13 @@
 use serde_json::json;
 use vatra_api_types::ServiceError;
 use vatra_formats::export::{History, Publication, Publisher};
-use vatra_model::exercise::Exercise;
-use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::view::{View, WallUs};
-use vatra_model::{RecordId, RecordKind, WallMs};
 use vatra_projection::listing::{Corrections, Revision};
 use vatra_projection::views::exports::{ContentRows, Residue, RevisionRow};
+use vatra_protocol::exercise::Exercise;
+use vatra_protocol::{RecordId, WallMs};
+use vatra_schema::RecordKind;
+use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::view::{View, WallUs};
 use vatra_store::Snapshot;
 
 use super::{Archive, ArchiveEntry};

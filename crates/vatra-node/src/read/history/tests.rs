@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use vatra_model::change::{Create, IdSeed, record_id};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{Change, ChangeId, CheckedEntry, RecordId};
 use vatra_projection::testing::*;
+use vatra_protocol::{ChangeId, CheckedEntry, RecordId};
+use vatra_schema::Change;
+use vatra_schema::change::{Create, IdSeed, record_id};
+use vatra_schema::enums::Tlp;
 use vatra_store::{Commit, EntryRow};
 
 use crate::read::HistoryQuery;

@@ -4,10 +4,11 @@ use std::sync::atomic::AtomicU64;
 use parking_lot::RwLock;
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_api_types::{Role, Since};
-use vatra_model::schema::enums::Tlp;
-use vatra_model::{Change, WallMs};
 use vatra_projection::listing::Listing;
 use vatra_projection::testing::{LT, ProjectorFixture, UA, create, response_edit};
+use vatra_protocol::WallMs;
+use vatra_schema::Change;
+use vatra_schema::enums::Tlp;
 use vatra_store::{Commit, EntryRow};
 use vatra_stream::Filter;
 

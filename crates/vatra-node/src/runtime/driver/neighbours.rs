@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 use vatra_replica::Trust;
 use vatra_transport::LinkId;
 

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use vatra_core::local::{CallOptions, LocalOp};
 use vatra_core::{CoreInput, Output, Request};
-use vatra_model::draft::ResponseDraft;
-use vatra_model::erasure::Statement;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::wire::{Message, REJECT_REASON_BYTES_MAX};
-use vatra_model::{CheckedEntry, Class, NodeKey};
 use vatra_projection::incarnations;
+use vatra_protocol::erasure::Statement;
+use vatra_protocol::wire::{Message, REJECT_REASON_BYTES_MAX};
+use vatra_protocol::{CheckedEntry, Class, NodeKey};
 use vatra_replica::{Batch, Event, Input};
+use vatra_schema::draft::ResponseDraft;
+use vatra_schema::enums::Tlp;
 use vatra_stream::{EventType, StoredEvent};
 use vatra_transport::{Lane, SendError};
 

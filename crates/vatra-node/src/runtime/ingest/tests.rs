@@ -1,10 +1,10 @@
 use prometheus_client::registry::Registry;
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
 };
-use vatra_model::wire::{EntriesFrame, LogDescriptor};
-use vatra_model::{
+use vatra_protocol::wire::{EntriesFrame, LogDescriptor};
+use vatra_protocol::{
     Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, MemberCode, Secret, Seq, WallMs,
 };
 use vatra_replica::SentDescriptors;
@@ -140,7 +140,7 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
     let prev = EntryHash::ZERO;
     let class = Class::Routine;
     let draft = EntryDraft {
-        realm: vatra_model::Realm::OPS,
+        realm: vatra_protocol::Realm::OPS,
         log,
         seq: Seq(0),
         prev,

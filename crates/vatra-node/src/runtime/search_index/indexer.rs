@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use parking_lot::MutexGuard;
-use vatra_model::view::View;
-use vatra_model::{Position, RecordKind};
 use vatra_projection::listing::ListRow;
+use vatra_protocol::Position;
+use vatra_schema::RecordKind;
+use vatra_schema::view::View;
 use vatra_search::{Index, IndexError};
 use vatra_store::PAGE_ROWS_MAX;
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use vatra_model::certificate::NodeCertificate;
-use vatra_model::pack::Packer;
-use vatra_model::wire::Message;
-use vatra_model::{NodeKey, WallMs};
+use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::pack::Packer;
+use vatra_protocol::wire::Message;
+use vatra_protocol::{NodeKey, WallMs};
 use vatra_replica::Trust;
 use vatra_site::{Host, Row, RowChange, Sibling};
 use vatra_store::Reader;

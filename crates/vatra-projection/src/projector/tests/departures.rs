@@ -1,10 +1,10 @@
 //! Records of removed and demoted members, and entries whose revocation lapses.
 
-use vatra_model::charter::{
+use vatra_protocol::charter::{
     CharterEpoch, Cutoff, MemberCutoff, MemberRole, OwnRevocation, Revocation, SealingPublicKey,
 };
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::{EndReason, OwnerStatus};
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::{EndReason, OwnerStatus};
 
 use super::*;
 use crate::listing::Listing;

@@ -1,6 +1,6 @@
 //! Corrupt entries past the end of a revoked log must not prevent the retraction of other changes.
 
-use vatra_model::fork::stray_log;
+use vatra_protocol::fork::stray_log;
 
 use super::*;
 
@@ -48,9 +48,9 @@ fn corrupt_stray_does_not_block_retraction() {
 
     // Once the fork is known, views inspect the entries past it, including the corrupt stray.
     let views = &fixture.projector.views;
-    let header = |entry: &CheckedEntry| vatra_model::SignedHeader::of(entry.entry());
+    let header = |entry: &CheckedEntry| vatra_protocol::SignedHeader::of(entry.entry());
     let log = log_row(LT, Head::EMPTY).descriptor;
-    let proof = vatra_model::ForkProof::new(log, header(&responded), header(&stray));
+    let proof = vatra_protocol::ForkProof::new(log, header(&responded), header(&stray));
     views.origins.set_forks([&vatra_replica::CheckedFork {
         log: log_of(LT),
         seq: 1,

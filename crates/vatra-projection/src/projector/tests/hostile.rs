@@ -1,7 +1,7 @@
 //! Hostile input must not delay other members, and every node must reach the same verdict on it.
 
 use proptest::prelude::*;
-use vatra_model::limits::PENDING_CHANGES_MAX;
+use vatra_protocol::limits::PENDING_CHANGES_MAX;
 use vatra_record::RejectReason;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Expiry notices across restarts and clock steps.
 
-use vatra_model::draft::AlertDraft;
+use vatra_schema::draft::AlertDraft;
 use vatra_stream::StoredEvent;
 
 use super::*;

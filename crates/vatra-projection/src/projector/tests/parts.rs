@@ -1,6 +1,6 @@
 //! Subscribers receive events for alerts, never for parts. Adding or removing a part emits an alert update.
 
-use vatra_model::draft::{AlertCreates, AlertDraft};
+use vatra_schema::draft::{AlertCreates, AlertDraft};
 
 use super::*;
 
@@ -87,7 +87,7 @@ fn part_emits_update_once_its_alert_exists() {
 
     // A part that the alert does not reference is ignored, regardless of its author.
     let mut stray = second.clone();
-    stray.id_seed = vatra_model::part::PartName {
+    stray.id_seed = vatra_schema::part::PartName {
         alert: id,
         file: None,
         number: 9,

@@ -24,7 +24,7 @@ fn workers_do_not_change_result() {
     assert_eq!(inline.projector.state, parallel.projector.state);
     assert_eq!(parallel.projector.state.alerts, 2_497);
     assert_eq!(parallel.suppressed(), [(50, Reason::Panicked)]);
-    let mut digest = vatra_model::view::Digest([0; 32]);
+    let mut digest = vatra_schema::view::Digest([0; 32]);
     let views =
         (0..2_500).filter_map(|number| parallel.view(record_id(member(UA), &create(number))));
     for view in views {

@@ -2,7 +2,7 @@
 //!
 //! Whatever the order of arrival, a node must end in the same state as a node that never received those changes.
 
-use vatra_model::charter::Charter;
+use vatra_protocol::charter::Charter;
 
 use super::*;
 use crate::listing::Listing;

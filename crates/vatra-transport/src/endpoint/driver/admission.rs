@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use super::{Driver, PENDING_EVENTS_MAX};
 use crate::address::DialAddress;

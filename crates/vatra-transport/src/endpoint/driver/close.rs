@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use super::{ConnectionState, Driver};
 use crate::connection::{CloseCause, CloseCode};

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use tokio::time::timeout;
-use vatra_model::NodeKey;
+use vatra_protocol::NodeKey;
 
 use super::Driver;
 use crate::connection::CloseCode;

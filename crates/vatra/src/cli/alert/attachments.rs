@@ -9,9 +9,9 @@ use indicatif::HumanBytes;
 use vatra_api_types::AttachmentStatus;
 use vatra_api_types::routes::{DownloadAttachment, ListAttachments, UploadAttachment};
 use vatra_client::blocking::{body_from, wait};
-use vatra_model::file::FILE_BYTES_MAX;
-use vatra_model::{RecordPrefix, Sha256};
 use vatra_node::privileges::as_owner;
+use vatra_protocol::{RecordPrefix, Sha256};
+use vatra_schema::file::FILE_BYTES_MAX;
 
 use super::{IdArgs, print_write_result};
 use crate::cli::bundle::{AtomicFile, progress_bar};

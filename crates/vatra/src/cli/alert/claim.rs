@@ -3,8 +3,8 @@
 use clap::Args;
 use vatra_api_types::ClaimBody;
 use vatra_api_types::routes::{ClaimAlert, ReadAlert, ReleaseAlert};
-use vatra_model::RecordPrefix;
-use vatra_model::schema::response_elements::attribution;
+use vatra_protocol::RecordPrefix;
+use vatra_schema::response_elements::attribution;
 
 use crate::cli::exit::Exit;
 use crate::cli::print::Printer;

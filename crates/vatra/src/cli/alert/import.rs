@@ -19,7 +19,7 @@ use vatra_formats::import::{
     DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, check_syntax, detect, import,
 };
 use vatra_formats::origin::federation_id;
-use vatra_model::{MemberCode, Sha256};
+use vatra_protocol::{MemberCode, Sha256};
 
 use self::batch::Batch;
 use self::tally::Tally;

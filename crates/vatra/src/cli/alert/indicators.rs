@@ -5,8 +5,8 @@ use serde_json::json;
 use vatra_api_types::routes::ReadAlertIndicators;
 use vatra_api_types::{IndicatorPage, PageLimit, ValueListing};
 use vatra_formats::export::tlp_label;
-use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::{RecordId, RecordPrefix};
+use vatra_protocol::{RecordId, RecordPrefix};
+use vatra_schema::alert_elements::Indicator;
 
 use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use vatra_api_types::limits::EXTRACT_BYTES_MAX;
 use vatra_api_types::routes::ExtractIndicators;
 use vatra_api_types::{ExtractBody, ExtractedIndicator, ExtractionResult};
-use vatra_model::schema::alert_elements::Indicator;
+use vatra_schema::alert_elements::Indicator;
 
 use crate::cli::exit::usage;
 use crate::cli::input;

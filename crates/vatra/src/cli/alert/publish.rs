@@ -9,9 +9,9 @@ use vatra_api_types::{IdempotencyKey, IfMatch, ReaddressRequest};
 use vatra_client::Error;
 use vatra_client::blocking::wait;
 use vatra_formats::export::tlp_label;
-use vatra_model::RecordPrefix;
-use vatra_model::draft::{AlertDraft, AlertPatch};
-use vatra_model::schema::enums::Tlp;
+use vatra_protocol::RecordPrefix;
+use vatra_schema::draft::{AlertDraft, AlertPatch};
+use vatra_schema::enums::Tlp;
 
 use super::paste::PasteArgs;
 use super::{indicators, print_warnings, print_write_result};

@@ -3,7 +3,7 @@
 use clap::Args;
 use vatra_api_types::routes::ReadAlertReach;
 use vatra_api_types::{Delivery, MemberReach, NodeReach, Reachability};
-use vatra_model::{RecordPrefix, WallMs};
+use vatra_protocol::{RecordPrefix, WallMs};
 
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer, health};
@@ -114,7 +114,7 @@ fn last_seen(last_seen_at: Option<WallMs>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use vatra_model::NodeKey;
+    use vatra_protocol::NodeKey;
 
     use super::*;
 

@@ -11,10 +11,10 @@ use vatra_api_types::{
     PageResponse, Since,
 };
 use vatra_client::Error;
-use vatra_model::schema::alert_elements::TimelineEntry;
-use vatra_model::schema::enums::{AlertStatus, Sector, Severity};
-use vatra_model::schema::response_elements::Acknowledgement;
-use vatra_model::{MemberCode, Position, RecordPrefix};
+use vatra_protocol::{MemberCode, Position, RecordPrefix};
+use vatra_schema::alert_elements::TimelineEntry;
+use vatra_schema::enums::{AlertStatus, Sector, Severity};
+use vatra_schema::response_elements::Acknowledgement;
 
 use super::view;
 use crate::cli::api::{Api, join_pages};
@@ -365,8 +365,8 @@ fn format_op(op: &HistoryOp) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use vatra_model::change::Initiator;
-    use vatra_model::{ChangeId, LogId, NodeKey};
+    use vatra_protocol::{ChangeId, LogId, NodeKey};
+    use vatra_schema::change::Initiator;
 
     use super::*;
 

@@ -6,9 +6,9 @@ use clap::Args;
 use serde_json::{Map, Value, json};
 use vatra_api_types::routes::{ReadAlert, ReadMe, RespondToAlert};
 use vatra_api_types::{AlertDetail, IfMatch};
-use vatra_model::RecordPrefix;
-use vatra_model::draft::{AcknowledgementDraft, Patched, ResponseDraft};
-use vatra_model::schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
+use vatra_protocol::RecordPrefix;
+use vatra_schema::draft::{AcknowledgementDraft, Patched, ResponseDraft};
+use vatra_schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
 
 use super::print_write_result;
 use crate::cli::exit::Exit;

@@ -12,10 +12,10 @@ use vatra_api_types::{Blocking, Filters, IndicatorMatch, LookupBody, LookupItem,
 use vatra_formats::export::tlp_label;
 use vatra_formats::import::INPUT_BYTES_MAX;
 use vatra_formats::indicators::{Extraction, extract};
-use vatra_model::event::FILTER_VALUE_BYTES_MAX;
-use vatra_model::observable::{Observable, endpoint};
-use vatra_model::schema::PATTERN_BYTES_MAX;
-use vatra_model::schema::enums::Tlp;
+use vatra_schema::enums::Tlp;
+use vatra_schema::event::FILTER_VALUE_BYTES_MAX;
+use vatra_schema::fields::PATTERN_BYTES_MAX;
+use vatra_schema::observable::{Observable, endpoint};
 
 use super::read::{ListOptions, check_index, print_page};
 use crate::cli::api::Api;

@@ -3,8 +3,8 @@
 use clap::Args;
 use vatra_api_types::routes::{AddComment, ListComments, ListRelatedAlerts};
 use vatra_api_types::{CommentBody, IdempotencyKey, RelatedAlert};
-use vatra_model::schema::response_elements::attribution;
-use vatra_model::{MemberCode, RecordPrefix};
+use vatra_protocol::{MemberCode, RecordPrefix};
+use vatra_schema::response_elements::attribution;
 
 use super::view::minutes;
 use super::{IdArgs, print_write_result};

@@ -4,10 +4,10 @@ use std::io;
 
 use serde::Serialize;
 use vatra_api_types::Stored;
-use vatra_model::WallMs;
-use vatra_model::schema::alert_elements::TimelineEntry;
-use vatra_model::schema::area::Area;
-use vatra_model::view::{AlertView, EndReason, OwnerStatus, ResponseView, Scalar};
+use vatra_protocol::WallMs;
+use vatra_schema::alert_elements::TimelineEntry;
+use vatra_schema::area::Area;
+use vatra_schema::view::{AlertView, EndReason, OwnerStatus, ResponseView, Scalar};
 
 use crate::cli::print::{self, Printer, flat};
 use crate::cli::tlp;

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use vatra_api_types::routes::{ListAlerts, ListContacts, ReadErasure};
 use vatra_api_types::{Filters, ListParameters, PageLimit};
 use vatra_client::Error;
-use vatra_model::{RecordId, RecordPrefix};
+use vatra_protocol::{RecordId, RecordPrefix};
 
 use super::Api;
 use crate::cli::{print, tlp};

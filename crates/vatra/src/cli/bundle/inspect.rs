@@ -5,7 +5,7 @@ use std::io::{BufReader, Read};
 use anyhow::Context;
 use serde_json::{Value, json};
 use vatra_bundle::{RECEIPT_BYTES_MAX, RECEIPT_MAGIC, ReadError, SignedReceipt};
-use vatra_model::charter::Charter;
+use vatra_protocol::charter::Charter;
 
 use super::InspectArgs;
 use super::summary::Summary;

@@ -5,8 +5,8 @@ use std::io::Read;
 
 use serde_json::{Value, json};
 use vatra_bundle::{BundleItem, BundleReader, Chunk, ReadError, ReadLimits};
-use vatra_model::charter::Charter;
-use vatra_model::{Class, LogId};
+use vatra_protocol::charter::Charter;
+use vatra_protocol::{Class, LogId};
 
 /// Limit on the decompressed size of an inspected bundle, equal to the largest limit that an importing node allows.
 const LIMITS: ReadLimits = ReadLimits {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use vatra_api_types::routes::ListContactChanges;
-use vatra_model::charter::CharterEpoch;
-use vatra_model::{MemberCode, RecordPrefix};
+use vatra_protocol::charter::CharterEpoch;
+use vatra_protocol::{MemberCode, RecordPrefix};
 
 use crate::cli::api::only_match;
 use crate::cli::print;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use vatra_model::charter::{Charter, MemberRole};
+use vatra_protocol::charter::{Charter, MemberRole};
 
 use super::{members_json, print_members};
 use crate::cli::exit::Exit;

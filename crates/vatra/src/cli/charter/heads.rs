@@ -3,11 +3,11 @@
 use anyhow::Context;
 use vatra_api_types::routes::ListLogs;
 use vatra_api_types::{LogEntry, LogHead};
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Cutoff, LogEnd, MemberCutoff, Writer};
-use vatra_model::{LogId, MemberCode, Seq};
 use vatra_node::config::{NodeConfig, decode_certificate};
 use vatra_node::maintenance::{StoredHead, stored_heads};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{Cutoff, LogEnd, MemberCutoff, Writer};
+use vatra_protocol::{LogId, MemberCode, Seq};
 
 use super::review::Witness;
 use crate::cli::api::Api;

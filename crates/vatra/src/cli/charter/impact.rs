@@ -7,8 +7,8 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 use vatra_api_types::routes::{ListLogs, ReadAlert};
 use vatra_api_types::{LogContents, LogHead, UnconfirmedMembers};
-use vatra_model::charter::LogEnd;
-use vatra_model::{NodeKey, SeqRange};
+use vatra_protocol::charter::LogEnd;
+use vatra_protocol::{NodeKey, SeqRange};
 
 use super::codes;
 use super::heads::ALL_LOGS;

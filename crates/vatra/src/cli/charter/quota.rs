@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use vatra_model::charter::Quota;
+use vatra_protocol::charter::Quota;
 
 use crate::founding::CharterDraft;
 

@@ -8,11 +8,11 @@ use std::time::Instant;
 
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogEntry, LogStatement, Status};
-use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{Charter, CharterEpoch, Cutoff, PinnedRange, Revocation};
-use vatra_model::erasure::ChangeRef;
-use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_node::config::{ConfigFile, decode_certificate};
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{Charter, CharterEpoch, Cutoff, PinnedRange, Revocation};
+use vatra_protocol::erasure::ChangeRef;
+use vatra_protocol::{MemberCode, NodeKey, WallMs};
 
 use super::heads::{ListedLog, entry_at};
 use super::impact::{self, CATCH_UP_TIMEOUT, Voided};

@@ -10,9 +10,9 @@ use std::time::Instant;
 use clap::Args;
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogHead, LogStatement, Status, UnconfirmedMembers};
-use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Cutoff, LogEnd, Revocation};
-use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, Seq};
+use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::{Cutoff, LogEnd, Revocation};
+use vatra_protocol::{ChangeId, LogId, MemberCode, NodeKey, Seq};
 
 use super::heads::{ListedLog, entry_at};
 use super::impact::{self, CATCH_UP_TIMEOUT, Voided};

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use serde_json::{Map, Value, json};
-use vatra_model::WallMs;
-use vatra_model::schema::enums::{ContactRole, Party, Tlp};
+use vatra_protocol::WallMs;
+use vatra_schema::enums::{ContactRole, Party, Tlp};
 
 use crate::cli::fields::{enum_parser, insert, json_object};
 use crate::cli::input;

@@ -2,7 +2,7 @@
 
 use askama::Template;
 use vatra_api_types::IssuedCommand;
-use vatra_model::{MemberCode, WallMs};
+use vatra_protocol::{MemberCode, WallMs};
 
 use super::report::{EventTime, Inject, Reaction, Report};
 use super::script::{ExerciseTime, Stage, codes};

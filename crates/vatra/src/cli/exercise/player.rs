@@ -16,10 +16,10 @@ use vatra_api_types::routes::{
 };
 use vatra_api_types::{ClosingBody, ControlCommand, CutRequest, CutTarget, IfMatch};
 use vatra_client::Error;
-use vatra_model::MemberCode;
-use vatra_model::draft::{AcknowledgementDraft, Patched, ResponseDraft};
-use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::AlertView;
+use vatra_protocol::MemberCode;
+use vatra_schema::draft::{AcknowledgementDraft, Patched, ResponseDraft};
+use vatra_schema::enums::AlertStatus;
+use vatra_schema::view::AlertView;
 
 use super::script::{Cut, ExerciseTime, Script, ScriptedResponse, Stage, Step};
 use super::{ExerciseName, ExerciseState, control, describe_clock, last_speed};

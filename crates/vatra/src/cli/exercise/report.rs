@@ -9,12 +9,13 @@ use anyhow::Context;
 use serde::Serialize;
 use vatra_api_types::routes::{ReadAlertHistory, ReadCharter, ReadStatus};
 use vatra_api_types::{ExerciseStatus, HistoryItem, HistoryOp, Reachability};
-use vatra_model::schema::enums::{Assessment, Severity, Tlp};
-use vatra_model::schema::exercise::TITLE_PREFIX;
-use vatra_model::schema::response_elements::attribution;
-use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, RecordId, SectionId, WallMs};
 use vatra_node::privileges::as_owner;
+use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::SectionId;
+use vatra_schema::enums::{Assessment, Severity, Tlp};
+use vatra_schema::exercise::TITLE_PREFIX;
+use vatra_schema::response_elements::attribution;
+use vatra_schema::view::AlertView;
 
 use super::script::{CUT_ID_PREFIX, ExerciseTime, Script, Stage, Step, Target, codes};
 use super::{ExerciseState, all_pages, html};

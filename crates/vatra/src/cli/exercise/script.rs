@@ -7,11 +7,11 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use vatra_api_types::ExerciseStatus;
-use vatra_model::MemberCode;
-use vatra_model::draft::AlertDraft;
-use vatra_model::exercise::Exercise;
-use vatra_model::schema::enums::{AlertKind, Assessment, Sector, Severity, Tlp};
-use vatra_model::view::AlertView;
+use vatra_protocol::MemberCode;
+use vatra_protocol::exercise::Exercise;
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::{AlertKind, Assessment, Sector, Severity, Tlp};
+use vatra_schema::view::AlertView;
 
 use crate::cli::input;
 

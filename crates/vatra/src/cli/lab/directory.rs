@@ -11,10 +11,10 @@ use serde_json::Value;
 use vatra_api_types::Status;
 use vatra_api_types::routes::{CreateAlert, ReadStatus};
 use vatra_client::Error;
-use vatra_model::charter::{Charter, MemberRole};
-use vatra_model::{NodeKey, RecordId};
 use vatra_node::config::keys::Purpose;
 use vatra_node::config::{CONFIG_FILE, NodeConfig, NotAdmitted, PeerDiscovery, read_file};
+use vatra_protocol::charter::{Charter, MemberRole};
+use vatra_protocol::{NodeKey, RecordId};
 use vatra_store::replace_file;
 
 use crate::cli::api::Api;

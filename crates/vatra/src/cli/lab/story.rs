@@ -10,8 +10,8 @@ use vatra_api_types::routes::{
 };
 use vatra_api_types::{AlertDetail, IfMatch};
 use vatra_formats::samples;
-use vatra_model::schema::enums::Severity;
-use vatra_model::{RecordId, WallMs};
+use vatra_protocol::{RecordId, WallMs};
+use vatra_schema::enums::Severity;
 
 use super::demo::Stage;
 use super::directory::{Lab, Node};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use serde::Serialize;
-use vatra_model::RecordId;
+use vatra_protocol::RecordId;
 use vatra_timeline::Sample;
 
 use super::verdict::{Outage, Probe};

@@ -10,10 +10,10 @@ use vatra_api_types::routes::{
 use vatra_api_types::{Filters, LinkState, ListParameters, Status};
 use vatra_client::Error;
 use vatra_client::reqwest::Url;
-use vatra_model::schema::enums::Tlp;
-use vatra_model::view::Digest;
-use vatra_model::{MemberCode, NodeKey, RecordId};
 use vatra_node::records::probes;
+use vatra_protocol::{MemberCode, NodeKey, RecordId};
+use vatra_schema::enums::Tlp;
+use vatra_schema::view::Digest;
 
 use super::verdict::Observation;
 use crate::cli::api::{Api, join_pages};

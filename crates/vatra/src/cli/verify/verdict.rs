@@ -5,8 +5,8 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
-use vatra_model::view::Digest;
-use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_protocol::{Audience, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_schema::view::Digest;
 
 use crate::cli::print::{self, Printer};
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use indicatif::ProgressBar;
 use vatra_api_types::routes::ListQuarantine;
 use vatra_client::Error;
-use vatra_model::{MemberCode, RecordId};
+use vatra_protocol::{MemberCode, RecordId};
 
 use super::measurements::Measurements;
 use super::node::{Node, concurrently};

@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 use vatra_api_types::Role;
-use vatra_model::schema::enums::{AlertKind, Sector, Severity};
+use vatra_schema::enums::{AlertKind, Sector, Severity};
 
 use super::*;
 use crate::import::inbox::collection::{Collection, GROUP_IDLE_MS, OBJECTS_MAX};

@@ -6,8 +6,8 @@ use std::sync::mpsc::{SendError, SyncSender};
 use vatra_api_types::{ImportItem, ImportReport, ItemCatalogue, ItemContent};
 use vatra_formats::export::blocklist;
 use vatra_formats::import::Importer;
-use vatra_model::schema::enums::Tlp;
 use vatra_node::import::{add_left_out, admit};
+use vatra_schema::enums::Tlp;
 
 use crate::cli::input;
 

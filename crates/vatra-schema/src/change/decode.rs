@@ -1,0 +1,248 @@
+//! CBOR decoder for changes. Skips unknown keys for forward compatibility and rejects malformed values.
+
+use std::str::FromStr;
+
+use minicbor::Decoder;
+use minicbor::data::Type;
+use vatra_protocol::cbor::{self, ChangeError};
+use vatra_protocol::control::{self, CHANGE_KEYS_MAX, ControlFields, TYPE_OPEN};
+use vatra_protocol::ids::{ChangeId, MemberCode, ParseIdError, RecordId};
+use vatra_protocol::limits::{
+    CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX, EXTERNAL_ID_BYTES_MAX,
+    FIELD_NAME_BYTES_MAX, RECORD_WRITERS_MAX, SET_KEY_BYTES_MAX,
+};
+
+use super::keys::*;
+use super::{
+    ActorId, Change, Create, Edit, IdSeed, Initiator, Op, RecordKind, SectionId, Seen, Tombstone,
+    Value, Withdrawal,
+};
+use crate::enums::AlertStatus;
+
+/// The recognised fields of a change, collected before its type is known.
+#[derive(Default)]
+pub(super) struct RawChange {
+    control: ControlFields,
+    record_kind: Option<RecordKind>,
+    writers: Option<Vec<MemberCode>>,
+    id_seed: Option<IdSeed>,
+    ops: Option<Vec<Op>>,
+    record: Option<RecordId>,
+    section: Option<SectionId>,
+    deps: Option<Vec<ChangeId>>,
+    initiator: Initiator,
+    seen: Seen,
+    status: Option<AlertStatus>,
+    erased: Option<ChangeId>,
+    residue: Option<Vec<u8>>,
+    has_unknown_kind: bool,
+}
+
+impl RawChange {
+    pub(super) fn read(d: &mut Decoder<'_>) -> Result<RawChange, ChangeError> {
+        let mut parts = RawChange::default();
+        control::read_keys(d, |d, key| parts.read_value(d, key))?;
+        Ok(parts)
+    }
+
+    fn read_value(&mut self, d: &mut Decoder<'_>, key: u64) -> Result<(), ChangeError> {
+        match key {
+            KEY_KIND => {
+                let number = cbor::unsigned(d, "record kind")?;
+                self.record_kind = u8::try_from(number).ok().and_then(RecordKind::from_u8);
+                self.has_unknown_kind |= self.record_kind.is_none();
+            }
+            KEY_WRITERS => self.writers = Some(read_writers(d)?),
+            KEY_NONCE => self.id_seed = Some(IdSeed::Nonce(cbor::fixed(d, "nonce")?)),
+            KEY_EXTERNAL => {
+                let text = cbor::text(d, "external id", EXTERNAL_ID_BYTES_MAX)?;
+                self.id_seed = Some(IdSeed::External(text.to_owned()));
+            }
+            KEY_OPS => self.ops = Some(read_ops(d)?),
+            KEY_RECORD => self.record = Some(RecordId(cbor::fixed(d, "record")?)),
+            KEY_SECTION => {
+                let member = cbor::text(d, "section", 8)?
+                    .parse()
+                    .map_err(|_: ParseIdError| ChangeError::Malformed { what: "section" })?;
+                self.section = Some(SectionId::Response(member));
+            }
+            KEY_DEPS => self.deps = Some(read_deps(d)?),
+            KEY_SERIES => self.seen.series = cbor::unsigned(d, "series")?,
+            KEY_SEEN => self.seen.actors = read_seen(d)?,
+            KEY_INITIATOR => self.initiator = Initiator::from_number(cbor::unsigned(d, "source")?),
+            KEY_STATUS => {
+                self.status = AlertStatus::find(cbor::text(d, "status", FIELD_NAME_BYTES_MAX)?)
+            }
+            KEY_RESIDUE => {
+                let bytes = d
+                    .bytes()
+                    .map_err(|_| ChangeError::Malformed { what: "residue" })?;
+                self.residue = Some(bytes.to_vec());
+            }
+            KEY_ERASED => self.erased = Some(ChangeId(cbor::fixed(d, "erased create")?)),
+            _ => self.control.read_value(d, key)?,
+        }
+
+        Ok(())
+    }
+
+    pub(super) fn into_change(self) -> Result<Change, ChangeError> {
+        let missing = |what| ChangeError::Missing { what };
+        match self.control.kind.ok_or(missing("type"))? {
+            TYPE_CREATE if self.has_unknown_kind => Ok(Change::Unknown { kind: TYPE_CREATE }),
+            TYPE_CREATE => Ok(Change::Create(Create {
+                kind: self.record_kind.ok_or(missing("record kind"))?,
+                writers: self.writers.ok_or(missing("writers"))?,
+                id_seed: self.id_seed.ok_or(missing("nonce or external id"))?,
+                ops: self.ops.ok_or(missing("ops"))?,
+                initiator: self.initiator,
+                audience: None,
+            })),
+            TYPE_EDIT => Ok(Change::Edit(Edit {
+                record: self.record.ok_or(missing("record"))?,
+                section: self.section.unwrap_or(SectionId::Core),
+                deps: self.deps.ok_or(missing("deps"))?,
+                seen: self.seen,
+                ops: self.ops.ok_or(missing("ops"))?,
+                initiator: self.initiator,
+                audience: None,
+            })),
+            TYPE_OPEN => self.control.into_open().map(Change::Open),
+            TYPE_TOMBSTONE => Ok(Change::Tombstone(Tombstone {
+                record: self.record.ok_or(missing("record"))?,
+                status: self
+                    .status
+                    .filter(|status| status.is_terminal())
+                    .ok_or(missing("final status"))?,
+                erased: self.erased,
+                audience: None,
+            })),
+            TYPE_WITHDRAWAL => Ok(Change::Withdrawal(Withdrawal {
+                record: self.record.ok_or(missing("record"))?,
+                residue: self.residue.ok_or(missing("residue"))?,
+                audience: None,
+            })),
+            kind => Ok(Change::Unknown { kind }),
+        }
+    }
+}
+
+/// Finds the token name among the top-level keys of a change.
+pub(super) fn find_token_name<'b>(d: &mut Decoder<'b>) -> Option<&'b str> {
+    for _ in 0..cbor::map(d, "keys", CHANGE_KEYS_MAX).ok()? {
+        if cbor::unsigned(d, "a key").ok()? == KEY_TOKEN_NAME {
+            return d.str().ok();
+        }
+        cbor::skip(d, "a value").ok()?;
+    }
+    None
+}
+
+fn read_writers(d: &mut Decoder<'_>) -> Result<Vec<MemberCode>, ChangeError> {
+    let count = cbor::array(d, "writers", RECORD_WRITERS_MAX)?;
+    let mut writers = Vec::with_capacity(count);
+    for _ in 0..count {
+        let code = MemberCode::from_str(cbor::text(d, "a writer", 8)?);
+        writers.push(code.map_err(|_| ChangeError::Malformed { what: "a writer" })?);
+    }
+
+    if writers.is_empty() {
+        return Err(ChangeError::Missing { what: "writers" });
+    }
+
+    cbor::sorted(writers, "writers")
+}
+
+fn read_deps(d: &mut Decoder<'_>) -> Result<Vec<ChangeId>, ChangeError> {
+    let count = cbor::array(d, "deps", CHANGE_DEPS_MAX)?;
+    let mut deps = Vec::with_capacity(count);
+    for _ in 0..count {
+        deps.push(ChangeId(cbor::fixed(d, "a dep")?));
+    }
+    cbor::sorted(deps, "deps")
+}
+
+fn read_seen(d: &mut Decoder<'_>) -> Result<Vec<(ActorId, u32)>, ChangeError> {
+    let count = cbor::map(d, "seen", CHANGE_SEEN_MAX)?;
+    let mut actors = Vec::with_capacity(count);
+    for _ in 0..count {
+        let actor = ActorId(cbor::unsigned(d, "an actor")?);
+        actors.push((
+            actor,
+            d.u32()
+                .map_err(|_| ChangeError::Malformed { what: "a depth" })?,
+        ));
+    }
+
+    if actors.is_sorted_by(|a, b| a.0 < b.0) {
+        Ok(actors)
+    } else {
+        Err(ChangeError::Unsorted { what: "seen" })
+    }
+}
+
+fn read_ops(d: &mut Decoder<'_>) -> Result<Vec<Op>, ChangeError> {
+    let count = cbor::array(d, "ops", CHANGE_OPS_MAX)?;
+    let mut ops = Vec::with_capacity(count);
+    for _ in 0..count {
+        ops.push(read_op(d)?);
+    }
+    Ok(ops)
+}
+
+fn read_op(d: &mut Decoder<'_>) -> Result<Op, ChangeError> {
+    let parts = cbor::array(d, "an op", 16)?;
+    if parts == 0 {
+        return Err(ChangeError::Malformed { what: "an op" });
+    }
+
+    let code = cbor::unsigned(d, "an op code")?;
+    let field = |d: &mut Decoder<'_>| {
+        cbor::text(d, "a field name", FIELD_NAME_BYTES_MAX).map(str::to_owned)
+    };
+    let key =
+        |d: &mut Decoder<'_>| cbor::text(d, "a set key", SET_KEY_BYTES_MAX).map(str::to_owned);
+    Ok(match (code, parts) {
+        (OP_SET, 3) => Op::Set {
+            field: field(d)?,
+            value: read_value(d)?,
+        },
+        (OP_ADD, 4) => Op::Add {
+            set: field(d)?,
+            key: key(d)?,
+            value: read_value(d)?,
+        },
+        (OP_REMOVE, 3) => Op::Remove {
+            set: field(d)?,
+            key: key(d)?,
+        },
+        _ => {
+            for _ in 1..parts {
+                cbor::skip(d, "an unknown op")?;
+            }
+            Op::Unknown { code }
+        }
+    })
+}
+
+fn read_value(d: &mut Decoder<'_>) -> Result<Value, ChangeError> {
+    let malformed = |_| ChangeError::Malformed { what: "a value" };
+    Ok(match d.datatype().map_err(malformed)? {
+        Type::Null => {
+            d.null().map_err(malformed)?;
+            Value::Null
+        }
+        Type::Bool => Value::Bool(d.bool().map_err(malformed)?),
+        Type::String => Value::Text(cbor::text(d, "a text value", CHANGE_BYTES_MAX)?.to_owned()),
+        Type::U8
+        | Type::U16
+        | Type::U32
+        | Type::U64
+        | Type::I8
+        | Type::I16
+        | Type::I32
+        | Type::I64
+        | Type::Int => Value::Int(d.i64().map_err(malformed)?),
+        _ => return Err(ChangeError::Malformed { what: "a value" }),
+    })
+}

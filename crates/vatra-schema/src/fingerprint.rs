@@ -1,0 +1,52 @@
+//! The fingerprint of everything that determines which records a node derives from its entries.
+
+use std::sync::{LazyLock, OnceLock};
+
+use vatra_protocol::Sha256;
+
+use crate::enums;
+use crate::fields::{ALERT, CONTACT, PART, RESPONSE};
+
+/// Version of the projection. Increase it with every change to views or derived rows, other than a new field or a new
+/// value of a vocabulary.
+const PROJECTION_VERSION: u32 = 2;
+
+static OMITTED: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Returns a hash of the fields, merge rules and vocabularies of this version.
+///
+/// A store that was derived under another fingerprint must be rebuilt, and its digest is not comparable.
+pub fn fingerprint() -> [u8; 32] {
+    static FINGERPRINT: LazyLock<[u8; 32]> = LazyLock::new(|| {
+        let mut hash = Sha256::new().chain_update(PROJECTION_VERSION.to_be_bytes());
+        for (section, rules) in [ALERT, RESPONSE, CONTACT, PART].iter().enumerate() {
+            for (field, rule) in rules.iter().filter(|(field, _)| !is_omitted(field)) {
+                hash.update(format!("{section} {field} {rule:?}\n"));
+            }
+        }
+        for (vocabulary, values) in enums::VOCABULARIES.iter().enumerate() {
+            for value in values.iter().filter(|value| !is_omitted(value)) {
+                hash.update(format!("{vocabulary} {value}\n"));
+            }
+        }
+
+        hash.finalize()
+    });
+
+    *FINGERPRINT
+}
+
+/// Makes this process behave like an earlier version that lacks the fields and values in the comma-separated `names`.
+///
+/// Call this once, at startup. It exists only in builds with debug assertions, for tests of upgrades.
+#[cfg(debug_assertions)]
+pub fn omit_for_test(names: &str) {
+    OMITTED.get_or_init(|| names.split(',').map(str::to_owned).collect());
+}
+
+pub(crate) fn is_omitted(name: &str) -> bool {
+    cfg!(debug_assertions)
+        && OMITTED
+            .get()
+            .is_some_and(|names| names.iter().any(|omitted| omitted == name))
+}
