@@ -4,7 +4,7 @@
 # Usage: check.sh format|lints|docs|console|python|fix...
 source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
-console_dev=crates/vatra-api/console-dev
+console_dev=crates/vatra-console/console-dev
 console_bin=$tools/console/node_modules/.bin
 console_sources=(../console/js tests types.d.ts client.ts)
 python_bin=$tools/python/bin
@@ -34,7 +34,7 @@ check_console() (
 
   cd "$console_dev"
   "$console_bin/biome" check --error-on-warnings "${console_sources[@]}"
-  "$console_bin/openapi-typescript" ../openapi.json -o openapi.d.ts
+  "$console_bin/openapi-typescript" ../../vatra-api/openapi.json -o openapi.d.ts
   "$console_bin/tsc"
   node --test --test-reporter=dot tests/*.test.js
   python3 -B ../../../chaos-tests/clients/console_messages.py

@@ -11,8 +11,8 @@ use base64::prelude::BASE64_STANDARD;
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{CommandOutput, Lab, LabConfig, text};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
-use vatra_node::config::NodeConfig;
-use vatra_node::config::keys::{Key, KeyKind};
+use vatra_config::NodeConfig;
+use vatra_config::keys::{Key, KeyKind};
 use vatra_protocol::certificate::NodeCertificate;
 
 const SECONDS_MAX: u64 = 30;

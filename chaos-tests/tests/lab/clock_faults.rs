@@ -31,7 +31,7 @@ fn set_offset(lab: &Lab, node: usize, offset: &str) -> Result<()> {
 }
 
 fn is_today(time: &str) -> bool {
-    WallMs::parse(time).is_some_and(|time| time.0.abs_diff(vatra_node::wall().0) < DAY_MS)
+    WallMs::parse(time).is_some_and(|time| time.0.abs_diff(vatra_runtime::clock::wall().0) < DAY_MS)
 }
 
 /// A TAXII client that polls node 0 with `added_after`.

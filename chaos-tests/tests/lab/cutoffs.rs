@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleWriter, Manifest};
 use vatra_client::reqwest::Method;
-use vatra_node::config::NodeConfig;
+use vatra_config::NodeConfig;
 use vatra_protocol::wire::LogDescriptor;
 use vatra_protocol::{Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, Realm, Seq, WallMs};
 use vatra_schema::change::{Create, IdSeed};

@@ -5,9 +5,9 @@ use std::time::UNIX_EPOCH;
 use anyhow::{Result, ensure};
 use chaos_tests::lab::{Event, Lab, LabConfig, Start};
 use serde_json::{Value, json};
-use vatra_node::config::NodeConfig;
-use vatra_node::maintenance;
+use vatra_config::NodeConfig;
 use vatra_protocol::WallMs;
+use vatra_runtime::maintenance;
 
 use crate::erasure::{alert, vatra};
 

@@ -1,7 +1,6 @@
-//! Static files of the web console, embedded from `console/`.
+//! The routes for the static files of the web console.
 //!
-//! The files contain no node data and are served without authentication. The page fetches its data with the signed-in
-//! user's token.
+//! The files contain no node data and are served without authentication.
 
 use axum::Router;
 use axum::http::header::{
@@ -11,20 +10,11 @@ use axum::http::header::{
 use axum::http::{HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use rust_embed::{Embed, EmbeddedFile};
-
-/// Content Security Policy: allows only same-origin resources and requests, and forbids building markup from strings.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
-                      trusted-types 'none'";
-
-#[derive(Embed)]
-#[folder = "console/"]
-struct Files;
+use vatra_console::POLICY;
 
 /// Returns a router that serves every console file. `index.html` is served at `/`.
 pub(crate) fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    Files::iter().fold(Router::new(), |router, name| {
+    vatra_console::names().fold(Router::new(), |router, name| {
         let path = if name == "index.html" {
             "/".to_owned()
         } else {
@@ -38,34 +28,23 @@ pub(crate) fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
 }
 
 fn file(name: &str, request_headers: &HeaderMap) -> Response {
-    let Some(EmbeddedFile {
-        data: bytes,
-        metadata,
-    }) = Files::get(name)
-    else {
+    let Some(file) = vatra_console::file(name) else {
         return StatusCode::NOT_FOUND.into_response();
     };
 
-    let version = format!("\"{}\"", hex::encode(&metadata.sha256_hash()[..8]));
+    let version = format!("\"{}\"", file.version);
     let is_cached = request_headers
         .get(IF_NONE_MATCH)
         .is_some_and(|tag| tag.as_bytes() == version.as_bytes());
     let mut response = if is_cached {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        bytes.into_response()
-    };
-
-    let media_type = match name.rsplit('.').next() {
-        Some("html") => "text/html; charset=utf-8",
-        Some("css") => "text/css; charset=utf-8",
-        Some("js") => "text/javascript; charset=utf-8",
-        _ => "image/svg+xml",
+        file.bytes.into_response()
     };
 
     let headers = response.headers_mut();
     let fixed: [(HeaderName, &'static str); 6] = [
-        (CONTENT_TYPE, media_type),
+        (CONTENT_TYPE, file.media_type),
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
@@ -115,15 +94,5 @@ mod tests {
             file("index.html", &conditional).status(),
             StatusCode::NOT_MODIFIED
         );
-    }
-
-    #[test]
-    fn only_files_of_known_types_are_embedded() {
-        for name in Files::iter() {
-            assert!(
-                matches!(name.rsplit('.').next(), Some("html" | "css" | "js" | "svg")),
-                "{name}"
-            );
-        }
     }
 }

@@ -13,11 +13,12 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
 use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
-use vatra_node::Caller;
-use vatra_node::config::{ACCESS_FILE, NodeConfig};
+use vatra_config::{ACCESS_FILE, NodeConfig};
+use vatra_node::NodeHandle;
 use vatra_node::read::RecordReader;
-use vatra_node::{NodeHandle, wall};
 use vatra_protocol::pacing::Rate;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 
 use crate::feed_cache::FeedCache;
 use crate::middleware::auth::{AccessConfig, AccessState, Authenticator, Token};

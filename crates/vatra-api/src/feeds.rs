@@ -19,8 +19,8 @@ use futures::{StreamExt, stream};
 use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, blocklist, cap, csaf};
 use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, Realm};
-use vatra_node::wall;
 use vatra_protocol::WallMs;
+use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 
 use self::files::FeedFile;

@@ -7,7 +7,7 @@
 //! # Main types
 //!
 //! - [`Api`] combines a node with an [`ApiConfig`], and [`serve`] runs it on a TCP listener.
-//! - [`Token`] configures a client. Authentication turns it into the [`Caller`](vatra_node::Caller) that the node
+//! - [`Token`] configures a client. Authentication turns it into the [`Caller`](vatra_runtime::caller::Caller) that the node
 //!   receives.
 //!
 //! The routes and their types are declared in [`vatra_api_types::routes`]. The router and the [`openapi_document`] are

@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use vatra_api_types::limits::{CONNECTION_BUFFER_BYTES, HEADER_BYTES_MAX, HEADERS_MAX};
-use vatra_node::config::Tls;
+use vatra_config::Tls;
 
 use crate::context::Api;
 use crate::middleware::connections::{Connection, UnauthenticatedConnections};

@@ -19,6 +19,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
+use vatra_runtime::bundles::Bundles;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::errors::{read_store, shutdown_error};
+use vatra_runtime::threads::drill::Drills;
+use vatra_runtime::threads::driver::DriverHandle;
 use vatra_transport::Mesh;
 
 pub use self::logs::LogsQuery;
@@ -26,16 +31,11 @@ pub use self::monitor::Readiness;
 use self::monitor::Report;
 pub use self::reload::ConfigListener;
 pub(crate) use self::reload::{RELOADS_QUEUED_MAX, ReloadReply, Reloader};
-use crate::bundles::Bundles;
-use crate::caller::Caller;
 use crate::context::Context;
 use crate::delivery::Subscriptions;
-use crate::errors::{read_store, shutdown_error};
 use crate::import::Sources;
 use crate::mesh::MeshView;
 use crate::read::Catalog;
-use crate::runtime::drill::Drills;
-use crate::runtime::driver::DriverHandle;
 
 /// Administration of a running node.
 pub struct Admin {
@@ -76,7 +76,8 @@ impl Admin {
         let config = self.context.config();
         let store = self.driver.views.reader.clone();
         let written =
-            read_store(move || Ok(crate::maintenance::write_snapshot(&config, &store))).await?;
+            read_store(move || Ok(vatra_runtime::maintenance::write_snapshot(&config, &store)))
+                .await?;
 
         written.map_err(|error| {
             let detail = format!("failed to write the snapshot: {error:#}");

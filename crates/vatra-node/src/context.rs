@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use vatra_api_types::{ServiceError, ServiceErrorKind};
+use vatra_config::{NodeConfig, is_sibling};
 use vatra_core::NodeCore;
 use vatra_core::StreamPoint;
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
@@ -13,21 +14,20 @@ use vatra_projection::origins::Origins;
 use vatra_projection::suppression::Suppressions;
 use vatra_protocol::{MemberCode, NodeKey, Position};
 use vatra_replica::{Now, Replica, ReplicaStatus, Trust};
+use vatra_runtime::audit::AuditWriter;
+use vatra_runtime::clock::Clock;
+use vatra_runtime::errors::{service_error, shutdown_error, store_read_error};
+use vatra_runtime::threads::driver::{DriverHandle, DriverInput};
+use vatra_runtime::threads::links::Links;
+use vatra_runtime::threads::mailbox::{Producer, Urgency, Weight};
+use vatra_runtime::threads::node_runtime::NodeRuntime;
+use vatra_runtime::threads::trace;
 use vatra_seal::Readers;
 use vatra_site::{Command, NoMajority, Outcome, Site};
 use vatra_store::Health;
 use vatra_stream::StoreId;
 
-use crate::audit::AuditWriter;
-use crate::clock::Clock;
-use crate::config::{NodeConfig, is_sibling};
-use crate::errors::{service_error, shutdown_error, store_read_error};
 use crate::health::NodeHealth;
-use crate::runtime::driver::{DriverHandle, DriverInput};
-use crate::runtime::links::Links;
-use crate::runtime::mailbox::{Producer, Urgency, Weight};
-use crate::runtime::node_runtime::NodeRuntime;
-use crate::runtime::trace;
 
 /// Interval at which a request that is waiting for the driver checks for a stalled disk.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,26 +1,19 @@
-//! The Vatra node, which combines replication, storage and transport with the features that clients use.
+//! The features of a Vatra node, which clients use through the API.
 //!
 //! # Structure
 //!
 //! [`Node`] starts and stops a node, and its [`NodeHandle`] gives access to the features:
 //!
-//! - [`read`] decides which records a [`Caller`] sees. All other features obtain records from it.
+//! - [`read`] decides which records a [`Caller`](vatra_runtime::caller::Caller) sees. All other features obtain records from it.
 //! - [`records`] writes alerts, responses and contacts.
 //! - [`desk`] provides the board, the attention list, the shift report and claims.
 //! - [`delivery`] runs named subscriptions and sinks.
 //! - [`import`] imports documents, polls sources and keeps the inbox.
 //! - [`admin`] reports the status and carries out an operator's commands.
 //!
-//! Below them, the private `runtime` module contains the threads that drive the core and exchange frames with peers.
-//! These modules also serve the commands that work on a stopped node:
+//! [`health`] contains the rules of `vatra doctor`, which judge the facts of a running or stopped node.
 //!
-//! - [`config`] loads and validates a node directory.
-//! - [`maintenance`] works on the store: backup, restore, consistency checks and repair.
-//! - [`health`] contains the rules of `vatra doctor` and the Prometheus metrics.
-//! - [`audit`] reads and appends to the hash-chained audit log.
-//! - [`privileges`] switches from root to the node's user, and disables core dumps.
-//!
-//! The crate knows nothing about the HTTP server, which is in `vatra-api`.
+//! The threads and the store are in `vatra-runtime`, and the HTTP server is in `vatra-api`.
 //!
 //! # Example
 //!
@@ -31,8 +24,9 @@
 //! use tokio::runtime::Handle;
 //! use vatra_api_types::Role;
 //! use vatra_schema::enums::Tlp;
-//! use vatra_node::config::NodeConfig;
-//! use vatra_node::{Caller, Node};
+//! use vatra_config::NodeConfig;
+//! use vatra_node::Node;
+//! use vatra_runtime::caller::Caller;
 //!
 //! async fn print_attention_items() -> anyhow::Result<()> {
 //!     // The directory was created by `vatra node init`.
@@ -48,32 +42,9 @@
 //! }
 //! ```
 
-// Each module uses only its own group and the groups above it, which `chaos-tests/tests/repository/workspace.rs` checks.
-mod clock;
-pub mod config;
-mod disk;
-mod errors;
-pub mod metrics;
-
-mod caller;
-mod crash_marker;
-pub mod privileges;
-#[cfg(test)]
-mod testing;
-
-pub mod audit;
-mod sink_trust;
-mod startup;
-
-pub mod maintenance;
-
-mod runtime;
-
-pub mod bundles;
-#[cfg(test)]
-mod tests;
-
+// Each module uses only the groups above its own, which `chaos-tests/tests/repository/workspace.rs` checks.
 pub mod health;
+mod sink_trust;
 
 mod context;
 
@@ -93,6 +64,4 @@ pub mod admin;
 
 mod node;
 
-pub use self::caller::{ANONYMOUS, Caller, Restrictions};
-pub use self::clock::wall;
 pub use self::node::{Node, NodeHandle, StartError, has_aborted, install_abort_handler};

@@ -11,25 +11,25 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use vatra_api_types::Identity;
+use vatra_config::{NodeConfig, revocations};
 use vatra_protocol::Position;
+use vatra_runtime::audit::{AuditClass, AuditEvent};
+use vatra_runtime::bundles::Bundles;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::crash_marker;
+use vatra_runtime::startup::crash_marker_path;
+use vatra_runtime::threads::node_runtime::{NodeRuntime, start_mesh};
 use vatra_store::{Health, ReadOnlyReason};
 use vatra_stream::{HubStats, StoreId};
 
 use crate::admin::{Admin, ConfigListener, RELOADS_QUEUED_MAX, ReloadReply, Reloader};
-use crate::audit::{AuditClass, AuditEvent};
-use crate::bundles::Bundles;
-use crate::caller::Caller;
-use crate::config::{NodeConfig, revocations};
 use crate::context::Context;
-use crate::crash_marker;
 use crate::delivery::{Connectors, Subscriptions};
 use crate::desk::Desk;
 use crate::import::{Imports, Inbox, Sources};
 use crate::mesh::MeshView;
 use crate::read::{Catalog, RecordReader};
 use crate::records::Records;
-use crate::runtime::node_runtime::{NodeRuntime, start_mesh};
-use crate::startup::crash_marker_path;
 
 /// Maximum time since the driver's last round for which the node counts as responsive.
 const DRIVER_STALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -73,7 +73,7 @@ impl Node {
             .map_err(StartError::Store)?;
         let driver = runtime.shared.clone();
 
-        crate::maintenance::remove_snapshots(&config);
+        vatra_runtime::maintenance::remove_snapshots(&config);
         if let Err(error) = revocations::apply(&config.dir, &driver.site).await {
             let error = format!("{error:#}");
             tracing::error!(error, "failed to apply recorded revocations");

@@ -1,6 +1,6 @@
 //! Read access to records. Everything that leaves the node as an alert, a contact or an event passes through here.
 //!
-//! A [`RecordReader`] is built from a [`Caller`](crate::Caller). It applies the caller's clearance and realm and the
+//! A [`RecordReader`] is built from a [`Caller`](vatra_runtime::caller::Caller). It applies the caller's clearance and realm and the
 //! site's quarantine, and writes the restricted records that it returns to the audit log. The rules themselves are in
 //! `read/visibility.rs`.
 //!

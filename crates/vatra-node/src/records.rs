@@ -18,6 +18,11 @@ use tokio::sync::Semaphore;
 use vatra_api_types::{IfMatch, Role, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::{self, CallOptions, LocalOp};
 use vatra_protocol::{MemberCode, Sha256};
+use vatra_runtime::audit::AuditEvent;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::errors::{service_error, shutdown_error};
+use vatra_runtime::startup::random;
+use vatra_runtime::threads::mailbox::{Producer, Urgency};
 use vatra_schema::enums::Tlp;
 
 pub use self::alerts::CloseAction;
@@ -25,14 +30,9 @@ pub use self::attachments::File;
 pub use self::contacts::NewContact;
 pub(crate) use self::exercises::announced_exercises;
 pub use self::publication::{NewAlert, OnExisting};
-use crate::audit::AuditEvent;
-use crate::caller::Caller;
 use crate::context::{Context, Queue};
-use crate::errors::{service_error, shutdown_error};
 use crate::mesh::MeshView;
 use crate::read::Catalog;
-use crate::runtime::mailbox::{Producer, Urgency};
-use crate::startup::random;
 
 /// Maximum number of local changes in flight, applied separately to imports and to other calls. Further clients wait.
 const OPS_IN_FLIGHT_MAX: usize = 8_192;

@@ -21,19 +21,18 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use url::Url;
 use vatra_api_types::{PagingPolicy, SourceConfig, SourceKind};
+use vatra_config::layout::ACCEPTED_SINKS_FILE;
+use vatra_config::retired_keys::{OwnKey, own_keys};
+use vatra_config::{NodeConfig, TokenConfig, TokenRole, decode_certificate, read_file};
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::{Public, WallMs, codec};
 use vatra_replica::Trust;
+use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 use vatra_seal::SettingsKey;
 use vatra_sinks::{SinkConfig, SinkKind};
 use vatra_site::{SUBSCRIPTIONS_MAX, Subscription, Version};
 use vatra_store::replace_file;
-
-use crate::clock::wall;
-use crate::config::layout::ACCEPTED_SINKS_FILE;
-use crate::config::retired_keys::{OwnKey, own_keys};
-use crate::config::{NodeConfig, TokenConfig, TokenRole, decode_certificate, read_file};
 
 /// Domain-separation label of the creator's signature.
 const SIGNATURE_LABEL: &str = "vatra sink v1";

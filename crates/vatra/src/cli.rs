@@ -176,7 +176,7 @@ pub(crate) fn main() -> ExitCode {
     }
 
     // Keys, tokens and decrypted alerts must not end up in a core dump.
-    if let Err(error) = vatra_node::privileges::disable_core_dumps() {
+    if let Err(error) = vatra_config::privileges::disable_core_dumps() {
         print::warning(&format!("failed to disable core dumps: {error}"));
     }
     let matches = match privileges::switch_user(matches) {

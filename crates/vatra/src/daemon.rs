@@ -15,7 +15,7 @@ use prometheus_client::registry::Registry;
 use sd_notify::NotifyState;
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use vatra_node::config::NodeConfig;
+use vatra_config::NodeConfig;
 use vatra_node::{Node, StartError};
 
 use self::logging::LogControl;
@@ -47,7 +47,7 @@ enum StopReason {
 ///
 /// Fails if the node cannot start, or if one of its threads or tasks terminates unexpectedly.
 pub(crate) fn run(config: NodeConfig, format: LogFormat) -> anyhow::Result<ExitCode> {
-    vatra_node::maintenance::check_store_location(&config.store.path)?;
+    vatra_runtime::maintenance::check_store_location(&config.store.path)?;
     let log = logging::start(format, config.log_level)?;
 
     // Repair before listening, so that clients fail over to other nodes, and before installing signal handlers, so that

@@ -18,7 +18,6 @@
 
 mod cli;
 mod daemon;
-mod founding;
 
 use std::panic;
 use std::process::ExitCode;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, cap, csaf, icalendar, misp, vcard};
 use vatra_node::read::{Archive, ArchiveEntry, Export, ExportedRecord};
-use vatra_node::wall;
 use vatra_protocol::WallMs;
+use vatra_runtime::clock::wall;
 use vatra_schema::enums::{ContactStatus, Tlp};
 use vatra_schema::view::ContactView;
 

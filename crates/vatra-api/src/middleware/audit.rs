@@ -6,8 +6,9 @@
 use std::net::IpAddr;
 
 use vatra_api_types::routes::Operation;
-use vatra_node::audit::{AuditClass, AuditEvent};
-use vatra_node::{ANONYMOUS, Caller, NodeHandle};
+use vatra_node::NodeHandle;
+use vatra_runtime::audit::{AuditClass, AuditEvent};
+use vatra_runtime::caller::{ANONYMOUS, Caller};
 
 /// Audits a request that was rejected before a token was accepted. `reason` must not come from the request.
 pub(crate) fn audit_failed_authentication(

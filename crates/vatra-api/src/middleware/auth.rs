@@ -18,11 +18,11 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use vatra_api_types::routes::Operation;
 use vatra_api_types::{Problem, Query, Role};
-use vatra_node::Caller;
-use vatra_node::config::OidcConfig;
-use vatra_node::{Restrictions, wall};
+use vatra_config::OidcConfig;
 use vatra_protocol::pacing::{Rate, TokenBucket};
 use vatra_protocol::{MemberCode, MonoMs, Sha256, WallMs};
+use vatra_runtime::caller::{Caller, Restrictions};
+use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 
 pub(crate) use self::sessions::Credential;

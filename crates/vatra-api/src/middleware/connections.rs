@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use vatra_api_types::Problem;
-use vatra_node::Caller;
+use vatra_runtime::caller::Caller;
 
 use crate::middleware::pool::{Pool, Reservation};
 

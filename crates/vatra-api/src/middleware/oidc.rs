@@ -27,9 +27,9 @@ use openidconnect::{
 use serde_json::Value;
 use subtle::ConstantTimeEq as _;
 use tokio::sync::{Mutex, Semaphore};
+use vatra_config::OidcConfig;
 use vatra_egress::http::{ProxyPolicy, client_builder};
 use vatra_egress::tls::ServerSettings;
-use vatra_node::config::OidcConfig;
 use vatra_protocol::Sha256;
 
 /// Timeout for one request to the provider.

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use vatra_api_types::Problem;
-use vatra_node::Caller;
+use vatra_runtime::caller::Caller;
 
 /// A limited resource that is shared between clients.
 #[derive(Debug)]

@@ -26,9 +26,9 @@ use vatra_api_types::routes::{CreateAlerts, Operation};
 use vatra_api_types::{
     BulkLine, Lines, NDJSON, Problem, WriteResult, check_content_type, exceeds_depth,
 };
-use vatra_node::Caller;
-use vatra_node::audit::with_address;
 use vatra_node::records::{NewAlert, OnExisting, idempotent_nonce};
+use vatra_runtime::audit::with_address;
+use vatra_runtime::caller::Caller;
 use vatra_schema::draft::AlertDraft;
 
 use self::lines::{Line, LineSplitter};

@@ -17,10 +17,10 @@ use vatra_api_types::{
     BUNDLE_TYPE, BundleImportProgress, BundleLine, ENTRIES_HEADER, Lines, NDJSON, Problem,
     RECEIPT_TYPE, Raw, ServiceError, ServiceErrorKind, check_content_type,
 };
-use vatra_node::Caller;
-use vatra_node::bundles::{
+use vatra_runtime::bundles::{
     BundleChunk, BundleRequest, BundleUpload, LIMIT_FIELD, LIMIT_REMEDY, bundle_too_large,
 };
+use vatra_runtime::caller::Caller;
 
 use crate::context::{Api, Call};
 use crate::middleware::body::{check_content_encoding, check_content_length};

@@ -5,8 +5,8 @@ use vatra_api_types::{
     ControlCommand, ExerciseStatus, Exercises, IfMatch, Problem, SPEED_MAX, StartBody,
 };
 use vatra_node::records::{NewAlert, OnExisting};
-use vatra_node::wall;
 use vatra_protocol::exercise::Exercise;
+use vatra_runtime::clock::wall;
 use vatra_schema::alert_elements::TimelineEntry;
 use vatra_schema::draft::{AlertDraft, AlertPatch, SetPatch};
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};

@@ -11,10 +11,10 @@ use vatra_api_types::{
     LoginBody, LoginCode, LoginOptions, LoginToken, Problem, SessionEnd, SsoCallback, SsoRedirect,
     TokenRevocation,
 };
-use vatra_node::audit::{AuditClass, AuditEvent};
-use vatra_node::config::{NAME_CHARS_MAX, OidcConfig, SSO_PREFIX, is_valid_name};
-use vatra_node::wall;
+use vatra_config::{NAME_CHARS_MAX, OidcConfig, SSO_PREFIX, is_valid_name};
 use vatra_protocol::Sha256;
+use vatra_runtime::audit::{AuditClass, AuditEvent};
+use vatra_runtime::clock::wall;
 
 use crate::context::Call;
 use crate::middleware::audit::audit_failed_authentication;

@@ -4,8 +4,8 @@ use vatra_api_types::routes::{
     ImportAlarms, ImportItems, ListSources, PutSource, RemoveSource, RunSource,
 };
 use vatra_api_types::{ImportReport, Problem, ReaderList, SectorList, SourceList, SourceStatus};
-use vatra_node::Caller;
 use vatra_node::import::AlarmSettings;
+use vatra_runtime::caller::Caller;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};

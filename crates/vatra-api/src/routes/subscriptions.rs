@@ -7,9 +7,9 @@ use vatra_api_types::routes::{
 use vatra_api_types::{
     NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName, TestPages,
 };
-use vatra_node::Caller;
 use vatra_node::delivery::SubscriptionAction;
 use vatra_protocol::RecordId;
+use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
 use vatra_sinks::Sink;
 use vatra_stream::{Cursor, Filter};

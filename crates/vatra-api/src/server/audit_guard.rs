@@ -4,9 +4,9 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use vatra_api_types::routes::Operation;
 use vatra_api_types::{Access, Problem, Role, Route};
-use vatra_node::Caller;
-use vatra_node::audit::{AuditClass, AuditEvent, is_restricted};
 use vatra_protocol::RecordId;
+use vatra_runtime::audit::{AuditClass, AuditEvent, is_restricted};
+use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
 
 use crate::context::{ApiState, Call};

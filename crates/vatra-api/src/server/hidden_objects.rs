@@ -2,8 +2,9 @@
 
 use uuid::Uuid;
 use vatra_api_types::routes::Operation;
-use vatra_node::{Caller, NodeHandle};
+use vatra_node::NodeHandle;
 use vatra_protocol::RecordId;
+use vatra_runtime::caller::Caller;
 
 use crate::blocking::blocking;
 

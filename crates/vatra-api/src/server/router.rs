@@ -25,8 +25,8 @@ use tracing::{Instrument as _, Span};
 use vatra_api_types::limits::SMALL_RESPONSE_BYTES;
 use vatra_api_types::routes::{Operation, ROUTES};
 use vatra_api_types::{Access, Endpoint, Problem, RequestClass, Role, Route, routes};
-use vatra_node::Caller;
-use vatra_node::audit::with_address;
+use vatra_runtime::audit::with_address;
+use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
 
 use crate::context::{Api, ApiState, Call, Pools};

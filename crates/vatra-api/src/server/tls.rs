@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use vatra_api_types::Problem;
-use vatra_node::config::Tls;
+use vatra_config::Tls;
 
 use crate::response::raw_problem_response;
 

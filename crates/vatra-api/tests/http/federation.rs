@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
-use vatra_node::config::directory::{NodePlan, mark_new_member};
-use vatra_node::config::keys::{Key, KeyKind, Purpose};
-use vatra_node::config::{EngineKind, NodeConfig, PeerDiscovery, sealing};
+use vatra_config::directory::{NodePlan, mark_new_member};
+use vatra_config::keys::{Key, KeyKind, Purpose};
+use vatra_config::{EngineKind, NodeConfig, PeerDiscovery, sealing};
 use vatra_protocol::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Quota, SignedEpoch,
 };
@@ -105,7 +105,7 @@ impl Federation {
             relay_only: false,
         };
 
-        plan.create(dir, member.code, &member.root, vatra_node::wall())
+        plan.create(dir, member.code, &member.root, vatra_runtime::clock::wall())
             .unwrap();
         sealing::add(dir, std::slice::from_ref(&member.sealing)).unwrap();
         mark_new_member(dir).unwrap();

@@ -2,12 +2,14 @@
 
 use tokio::sync::mpsc;
 use vatra_api_types::{BundleImportResult, ServiceError, ServiceErrorKind};
+use vatra_runtime::bundles::{
+    BundleDownload, BundleProgressSender, BundleRequest, BundleUpload, Bundles,
+};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::errors::shutdown_error;
 use vatra_schema::enums::Tlp;
 
 use super::Admin;
-use crate::bundles::{BundleDownload, BundleProgressSender, BundleRequest, BundleUpload, Bundles};
-use crate::caller::Caller;
-use crate::errors::shutdown_error;
 
 /// Number of exported chunks that are buffered for the client.
 const BUFFERED_CHUNKS: usize = 4;

@@ -3,29 +3,29 @@
 use std::sync::Arc;
 
 use vatra_api_types::{Diagnosis, ServiceError};
+use vatra_config::keys::Purpose;
+use vatra_config::{NodeConfig, NotAdmitted};
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations;
 use vatra_projection::views::Views;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::{Incarnation, LogId, NodeKey, Seq, WallMs};
 use vatra_replica::{ReplicaStatus, Trust};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::disk;
+use vatra_runtime::maintenance::revoked::RevokedEntries;
+use vatra_runtime::maintenance::{damaged, revoked};
+use vatra_runtime::threads::names::name_of;
 use vatra_store::Health;
 
 use super::Admin;
-use crate::caller::Caller;
-use crate::clock::wall;
-use crate::config::keys::Purpose;
-use crate::config::{NodeConfig, NotAdmitted};
 use crate::desk::own_contacts;
-use crate::disk;
 use crate::health::deletions::{DeletionFacts, open_deletions};
 use crate::health::{
     self, ApiCertificate, Facts, SealingFacts, SharedKey, StoreFacts, TrafficCounters,
 };
-use crate::maintenance::revoked::RevokedEntries;
-use crate::maintenance::{damaged, revoked};
 use crate::mesh::wall_ms;
-use crate::runtime::names::name_of;
 
 impl Admin {
     /// Runs all health checks. They name only records that the caller sees.

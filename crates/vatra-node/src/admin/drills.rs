@@ -1,9 +1,9 @@
 //! Partition drills, which cut links deliberately.
 
 use vatra_api_types::{CutRequest, CutStatus, CutTarget, ServiceError, ServiceErrorKind};
+use vatra_runtime::caller::Caller;
 
 use super::Admin;
-use crate::caller::Caller;
 
 impl Admin {
     /// Cuts the links to the requested members and nodes. Fails with `Invalid` for an unknown member or for this node's

@@ -18,12 +18,12 @@ use vatra_protocol::charter::PinnedRange;
 use vatra_protocol::fork::stray_log;
 use vatra_protocol::{EntryHash, Head, LogId, NodeKey, Seq};
 use vatra_replica::LogStatus;
+use vatra_runtime::errors::read_store;
+use vatra_runtime::maintenance::heads::statements_by_log;
 use vatra_schema::{Change, RecordKind, SectionId, record_id};
 use vatra_store::{PageLimits, ReadError};
 
 use super::Admin;
-use crate::errors::read_store;
-use crate::maintenance::heads::statements_by_log;
 
 /// Maximum number of entries whose changes one request counts, excluding strays.
 const COUNTED_ENTRIES_MAX: usize = 65_536;

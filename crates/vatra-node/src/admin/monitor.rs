@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use vatra_api_types::{Diagnosis, Finding, ServiceError, ServiceErrorKind, Status, StoreState};
+use vatra_runtime::clock::wall;
 
 use super::Admin;
-use crate::clock::wall;
 use crate::health;
 
 /// Interval between checks.

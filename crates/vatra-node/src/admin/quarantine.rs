@@ -8,14 +8,14 @@ use vatra_protocol::WallMs;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::quarantine::KeptEntries;
 use vatra_replica::Trust;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::errors::{read_store, shutdown_error, store_read_error};
+use vatra_runtime::threads::names::name_of;
 use vatra_schema::enums::Tlp;
 use vatra_site::{QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
 
 use super::Admin;
-use crate::caller::Caller;
-use crate::clock::wall;
-use crate::errors::{read_store, shutdown_error, store_read_error};
-use crate::runtime::names::name_of;
 
 /// Maximum time for which a request waits until the stored records reflect its rule. The work then continues.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(3);

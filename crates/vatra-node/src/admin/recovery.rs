@@ -4,11 +4,11 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::oneshot;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
+use vatra_runtime::errors::shutdown_error;
+use vatra_runtime::threads::driver::DriverInput;
+use vatra_runtime::threads::mailbox::{Urgency, Weight};
 
 use super::Admin;
-use crate::errors::shutdown_error;
-use crate::runtime::driver::DriverInput;
-use crate::runtime::mailbox::{Urgency, Weight};
 
 impl Admin {
     /// Checks that a client may replace its copy of a list with this node's.

@@ -6,19 +6,19 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
+use vatra_config::directory::lock_files;
+use vatra_config::layout::WARNINGLISTS_DIR;
+use vatra_config::{ApiConfig, NodeConfig, read_charter, revocations};
 use vatra_protocol::charter::Charter;
 use vatra_replica::Input;
+use vatra_runtime::threads::driver::{DriverHandle, DriverInput};
+use vatra_runtime::threads::mailbox::{Urgency, Weight};
+use vatra_runtime::threads::peer_policy::PeerPolicy;
+use vatra_runtime::threads::rate_limit::OriginRate;
 use vatra_site::Site;
 use vatra_store::replace_file;
 
-use crate::config::directory::lock_files;
-use crate::config::layout::WARNINGLISTS_DIR;
-use crate::config::{ApiConfig, NodeConfig, read_charter, revocations};
 use crate::read::Catalog;
-use crate::runtime::driver::{DriverHandle, DriverInput};
-use crate::runtime::mailbox::{Urgency, Weight};
-use crate::runtime::peer_policy::PeerPolicy;
-use crate::runtime::rate_limit::OriginRate;
 
 /// Maximum number of queued reload requests.
 pub(crate) const RELOADS_QUEUED_MAX: usize = 16;

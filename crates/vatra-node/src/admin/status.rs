@@ -11,6 +11,7 @@ use vatra_api_types::{
 };
 use vatra_projection::suppression::WHOLE_ENTRY;
 use vatra_replica::ReplicaStatus;
+use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Digest;
 use vatra_store::{FORMAT_VERSION, Health};
@@ -18,7 +19,6 @@ use vatra_store::{FORMAT_VERSION, Health};
 use super::Admin;
 use super::doctor::Incarnations;
 use super::monitor::Report;
-use crate::caller::Caller;
 use crate::health;
 use crate::mesh::behind;
 

@@ -1,17 +1,17 @@
 //! Revocation of a token, or of the sessions of a person, at every node of the site (ADR 0110).
 
 use vatra_api_types::{ServiceError, ServiceErrorKind, TokenRevocation};
+use vatra_config::{ApiConfig, SSO_PREFIX, revocation_key};
 use vatra_protocol::WallMs;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::errors::shutdown_error;
+use vatra_runtime::threads::names::name_of;
+use vatra_runtime::threads::site::host::relays;
 use vatra_schema::enums::Tlp;
 use vatra_site::{REVOKED_PEOPLE_MAX, Revocations};
 
 use super::Admin;
-use crate::caller::Caller;
-use crate::clock::wall;
-use crate::config::{ApiConfig, SSO_PREFIX, revocation_key};
-use crate::errors::shutdown_error;
-use crate::runtime::names::name_of;
-use crate::runtime::site::host::relays;
 
 impl Admin {
     /// Revokes, at every node of the site, the hash of this node's token `name` or the sessions of the person `name`.
@@ -194,9 +194,9 @@ fn authorise(caller: &Caller, highest: Option<Tlp>, is_full: bool) -> Result<(),
 #[cfg(test)]
 mod tests {
     use vatra_api_types::Role;
+    use vatra_config::HELPER_TOKEN_NAME;
 
     use super::*;
-    use crate::config::HELPER_TOKEN_NAME;
 
     #[test]
     fn full_list_still_accepts_existing_names_and_the_host() {

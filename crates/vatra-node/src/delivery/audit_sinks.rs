@@ -9,15 +9,15 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use vatra_config::layout::AUDIT_CURSORS_DIR;
 use vatra_protocol::Sha256;
 use vatra_protocol::pacing::Backoff;
+use vatra_runtime::audit::Cursor;
 use vatra_sinks::{Report, Sink, SinkConfig};
 use vatra_site::Subscription;
 use vatra_stream::Origin;
 
 use super::Subscriptions;
-use crate::audit::Cursor;
-use crate::config::layout::AUDIT_CURSORS_DIR;
 
 /// Interval at which the log is checked for new lines. CLI commands also append to it, so the node cannot signal them.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

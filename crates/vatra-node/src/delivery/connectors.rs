@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
+use vatra_config::SSO_PREFIX;
 use vatra_protocol::WallMs;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_site::{
     Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
 };
 
-use crate::caller::Caller;
-use crate::clock::wall;
-use crate::config::SSO_PREFIX;
 use crate::context::{Context, outcome_error};
 use crate::sink_trust::{Connector, Inspection, Settings, SinkAuthority, SinkInspector};
 

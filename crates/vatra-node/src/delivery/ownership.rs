@@ -1,14 +1,14 @@
 //! The sinks and sources that a token has created, which stop when it is revoked.
 
 use vatra_api_types::{CreatedConnector, ServiceError, ServiceErrorKind};
+use vatra_runtime::audit::AuditEvent;
+use vatra_runtime::caller::Caller;
 use vatra_site::Subscription;
 
 use super::Subscriptions;
 use super::connectors::{
     USE_READING_NODE, Update, forbidden, not_found_error, source_name, successor,
 };
-use crate::audit::AuditEvent;
-use crate::caller::Caller;
 use crate::sink_trust::Settings;
 
 impl Subscriptions {

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::{AttentionKind, Failure, ServiceError, ServiceErrorKind, TestPage};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_sinks::{Attempt, DeskState, Pager, PagerReport, Sink, SinkConfig};
 use vatra_site::StreamPosition;
 use vatra_stream::{Filter, Origin};
 
 use super::{Subscriptions, Turn, forbidden};
-use crate::caller::Caller;
-use crate::clock::wall;
 
 /// Interval at which the attention list is evaluated.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -12,11 +12,11 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 use tracing::Instrument;
 use vatra_api_types::SourceConfig;
+use vatra_runtime::audit::AuditEvent;
 use vatra_site::{Deliverer, Subscription};
 
 use super::connectors::source_name;
 use super::{Subscriptions, Turn};
-use crate::audit::AuditEvent;
 use crate::sink_trust::{Inspection, ROLLED_BACK, Settings};
 
 impl Subscriptions {

@@ -1,6 +1,8 @@
 //! Authorisation of changes to sinks, and their status.
 
 use vatra_api_types::{Role, ServiceError, ServiceErrorKind, SinkCreator, SinkStatus};
+use vatra_runtime::audit::AuditEvent;
+use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
 use vatra_sinks::{Failure, Report, SinkConfig};
 use vatra_site::{Deliverer, Subscription};
@@ -8,8 +10,6 @@ use vatra_site::{Deliverer, Subscription};
 use super::connectors::{USE_READING_NODE, Update, forbidden};
 use super::subscriptions::report;
 use super::{SubscriptionAction, Subscriptions};
-use crate::audit::AuditEvent;
-use crate::caller::Caller;
 use crate::sink_trust::ConnectorKind;
 
 /// Returns the name, destinations and clearance of a sink, for the audit log. A URL's path is omitted, because it is

@@ -7,6 +7,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use vatra_protocol::Position;
+use vatra_runtime::audit::AuditEvent;
+use vatra_runtime::caller::Caller;
 use vatra_sinks::{Attempt, Progress, Sink, SinkConfig, SinkStopReason};
 use vatra_site::Subscription;
 use vatra_stream::{Cursor, Filter, ResumePoint, Start};
@@ -14,8 +16,6 @@ use vatra_stream::{Cursor, Filter, ResumePoint, Start};
 use super::sink_changes::audit_subjects;
 use super::subscriptions::report;
 use super::{Subscriptions, Turn};
-use crate::audit::AuditEvent;
-use crate::caller::Caller;
 use crate::read::RecordReader;
 use crate::sink_trust::{Inspection, Settings};
 

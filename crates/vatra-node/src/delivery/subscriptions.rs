@@ -6,15 +6,15 @@ use tokio::sync::watch;
 use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_core::StreamPoint;
 use vatra_protocol::{Position, WallMs};
+use vatra_runtime::audit::AuditEvent;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_sinks::Report;
 use vatra_site::{StreamPosition, Subscription, Version};
 use vatra_stream::{Cursor, KeyTag, ResumePoint, Start};
 
 use super::Subscriptions;
 use super::connectors::{Update, not_found_error, source_name, successor};
-use crate::audit::AuditEvent;
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::sink_trust::Settings;
 
 /// A named subscription that has been opened for consumption.

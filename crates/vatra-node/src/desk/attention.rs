@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 
 use vatra_api_types::{Attention, AttentionItem, IfMatch, ServiceError, WriteResult};
 use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::draft::ResponseDraft;
 use vatra_schema::view::ContactView;
 use vatra_sinks::{DeskState, SinkConfig};
@@ -25,8 +27,6 @@ pub(super) use self::evaluation::Derived;
 use self::evaluation::{Evaluation, SinkScope};
 use super::Desk;
 use super::roster::MemberRoster;
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::mesh::MemberFrontiers;
 use crate::read::{Disclosed, VisibleRecords};
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use vatra_api_types::{AlertProgress, MemberProgress, Reach, ServiceError, ServiceErrorKind};
 use vatra_projection::views::ListItem;
 use vatra_protocol::{MemberCode, RecordId};
+use vatra_runtime::caller::Caller;
 use vatra_schema::RecordKind;
 use vatra_schema::view::with_field;
 
 use super::Desk;
-use crate::caller::Caller;
 use crate::mesh::MemberFrontiers;
 use crate::read::{Disclosed, ListQuery, Page, PageItem, ViewJson};
 

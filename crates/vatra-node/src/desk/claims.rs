@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use vatra_api_types::{Claim, ClaimedAlert, ServiceError, ServiceErrorKind};
+use vatra_config::is_sibling;
 use vatra_protocol::{NodeKey, RecordId, WallMs};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::response_elements::attribution;
 use vatra_site::{CLAIM_MS, Command, Outcome, TimeBounds};
 
 use super::Desk;
-use crate::caller::Caller;
-use crate::clock::wall;
-use crate::config::is_sibling;
 use crate::context::outcome_error;
 use crate::read::Disclosed;
 

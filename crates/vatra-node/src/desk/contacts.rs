@@ -7,13 +7,13 @@ use std::sync::{Arc, OnceLock};
 
 use vatra_api_types::{IfMatch, PagingPolicy, ServiceError, WriteResult};
 use vatra_protocol::{FieldError, MemberCode, RecordId};
+use vatra_runtime::caller::Caller;
 use vatra_schema::contact_elements::Shift;
 use vatra_schema::draft::{ContactPatch, SetPatch};
 use vatra_schema::enums::{ContactStatus, ShiftDuty};
 use vatra_schema::view::{ContactView, View};
 
 use super::Desk;
-use crate::caller::Caller;
 use crate::read::VisibleRecords;
 use crate::records::NewContact;
 

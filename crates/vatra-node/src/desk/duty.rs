@@ -7,14 +7,14 @@ use vatra_api_types::limits::DUTY_ALERTS_MAX;
 use vatra_api_types::{AttentionItem, DutyAlert, DutyReport, ServiceError};
 use vatra_projection::listing::ListRow;
 use vatra_protocol::WallMs;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 
 use super::Desk;
 use super::attention::{Situation, add_phones};
 use super::index::{Next, is_open_incident};
 use super::notes::load_notes;
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::read::{Disclosed, VisibleRecords};
 
 /// Default length of a shift: 12 hours.

@@ -1,9 +1,9 @@
 //! The charter, the topology of the mesh and the audiences in use.
 
 use vatra_api_types::{AudienceStatus, CharterStatus, MemberInfo, MeshStatus, ServiceError};
+use vatra_runtime::caller::Caller;
 
 use super::Desk;
-use crate::caller::Caller;
 
 impl Desk {
     /// Returns the current charter.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use parking_lot::MutexGuard;
+use vatra_config::AttentionConfig;
 use vatra_projection::listing::{JournalMark, ListRow};
 use vatra_protocol::{MemberCode, Position};
 use vatra_schema::RecordKind;
@@ -16,7 +17,6 @@ use super::Desk;
 use super::attention::Derived;
 use super::contacts::CachedContact;
 use super::notes::Notes;
-use crate::config::AttentionConfig;
 use crate::read::VisibleRecords;
 
 /// All callers share the index. Records are identified by the position of their creation.

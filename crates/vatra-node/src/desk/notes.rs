@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_api_types::{CallOutcome, DeskNote, IfMatch, NoteBody, ServiceError, WriteResult};
 use vatra_core::local::LocalError;
 use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::errors::service_error;
 use vatra_schema::check;
 use vatra_schema::draft::{AlertDraft, ResponseDraft};
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
@@ -16,8 +18,6 @@ use vatra_schema::fields::NOTE_BYTES_MAX;
 use vatra_schema::view::AlertView;
 
 use super::Desk;
-use crate::caller::Caller;
-use crate::errors::service_error;
 use crate::read::VisibleRecords;
 use crate::records::{NewAlert, OnExisting};
 

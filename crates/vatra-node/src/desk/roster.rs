@@ -5,6 +5,8 @@ use std::collections::{HashMap, HashSet};
 use vatra_api_types::{OnCall, OnShift, Period, ServiceError, ServiceErrorKind};
 use vatra_formats::import::icalendar::ID_PREFIX;
 use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::RecordKind;
 use vatra_schema::contact_elements::{Phone, Shift};
 use vatra_schema::enums::{ContactRole, ContactStatus, PhoneUsage, ShiftDuty};
@@ -13,8 +15,6 @@ use vatra_schema::view::ContactView;
 use super::Desk;
 use super::attention::Situation;
 use super::contacts::load;
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::health::RosterContact;
 use crate::read::{Disclosed, ListQuery, Page, ViewJson, VisibleRecords};
 

@@ -7,6 +7,9 @@ use vatra_api_types::{IfMatch, Rota, RotaBody, ServiceError};
 use vatra_core::local::LocalError;
 use vatra_formats::import::icalendar::{self, Event, ID_PREFIX, Names, NoShift};
 use vatra_protocol::{FieldError, RecordId, WallMs};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::errors::service_error;
 use vatra_schema::contact_elements::Shift;
 use vatra_schema::draft::{ContactPatch, SetPatch};
 use vatra_schema::enums::{ContactStatus, Party};
@@ -16,9 +19,6 @@ use vatra_schema::view::ContactView;
 use super::Desk;
 use super::contacts::names_of;
 use super::roster::{MemberRoster, gaps};
-use crate::caller::Caller;
-use crate::clock::wall;
-use crate::errors::service_error;
 use crate::read::Disclosed;
 
 impl Desk {

@@ -7,12 +7,12 @@ use vatra_api_types::{
 };
 use vatra_core::local::LocalError;
 use vatra_protocol::{MemberCode, RecordId};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::errors::service_error;
 use vatra_schema::response_elements::Comment;
 use vatra_schema::view::AlertView;
 
 use super::Desk;
-use crate::caller::Caller;
-use crate::errors::service_error;
 use crate::read::{Disclosed, VisibleRecords};
 
 /// Maximum number of one member's alerts that are listed because they link to an alert.

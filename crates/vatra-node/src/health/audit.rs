@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use vatra_api_types::IssueSeverity::{Note, Warning};
+use vatra_runtime::audit::AuditHealth;
 
 use super::{Findings, finding};
-use crate::audit::AuditHealth;
 
 pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
     if let Some(error) = &audit.error {

@@ -2,12 +2,12 @@
 
 use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::{Note, Warning};
+use vatra_config::NodeConfig;
+use vatra_config::keys::{self, Purpose};
 use vatra_protocol::WallMs;
+use vatra_runtime::maintenance::LatestBackup;
 
 use super::{FindingExt, finding};
-use crate::config::NodeConfig;
-use crate::config::keys::{self, Purpose};
-use crate::maintenance::LatestBackup;
 
 /// Time before its expiry from which a token is reported: 14 days.
 const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3_600_000;

@@ -7,9 +7,9 @@ use vatra_api_types::{MissingEntries, OpenDeletions, SuspendedDeletion};
 use vatra_projection::origins::Origins;
 use vatra_protocol::MemberCode;
 use vatra_replica::Trust;
+use vatra_runtime::threads::names::name_of;
 
 use super::{FindingExt, Findings, finding};
-use crate::runtime::names::name_of;
 
 /// The state of deletions at a running node.
 #[derive(Clone, Debug, Default)]

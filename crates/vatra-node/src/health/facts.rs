@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use vatra_api_types::{CutStatus, ForkStatus, MemberStatus, QuarantinedOrigin, SuppressionStatus};
+use vatra_config::{Change, NodeConfig, NotAdmitted};
 use vatra_projection::incarnations::IncarnationInfo;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::{Incarnation, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_runtime::disk::directory_size;
+use vatra_runtime::maintenance::damaged::DamagedStore;
+use vatra_runtime::maintenance::revoked::RevokedEntries;
 use vatra_store::ReadOnlyReason;
 
 use super::{RosterContact, STARTUP_GRACE_MS, SealingFacts};
-use crate::config::{Change, NodeConfig, NotAdmitted};
-use crate::disk::directory_size;
-use crate::maintenance::damaged::DamagedStore;
-use crate::maintenance::revoked::RevokedEntries;
 
 /// A snapshot of a node's state for diagnosis.
 #[derive(Clone, Debug)]
@@ -218,7 +218,7 @@ pub(crate) struct TrafficCounters {
     /// Number of caught panics.
     pub panics: u64,
     /// State of the audit log.
-    pub audit: crate::audit::AuditHealth,
+    pub audit: vatra_runtime::audit::AuditHealth,
 }
 
 /// Returns the unused store directories (`<store>.*`) next to `store`, with their sizes in bytes. The search

@@ -2,10 +2,10 @@
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{LinkStatus, LinkTransport, Reachability};
+use vatra_config::NodeConfig;
 use vatra_protocol::WallMs;
 
 use super::{Facts, FindingExt, Findings, finding};
-use crate::config::NodeConfig;
 
 /// Time without any other member from which isolation is critical, in milliseconds. It outlasts a failover and the
 /// restart of a node's only peer.

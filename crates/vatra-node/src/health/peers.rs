@@ -7,14 +7,14 @@ use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{
     Finding, ForkStatus, MemberStatus, NodeStatus, Reachability, SuppressionStatus,
 };
+use vatra_config::is_sibling;
 use vatra_projection::incarnations::REVEALED;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_protocol::{LogId, MemberCode};
+use vatra_runtime::maintenance::revoked::RevokedEntries;
 
 use super::{Facts, FindingExt, Findings, IncarnationInfo, finding};
-use crate::config::is_sibling;
-use crate::maintenance::revoked::RevokedEntries;
 
 /// Replication lag at which a warning is raised, in seconds.
 const LAG_WARNING_SECONDS: u64 = 60;

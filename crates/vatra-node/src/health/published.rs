@@ -8,9 +8,9 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use vatra_api_types::{Finding, IssueSeverity};
 use vatra_protocol::WallMs;
+use vatra_runtime::metrics::disk_wait::DiskWait;
 
 use super::finding;
-use crate::metrics::disk_wait::DiskWait;
 
 /// The findings that take the place of a health check that could not run.
 const CHECK_FAILURES: [&str; 2] = ["store-stalled", "health-unknown"];

@@ -2,9 +2,9 @@
 
 use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::{Note, Warning};
+use vatra_runtime::maintenance::damaged::{DamagedStore, REPORT_FILE};
 
 use super::{Facts, FindingExt, Findings, finding};
-use crate::maintenance::damaged::{DamagedStore, REPORT_FILE};
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     if facts.store.is_recovering {

@@ -1,11 +1,11 @@
 //! Diagnostic rules for a node's sealing keys.
 
 use vatra_api_types::IssueSeverity;
+use vatra_config::NodeConfig;
 use vatra_protocol::MemberCode;
 use vatra_protocol::charter::Charter;
 
 use super::{FindingExt, Findings, finding};
-use crate::config::NodeConfig;
 
 /// Sealing state of a running node.
 #[derive(Clone, Debug, Default)]

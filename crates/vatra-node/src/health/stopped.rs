@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{Diagnosis, Finding, RunState};
+use vatra_config::NodeConfig;
+use vatra_runtime::clock::wall;
+use vatra_runtime::disk::free_space;
+use vatra_runtime::maintenance::{self, StoppedStore};
 use vatra_store::{OpenError, StoreLock};
 
 use super::{
     ApiCertificate, Facts, NodePaths, SealingFacts, StoreFacts, TrafficCounters, diagnose, finding,
     old_copies,
 };
-use crate::clock::wall;
-use crate::config::NodeConfig;
-use crate::disk::free_space;
-use crate::maintenance::{self, StoppedStore};
 
 /// Finding code for a node that is running although an offline diagnosis was requested.
 pub const RUNNING: &str = "node-running";
@@ -189,7 +189,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         search_problem: None,
         paths: NodePaths {
             store: config.store.path.clone(),
-            is_lab: config.key.purpose() == crate::config::keys::Purpose::Lab,
+            is_lab: config.key.purpose() == vatra_config::keys::Purpose::Lab,
             dir: config.dir,
         },
         site_state_lost_at: None,

@@ -4,14 +4,14 @@ use vatra_api_types::{
     CutStatus, CutTarget, ForkStatus, MemberStatus, NodeStatus, Reachability, ReplicationLag,
     SuppressionStatus,
 };
+use vatra_config::{Change, NotAdmitted};
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::charter::AdmitError;
 use vatra_protocol::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
+use vatra_runtime::maintenance::revoked::RevokedEntries;
 use vatra_store::ReadOnlyReason;
 
 use super::*;
-use crate::config::{Change, NotAdmitted};
-use crate::maintenance::revoked::RevokedEntries;
 
 const NOW: WallMs = WallMs(1_800_000_000_000);
 const ME: NodeKey = NodeKey([1; 32]);

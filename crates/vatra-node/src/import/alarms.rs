@@ -7,14 +7,14 @@ use vatra_api_types::{
 };
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::{ImportDefaults, alertmanager};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, Sector, Tlp};
 use vatra_schema::foreign::alert_id;
 
 use super::plan::alarms::{latest, next_occurrence};
 use super::{Imports, admit};
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::read::ImportScope;
 use crate::records::{NewAlert, OnExisting};
 

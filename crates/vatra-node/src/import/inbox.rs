@@ -19,13 +19,13 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use vatra_api_types::{Problem, Role, Submission, SubmissionState, WaitingDrafts};
 use vatra_formats::identity::stix_ids;
 use vatra_formats::origin::federation_id;
+use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
 
 use self::storage::{Entry, InboxStorage};
 pub(super) use self::submissions::Proposal;
 use super::Imports;
 use super::plan::ABSENT;
-use crate::caller::Caller;
 use crate::context::Context;
 use crate::read::Catalog;
 use crate::records::Records;

@@ -11,6 +11,8 @@ use vatra_api_types::{
 };
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::cap::Lineage;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::AlertView;
 use vatra_site::StreamPosition;
@@ -21,8 +23,6 @@ use super::pipeline::{Import, Mode, Provenance};
 use super::plan::{ABSENT, Doubt};
 use super::source_report::Report;
 use super::{Sources, add_left_out, admit};
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::delivery::source_name;
 use crate::read::ImportScope;
 

@@ -4,14 +4,14 @@
 
 use std::path::PathBuf;
 
+use vatra_config::layout::INVENTORIES_DIR;
 use vatra_formats::identity::{self, fingerprint};
+use vatra_runtime::clock::wall;
 use vatra_schema::view::AlertView;
 use vatra_sources::{Cursor, Inventory, PollError, Source};
 use vatra_store::{create_private_dir, replace_file};
 
 use super::Sources;
-use crate::clock::wall;
-use crate::config::layout::INVENTORIES_DIR;
 use crate::read::ImportScope;
 
 impl Sources {

@@ -14,14 +14,14 @@ use vatra_api_types::{
 };
 use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
 use vatra_protocol::{Audience, RecordId, WallMs};
+use vatra_runtime::audit::{AuditEvent, is_restricted};
+use vatra_runtime::caller::Caller;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::foreign::alert_id;
 use vatra_schema::view::AlertView;
 
 use super::plan::{Doubt, INDICATORS, Plan, Planner, Step, related_items};
 use super::report::ItemName;
-use crate::audit::{AuditEvent, is_restricted};
-use crate::caller::Caller;
 use crate::context::Context;
 use crate::read::{Catalog, ImportScope, RecordReader};
 use crate::records::{CloseAction, NewAlert, OnExisting, Records};

@@ -16,13 +16,13 @@ use vatra_formats::identity::{self, RELISTED_SUFFIX, item_of};
 use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::Lineage;
 use vatra_protocol::{Audience, MemberCode, WallMs};
+use vatra_runtime::errors::service_error;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::AlertView;
 
 pub(super) use self::indicators::INDICATORS;
 use super::pipeline::Provenance;
-use crate::errors::service_error;
 
 /// The reason in the timeline of an alert that was cancelled because its source no longer lists it.
 pub(super) const ABSENT: &str = "No longer listed by its source";

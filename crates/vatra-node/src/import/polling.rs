@@ -6,15 +6,15 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use vatra_api_types::{ImportCounts, SourceConfig, SourceKind};
 use vatra_formats::origin::federation_id;
+use vatra_runtime::audit::AuditEvent;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_sinks::Attempt;
 use vatra_sources::{Cursor, Inventory, PollError, Source};
 
 use super::Sources;
 use super::intake::Intake;
 use super::source_report::{RETRY_AFTER_MAX, Report};
-use crate::audit::AuditEvent;
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::delivery::{Turn, source_name};
 use crate::read::ImportScope;
 

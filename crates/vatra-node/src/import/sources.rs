@@ -8,19 +8,19 @@ use vatra_api_types::{
     DocumentFormat, Failure, ServiceError, ServiceErrorKind, SinkCreator, SourceConfig, SourceKind,
     SourceRequest, SourceStatus,
 };
+use vatra_runtime::audit::AuditEvent;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::errors::shutdown_error;
 use vatra_site::{Deliverer, StreamPosition, Subscription};
 use vatra_sources::Source;
 
 use super::source_report::Report;
 use super::{Imports, Inbox};
-use crate::audit::AuditEvent;
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::context::Context;
 use crate::delivery::{
     Connectors, USE_READING_NODE, Update, forbidden, source_key, source_name, successor,
 };
-use crate::errors::shutdown_error;
 use crate::read::Catalog;
 use crate::records::Records;
 use crate::sink_trust::{Connector, ConnectorKind};

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use vatra_api_types::{LinkState, LinkStatus, LinkTransport};
+use vatra_config::PeerDiscovery;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::{NodeKey, WallMs};
 use vatra_replica::ReplicaStatus;
+use vatra_runtime::threads::links::Disconnect;
+use vatra_runtime::threads::peer_policy;
 use vatra_transport::{LinkInfo, Transport};
 
 use super::MeshView;
-use crate::config::PeerDiscovery;
-use crate::runtime::links::Disconnect;
-use crate::runtime::peer_policy;
 
 impl MeshView {
     /// Returns the status of all established links and of the links to configured peers that are down.

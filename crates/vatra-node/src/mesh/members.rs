@@ -12,9 +12,9 @@ use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::charter::CharterMember;
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
 use vatra_replica::{MemberLag, ReplicaStatus, Trust};
+use vatra_runtime::clock::wall;
 
 use super::MeshView;
-use crate::clock::wall;
 
 impl MeshView {
     /// Returns the status of every member of the charter, ordered by code.

@@ -12,6 +12,7 @@ use vatra_formats::export::Publisher;
 use vatra_formats::origin::federation_id;
 use vatra_projection::listing::{ListRow, Listing, Revision};
 use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_runtime::clock::wall;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::{RECORD_PREFIX_BYTES, Uuid};
@@ -21,7 +22,6 @@ use vatra_stream::Filter;
 pub use self::export::{Export, ExportedRecord};
 use super::reader::RecordReader;
 use super::visibility::{Realm, Scope};
-use crate::clock::wall;
 
 /// One caller's records in one realm, ordered by the time of their last change on this node. Cheap to clone.
 ///

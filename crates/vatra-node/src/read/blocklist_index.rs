@@ -10,9 +10,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use url::{Host, Url};
+use vatra_config::ProxySetting;
+use vatra_config::warninglists::Warninglists;
 use vatra_formats::export::blocklist::{Excess, Policy, Segment, Selection, ValueSet};
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{Position, WallMs};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::threads::driver::DriverHandle;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::{Observable, ValueType};
@@ -22,12 +27,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
-use crate::caller::Caller;
-use crate::clock::wall;
-use crate::config::ProxySetting;
-use crate::config::warninglists::Warninglists;
 use crate::context::Context;
-use crate::runtime::driver::DriverHandle;
 use crate::sink_trust::Settings;
 
 /// Time for which the request for a file updates the index. The update continues after the request has timed out.

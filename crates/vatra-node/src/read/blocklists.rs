@@ -7,6 +7,7 @@ use vatra_api_types::{Blocking, Problem, ServiceError, ServiceErrorKind, ValueLi
 use vatra_formats::export::blocklist::{Decision, File, Format, Policy, Reason, Selection};
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{RecordId, WallMs};
+use vatra_runtime::clock::wall;
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::Observable;
@@ -18,7 +19,6 @@ use super::blocklist_index::{BlocklistIndex, FILE_WAIT, segment_of};
 use super::reader::RecordReader;
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
-use crate::clock::wall;
 
 /// Size in bytes at which a chunk of a file ends.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -7,6 +7,10 @@ use std::sync::Arc;
 use vatra_api_types::ServiceError;
 use vatra_core::StreamPoint;
 use vatra_protocol::{Audience, LogId, Position, RecordId, WallMs};
+use vatra_runtime::audit::{Disclosure, Reads, is_restricted};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::errors::read_store;
+use vatra_runtime::threads::driver::DriverHandle;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
 use vatra_store::PAGE_ROWS_MAX;
@@ -16,11 +20,7 @@ use super::blocklist_index::BlocklistIndex;
 use super::event_provider::NodeEvents;
 use super::imported_alerts::ImportIndex;
 use super::reader::RecordReader;
-use crate::audit::{Disclosure, Reads, is_restricted};
-use crate::caller::Caller;
 use crate::context::Context;
-use crate::errors::read_store;
-use crate::runtime::driver::DriverHandle;
 
 /// The records of this node. Only `read` can reach them through its fields.
 pub(crate) struct Catalog {

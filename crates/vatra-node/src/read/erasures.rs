@@ -6,6 +6,7 @@ use vatra_api_types::{Deletion, ErasableContact, ServiceError};
 use vatra_projection::views::Views;
 use vatra_protocol::erasure::{ChangeRef, Statement};
 use vatra_protocol::{LogId, MemberCode, RecordId, Seq, WallMs, codec};
+use vatra_runtime::errors::read_store;
 use vatra_schema::part::PartName;
 use vatra_schema::view::View;
 use vatra_schema::{Change, RecordKind, record_id};
@@ -15,7 +16,6 @@ use super::RecordReader;
 use super::catalog::Catalog;
 use super::reader::Disclosed;
 use crate::context::Context;
-use crate::errors::read_store;
 
 /// The stored erase statements for one record. They contain nothing of its content.
 pub(crate) struct EraseStatements {

@@ -10,6 +10,8 @@ use tokio::sync::watch;
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::{Views, event_type, is_restoration};
 use vatra_protocol::{Class, Position, RecordId, WallMs};
+use vatra_runtime::threads::driver::DriverHandle;
+use vatra_runtime::threads::recent_events::RecentEvents;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::{ItemTag, Summary};
 use vatra_store::engine::EngineError;
@@ -21,8 +23,6 @@ use vatra_stream::{
 
 use crate::context::Context;
 use crate::health::NodeHealth;
-use crate::runtime::driver::DriverHandle;
-use crate::runtime::recent_events::RecentEvents;
 
 /// Number of stream rows per read when only their positions are needed.
 const PAGE_ROWS: usize = 4_096;

@@ -6,13 +6,13 @@
 use bytes::Bytes;
 use tokio::sync::watch;
 use vatra_protocol::{Position, RecordId};
+use vatra_runtime::audit::{AuditEvent, is_restricted};
 use vatra_schema::enums::Tlp;
 use vatra_sinks::Sink;
 use vatra_stream::{EncodedEvent, Filter, Item, Start, StreamError, SubscribeError, Subscription};
 
 use super::catalog::Catalog;
 use super::reader::RecordReader;
-use crate::audit::{AuditEvent, is_restricted};
 
 /// Optional behaviour of an event stream.
 #[derive(Clone, Debug, Default)]

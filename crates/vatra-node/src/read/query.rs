@@ -5,11 +5,10 @@ use std::sync::Arc;
 use vatra_api_types::{IndicatorCursor, Problem, Since};
 use vatra_projection::views::ListItem;
 use vatra_protocol::{Position, RecordId, RecordPrefix};
+use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
 use vatra_stream::{Filter, FilterError};
-
-use crate::clock::wall;
 
 /// A serialised record view  with its summary and version.
 #[derive(Clone, Debug)]

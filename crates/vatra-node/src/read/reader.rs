@@ -5,6 +5,9 @@ use std::sync::Arc;
 use vatra_api_types::{HistoryItem, IndicatorPage, LookupResult, ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
 use vatra_protocol::RecordId;
+use vatra_runtime::audit::{Disclosure, Reads, is_restricted};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::errors::{read_store, service_error};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::{AlertView, with_field};
@@ -12,9 +15,6 @@ use vatra_schema::view::{AlertView, with_field};
 use super::catalog::Catalog;
 use super::query::{HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson};
 use super::visible_records::VisibleRecords;
-use crate::audit::{Disclosure, Reads, is_restricted};
-use crate::caller::Caller;
-use crate::errors::{read_store, service_error};
 
 /// Reads the records that one caller may see. Cheap to clone.
 ///

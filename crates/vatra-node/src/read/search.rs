@@ -15,6 +15,7 @@ use vatra_formats::export::blocklist::Selection;
 use vatra_formats::indicators::observables;
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_protocol::{Position, RecordId};
+use vatra_runtime::threads::search_index::IndexSnapshot;
 use vatra_schema::enums::{SightingKind, Tlp};
 use vatra_schema::observable::Observable;
 use vatra_schema::view::View;
@@ -24,7 +25,6 @@ use super::blocklist_index::BlocklistIndex;
 use super::blocklists::blocking;
 use super::query::{ListQuery, LookupQuery};
 use super::visible_records::VisibleRecords;
-use crate::runtime::search_index::IndexSnapshot;
 
 /// Number of index matches that reading the sightings of one alert counts as.
 const SIGHTINGS_COST: usize = 100;

@@ -10,9 +10,8 @@
 
 use vatra_api_types::Problem;
 use vatra_projection::listing::ListRow;
+use vatra_runtime::caller::Caller;
 use vatra_schema::enums::{AlertKind, Tlp};
-
-use crate::caller::Caller;
 
 /// What one caller may see.
 #[derive(Clone, Copy)]

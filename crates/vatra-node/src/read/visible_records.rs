@@ -12,6 +12,10 @@ use vatra_projection::listing::{JournalMark, ListRow, Listing};
 use vatra_projection::views::{DecodedEntry, ListItem, RecordEntry, Views};
 use vatra_protocol::erasure::ChangeRef;
 use vatra_protocol::{KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::threads::driver::DriverHandle;
+use vatra_runtime::threads::search_index::SearchIndex;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::file::StoredFile;
@@ -20,10 +24,6 @@ use vatra_store::{ReadError, Snapshot};
 
 use super::query::ViewJson;
 use super::visibility::Scope;
-use crate::caller::Caller;
-use crate::clock::wall;
-use crate::runtime::driver::DriverHandle;
-use crate::runtime::search_index::SearchIndex;
 
 /// Number of rows scanned before the listing's read lock is released, so that a long scan does not block the driver.
 const ROWS_PER_LOCK: usize = 32_768;

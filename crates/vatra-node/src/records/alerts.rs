@@ -6,6 +6,8 @@ use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
 use vatra_formats::indicators::observables;
 use vatra_protocol::RecordId;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::alert_elements::TimelineEntry;
 use vatra_schema::draft::{AlertPatch, CommentDraft, Patched, ResponseDraft, SetPatch};
 use vatra_schema::enums::{AlertStatus, SightingKind};
@@ -14,8 +16,6 @@ use vatra_schema::observable::Observable;
 use vatra_schema::response_elements::Sighting;
 
 use super::Records;
-use crate::caller::Caller;
-use crate::clock::wall;
 
 /// The way in which an alert is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

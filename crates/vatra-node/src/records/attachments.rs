@@ -11,13 +11,13 @@ use vatra_api_types::{
 use vatra_core::Upload;
 use vatra_core::local::LocalOp;
 use vatra_protocol::{FieldError, MemberCode, RecordId, Sha256};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::errors::shutdown_error;
 use vatra_schema::alert_elements::{Attachment, Element as _};
 use vatra_schema::file::{CHUNK_BYTES, StoredFile};
 use vatra_schema::view::AlertView;
 
 use super::Records;
-use crate::caller::Caller;
-use crate::errors::shutdown_error;
 use crate::mesh::MemberFrontiers;
 use crate::read::VisibleRecords;
 

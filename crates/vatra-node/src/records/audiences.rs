@@ -6,6 +6,9 @@ use vatra_api_types::{
 use vatra_core::ReaddressParams;
 use vatra_core::local::{LocalError, LocalOp};
 use vatra_protocol::{Audience, MemberCode, RecordId};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::errors::{forbidden_field, service_error};
 use vatra_schema::alert_elements::TimelineEntry;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::draft::audience::{self, check_addressable};
@@ -14,9 +17,6 @@ use vatra_seal::Readers;
 
 use super::labels::LabelAudit;
 use super::{Records, check_clearance};
-use crate::caller::Caller;
-use crate::clock::wall;
-use crate::errors::{forbidden_field, service_error};
 
 impl Records {
     /// Returns the members that could read `draft`, without writing anything. An invalid draft is rejected as it would

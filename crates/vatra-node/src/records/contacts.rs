@@ -3,13 +3,13 @@
 use vatra_api_types::{IfMatch, ServiceError, WriteResult};
 use vatra_core::local::LocalOp;
 use vatra_protocol::RecordId;
+use vatra_runtime::caller::Caller;
 use vatra_schema::draft::{ContactDraft, ContactPatch, Patched, SetPatch};
 use vatra_schema::enums::{ContactStatus, Tlp};
 use vatra_schema::view::{ContactView, View};
 
 use super::publication::CallCache;
 use super::{Records, check_clearance, nonce};
-use crate::caller::Caller;
 
 /// Request to create a contact.
 #[derive(Clone, Debug)]

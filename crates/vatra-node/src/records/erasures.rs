@@ -10,10 +10,10 @@ use vatra_core::local::LocalOp;
 use vatra_protocol::erasure::Statement;
 use vatra_protocol::keys::SignatureBytes;
 use vatra_protocol::{ChangeId, MemberCode, RecordId, RecordPrefix};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 
 use super::Records;
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::health::deletions::open_deletions;
 
 impl Records {

@@ -3,13 +3,13 @@
 use vatra_api_types::{ExerciseStatus, Problem, Role, ServiceError, ServiceErrorKind};
 use vatra_protocol::RecordId;
 use vatra_protocol::exercise::Exercise;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::AlertKind;
 use vatra_schema::exercise::ANNOUNCEMENT;
 
 use super::{Records, probes};
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::read::{Disclosed, RecordReader, VisibleRecords};
 
 /// Maximum number of recent exercise advisories that are searched for announcements.

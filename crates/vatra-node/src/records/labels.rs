@@ -3,13 +3,13 @@
 use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
 use vatra_protocol::{Audience, RecordId};
+use vatra_runtime::audit::{AuditEvent, AuditWriter};
+use vatra_runtime::caller::Caller;
 use vatra_schema::change::TLP;
 use vatra_schema::draft::audience::FEDERATION;
 use vatra_schema::enums::Tlp;
 
 use super::{Records, check_clearance};
-use crate::audit::{AuditEvent, AuditWriter};
-use crate::caller::Caller;
 
 impl Records {
     /// Returns the current label of a record, whether or not the caller sees it.

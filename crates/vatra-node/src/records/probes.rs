@@ -7,12 +7,12 @@
 use vatra_api_types::{Role, ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalOp;
 use vatra_protocol::Class;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 
 use super::Records;
-use crate::caller::Caller;
-use crate::clock::wall;
 
 /// Name of the exercise that contains all probes. It needs no announcement, so it also works during a partition.
 pub const EXERCISE: &str = "PROBE";

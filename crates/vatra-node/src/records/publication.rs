@@ -5,6 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::{LocalOp, UpsertOptions};
 use vatra_protocol::{Audience, MemberCode, RecordId};
+use vatra_runtime::audit::{AuditClass, AuditEvent};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::errors::shutdown_error;
+use vatra_runtime::threads::mailbox::{Producer, Urgency};
 use vatra_schema::RecordKind;
 use vatra_schema::change::{Create, IdSeed, Initiator, record_id};
 use vatra_schema::draft::{AlertCreates, AlertDraft};
@@ -12,12 +17,7 @@ use vatra_schema::enums::{AlertKind, Tlp};
 
 use super::labels::LabelAudit;
 use super::{Records, check_clearance, nonce};
-use crate::audit::{AuditClass, AuditEvent};
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::context::Queue;
-use crate::errors::shutdown_error;
-use crate::runtime::mailbox::{Producer, Urgency};
 
 /// How far the date of an imported version may be ahead of the node's clock. It allows for any wrong time zone.
 const SOURCE_DATE_AHEAD_MAX_MS: u64 = 24 * 3_600_000;

@@ -1,14 +1,13 @@
 //! Tests of what a node accepts from a sibling that writes arbitrary sinks into the site's state.
 
 use serde_json::json;
+use vatra_config::directory::NodePlan;
+use vatra_config::keys::{Key, KeyKind, Purpose};
+use vatra_config::{EngineKind, PeerDiscovery, testing};
 use vatra_protocol::charter::Charter;
 use vatra_seal::{SealingKeys, public_key};
 
 use super::*;
-use crate::config::directory::NodePlan;
-use crate::config::keys::{Key, KeyKind, Purpose};
-use crate::config::{EngineKind, PeerDiscovery};
-use crate::testing;
 
 const OLD_KEY: [u8; 32] = [7; 32];
 const NEW_KEY: [u8; 32] = [8; 32];

@@ -11,9 +11,8 @@ use anyhow::Context;
 use clap::parser::RawValues;
 use clap::{ArgMatches, Subcommand};
 use serde_json::json;
-use vatra_node::audit::AuditEvent;
-use vatra_node::audit::{self, Verdict, Verifier};
-use vatra_node::privileges;
+use vatra_config::privileges;
+use vatra_runtime::audit::{self, AuditEvent, Verdict, Verifier};
 
 use super::exit::{Exit, usage};
 use super::input;

@@ -10,9 +10,9 @@ use clap::Args;
 use serde_json::json;
 use vatra_api_types::routes::{EndRecovery, WriteSnapshot};
 use vatra_client::blocking::wait;
-use vatra_node::config::{NodeConfig, TOKENS_FILE, sealing};
-use vatra_node::maintenance::{self, BackupArchive, Manifest, Restoration};
-use vatra_node::privileges::as_owner;
+use vatra_config::privileges::as_owner;
+use vatra_config::{NodeConfig, TOKENS_FILE, sealing};
+use vatra_runtime::maintenance::{self, BackupArchive, Manifest, Restoration};
 use vatra_store::{OpenError, StoreLock};
 
 use super::exit::Exit;

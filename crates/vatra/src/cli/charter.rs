@@ -16,6 +16,14 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use vatra_founding::charter_changes::{
+    describe_cutoffs, describe_grace, describe_quota, describe_retention, describe_revocation,
+    revoked_nodes,
+};
+use vatra_founding::{
+    CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft,
+    is_request, write_public,
+};
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::charter::{
     Charter, CharterMember, Cutoff, MemberCutoff, MemberRole, Retention, Revocation, SignedEpoch,
@@ -30,14 +38,6 @@ use super::input::read_charter;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use crate::founding::charter_changes::{
-    describe_cutoffs, describe_grace, describe_quota, describe_retention, describe_revocation,
-    revoked_nodes,
-};
-use crate::founding::{
-    CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft,
-    is_request, write_public,
-};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CharterCommand {

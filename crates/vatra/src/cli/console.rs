@@ -48,7 +48,9 @@ pub(crate) fn run(args: &ConsoleArgs, target: &Target, out: &mut Printer) -> any
     print::hint("this URL signs in one browser and expires in one minute");
 
     // A browser started as the node's user would give that user access to root's terminal and environment.
-    if !args.no_open && print::stderr_is_terminal() && vatra_node::privileges::node_user().is_none()
+    if !args.no_open
+        && print::stderr_is_terminal()
+        && vatra_config::privileges::node_user().is_none()
     {
         // Ignore failure: on a host without a desktop, the user copies the printed URL.
         let _ = Command::new("xdg-open")

@@ -11,6 +11,7 @@ use vatra_api_types::routes::{
 use vatra_api_types::{
     DeleteNowBody, Deletion, EraseBody, Erasure, MissingEntries, SuspendedDeletion,
 };
+use vatra_founding::MemberKeys;
 use vatra_protocol::erasure::authorise_deletion;
 use vatra_protocol::{MemberCode, RecordId, RecordPrefix};
 
@@ -18,7 +19,6 @@ use super::api::Api;
 use super::exit::{Exit, usage};
 use super::print::{self, Printer};
 use super::target::Target;
-use crate::founding::MemberKeys;
 
 #[derive(Debug, Args)]
 #[command(

@@ -4,7 +4,7 @@ use std::io;
 use std::process::ExitCode;
 
 use thiserror::Error;
-use vatra_node::privileges;
+use vatra_config::privileges;
 
 use super::{hints, print};
 

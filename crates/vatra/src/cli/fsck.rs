@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
-use vatra_node::config::NodeConfig;
-use vatra_node::maintenance::{self, FsckOutcome};
+use vatra_config::NodeConfig;
+use vatra_runtime::maintenance::{self, FsckOutcome};
 use vatra_store::Space;
 
 use super::exit::Exit;

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use vatra_api_types::patch_problem;
 use vatra_client::Error;
-use vatra_node::privileges::as_owner;
+use vatra_config::privileges::as_owner;
 use vatra_protocol::charter::Charter;
 use vatra_protocol::{FieldError, WallMs};
 
@@ -100,7 +100,7 @@ pub(crate) fn open(path: &Path) -> anyhow::Result<File> {
 
 /// Reads and verifies a charter file that the operator named.
 pub(crate) fn read_charter(path: &Path) -> anyhow::Result<Charter> {
-    as_owner(path, || vatra_node::config::read_charter(path))
+    as_owner(path, || vatra_config::read_charter(path))
 }
 
 /// Parses an RFC 3339 time, or a duration from now such as `48h`.

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_node::config::directory::NodePlan;
-use vatra_node::config::keys::Purpose;
-use vatra_node::config::{CHARTER_FILE, EngineKind, PeerDiscovery};
-use vatra_node::privileges::{as_owner, without_aliases};
+use vatra_config::directory::NodePlan;
+use vatra_config::keys::Purpose;
+use vatra_config::privileges::{as_owner, without_aliases};
+use vatra_config::{CHARTER_FILE, EngineKind, PeerDiscovery};
+use vatra_founding::{MemberKeys, PublicMember, current_charter, install_charter, write_public};
 use vatra_protocol::MemberCode;
 use vatra_transport::DialAddress;
 
@@ -22,7 +23,6 @@ use super::node::parse_socket_address;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use crate::founding::{MemberKeys, PublicMember, current_charter, install_charter, write_public};
 
 /// Default port for links.
 const MESH_PORT: u16 = 4100;
@@ -62,7 +62,7 @@ pub(crate) struct RequestArgs {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Name of the node's site.
-    #[arg(long, value_name = "NAME", default_value = crate::founding::node_register::DEFAULT_SITE)]
+    #[arg(long, value_name = "NAME", default_value = vatra_founding::node_register::DEFAULT_SITE)]
     site: String,
     /// Address (IP:PORT) to listen on for links (default: all interfaces, with the port of the first --address).
     #[arg(long, value_name = "ADDR")]
@@ -124,7 +124,7 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
         super::node::register(&keys_dir, certificate, plan.mesh, args.addresses.first());
         keys.install_sealing_keys(dir)?;
         if is_new_member {
-            vatra_node::config::directory::mark_new_member(dir)?;
+            vatra_config::directory::mark_new_member(dir)?;
         }
     }
 

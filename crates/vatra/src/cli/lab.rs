@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use vatra_founding::{LabPlan, Topology};
 use vatra_protocol::MemberCode;
 
 use self::directory::{DEFAULT_DIR, Lab};
@@ -24,7 +25,6 @@ use super::exit::{Exit, usage};
 use super::input;
 use super::print::{self, Printer};
 use super::target::Target;
-use crate::founding::{LabPlan, Topology};
 
 const DEFAULT_MEMBERS: [&str; 3] = ["UA", "LT", "PL"];
 const DEFAULT_BASE_PORT: u16 = 4100;

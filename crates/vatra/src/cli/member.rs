@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_node::config::keys::Purpose;
+use vatra_config::keys::Purpose;
+use vatra_founding::{MemberKeys, passphrase};
 use vatra_protocol::MemberCode;
 use vatra_transport::DialAddress;
 
@@ -13,7 +14,6 @@ use super::print::{self, Printer};
 use super::sealing_keys::{self, RekeyArgs};
 use super::signing::{self, SignArgs};
 use super::target::Target;
-use crate::founding::{MemberKeys, passphrase};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {

@@ -10,9 +10,12 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers, certificate_text};
-use vatra_node::config::keys::Purpose;
-use vatra_node::config::{ConfigFile, EngineKind, NodeConfig, PeerDiscovery};
+use vatra_config::directory::{NodePlan, PeerAddition, add_peers, certificate_text};
+use vatra_config::keys::Purpose;
+use vatra_config::{ConfigFile, EngineKind, NodeConfig, PeerDiscovery};
+use vatra_founding::MemberKeys;
+use vatra_founding::node_register::{DEFAULT_SITE, NodeRegister};
+use vatra_founding::signing_request::{NewNode, NodeToCertify, SigningRequest};
 use vatra_protocol::MemberCode;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::Charter;
@@ -29,9 +32,6 @@ use super::sealing_keys::{self, KeyCommand};
 use super::signing::{self, AcceptArgs, RootKey, RootKeyArgs};
 use super::target::Target;
 use crate::daemon::{self, LogFormat};
-use crate::founding::MemberKeys;
-use crate::founding::node_register::{DEFAULT_SITE, NodeRegister};
-use crate::founding::signing_request::{NewNode, NodeToCertify, SigningRequest};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -328,7 +328,7 @@ fn show(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
 
 fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
-    vatra_node::maintenance::check_store_location(&config.store.path)?;
+    vatra_runtime::maintenance::check_store_location(&config.store.path)?;
     check_listeners(&config)?;
     check_admitted(&config)?;
 
@@ -393,7 +393,7 @@ fn check_listeners(config: &NodeConfig) -> anyhow::Result<()> {
 
 /// Fails if the charter in the store no longer admits the node. Only warns if the store cannot be opened.
 fn check_admitted(config: &NodeConfig) -> anyhow::Result<()> {
-    match vatra_node::maintenance::not_admitted(config) {
+    match vatra_runtime::maintenance::not_admitted(config) {
         Ok(None) => {}
         Ok(Some(error)) => {
             return Err(anyhow!(

@@ -6,11 +6,15 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
-use vatra_node::config::{ConfigFile, NodeConfig, PeerDiscovery};
-use vatra_node::maintenance;
-use vatra_node::maintenance::replace_key;
+use vatra_config::{ConfigFile, NodeConfig, PeerDiscovery};
+use vatra_founding::signing_request::{
+    DraftRevocation, NodeToCertify, SigningRequest, kept_entries,
+};
+use vatra_founding::{MemberKeys, current_charter, fingerprint_of, install_charter, write_charter};
 use vatra_protocol::MemberCode;
 use vatra_protocol::charter::{Charter, OwnRevocation, Revocation};
+use vatra_runtime::maintenance;
+use vatra_runtime::maintenance::replace_key;
 
 use super::charter::{RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::Exit;
@@ -19,12 +23,6 @@ use super::print::{self, Printer};
 use super::reload;
 use super::signing::{self, RootKey, RootKeyArgs};
 use super::target::Target;
-use crate::founding::signing_request::{
-    DraftRevocation, NodeToCertify, SigningRequest, kept_entries,
-};
-use crate::founding::{
-    MemberKeys, current_charter, fingerprint_of, install_charter, write_charter,
-};
 
 #[derive(Debug, Args)]
 #[command(

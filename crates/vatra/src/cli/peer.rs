@@ -6,11 +6,9 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_api_types::LinkState;
 use vatra_api_types::routes::ReadStatus;
-use vatra_node::config::directory::{
-    PeerAddition, add_peer, read_certificate, remove_peer, set_peer,
-};
-use vatra_node::config::{ConfigFile, PeerConfig};
-use vatra_node::privileges::as_owner;
+use vatra_config::directory::{PeerAddition, add_peer, read_certificate, remove_peer, set_peer};
+use vatra_config::privileges::as_owner;
+use vatra_config::{ConfigFile, PeerConfig};
 use vatra_protocol::NodeKey;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_transport::DialAddress;

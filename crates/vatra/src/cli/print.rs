@@ -11,7 +11,7 @@ use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
 use serde_json::{Value, json};
 use vatra_api_types::IssueSeverity;
-use vatra_node::privileges::without_aliases;
+use vatra_config::privileges::without_aliases;
 use vatra_schema::enums::Severity;
 
 /// Maximum table width in columns.

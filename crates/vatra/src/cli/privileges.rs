@@ -1,11 +1,11 @@
-//! Privilege dropping at the start of every command. See [`vatra_node::privileges`].
+//! Privilege dropping at the start of every command. See [`vatra_config::privileges`].
 
 use std::any::TypeId;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{ArgMatches, Command};
-use vatra_node::privileges;
+use vatra_config::privileges;
 
 /// Switches from root to the user of the selected node, and returns the arguments with which to run the command.
 ///

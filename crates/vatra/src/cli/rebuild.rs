@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use vatra_node::config::NodeConfig;
-use vatra_node::maintenance::{self, Reading, RebuildOutcome};
+use vatra_config::NodeConfig;
+use vatra_founding::charter_changes::abbreviate;
+use vatra_runtime::maintenance::{self, Reading, RebuildOutcome};
 
 use super::exit::Exit;
 use super::fsck::with_progress;
 use super::print::Printer;
-use crate::founding::charter_changes::abbreviate;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -32,7 +32,7 @@ pub(super) fn run(args: &RebuildArgs, out: &mut Printer) -> anyhow::Result<Exit>
         Reading::Engine
     };
     let outcome = with_progress("steps", |progress| {
-        maintenance::rebuild(&config, reading, vatra_node::wall(), progress)
+        maintenance::rebuild(&config, reading, vatra_runtime::clock::wall(), progress)
     })?;
 
     if out.is_json() {

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_node::config::keys::{Key, KeyKind};
-use vatra_node::config::{NodeConfig, sealing};
-use vatra_node::privileges::as_owner;
+use vatra_config::keys::{Key, KeyKind};
+use vatra_config::privileges::as_owner;
+use vatra_config::{NodeConfig, sealing};
+use vatra_founding::install_charter;
+use vatra_founding::signing_request::SigningRequest;
 use vatra_protocol::MemberCode;
 use vatra_protocol::charter::Charter;
 
@@ -16,8 +18,6 @@ use super::print::{self, Printer};
 use super::signing::{self, RootKey, RootKeyArgs};
 use super::target::Target;
 use super::{input, node_keys, reload};
-use crate::founding::install_charter;
-use crate::founding::signing_request::SigningRequest;
 
 #[derive(Debug, Args)]
 #[command(

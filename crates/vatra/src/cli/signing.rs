@@ -8,29 +8,29 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
 use serde_json::json;
-use vatra_node::config::directory::{
+use vatra_config::directory::{
     NodePlan, PeerAddition, add_peers, create_private_dir, ensure_absent,
 };
-use vatra_node::config::keys::{Key, KeyKind, Purpose};
-use vatra_node::config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
-use vatra_node::config::{CONFIG_FILE, EngineKind, NodeConfig, PeerDiscovery, decode_certificate};
-use vatra_node::maintenance;
-use vatra_node::maintenance::install_key;
-use vatra_node::privileges::as_owner;
+use vatra_config::keys::{Key, KeyKind, Purpose};
+use vatra_config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
+use vatra_config::privileges::as_owner;
+use vatra_config::{CONFIG_FILE, EngineKind, NodeConfig, PeerDiscovery, decode_certificate};
+use vatra_founding::node_register::NodeRegister;
+use vatra_founding::signing_request::{
+    EncodedCharter, NewNode, NodeToCertify, Sibling, SigningRequest, SigningResponse, kept_entries,
+};
+use vatra_founding::{MemberKeys, current_charter, install_charter, write_charter, write_public};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::Charter;
 use vatra_protocol::{MemberCode, NodeKey};
+use vatra_runtime::maintenance;
+use vatra_runtime::maintenance::install_key;
 use vatra_store::replace_file;
 
 use super::exit::Exit;
 use super::print::{self, Printer};
 use super::target::Target;
 use super::{input, node_keys, reload, sealing_keys};
-use crate::founding::node_register::NodeRegister;
-use crate::founding::signing_request::{
-    EncodedCharter, NewNode, NodeToCertify, Sibling, SigningRequest, SigningResponse, kept_entries,
-};
-use crate::founding::{MemberKeys, current_charter, install_charter, write_charter, write_public};
 
 /// The two ways to obtain a signature by the root key.
 #[derive(Debug, Args)]

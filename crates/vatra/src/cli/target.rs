@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use vatra_client::Error;
-use vatra_node::config::{ADMIN_TOKEN_FILE, ConfigFile, HELPER_TOKEN_FILE};
+use vatra_config::{ADMIN_TOKEN_FILE, ConfigFile, HELPER_TOKEN_FILE};
 
 use super::api::{Api, IO_TIMEOUT, TlsArgs};
 use super::exit::usage;

@@ -11,9 +11,9 @@ use vatra_api::AccessState;
 use vatra_api_types::routes::RevokeToken;
 use vatra_api_types::{CreatedConnector, RevokeTokenBody, TokenRevocation};
 use vatra_client::Error;
-use vatra_node::config::directory::{lock_files, random_token};
-use vatra_node::config::revocations::{self, Revocations};
-use vatra_node::config::{
+use vatra_config::directory::{lock_files, random_token};
+use vatra_config::revocations::{self, Revocations};
+use vatra_config::{
     ACCESS_FILE, CONFIG_FILE, ConfigFile, SSO_PREFIX, TOKENS_FILE, TokenConfig, TokenRole,
     TokensFile, check_token_name, parse_token_hash,
 };

@@ -8,7 +8,7 @@ use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
-use vatra_node::config::LogLevel;
+use vatra_config::LogLevel;
 
 use self::writer::LogWriter;
 

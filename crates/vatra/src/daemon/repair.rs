@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use rustix::process::Signal;
 use sd_notify::NotifyState;
+use vatra_config::NodeConfig;
 use vatra_node::Node;
-use vatra_node::config::NodeConfig;
-use vatra_node::maintenance;
+use vatra_runtime::maintenance;
 
 use super::notify;
 
@@ -42,7 +42,7 @@ impl AutoRepair {
     /// Rebuilds the store if this process was started for that purpose, or if damage has crashed the previous one. After a
     /// failure, the node continues with the existing store.
     pub(super) fn begin(config: &NodeConfig) -> AutoRepair {
-        if let Err(error) = maintenance::clean_up_rebuild(config, vatra_node::wall()) {
+        if let Err(error) = maintenance::clean_up_rebuild(config, vatra_runtime::clock::wall()) {
             tracing::warn!(
                 error = format!("{error:#}"),
                 "failed to clean up after an interrupted rebuild"
@@ -164,7 +164,7 @@ fn run_command(config: &NodeConfig, arguments: &[&str]) -> std::io::Result<Outpu
     Command::new("/proc/self/exe")
         .args(arguments)
         .arg("--dir")
-        .arg(vatra_node::privileges::alias(&config.dir))
+        .arg(vatra_config::privileges::alias(&config.dir))
         .output()
 }
 
@@ -172,7 +172,7 @@ fn run_command(config: &NodeConfig, arguments: &[&str]) -> std::io::Result<Outpu
 pub(super) fn restart_for_repair() -> anyhow::Error {
     let arguments = std::env::args_os()
         .skip(1)
-        .map(|argument| vatra_node::privileges::alias(argument.as_ref()));
+        .map(|argument| vatra_config::privileges::alias(argument.as_ref()));
     let error = Command::new("/proc/self/exe")
         .args(arguments)
         .env(REPAIR_ENV_VAR, "1")

@@ -12,9 +12,9 @@ use tokio::task::{JoinHandle, JoinSet};
 use vatra_api::{Api, ApiConfig, ApiMetrics, ServeError, ServerConfig, Token};
 use vatra_api_types::Role;
 use vatra_api_types::routes::Operation;
+use vatra_config::directory::random_token;
+use vatra_config::{HELPER_TOKEN_FILE, HELPER_TOKEN_NAME, NodeConfig, Tls};
 use vatra_node::Node;
-use vatra_node::config::directory::random_token;
-use vatra_node::config::{HELPER_TOKEN_FILE, HELPER_TOKEN_NAME, NodeConfig, Tls};
 use vatra_protocol::Sha256;
 use vatra_schema::enums::Tlp;
 
@@ -36,7 +36,7 @@ const HELPER_OPERATIONS: &[Operation] = &[
 type Listener = (TcpListener, Option<Arc<Tls>>);
 
 /// Binds all configured API addresses.
-pub(super) fn bind(config: &vatra_node::config::ApiConfig) -> anyhow::Result<Vec<Listener>> {
+pub(super) fn bind(config: &vatra_config::ApiConfig) -> anyhow::Result<Vec<Listener>> {
     let bind = |key: &str, address: SocketAddr| {
         TcpListener::bind(address).with_context(|| {
             format!("failed to bind the API address {address} (check {key} in node.toml)")

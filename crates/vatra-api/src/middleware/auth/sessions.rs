@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use vatra_node::config::revoked_until;
+use vatra_config::revoked_until;
 use vatra_protocol::WallMs;
 
 use super::{AccessConfig, Token};
@@ -16,7 +16,7 @@ const SESSIONS_MAX: usize = 1024;
 /// A signed-in browser. Its permissions are not stored, but derived from the current configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// Name of the token, or [`SSO_PREFIX`](vatra_node::config::SSO_PREFIX) followed by the name of the person.
+    /// Name of the token, or [`SSO_PREFIX`](vatra_config::SSO_PREFIX) followed by the name of the person.
     pub name: String,
     /// Time of the sign-in.
     pub created: WallMs,

@@ -1,7 +1,7 @@
 use futures::FutureExt;
+use vatra_config::GroupRule;
 
 use super::*;
-use vatra_node::config::GroupRule;
 
 const HOUR: u64 = 3_600_000;
 

@@ -18,7 +18,7 @@ use openidconnect::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use vatra_node::config::OidcConfig;
+use vatra_config::OidcConfig;
 
 /// The claims that establish who issued a token, for whom, and for which sign-in.
 const VALIDATED_CLAIMS: [&str; 6] = ["iss", "sub", "aud", "exp", "iat", "nonce"];

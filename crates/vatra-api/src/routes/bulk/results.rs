@@ -13,7 +13,7 @@ use futures::stream::unfold;
 use tokio::sync::mpsc;
 use vatra_api_types::Problem;
 use vatra_api_types::limits::BULK_LINES_MAX;
-use vatra_node::Caller;
+use vatra_runtime::caller::Caller;
 
 use crate::middleware::pool::Pool;
 

@@ -10,10 +10,10 @@ use vatra_api_types::{
     AttentionAction, AttentionItem, AttentionKind, CallOutcome, IfMatch, OnCall, ServiceError,
 };
 use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_runtime::caller::Caller;
 use vatra_schema::draft::ResponseDraft;
 
 use super::rules::ATTEMPT_PREFIX;
-use crate::caller::Caller;
 use crate::desk::Desk;
 
 impl Desk {

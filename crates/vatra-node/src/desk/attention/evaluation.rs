@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{Attention, AttentionItem, AttentionKind, ExerciseStatus};
+use vatra_config::AttentionConfig;
 use vatra_formats::export::blocklist::Excess;
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{MemberCode, Position, RecordId, WallMs};
@@ -15,7 +16,6 @@ use vatra_stream::Filter;
 use super::Situation;
 use super::history::History;
 use super::rules::{Delivery, Rules};
-use crate::config::AttentionConfig;
 use crate::desk::index::{DeskIndex, Next};
 use crate::read::VisibleRecords;
 use crate::records::announced_exercises;

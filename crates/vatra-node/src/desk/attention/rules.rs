@@ -7,6 +7,7 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use vatra_api_types::{AttentionAction, AttentionItem, AttentionKind};
+use vatra_config::AttentionConfig;
 use vatra_formats::export::blocklist::Excess;
 use vatra_projection::views::RecordEntry;
 use vatra_protocol::{MemberCode, Sha256, WallMs};
@@ -17,7 +18,6 @@ use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS, ResponseVie
 
 use super::diff::{truncated, word_diff};
 use super::history::{History, Write};
-use crate::config::AttentionConfig;
 
 /// Maximum number of one member's open questions that are listed per alert. Earlier ones appear as these are cleared.
 const QUESTIONS_MAX: usize = 5;

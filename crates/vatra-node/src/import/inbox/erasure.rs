@@ -12,13 +12,13 @@ use tokio::time::{Instant, sleep};
 use vatra_api_types::{Problem, SubmissionState};
 use vatra_protocol::erasure::ErasureLedger;
 use vatra_protocol::pacing::Backoff;
+use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 
 use super::Inbox;
 use super::collection::Group;
 use super::storage::{Entry, InboxStorage};
 use super::submissions::parse_envelope;
-use crate::clock::wall;
 use crate::import::plan::related_items;
 
 /// The decision on a submission whose alert is erased. It replaces an earlier one, whose reason may quote the draft.

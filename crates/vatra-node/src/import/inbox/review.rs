@@ -6,6 +6,9 @@ use vatra_api_types::{
     ServiceErrorKind, Submission, SubmissionId, SubmissionState,
 };
 use vatra_formats::identity::fingerprint;
+use vatra_runtime::audit::{AuditEvent, is_restricted};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::draft::audience::check_addressable;
 use vatra_schema::enums::Tlp;
@@ -16,9 +19,6 @@ use super::Inbox;
 use super::storage::InboxStorage;
 use super::submissions::{Parsed, Proposal, read_items};
 use super::targets::Targets;
-use crate::audit::{AuditEvent, is_restricted};
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::delivery::source_key;
 use crate::import::pipeline::Mode;
 use crate::import::plan::{ABSENT, Plan, Step};

@@ -12,10 +12,10 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{Problem, ServiceError, ServiceErrorKind, Submission, SubmissionState};
 use vatra_protocol::WallMs;
+use vatra_runtime::clock::wall;
 use vatra_store::{create_private_dir, replace_file};
 
 use super::collection::Collection;
-use crate::clock::wall;
 
 /// Maximum number of pending submissions per submitter.
 pub(super) const PENDING_MAX: usize = 5_000;

@@ -12,6 +12,8 @@ use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::Lineage;
 use vatra_formats::{Format, ImportDefaults, import};
 use vatra_protocol::WallMs;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::named_uuid;
@@ -19,8 +21,6 @@ use vatra_schema::view::WallUs;
 
 use super::collection::{CollectedDraft, Group, Request};
 use super::storage::{Entry, InboxStorage};
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::import::pipeline::Provenance;
 use crate::import::{add_left_out, admit};
 

@@ -8,15 +8,15 @@ use vatra_api_types::{
 };
 use vatra_formats::identity::fingerprint;
 use vatra_protocol::{Audience, FieldError, MemberCode};
+use vatra_runtime::audit::{AuditEvent, AuditWriter};
+use vatra_runtime::caller::Caller;
+use vatra_runtime::errors::forbidden_field;
 use vatra_schema::draft::audience::check_addressable;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::AlertView;
 
 use super::Inbox;
 use super::storage::InboxStorage;
-use crate::audit::{AuditEvent, AuditWriter};
-use crate::caller::Caller;
-use crate::errors::forbidden_field;
 use crate::import::plan::{Plan, Step, related_items};
 use crate::read::ImportScope;
 

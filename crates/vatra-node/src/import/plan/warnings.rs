@@ -6,6 +6,7 @@ use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
 use vatra_formats::import::cap::{Lineage, Role};
 use vatra_protocol::Class;
+use vatra_runtime::errors::service_error;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, AlertStatus, Severity};
 use vatra_schema::view::AlertView;
@@ -13,7 +14,6 @@ use vatra_schema::view::AlertView;
 use super::{
     Doubt, Plan, Planner, Step, amendment, areas, erased_error, is_readdressed, was_absent,
 };
-use crate::errors::service_error;
 
 /// An alert that shares a message with the one that is being imported.
 struct Relative<'a> {

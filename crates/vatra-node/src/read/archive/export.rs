@@ -7,15 +7,15 @@ use vatra_projection::listing::{Corrections, Revision};
 use vatra_projection::views::exports::{ContentRows, Residue, RevisionRow};
 use vatra_protocol::exercise::Exercise;
 use vatra_protocol::{RecordId, WallMs};
+use vatra_runtime::audit::is_restricted;
+use vatra_runtime::clock::wall;
+use vatra_runtime::errors::{disk_error, store_read_error};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::{View, WallUs};
 use vatra_store::Snapshot;
 
 use super::{Archive, ArchiveEntry};
-use crate::audit::is_restricted;
-use crate::clock::wall;
-use crate::errors::{disk_error, store_read_error};
 use crate::read::visible_records::VisibleRecords;
 
 /// A record loaded for export.

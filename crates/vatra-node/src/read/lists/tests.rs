@@ -7,16 +7,16 @@ use vatra_api_types::{Role, Since};
 use vatra_projection::listing::Listing;
 use vatra_projection::testing::{LT, ProjectorFixture, UA, create, response_edit};
 use vatra_protocol::WallMs;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::threads::search_index::SearchIndex;
 use vatra_schema::Change;
 use vatra_schema::enums::Tlp;
 use vatra_store::{Commit, EntryRow};
 use vatra_stream::Filter;
 
 use super::*;
-use crate::caller::Caller;
-use crate::clock::wall;
 use crate::read::visibility::Scope;
-use crate::runtime::search_index::SearchIndex;
 
 /// Runs `work` on the records of `fixture` that a caller with `clearance` sees.
 pub(in crate::read) fn with_records<T>(

@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 use vatra_api_types::AttachmentStatus;
 use vatra_api_types::routes::{DownloadAttachment, ListAttachments, UploadAttachment};
 use vatra_client::blocking::{body_from, wait};
-use vatra_node::privileges::as_owner;
+use vatra_config::privileges::as_owner;
 use vatra_protocol::{RecordPrefix, Sha256};
 use vatra_schema::file::FILE_BYTES_MAX;
 

@@ -8,9 +8,9 @@ use anyhow::Context as _;
 use clap::Args;
 use rustls::ClientConfig;
 use vatra_client::reqwest::Url;
+use vatra_config::privileges::as_owner;
 use vatra_egress::address::host;
 use vatra_egress::tls::{self, ClientCertificateError, Roots};
-use vatra_node::privileges::as_owner;
 
 use crate::cli::exit::usage;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use clap::Args;
-use vatra_node::audit::{AuditLine, OMIT_EVENTS};
 use vatra_protocol::{RecordId, RecordPrefix, WallMs};
+use vatra_runtime::audit::{AuditLine, OMIT_EVENTS};
 
 use super::for_each_line;
 use crate::cli::exit::usage;

@@ -10,7 +10,7 @@ use vatra_api_types::ReceiptFile;
 use vatra_api_types::routes::{ExportBundle, ReadCharter};
 use vatra_bundle::{RECEIPT_BYTES_MAX, ReceiptError};
 use vatra_client::blocking::{Reader, wait};
-use vatra_node::privileges::as_owner;
+use vatra_config::privileges::as_owner;
 use vatra_protocol::{MemberCode, Sha256};
 use vatra_seal::SealedWriter;
 

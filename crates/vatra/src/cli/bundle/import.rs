@@ -11,7 +11,7 @@ use serde_json::json;
 use vatra_api_types::{BundleImportResult, BundleLine, BundleRejection};
 use vatra_client::blocking::{body_from, wait};
 use vatra_client::{Error, LineStream};
-use vatra_node::privileges::as_owner;
+use vatra_config::privileges::as_owner;
 
 use super::ImportArgs;
 use super::files::{AtomicFile, with_suffix};

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use vatra_api_types::routes::ListContactChanges;
+use vatra_founding::{CharterDraft, decode_changes};
 use vatra_protocol::charter::CharterEpoch;
 use vatra_protocol::{MemberCode, RecordPrefix};
 
 use crate::cli::api::only_match;
 use crate::cli::print;
 use crate::cli::target::Target;
-use crate::founding::{CharterDraft, decode_changes};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
+use vatra_founding::{CharterDraft, MemberKeys, PublicMember, record_signature, write_public};
 use vatra_protocol::charter::{Charter, MemberRole};
 
 use super::{members_json, print_members};
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer};
-use crate::founding::{CharterDraft, MemberKeys, PublicMember, record_signature, write_public};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -3,17 +3,17 @@
 use anyhow::Context;
 use vatra_api_types::routes::ListLogs;
 use vatra_api_types::{LogEntry, LogHead};
-use vatra_node::config::{NodeConfig, decode_certificate};
-use vatra_node::maintenance::{StoredHead, stored_heads};
+use vatra_config::{NodeConfig, decode_certificate};
+use vatra_founding::CharterDraft;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{Cutoff, LogEnd, MemberCutoff, Writer};
 use vatra_protocol::{LogId, MemberCode, Seq};
+use vatra_runtime::maintenance::{StoredHead, stored_heads};
 
 use super::review::Witness;
 use crate::cli::api::Api;
 use crate::cli::print;
 use crate::cli::target::Target;
-use crate::founding::CharterDraft;
 
 pub(super) const ALL_LOGS: ListLogs = ListLogs {
     node: None,

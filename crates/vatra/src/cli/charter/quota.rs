@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use vatra_founding::CharterDraft;
 use vatra_protocol::charter::Quota;
-
-use crate::founding::CharterDraft;
 
 #[derive(Debug, Args)]
 pub(crate) struct QuotaArgs {

@@ -8,7 +8,9 @@ use std::time::Instant;
 
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogEntry, LogStatement, Status};
-use vatra_node::config::{ConfigFile, decode_certificate};
+use vatra_config::{ConfigFile, decode_certificate};
+use vatra_founding::charter_changes::{abbreviate, revoked_nodes};
+use vatra_founding::{CharterDraft, current_charter};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::{Charter, CharterEpoch, Cutoff, PinnedRange, Revocation};
 use vatra_protocol::erasure::ChangeRef;
@@ -18,8 +20,6 @@ use super::heads::{ListedLog, entry_at};
 use super::impact::{self, CATCH_UP_TIMEOUT, Voided};
 use crate::cli::api::Api;
 use crate::cli::target::Target;
-use crate::founding::charter_changes::{abbreviate, revoked_nodes};
-use crate::founding::{CharterDraft, current_charter};
 
 /// Findings that a signer must see before signing a draft.
 pub(super) struct Review {

@@ -10,6 +10,8 @@ use std::time::Instant;
 use clap::Args;
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogHead, LogStatement, Status, UnconfirmedMembers};
+use vatra_founding::CharterDraft;
+use vatra_founding::signing_request::count_entries;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{Cutoff, LogEnd, Revocation};
 use vatra_protocol::{ChangeId, LogId, MemberCode, NodeKey, Seq};
@@ -22,8 +24,6 @@ use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
-use crate::founding::CharterDraft;
-use crate::founding::signing_request::count_entries;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

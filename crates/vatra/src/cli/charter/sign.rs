@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use clap::Args;
 use serde_json::json;
+use vatra_founding::{CharterDraft, MemberKeys, record_signature};
 
 use super::describe_draft;
 use super::review::Review;
@@ -13,7 +14,6 @@ use crate::cli::exit::Exit;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
-use crate::founding::{CharterDraft, MemberKeys, record_signature};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

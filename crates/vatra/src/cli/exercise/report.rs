@@ -9,7 +9,7 @@ use anyhow::Context;
 use serde::Serialize;
 use vatra_api_types::routes::{ReadAlertHistory, ReadCharter, ReadStatus};
 use vatra_api_types::{ExerciseStatus, HistoryItem, HistoryOp, Reachability};
-use vatra_node::privileges::as_owner;
+use vatra_config::privileges::as_owner;
 use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_schema::SectionId;
 use vatra_schema::enums::{Assessment, Severity, Tlp};

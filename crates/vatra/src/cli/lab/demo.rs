@@ -7,6 +7,7 @@ use std::{fs, thread};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use vatra_formats::samples::Sample;
+use vatra_founding::LabPlan;
 
 use super::directory::{DEFAULT_DIR, Lab};
 use super::supervisor::{Supervisor, check_ports};
@@ -15,7 +16,6 @@ use crate::cli::exit::{Exit, usage};
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
-use crate::founding::LabPlan;
 
 /// Ports that the demo may use. They leave the default ports to `vatra lab up`.
 const PORTS: std::ops::Range<u16> = 4700..5000;

@@ -11,8 +11,9 @@ use serde_json::Value;
 use vatra_api_types::Status;
 use vatra_api_types::routes::{CreateAlert, ReadStatus};
 use vatra_client::Error;
-use vatra_node::config::keys::Purpose;
-use vatra_node::config::{CONFIG_FILE, NodeConfig, NotAdmitted, PeerDiscovery, read_file};
+use vatra_config::keys::Purpose;
+use vatra_config::{CONFIG_FILE, NodeConfig, NotAdmitted, PeerDiscovery, read_file};
+use vatra_founding::{NodeLocation, Topology};
 use vatra_protocol::charter::{Charter, MemberRole};
 use vatra_protocol::{NodeKey, RecordId};
 use vatra_store::replace_file;
@@ -21,7 +22,6 @@ use crate::cli::api::Api;
 use crate::cli::print;
 use crate::cli::target::Target;
 use crate::cli::verify::{self, REQUEST_TIMEOUT};
-use crate::founding::{NodeLocation, Topology};
 
 /// Lab directory if `--dir` is not given.
 pub(super) const DEFAULT_DIR: &str = "vatra-lab";

@@ -11,7 +11,7 @@ use vatra_api_types::limits::CUT_SECONDS_MAX;
 use vatra_api_types::routes::{CutLinks, HealLinks};
 use vatra_api_types::{CutRequest, CutTarget};
 use vatra_client::Error;
-use vatra_node::config::directory::lock_files;
+use vatra_config::directory::lock_files;
 
 use super::directory::{Lab, Node};
 use crate::cli::exit::{Exit, usage};

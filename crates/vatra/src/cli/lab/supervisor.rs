@@ -19,12 +19,12 @@ use serde::Serialize;
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use vatra_api_types::Reachability;
+use vatra_founding::NodeLocation;
 
 use super::directory::{Lab, Node};
 use super::partition;
 use crate::cli::console::SignInLink;
 use crate::cli::print::{self, Printer};
-use crate::founding::NodeLocation;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time for a node to open its store and serve its API.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use serde_json::json;
-use vatra_node::config::directory::lock_files;
+use vatra_config::directory::lock_files;
 
 use super::VerifyArgs;
 use super::directory::{Lab, Node};

@@ -1,0 +1,73 @@
+//! The file in the node directory that holds the node's ledger of the site's state (ADR 0060).
+//!
+//! Like the fence, it is outside the store, so that restoring the store does not roll it back. Its content is a SHA-256
+//! checksum followed by the ledger, or one of two markers until the node has first run.
+
+use std::io;
+use std::path::Path;
+
+use vatra_protocol::{Sha256, codec};
+use vatra_site::{Revocations, SavedLedger, SiteState};
+use vatra_store::replace_file;
+
+use crate::layout::SITE_STATE_FILE;
+use crate::read_file;
+
+const BYTES_MAX: usize = 16 << 20;
+const NEW_NODE: &[u8] = b"new node\n";
+const NEW_MEMBER: &[u8] = b"new member\n";
+
+/// Records that the node in `dir` has never run, so that its first start is not mistaken for the loss of a disk.
+pub(crate) fn mark_new_node(dir: &Path) -> io::Result<()> {
+    replace_file(&dir.join(SITE_STATE_FILE), NEW_NODE)
+}
+
+/// Records that the member of the new node in `dir` has never published an alert. The node then knows that no
+/// client has seen a later state, and that its site has lost nothing.
+///
+/// # Errors
+///
+/// Fails if the node directory is not writable.
+pub fn mark_new_member(dir: &Path) -> io::Result<()> {
+    replace_file(&dir.join(SITE_STATE_FILE), NEW_MEMBER)
+}
+
+/// Reads the ledger. Without a fence, the file did not survive on this disk but was restored from a backup.
+pub fn load(dir: &Path, has_fence: bool) -> SavedLedger {
+    let file = read_file(&dir.join(SITE_STATE_FILE), BYTES_MAX).unwrap_or_default();
+    match file
+        .split_first_chunk::<32>()
+        .filter(|(checksum, bytes)| Sha256::digest(bytes)[..] == checksum[..])
+    {
+        Some((_, bytes)) if has_fence => SavedLedger::Current(bytes.to_vec()),
+        Some((_, bytes)) => SavedLedger::Restored(bytes.to_vec()),
+        None if file == NEW_MEMBER => SavedLedger::NewMember,
+        None if file == NEW_NODE => SavedLedger::NewNode,
+        None => SavedLedger::Lost,
+    }
+}
+
+/// Returns the revocations in the ledger, or none if the ledger is missing or corrupt.
+pub(crate) fn revocations(dir: &Path) -> anyhow::Result<Revocations> {
+    let SavedLedger::Current(bytes) = load(dir, true) else {
+        return Ok(Revocations::default());
+    };
+
+    Ok(codec::decode_serde::<SiteState>(&bytes, "the site's state")?.revoked)
+}
+
+/// Reduces the ledger of a node that becomes a relay to the site's token revocations and quarantine rules.
+pub fn keep_policy(dir: &Path) -> anyhow::Result<()> {
+    let SavedLedger::Current(bytes) = load(dir, true) else {
+        return Ok(mark_new_node(dir)?);
+    };
+
+    let state = codec::decode_serde::<SiteState>(&bytes, "the site's state")?;
+    Ok(save(dir, &codec::encode_serde(&state.policy()))?)
+}
+
+/// Replaces the ledger in `dir` atomically with the encoded state `bytes`.
+pub fn save(dir: &Path, bytes: &[u8]) -> io::Result<()> {
+    let content = [&Sha256::digest(bytes)[..], bytes].concat();
+    replace_file(&dir.join(SITE_STATE_FILE), &content)
+}

@@ -1,0 +1,91 @@
+//! The revocations that a node directory holds outside the ledger (ADR 0110).
+//!
+//! Only the running node writes its ledger. A restore, or a removal that the node cannot make itself, therefore records
+//! its revocations in a file of their own. The node merges that file into its ledger at every start and reload.
+
+use std::io;
+use std::path::Path;
+
+use anyhow::Context;
+pub use vatra_site::Revocations;
+use vatra_site::Site;
+use vatra_store::replace_file;
+
+use super::layout::REVOCATIONS_FILE;
+use super::read_file;
+use crate::ledger_file;
+
+/// Maximum size of the file, in bytes.
+const BYTES_MAX: usize = 4 << 20;
+
+/// Returns all revocations that are saved in the node directory `dir`.
+///
+/// # Errors
+/// Fails if the revocations file is unreadable or corrupt, or if the ledger has another format.
+pub fn saved(dir: &Path) -> anyhow::Result<Revocations> {
+    let mut revoked = read(dir)?;
+    revoked.merge(&ledger_file::revocations(dir)?);
+    Ok(revoked)
+}
+
+/// Adds `revoked` to the revocations file in `dir`. The caller must hold [`lock_files`](super::directory::lock_files).
+///
+/// # Errors
+/// Fails if the file is corrupt, or cannot be read or written.
+pub fn record(dir: &Path, revoked: &Revocations) -> anyhow::Result<()> {
+    let mut recorded = read(dir)?;
+    if !recorded.merge(revoked) {
+        return Ok(());
+    }
+
+    let path = dir.join(REVOCATIONS_FILE);
+    replace_file(&path, &serde_json::to_vec(&recorded)?).with_context(|| path.display().to_string())
+}
+
+/// Merges the revocations file in `dir` into the site's state.
+pub async fn apply(dir: &Path, site: &Site) -> anyhow::Result<()> {
+    let dir = dir.to_owned();
+    let recorded = tokio::task::spawn_blocking(move || read(&dir)).await??;
+
+    // The file is kept, so these revocations are durable even if the ledger cannot be saved.
+    if recorded != Revocations::default() {
+        site.revoke(recorded).await;
+    }
+    Ok(())
+}
+
+fn read(dir: &Path) -> anyhow::Result<Revocations> {
+    let path = dir.join(REVOCATIONS_FILE);
+    let bytes = match read_file(&path, BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Revocations::default()),
+        result => result.with_context(|| path.display().to_string())?,
+    };
+
+    serde_json::from_slice(&bytes).with_context(|| {
+        format!(
+            "{} is corrupt; delete it, and remove again the tokens that were removed while the node was stopped",
+            path.display()
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_protocol::WallMs;
+
+    use super::*;
+
+    #[test]
+    fn file_accumulates_revocations_and_reports_corruption() {
+        let dir = tempfile::tempdir().unwrap();
+        for sha256 in ["aa", "bb"] {
+            let revoked = Revocations::of_token(sha256.to_owned(), WallMs(1_700_000_000_123));
+            record(dir.path(), &revoked).unwrap();
+        }
+        assert_eq!(saved(dir.path()).unwrap().tokens.len(), 2);
+
+        std::fs::write(dir.path().join(REVOCATIONS_FILE), "{").unwrap();
+        let error = saved(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("revocations.json is corrupt"), "{error}");
+    }
+}

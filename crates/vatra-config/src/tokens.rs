@@ -1,0 +1,285 @@
+//! API token definitions, from `node.toml` and from the `tokens.toml` file that `vatra token` manages.
+
+use std::io;
+use std::path::Path;
+
+use serde::Deserialize;
+use toml::Spanned;
+use vatra_protocol::{MemberCode, WallMs};
+use vatra_schema::enums::Tlp;
+
+use super::error::ConfigError;
+use super::schema::RawToken;
+use super::text::{ConfigText, one_of};
+use super::{HELPER_TOKEN_NAME, TOKENS_FILE, TokenConfig, TokenRole};
+use crate::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name};
+
+/// Maximum number of API tokens per node, across both files.
+const TOKENS_MAX: usize = 256;
+/// Header of a token's table in either file.
+const HEADER: &str = "[[api.token]]";
+/// Comment at the top of a new `tokens.toml`.
+const FILE_COMMENT: &str =
+    "# API tokens of this node, managed by `vatra token`. Only their SHA-256 hashes are stored.\n";
+
+/// Contents of `tokens.toml`, which holds the tokens created with `vatra token add`.
+#[derive(Debug)]
+pub struct TokensFile {
+    config: ConfigText,
+    raw: Raw,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Raw {
+    #[serde(default)]
+    api: RawApi,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawApi {
+    #[serde(default)]
+    token: Vec<RawToken>,
+}
+
+impl TokensFile {
+    /// Reads the `tokens.toml` of a node directory. A missing file is treated as empty.
+    pub fn read(dir: &Path) -> Result<TokensFile, ConfigError> {
+        let path = dir.join(TOKENS_FILE);
+        let config = match ConfigText::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => ConfigText {
+                path,
+                text: FILE_COMMENT.to_owned(),
+            },
+            read => read.map_err(|source| ConfigError::Read { file: path, source })?,
+        };
+        TokensFile::parse(config)
+    }
+
+    fn parse(config: ConfigText) -> Result<TokensFile, ConfigError> {
+        let raw = config.deserialize()?;
+        Ok(TokensFile { config, raw })
+    }
+
+    /// Returns the text of the file.
+    pub fn text(&self) -> &str {
+        &self.config.text
+    }
+
+    /// Validates this file's tokens and appends them to `tokens`. Names identify clients, so duplicates are rejected.
+    pub fn add_to(&self, tokens: &mut Vec<TokenConfig>) -> Result<(), ConfigError> {
+        add_tokens(&self.config, &self.raw.api.token, tokens)
+    }
+
+    /// Returns the file with `token` appended.
+    pub fn with(self, token: &TokenConfig) -> Result<TokensFile, ConfigError> {
+        let ConfigText { path, mut text } = self.config;
+        if !text.ends_with('\n') {
+            text.push('\n');
+        }
+
+        text.push_str(&token.to_table());
+        TokensFile::parse(ConfigText { path, text })
+    }
+
+    /// Returns the file without the token `name`, or `None` if that token has no `[[api.token]]` table of its own.
+    pub fn without(&self, name: &str) -> Option<Result<TokensFile, ConfigError>> {
+        let token = self
+            .raw
+            .api
+            .token
+            .iter()
+            .find(|token| token.name.get_ref() == name)?;
+        let text = self
+            .config
+            .without_section(HEADER, None, &token.name.span())?;
+        Some(TokensFile::parse(ConfigText {
+            path: self.config.path.clone(),
+            text,
+        }))
+    }
+}
+
+impl TokenConfig {
+    /// Returns the token as an `[[api.token]]` table.
+    fn to_table(&self) -> String {
+        let mut text = String::new();
+        text.push_str(&format!(
+            "\n{HEADER}\nname = {}\nsha256 = \"{}\"\nrole = \"{}\"\ntlp = \"{}\"\n",
+            toml::Value::from(self.name.as_str()),
+            hex::encode(self.sha256),
+            self.role.as_str(),
+            self.tlp,
+        ));
+
+        if let Some(members) = &self.may_address {
+            let codes: Vec<&str> = members.iter().map(MemberCode::as_str).collect();
+            text.push_str(&format!("may_address = {}\n", toml::Value::from(codes)));
+        }
+        if self.exercises {
+            text.push_str("exercises = true\n");
+        }
+
+        for (key, time) in [("created", self.created), ("expires", self.expires)] {
+            text.extend(time.map(|time| format!("{key} = \"{time}\"\n")));
+        }
+        text
+    }
+}
+
+/// Validates `raw` and appends it to `tokens`, rejecting duplicate names and more than `TOKENS_MAX` tokens.
+pub(crate) fn add_tokens(
+    config: &ConfigText,
+    raw: &[RawToken],
+    tokens: &mut Vec<TokenConfig>,
+) -> Result<(), ConfigError> {
+    for raw in raw {
+        let token = read_token(config, raw)?;
+        if tokens.iter().any(|other| other.name == token.name) {
+            return Err(config.error(
+                "api.token.name",
+                &raw.name,
+                "another token already has this name",
+            ));
+        }
+
+        if tokens.len() == TOKENS_MAX {
+            let allowed = format!(
+                "a node can have at most {TOKENS_MAX} tokens, including those in {TOKENS_FILE}"
+            );
+            return Err(config.error("api.token.name", &raw.name, allowed));
+        }
+
+        tokens.push(token);
+    }
+
+    Ok(())
+}
+
+fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, ConfigError> {
+    let name = check_token_name(raw.name.get_ref())
+        .map_err(|allowed| config.error("api.token.name", &raw.name, allowed))?;
+    let sha256 = parse_token_hash(raw.sha256.get_ref())
+        .map_err(|allowed| config.error("api.token.sha256", &raw.sha256, allowed))?;
+
+    let (role, tlp) = read_permissions(config, "api.token", &raw.role, raw.tlp.as_ref())?;
+    let time = |key: &str, raw: Option<&Spanned<String>>| {
+        let invalid =
+            |raw| config.error(key, raw, "expected a time such as \"2027-06-30T00:00:00Z\"");
+        raw.map(|raw| WallMs::parse(raw.get_ref()).ok_or_else(|| invalid(raw)))
+            .transpose()
+    };
+    let created = time("api.token.created", raw.created.as_ref())?;
+    let expires = time("api.token.expires", raw.expires.as_ref())?;
+    Ok(TokenConfig {
+        name,
+        sha256,
+        role,
+        tlp,
+        may_address: raw.may_address.clone(),
+        exercises: raw.exercises,
+        created,
+        expires,
+    })
+}
+
+/// Validates the keys `role` and `tlp` of the table `table`.
+pub(crate) fn read_permissions(
+    config: &ConfigText,
+    table: &str,
+    role: &Spanned<String>,
+    tlp: Option<&Spanned<String>>,
+) -> Result<(TokenRole, Tlp), ConfigError> {
+    let invalid = || config.error(&format!("{table}.role"), role, one_of(TokenRole::NAMES));
+    let role = TokenRole::parse(role.get_ref()).ok_or_else(invalid)?;
+    let labels: Vec<&str> = Tlp::ALL.iter().map(|label| label.as_str()).collect();
+    Ok((
+        role,
+        config.enum_value(&format!("{table}.tlp"), tlp, Tlp::Green, Tlp::find, &labels)?,
+    ))
+}
+
+/// Parses the SHA-256 hash of a token. The error describes the valid values.
+pub fn parse_token_hash(text: &str) -> Result<[u8; 32], &'static str> {
+    let mut sha256 = [0; 32];
+    hex::decode_to_slice(text, &mut sha256).map_err(|_| {
+        "expected the SHA-256 hash of the token as 64 hexadecimal characters, not the token itself"
+    })?;
+    Ok(sha256)
+}
+
+/// Validates a token name. The error describes the valid names.
+pub fn check_token_name(name: &str) -> Result<String, String> {
+    if !is_valid_name(name) {
+        return Err(format!(
+            "expected 1 to {NAME_CHARS_MAX} printable characters"
+        ));
+    }
+    if name.starts_with(SSO_PREFIX) || name == HELPER_TOKEN_NAME {
+        return Err(format!(
+            "{HELPER_TOKEN_NAME:?} and names that start with {SSO_PREFIX:?} are reserved"
+        ));
+    }
+
+    Ok(name.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(name: &str) -> TokenConfig {
+        TokenConfig {
+            name: name.to_owned(),
+            sha256: [7; 32],
+            role: TokenRole::Operator,
+            tlp: Tlp::Amber,
+            may_address: None,
+            exercises: false,
+            created: Some(WallMs(1_700_000_000_123)),
+            expires: None,
+        }
+    }
+
+    #[test]
+    fn tokens_round_trip_and_duplicate_names_are_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = TokensFile::read(dir.path()).unwrap();
+        assert!(file.without("desk").is_none());
+
+        let one = file.with(&token("desk \"7\" \\ ї")).unwrap();
+        let text = one.text().to_owned();
+        let two = one.with(&token("siem")).unwrap();
+        let mut tokens = vec![token("admin")];
+        two.add_to(&mut tokens).unwrap();
+        assert_eq!(
+            tokens,
+            [token("admin"), token("desk \"7\" \\ ї"), token("siem")]
+        );
+        assert_eq!(two.without("siem").unwrap().unwrap().text(), text);
+
+        let error = two
+            .add_to(&mut vec![token("siem")])
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("tokens.toml:11: api.token.name = \"siem\": another token"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn token_count_is_bounded() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut tokens: Vec<_> = (0..TOKENS_MAX)
+            .map(|number| token(&number.to_string()))
+            .collect();
+        let file = TokensFile::read(dir.path())
+            .unwrap()
+            .with(&token("one more"))
+            .unwrap();
+        let error = file.add_to(&mut tokens).unwrap_err().to_string();
+        assert!(error.contains("at most 256 tokens"), "{error}");
+    }
+}

@@ -1,0 +1,256 @@
+//! The authenticated client on whose behalf an operation runs.
+
+use std::future::pending;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use vatra_api_types::routes::Operation;
+use vatra_api_types::{Problem, Role, ServiceError, ServiceErrorKind};
+use vatra_config::{HELPER_TOKEN_NAME, SSO_PREFIX};
+use vatra_protocol::MemberCode;
+use vatra_schema::enums::Tlp;
+
+/// Actor of the requests that have no valid token.
+pub const ANONYMOUS: &str = "anonymous";
+/// Prefix of the name under which a source acts.
+const SOURCE_PREFIX: &str = "source ";
+/// Prefix of the name under which a sink acts.
+const SINK_PREFIX: &str = "sink ";
+
+/// The identity and permissions of a token, a person, a source or a sink.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    name: Arc<str>,
+    role: Role,
+    clearance: Tlp,
+    restrictions: Restrictions,
+    is_session: bool,
+    /// Channel that closes when the token is removed or changed.
+    token: Option<watch::Receiver<()>>,
+    address: Option<IpAddr>,
+}
+
+/// Limits of a token beyond its role and clearance.
+#[derive(Clone, Debug, Default)]
+pub struct Restrictions {
+    /// Members to which the client may address records. `None` means all.
+    pub may_address: Option<Arc<[MemberCode]>>,
+    /// Whether TAXII and the feeds serve exercises to the client instead of real data.
+    pub is_for_exercises: bool,
+    /// The only operations that the client may call. `None` means all that its role allows.
+    pub operations: Option<&'static [Operation]>,
+}
+
+impl Caller {
+    /// Creates an identity with the permissions of a client. [`Caller::with_credential`] ties it to a token or session.
+    #[must_use]
+    pub fn new(name: &str, role: Role, clearance: Tlp) -> Caller {
+        Caller {
+            name: name.into(),
+            role,
+            clearance,
+            restrictions: Restrictions::default(),
+            is_session: false,
+            token: None,
+            address: None,
+        }
+    }
+
+    /// Creates an identity that may read and do everything, for the node's own decisions.
+    ///
+    /// Nothing that it reads may reach a client, unless that client's own permissions are checked first.
+    pub fn unrestricted(name: &str) -> Caller {
+        Caller::new(name, Role::Admin, Tlp::Red)
+    }
+
+    /// Creates the identity under which the node imports the items of the source `name`.
+    pub fn of_source(name: &str, clearance: Tlp) -> Caller {
+        Caller::new(
+            &format!("{SOURCE_PREFIX}{name}"),
+            Role::Contributor,
+            clearance,
+        )
+    }
+
+    /// Creates the identity under which the node reads records for the sink `name`.
+    pub fn of_sink(name: &str, clearance: Tlp) -> Caller {
+        Caller::new(&format!("{SINK_PREFIX}{name}"), Role::Subscriber, clearance)
+    }
+
+    /// Ties the identity to a token or session. The sender of `lifetime` must be dropped when that ends or changes.
+    #[must_use]
+    pub fn with_credential(
+        self,
+        restrictions: Restrictions,
+        is_session: bool,
+        lifetime: watch::Receiver<()>,
+    ) -> Caller {
+        Caller {
+            restrictions,
+            is_session,
+            token: Some(lifetime),
+            ..self
+        }
+    }
+
+    /// Sets the address from which the client connected.
+    #[must_use]
+    pub fn connected_from(self, address: Option<IpAddr>) -> Caller {
+        Caller { address, ..self }
+    }
+
+    /// Lowers the clearance to `clearance`. Never raises it.
+    #[must_use]
+    pub fn limited_to(self, clearance: Tlp) -> Caller {
+        Caller {
+            clearance: self.clearance.min(clearance),
+            ..self
+        }
+    }
+
+    /// Returns the token's configured name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the token's name if `stated`, a name that the client has supplied, is another one.
+    pub fn credential_behind(&self, stated: &str) -> Option<String> {
+        (stated != self.name()).then(|| self.name().to_owned())
+    }
+
+    /// Returns a shared copy of the token's name.
+    #[must_use]
+    pub fn shared_name(&self) -> Arc<str> {
+        Arc::clone(&self.name)
+    }
+
+    /// Returns the client's name as an actor in the audit log.
+    #[must_use]
+    pub fn actor(&self) -> String {
+        let name = self.name();
+        let is_connector = name.starts_with(SOURCE_PREFIX) || name.starts_with(SINK_PREFIX);
+
+        if name.is_empty() {
+            ANONYMOUS.to_owned()
+        } else if is_connector && self.token.is_none() {
+            name.to_owned()
+        } else if name.starts_with(SSO_PREFIX) {
+            format!("user {name}")
+        } else {
+            format!("token {name}")
+        }
+    }
+
+    /// Returns the address from which the client connected, or `None` outside a request.
+    #[must_use]
+    pub fn address(&self) -> Option<IpAddr> {
+        self.address
+    }
+
+    /// Returns the client's role.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    /// Returns the most restrictive TLP label that the client may read.
+    #[must_use]
+    pub fn clearance(&self) -> Tlp {
+        self.clearance
+    }
+
+    /// Returns whether the client may read or write what is labelled `label`.
+    #[must_use]
+    pub fn is_cleared_for(&self, label: Tlp) -> bool {
+        label <= self.clearance
+    }
+
+    /// Returns the members to which the client may address records, or `None` if unrestricted.
+    #[must_use]
+    pub fn may_address(&self) -> Option<&[MemberCode]> {
+        self.restrictions.may_address.as_deref()
+    }
+
+    /// Returns whether TAXII and the feeds serve exercises to the client instead of real data.
+    #[must_use]
+    pub fn is_for_exercises(&self) -> bool {
+        self.restrictions.is_for_exercises
+    }
+
+    /// Returns whether the client has presented a session instead of a token.
+    #[must_use]
+    pub fn is_session(&self) -> bool {
+        self.is_session
+    }
+
+    /// Checks the client's role.
+    ///
+    /// # Errors
+    /// Fails with 403 if the role is lower than `required`.
+    pub fn check_role(&self, required: Role) -> Result<(), Problem> {
+        if self.role >= required {
+            return Ok(());
+        }
+        Err(Problem::forbidden(format!(
+            "this operation requires the {required} role, but token {:?} has the {} role",
+            self.name, self.role
+        )))
+    }
+
+    /// Checks that the client may call `operation`.
+    ///
+    /// # Errors
+    /// Fails with 403 if the token is restricted to other operations.
+    pub fn check_operation(&self, operation: Operation) -> Result<(), Problem> {
+        if self
+            .restrictions
+            .operations
+            .is_none_or(|allowed| allowed.contains(&operation))
+        {
+            return Ok(());
+        }
+
+        let detail = format!(
+            "no API token for this node: token {:?} is only for health checks and maintenance",
+            self.name
+        );
+        Err(Problem::forbidden(detail)
+            .with_remedy("set VATRA_TOKEN, or create a token with `vatra token add`"))
+    }
+
+    /// Checks that the client's token or session has not ended or changed since the request began.
+    ///
+    /// # Errors
+    /// Fails with `Revoked` if it has.
+    pub fn check_credential(&self) -> Result<(), ServiceError> {
+        match &self.token {
+            Some(token) if token.has_changed().is_err() => Err(revoked_error()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the client has proved access to the node's directory, by presenting the helper token.
+    #[must_use]
+    pub fn is_host(&self) -> bool {
+        self.name() == HELPER_TOKEN_NAME
+    }
+
+    /// Resolves when the client's token or session ends or changes, with the error for its open requests.
+    pub async fn revoked(self) -> ServiceError {
+        match self.token {
+            Some(mut token) => while token.changed().await.is_ok() {},
+            None => pending().await,
+        }
+
+        revoked_error()
+    }
+}
+
+fn revoked_error() -> ServiceError {
+    ServiceError::new(
+        ServiceErrorKind::Revoked,
+        "the token or session was revoked, changed or expired during the request",
+    )
+}

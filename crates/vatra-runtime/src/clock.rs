@@ -1,0 +1,58 @@
+//! The process's monotonic and wall clocks, converted to the core's time types.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use vatra_protocol::{MonoMs, WallMs};
+use vatra_replica::Now;
+
+/// Source of [`Now`] values. Monotonic time is measured from the clock's creation.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock {
+    start: Instant,
+}
+
+impl Clock {
+    pub(crate) fn start() -> Clock {
+        Clock {
+            start: Instant::now(),
+        }
+    }
+
+    /// Reads both clocks.
+    pub fn now(&self) -> Now {
+        Now {
+            mono: self.mono(Instant::now()),
+            wall: wall(),
+        }
+    }
+
+    /// Converts an `Instant` to the core's monotonic time.
+    pub(crate) fn mono(&self, at: Instant) -> MonoMs {
+        let ms = at.saturating_duration_since(self.start).as_millis();
+        MonoMs(u64::try_from(ms).unwrap_or(u64::MAX))
+    }
+
+    /// Converts the core's monotonic time to an `Instant` that is at most one day in the future.
+    pub(crate) fn instant(&self, at: MonoMs) -> Instant {
+        // The limit avoids overflow. The caller asks the core for a new deadline when this one passes.
+        let day = Duration::from_secs(86_400);
+        let now = Instant::now();
+        self.start
+            .checked_add(Duration::from_millis(at.0))
+            .map_or(now + day, |instant| instant.min(now + day))
+    }
+
+    /// Converts the core's monotonic time to wall-clock time, using the current offset between the two.
+    pub fn wall_of(&self, at: MonoMs) -> WallMs {
+        let now = self.now();
+        WallMs((now.wall.0 + at.0).saturating_sub(now.mono.0))
+    }
+}
+
+/// Returns the current wall-clock time. A time before the Unix epoch is clamped to the epoch.
+pub fn wall() -> WallMs {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}

@@ -1,0 +1,249 @@
+//! Integration tests with two nodes in one process. They use real links and stores but bypass the HTTP API.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use prometheus_client::registry::Registry;
+use tokio::sync::oneshot;
+use vatra_config::{NodeConfig, PeerDiscovery};
+use vatra_core::local::{CallOptions, LocalError, LocalOp, LocalResult};
+use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Tlp;
+
+use crate::threads::driver::DriverInput;
+use crate::threads::mailbox::{Urgency, Weight};
+use crate::threads::node_runtime::{NodeRuntime, start_mesh};
+
+mod corruption;
+mod revocation;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) async fn start(dir: &Path) -> NodeRuntime {
+    start_with(NodeConfig::load(dir).expect("lab node configuration loads")).await
+}
+
+async fn start_with(config: NodeConfig) -> NodeRuntime {
+    // The socket of a node that was stopped in this process stays bound until its connections have drained.
+    wait_until("the port is free", || {
+        std::net::UdpSocket::bind(config.mesh.listen).is_ok()
+    })
+    .await;
+
+    let (mesh, events) = start_mesh(&config).await.expect("transport starts");
+    NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default())
+        .expect("node starts")
+}
+
+/// Creates a temporary directory with a two-member lab, and installs the TLS crypto provider.
+pub(super) fn lab_directory() -> tempfile::TempDir {
+    // Another test may already have installed it.
+    #[expect(
+        deprecated,
+        reason = "ring is our only provider, although it has no post-quantum key exchange"
+    )]
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let dir = tempfile::tempdir().expect("temporary directory is created");
+    lab(dir.path());
+    dir
+}
+
+/// Creates a two-member lab on free ports.
+fn lab(dir: &Path) {
+    let free = |port: u16| {
+        std::net::UdpSocket::bind(("127.0.0.1", port)).is_ok()
+            && std::net::UdpSocket::bind(("127.0.0.1", port + 2)).is_ok()
+    };
+
+    // Tests that start together have consecutive process IDs, and each needs four ports.
+    let first =
+        20_000 + 4 * u16::try_from(std::process::id() % 5_000).expect("remainder is below 5,000");
+    let base_port = (first..60_000)
+        .step_by(4)
+        .find(|port| free(*port))
+        .expect("a free port exists");
+    vatra_config::testing::lab(
+        &dir.join("lab"),
+        &["UA", "LT"],
+        base_port,
+        PeerDiscovery::Charter,
+    );
+}
+
+pub(super) fn draft(title: &str) -> LocalOp {
+    let json = format!(
+        r#"{{"kind":"outage","title":"{title}","severity":"moderate","sectors":["energy"],"tlp":"green"}}"#
+    );
+    let draft = AlertDraft::from_json(json.as_bytes()).expect("draft is valid");
+    let class = draft.class();
+    let mut nonce = [0; 16];
+    let bytes = title.as_bytes();
+    nonce[..bytes.len().min(16)].copy_from_slice(&bytes[..bytes.len().min(16)]);
+
+    let create = draft
+        .into_create("UA".parse().expect("member code is valid"), nonce)
+        .expect("draft fits in one change");
+    LocalOp::Create {
+        create: Box::new(create),
+        parts: Vec::new(),
+        class,
+    }
+}
+
+pub(super) async fn call(node: &NodeRuntime, ops: Vec<LocalOp>) -> Vec<LocalResult> {
+    let (reply, response) = oneshot::channel();
+    assert!(node.shared.mailbox.post(
+        Urgency::Local,
+        Weight::SMALL,
+        DriverInput::Call {
+            ops,
+            options: CallOptions::with_clearance(Tlp::Red),
+            reply
+        }
+    ));
+
+    response.await.expect("driver responds")
+}
+
+pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition() {
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting until {description}"
+        );
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn flood_is_throttled_without_losing_entries() {
+    let dir = lab_directory();
+    let ua = start(&dir.path().join("lab/ua-1")).await;
+    let mut config =
+        NodeConfig::load(&dir.path().join("lab/lt-1")).expect("lab node configuration loads");
+    config.limits.origin_entries_per_second = 1;
+
+    let lt = start_with(config).await;
+    let state = |node: &NodeRuntime| *node.shared.state.borrow();
+    call(&ua, vec![draft("first")]).await;
+    wait_until("the nodes are linked", || state(&lt).alerts == 1).await;
+
+    let count = 150;
+    for number in 1..count {
+        call(&ua, vec![draft(&format!("flood {number}"))]).await;
+    }
+
+    wait_until("all alerts have replicated", || {
+        state(&lt).alerts == count && state(&lt).digest == state(&ua).digest
+    })
+    .await;
+    assert!(
+        lt.shared.metrics.throttled.get() > 0,
+        "the burst allowance is only 60 entries"
+    );
+
+    lt.stop().await;
+    ua.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_nodes_converge() {
+    let dir = lab_directory();
+
+    // Nodes with different storage engines must still converge.
+    let file = dir.path().join("lab/lt-1/node.toml");
+    let text = std::fs::read_to_string(&file).expect("lab node configuration is readable");
+    assert!(text.contains("engine = \"redb\""));
+    std::fs::write(
+        &file,
+        text.replace("engine = \"redb\"", "engine = \"sled\""),
+    )
+    .expect("configuration is writable");
+
+    let ua = start(&dir.path().join("lab/ua-1")).await;
+    let first = call(
+        &ua,
+        (0..300).map(|n| draft(&format!("before {n}"))).collect(),
+    )
+    .await;
+    assert!(
+        first
+            .iter()
+            .all(|result| result.as_ref().is_ok_and(|written| written.changed)),
+        "{first:?}"
+    );
+
+    let lt = start(&dir.path().join("lab/lt-1")).await;
+    let state = |node: &NodeRuntime| *node.shared.state.borrow();
+    wait_until("the backlog is caught up", || {
+        state(&lt).alerts == 300 && state(&lt).digest == state(&ua).digest
+    })
+    .await;
+    let again = call(&ua, vec![draft("before 7")]).await;
+    assert!(again[0].as_ref().is_ok_and(|written| !written.changed));
+
+    let record = again[0].as_ref().expect("checked above").record;
+    let response = vatra_schema::draft::ResponseDraft::from_json(
+        br#"{"assessment":"affected","note":"line 3 is down"}"#,
+    );
+    let respond = LocalOp::Respond {
+        record,
+        draft: Box::new(response.expect("response is valid")),
+    };
+    assert!(
+        call(&lt, vec![respond]).await[0]
+            .as_ref()
+            .is_ok_and(|written| written.changed)
+    );
+
+    call(&ua, vec![draft("after")]).await;
+    wait_until("changes have replicated in both directions", || {
+        state(&lt).alerts == 301 && state(&lt).digest == state(&ua).digest
+    })
+    .await;
+    ua.stop().await;
+
+    let digest = state(&lt).digest;
+    let ua = start(&dir.path().join("lab/ua-1")).await;
+    assert_eq!(
+        state(&ua).digest,
+        digest,
+        "the digest must survive a restart"
+    );
+
+    lt.stop().await;
+    ua.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fence_write_failure_makes_node_read_only_until_retry_succeeds() {
+    let dir = lab_directory();
+    let node_dir = dir.path().join("lab/ua-1");
+    let ua = start(&node_dir).await;
+    let fence = node_dir.join("fence");
+    std::fs::remove_file(&fence).expect("startup wrote a fence file");
+    std::fs::create_dir(&fence).expect("directory is created");
+
+    let rejected = call(&ua, vec![draft("without a fence")]).await;
+    assert!(
+        matches!(rejected[0], Err(LocalError::StoreReadOnly(_))),
+        "{rejected:?}"
+    );
+
+    let health = || {
+        ua.shared
+            .query(|core, _| core.health())
+            .expect("the driver runs")
+    };
+    assert_ne!(health().await, Ok(vatra_store::Health::Writable));
+
+    std::fs::remove_dir(&fence).expect("directory is empty");
+    let recovered = async { while health().await != Ok(vatra_store::Health::Writable) {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), recovered)
+        .await
+        .expect("the fence write is retried");
+    assert!(call(&ua, vec![draft("with a fence")]).await[0].is_ok());
+
+    ua.stop().await;
+}

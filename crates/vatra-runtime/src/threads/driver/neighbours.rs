@@ -1,0 +1,139 @@
+//! Peer management in the driver: admission, dial targets and temporary bans.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use vatra_protocol::NodeKey;
+use vatra_replica::Trust;
+use vatra_transport::LinkId;
+
+use super::{Driver, HOUSEKEEPING_INTERVAL};
+use crate::threads::address_book::AddressBook;
+use crate::threads::peer_policy::{Bans, PeerPolicy};
+use crate::threads::site::host::are_siblings;
+
+/// Time after startup during which a node in a large mesh relies on its neighbours to reach the other nodes, rather
+/// than dialling them.
+const STARTUP_PERIOD: Duration = Duration::from_secs(15);
+
+/// The driver's state for peer management.
+pub(super) struct Neighbours {
+    /// The current link to each connected node.
+    pub(super) links: BTreeMap<NodeKey, LinkId>,
+    pub(super) policy: PeerPolicy,
+    pub(super) bans: Bans,
+    pub(super) address_book: AddressBook,
+    /// Time of the last reachability check, and the nodes that were reachable when peers were last selected.
+    reachable: (Instant, BTreeSet<NodeKey>),
+    /// Start time of the process.
+    started_at: Instant,
+    /// Whether peers were last selected during the startup period.
+    selected_during_startup: bool,
+}
+
+impl Neighbours {
+    pub(super) fn new(policy: PeerPolicy, address_book: AddressBook) -> Neighbours {
+        let started_at = Instant::now();
+        let reachable = (Instant::now(), BTreeSet::new());
+        let links = BTreeMap::new();
+        let bans = Bans::default();
+        Neighbours {
+            links,
+            policy,
+            bans,
+            address_book,
+            reachable,
+            started_at,
+            selected_during_startup: true,
+        }
+    }
+}
+
+impl Driver {
+    /// Applies ban changes and periodically updates the peer selection. In a large mesh, nodes that are not reachable
+    /// through neighbours are dialled directly.
+    pub(super) fn update_neighbours(&mut self) {
+        let now = Instant::now();
+        if self.neighbours.bans.update(now) {
+            self.trust_changed();
+        }
+        if now.duration_since(self.neighbours.reachable.0) < HOUSEKEEPING_INTERVAL {
+            return;
+        }
+
+        self.neighbours.reachable.0 = now;
+        self.save_address_book(now);
+        self.announce_node_changes();
+
+        let mut awaiting = self.core.replica().nodes_awaiting_flash(self.clock.now());
+        awaiting.retain(|node| !self.neighbours.links.contains_key(node));
+        self.mesh.set_urgent(awaiting);
+
+        let has_settled = self.neighbours.selected_during_startup
+            && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
+        if has_settled || self.core.replica().reachable() != self.neighbours.reachable.1 {
+            let trust = self.shared.trust.read().clone();
+            self.choose_peers(&trust);
+        }
+    }
+
+    /// Publishes the core's current trust state to the other threads, and updates the transport's admission list and
+    /// peers.
+    pub(super) fn trust_changed(&mut self) {
+        let trust = Arc::new(self.core.replica().trust().clone());
+        *self.shared.trust.write() = trust.clone();
+        self.shared.drills.refresh();
+
+        let banned = self.neighbours.bans.active();
+        self.mesh.set_admission(
+            self.neighbours
+                .policy
+                .admission(&trust, self.mesh.node(), banned),
+        );
+        self.choose_peers(&trust);
+    }
+
+    /// Updates the set of peers that the transport dials.
+    fn choose_peers(&mut self, trust: &Trust) {
+        let replica = self.core.replica();
+        let reachable = replica.reachable();
+        let neighbours = &mut self.neighbours;
+        let own = self.mesh.node();
+        let own_addresses = self.mesh.interface_addresses();
+        let announced = replica
+            .addresses(|node| are_siblings(trust, &own, node))
+            .map(|(node, mut addresses)| {
+                // Hosts share the addresses of their container bridges.
+                addresses.retain(|address| !own_addresses.contains(address));
+                (node, addresses)
+            });
+        neighbours.address_book.learn(trust, announced);
+        neighbours.selected_during_startup = neighbours.started_at.elapsed() < STARTUP_PERIOD;
+
+        let addresses = neighbours.address_book.iter();
+        let is_starting = neighbours.selected_during_startup;
+        self.mesh.set_peers(neighbours.policy.peers(
+            trust,
+            own,
+            addresses,
+            &reachable,
+            is_starting,
+        ));
+        neighbours.reachable = (Instant::now(), reachable);
+    }
+
+    pub(super) fn save_address_book(&mut self, now: Instant) {
+        if !self.core.is_writable() {
+            return;
+        }
+
+        let address_book = &mut self.neighbours.address_book;
+        address_book.set_names(self.mesh.resolved_names());
+        if let Some(commit) = address_book.take_pending_commit(now)
+            && let Err(error) = self.core.commit_rows(&commit)
+        {
+            tracing::warn!(%error, "failed to save peer addresses; peers will announce them again");
+        }
+    }
+}

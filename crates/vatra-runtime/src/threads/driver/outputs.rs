@@ -1,0 +1,369 @@
+//! Execution of the core's outputs: control messages, pushes, replies, audit events and log messages.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use vatra_core::local::{CallOptions, LocalOp};
+use vatra_core::{CoreInput, Output, Request};
+use vatra_projection::incarnations;
+use vatra_protocol::erasure::Statement;
+use vatra_protocol::wire::{Message, REJECT_REASON_BYTES_MAX};
+use vatra_protocol::{CheckedEntry, Class, NodeKey};
+use vatra_replica::{Batch, Event, Input};
+use vatra_schema::draft::ResponseDraft;
+use vatra_schema::enums::Tlp;
+use vatra_stream::{EventType, StoredEvent};
+use vatra_transport::{Lane, SendError};
+
+use super::{Driver, DriverInput, ROUND_CHANGES_MAX, Urgency, Weight};
+use crate::audit::AuditEvent;
+use crate::clock::wall;
+use crate::threads::egress::frames_of;
+use crate::threads::links::{Disconnect, Sender, encode};
+use crate::threads::names::name_of;
+use crate::threads::trace;
+
+/// Duration of the ban that forces a peer's link to reconnect.
+const RECONNECT_BAN: Duration = Duration::from_millis(500);
+/// Duration of the ban for an incompatible peer, such as one from another federation or with an unsupported version.
+const INCOMPATIBLE_BAN: Duration = Duration::from_secs(30);
+/// Time for which a link stays open so that the peer can receive the rejection reason.
+const CLOSE_GRACE: Duration = Duration::from_millis(500);
+
+/// Maximum number of exercise alerts per commit whose arrival is confirmed.
+const ARRIVALS_MAX: usize = 128;
+/// Number of such confirmations that one round writes.
+const ARRIVALS_PER_ROUND: usize = 8;
+
+impl Driver {
+    /// Carries out a round's outputs. Replies go first, then pushes in order of urgency, and subscribers are woken
+    /// last.
+    pub(super) fn handle_outputs(&mut self, mut outputs: Vec<Output>) {
+        // The sort is stable and `None` sorts first, so all other outputs keep their order.
+        outputs.sort_by_key(|output| match output {
+            Output::Push { class, .. } => Some(*class),
+            _ => None,
+        });
+
+        let before = self.published_to;
+        for output in outputs {
+            self.handle_output(output);
+        }
+
+        // Include trailing rows that are not events, such as the parts of a large alert. Subscribers advance over them,
+        // and a cursor beyond the announced end would be rejected.
+        self.published_to = self.published_to.max(self.core.last_position());
+        if self.published_to != before {
+            self.shared.durable.send_replace(self.published_to);
+        }
+    }
+
+    fn handle_output(&mut self, output: Output) {
+        match output {
+            Output::Stored(batch) => {
+                trace::committed(&self.shared.views.origins, &batch.entries);
+                self.audit_statements(&batch);
+            }
+            Output::Readers(update) => {
+                self.confirm_injects(&update.events);
+                self.published_to = self
+                    .shared
+                    .publish_update(update, wall())
+                    .unwrap_or(self.published_to);
+
+                // A client may open a stream as soon as it has its reply, and must not be told that it has caught up
+                // before its own write. Returning `false` leaves the wake-up of subscribers until the end of the round.
+                self.shared.durable.send_if_modified(|durable| {
+                    *durable = self.published_to;
+                    false
+                });
+            }
+            Output::Send { peer, message } => self.send(peer, &message),
+            Output::Push {
+                peers,
+                class,
+                entries,
+            } => self.push(&peers, class, &entries),
+            Output::Serve { peer, request } => {
+                let number = match &request {
+                    Request::Range(want) => want.request,
+                    Request::Strays { request, .. } => *request,
+                };
+
+                // The peer's request queue is full. `more` tells it to repeat the request later.
+                if !self.shared.serve_queue.push(peer, request) {
+                    self.shared.metrics.shed.inc();
+                    self.send(
+                        peer,
+                        &Message::Done {
+                            request: number,
+                            more: true,
+                        },
+                    );
+                }
+            }
+            Output::Close { peer, reason } => {
+                self.shared.metrics.core.count_rejection(&reason);
+                tracing::warn!(peer = %self.display_name(&peer), %reason, "rejected peer; closing link");
+                let truncated = reason
+                    .to_string()
+                    .chars()
+                    .take(REJECT_REASON_BYTES_MAX / 4)
+                    .collect();
+                self.send(peer, &Message::Rejected { reason: truncated });
+
+                let close_at = Instant::now() + CLOSE_GRACE;
+                self.neighbours
+                    .bans
+                    .add(peer, close_at, close_at + INCOMPATIBLE_BAN);
+            }
+            Output::TrustChanged => self.trust_changed(),
+            Output::Event(event) => self.report_event(event),
+            // The requester may have disconnected. Its operation has taken effect regardless.
+            Output::CallCompleted { call, results } => {
+                let _ = self.callers.remove(&call).map(|reply| reply.send(results));
+            }
+            Output::Imported { import, result } => {
+                let _ = self
+                    .importers
+                    .remove(&import)
+                    .map(|reply| reply.send(result));
+            }
+        }
+    }
+
+    fn audit_statements(&self, batch: &Batch) {
+        for entry in batch
+            .entries
+            .iter()
+            .filter(|entry| batch.removals.is_some() && entry.header().key.is_none())
+        {
+            let Some(origin) = self.shared.views.origins.get(&entry.header().log) else {
+                continue;
+            };
+
+            for statement in entry
+                .entry()
+                .changes
+                .iter()
+                .filter_map(|slot| Statement::decode(slot.bytes()?))
+            {
+                let (action, subjects) = match statement {
+                    Statement::Erase { changes, .. } => (
+                        "applyErasure",
+                        changes
+                            .iter()
+                            .take(1)
+                            .map(|(change, record)| {
+                                self.shared
+                                    .views
+                                    .origins
+                                    .masked_record(change, *record)
+                                    .to_string()
+                            })
+                            .collect(),
+                    ),
+                    Statement::Checkpoint { .. } => ("applyCheckpoint", Vec::new()),
+                    Statement::DeleteNow { .. } => ("applyImmediateDeletion", Vec::new()),
+                    Statement::Expedite { .. } => continue,
+                };
+                self.shared.audit.record(AuditEvent::done(
+                    format!("member {}", origin.member),
+                    action,
+                    subjects,
+                ));
+            }
+        }
+    }
+
+    /// Publishes the arrival time of new exercise alerts to the exercise's members, for the exercise report.
+    fn confirm_injects(&self, events: &[StoredEvent]) {
+        let is_inject = |event: &&StoredEvent| {
+            event.event_type == EventType::AlertCreated
+                && event.summary.is_some_and(|summary| {
+                    summary.is_exercise
+                        && !summary.is_probe()
+                        && !summary.is_expired
+                        && summary.owner != self.core.member()
+                })
+        };
+        for event in events.iter().filter(is_inject).take(ARRIVALS_MAX) {
+            let draft = Box::new(ResponseDraft {
+                received_at: Some(event.received_at),
+                ..ResponseDraft::default()
+            });
+            let call = DriverInput::Call {
+                ops: vec![LocalOp::Respond {
+                    record: event.record,
+                    draft,
+                }],
+                options: CallOptions::with_clearance(Tlp::Red),
+                reply: oneshot::channel().0,
+            };
+
+            // If the node is overloaded, the report has no arrival time for this alert.
+            let _ = self.shared.mailbox.try_post(
+                Urgency::Bulk,
+                Weight {
+                    changes: ROUND_CHANGES_MAX / ARRIVALS_PER_ROUND,
+                    ..Weight::SMALL
+                },
+                call,
+            );
+        }
+    }
+
+    fn send(&mut self, peer: NodeKey, message: &Message) {
+        let frame = encode(&mut self.packer, message);
+        match self.mesh.send(peer, Lane::Control, frame) {
+            Ok(()) | Err(SendError::NoLink) => {}
+            // Reconnecting would only send the same oversized message again.
+            Err(error @ SendError::TooLarge { .. }) => {
+                self.shared.metrics.unsent.inc();
+                tracing::error!(peer = %self.display_name(&peer), %error, "dropped oversized control message");
+            }
+            Err(error) => {
+                // A lost hello or frontier is never retransmitted on the same link, but a new link sends both again.
+                tracing::warn!(peer = %self.display_name(&peer), %error, "failed to queue control message; reconnecting link");
+                let now = Instant::now();
+                self.neighbours.bans.add(peer, now, now + RECONNECT_BAN);
+            }
+        }
+    }
+
+    /// Pushes new entries to peers. Entries that do not fit in a peer's queue are dropped and delivered by catch-up.
+    fn push(&mut self, peers: &[NodeKey], class: Class, entries: &[Arc<CheckedEntry>]) {
+        let shared = self.shared.clone();
+        for frame in frames_of(entries) {
+            let frame = Vec::from_iter(
+                frame
+                    .iter()
+                    .map(|entry| (entry.entry(), entry.compressed_changes())),
+            );
+
+            let mut last = None;
+            for peer in peers {
+                let _link = trace::link_span(&shared.trust, peer, Lane::from(class)).entered();
+                let mesh = &self.mesh;
+                let origins = &*shared.views.origins;
+                let sender = &mut Sender {
+                    mesh,
+                    packer: &mut self.packer,
+                    origins,
+                    compress_harder: false,
+                };
+
+                match shared.links.send_entries(
+                    sender,
+                    *peer,
+                    Lane::from(class),
+                    None,
+                    &frame,
+                    &mut last,
+                ) {
+                    Ok(()) => drop(shared.metrics.pushed.inc_by(frame.len() as u64)),
+                    Err(SendError::NoLink) => {}
+                    Err(error) => {
+                        shared.metrics.shed.inc();
+                        tracing::debug!(peer = %self.display_name(peer), %error, "dropped push; catch-up will deliver it");
+                        self.late_inputs
+                            .push(CoreInput::Replica(Input::Shed { peer: *peer }));
+                    }
+                }
+            }
+        }
+    }
+
+    fn report_event(&self, event: Event) {
+        match event {
+            Event::Joined { peer } => {
+                tracing::info!(peer = %self.display_name(&peer), "peer connected")
+            }
+            Event::RejectedByPeer { peer, reason } => {
+                let reason = format!("it rejected this node: {reason}");
+                tracing::warn!(peer = %self.display_name(&peer), reason, "peer rejected this node and is closing the link");
+                self.shared
+                    .links
+                    .record_rejected_by(peer, Disconnect { at: wall(), reason });
+            }
+            Event::Rejected { peer, reject } => {
+                self.shared.metrics.core.count_rejection(&reject);
+                let peer = peer.map(|peer| self.display_name(&peer));
+                tracing::warn!(peer, %reject, "rejected data from peer");
+            }
+            Event::InvalidStatement { log, seq, reason } => {
+                self.shared.metrics.count_invalid_statement(reason);
+                let signer = self
+                    .shared
+                    .views
+                    .origins
+                    .get(&log)
+                    .map(|origin| self.display_name(&origin.node));
+                tracing::warn!(%log, seq = seq.0, signer, %reason, "rejected statement");
+            }
+            Event::Forked { log, seq } => {
+                self.shared.metrics.forks.inc();
+                let origin_name = self
+                    .shared
+                    .views
+                    .origins
+                    .get(&log)
+                    .map(|origin| self.display_name(&origin.node));
+                tracing::error!(%log, seq, origin_name, "log is forked: its origin or a copy of it signed conflicting entries");
+            }
+            Event::Corrupt { log, seq } => {
+                self.shared.metrics.corrupt.inc();
+                tracing::warn!(%log, seq = seq.0, "stored entry is corrupt; fetching it from peers");
+            }
+            Event::Repaired { log, seq } => {
+                self.shared.metrics.repaired.inc();
+                tracing::info!(%log, seq = seq.0, "repaired corrupt entry");
+            }
+            Event::ForkCheckDropped { log } => {
+                self.shared.metrics.fork_checks_dropped.inc();
+                tracing::debug!(%log, "skipped fork check; too many are pending");
+            }
+            Event::NewIncarnation {
+                incarnation,
+                reason,
+            } => {
+                tracing::warn!(
+                    incarnation = incarnations::format_incarnation(incarnation),
+                    reason = incarnations::describe_reason(reason),
+                    "opened new incarnation; missing entries of the previous one will be fetched from peers"
+                );
+                if reason == vatra_replica::IncarnationReason::StaleStore {
+                    crate::threads::site::on_rollback(&self.shared);
+                }
+            }
+            Event::CharterInstalled { epoch } => {
+                tracing::info!(epoch, "applied charter update");
+                self.shared.charter_changed.notify_one();
+
+                let charter = self.core.replica().trust().charter();
+                let state = format!(
+                    "epoch {epoch} with {} revoked keys, state {}",
+                    charter.revocations().len(),
+                    hex::encode(charter.short_state_hash())
+                );
+                self.shared.audit.record(AuditEvent::done(
+                    "node".into(),
+                    "applyCharter",
+                    vec![state],
+                ));
+            }
+            Event::ClockSkew { peer, ahead_ms } => {
+                tracing::warn!(peer = %self.display_name(&peer), ahead_ms, "peer clock is skewed");
+            }
+            Event::FileImported { new, duplicates } => {
+                tracing::debug!(new, duplicates, "imported bundle entries")
+            }
+            Event::CaughtUp { log, height } => tracing::debug!(%log, height, "caught up"),
+        }
+    }
+
+    fn display_name(&self, node: &NodeKey) -> String {
+        name_of(self.core.replica().trust(), node)
+    }
+}

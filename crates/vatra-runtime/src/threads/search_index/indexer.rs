@@ -1,0 +1,454 @@
+//! The thread that keeps the search index consistent with the listing.
+//!
+//! New changes are found by following the stream. At startup, and after records have been removed, every document is
+//! compared with its list row instead. That also makes the index valid after the store was restored or rebuilt.
+//!
+//! Sealed alerts have a separate index in memory, which is built at every start.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use parking_lot::MutexGuard;
+use vatra_projection::listing::ListRow;
+use vatra_protocol::Position;
+use vatra_schema::RecordKind;
+use vatra_schema::view::View;
+use vatra_search::{Index, IndexError};
+use vatra_store::PAGE_ROWS_MAX;
+
+use super::State;
+use crate::disk::RESERVED_BYTES;
+use crate::threads::driver::DriverHandle;
+
+/// Interval at which the backlog is checked while no search is waiting.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between attempts after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which the checksums of the index files are verified.
+const VERIFY_INTERVAL: Duration = Duration::from_secs(3600);
+/// Number of stream rows that are left to accumulate while more keep arriving. A commit costs as much as many
+/// documents, and an alert that changes several times in a batch is indexed once.
+const COMMIT_ROWS_MIN: u64 = 1_000;
+
+/// Number of stream rows after which a commit is made, so that searches benefit from a partial catch-up.
+const COMMIT_ROWS_MAX: usize = 25_000;
+/// Size of the uncommitted documents at which a commit is made, in bytes. This bounds the writer's queue.
+const COMMIT_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of the index of sealed alerts, in bytes.
+const SEALED_BYTES_MAX: usize = 1 << 30;
+/// Number of alerts that are read from one snapshot of the store, and between two pauses.
+const BATCH_ALERTS: usize = 128;
+/// Number of list rows that are examined while the listing is locked.
+const ROWS_PER_LOCK: usize = 16_384;
+/// Rate of new stream rows per second above which the node is importing or catching up.
+const BUSY_ROWS_PER_SECOND: f64 = 500.0;
+/// Pause after a batch while the node is busy, and after a purge, as a multiple of its duration.
+const PAUSE_FACTOR: u32 = 40;
+/// Maximum time for which indexing does not start while changes keep arriving.
+const DEFERRAL_MAX: Duration = Duration::from_secs(60);
+/// Maximum duration of one pause.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The state of the indexing thread.
+pub(crate) struct Indexer {
+    shared: Arc<DriverHandle>,
+    /// The index directory, or `None` if the store is in memory too.
+    path: Option<PathBuf>,
+    /// The time and the end of the stream at the last check of the node's load.
+    load_sample: (Instant, Position),
+}
+
+/// The open indexes and their progress.
+struct Indexes {
+    /// The index of unsealed alerts, and that of sealed alerts.
+    both: [Index; 2],
+    /// The position up to which the stream has been read.
+    read_to: Position,
+    /// An upper bound of the keys in either index.
+    key_max: u64,
+    /// The earliest time for the next background reconciliation. Purges are not rate-limited.
+    reconcile_after: Instant,
+    verified_at: Instant,
+    /// Whether a sealed alert has been left out for lack of memory.
+    is_full: bool,
+}
+
+impl Indexer {
+    pub(crate) fn new(shared: Arc<DriverHandle>, path: Option<PathBuf>) -> Indexer {
+        let load_sample = (Instant::now(), *shared.durable.borrow());
+        Indexer {
+            shared,
+            path,
+            load_sample,
+        }
+    }
+
+    /// Maintains the index until it is closed. No failure of the index stops the node.
+    pub(crate) fn run(mut self) {
+        let shared = self.shared.clone();
+        let mut indexes = None;
+        let mut failures = 0;
+        let search = &shared.search;
+        while !search.state.lock().is_closed {
+            let purges = search.state.lock().purges_requested;
+            let Err(error) = self.step(&mut indexes, purges) else {
+                failures = 0;
+                continue;
+            };
+
+            failures += 1;
+            let problem = format!("{error:#}");
+            indexes = None;
+            search.update(|state| {
+                state.searchers = None;
+                state.indexed_to = None;
+                state.is_corrupt = false;
+            });
+
+            // If it was the store that failed, keep the files unless they must be purged.
+            let must_delete =
+                error.is::<IndexError>() || purges > search.state.lock().purges_attempted;
+            let is_deleted = must_delete
+                && self
+                    .path
+                    .as_deref()
+                    .is_none_or(|path| Index::delete(path).is_ok());
+            search.state.lock().has_stale_files = !is_deleted;
+            if failures <= 2 {
+                tracing::warn!(error = problem, "search index is unusable; rebuilding it");
+            }
+
+            if failures > 1 {
+                search.update(|state| {
+                    state.problem = Some(problem);
+                    state.purges_attempted = purges;
+                });
+                search.changed.wait_while_for(
+                    &mut search.state.lock(),
+                    |state| !state.is_closed,
+                    RETRY_INTERVAL,
+                );
+            }
+        }
+    }
+
+    /// Does the next piece of work, and then waits if there is no more. `purges` is the number of purge requests.
+    fn step(&mut self, open: &mut Option<Indexes>, purges: u64) -> anyhow::Result<()> {
+        let shared = self.shared.clone();
+        let search = &shared.search;
+        let indexes = match open {
+            Some(indexes) => indexes,
+            None => open.insert(self.open()?),
+        };
+
+        let space = self.check_space();
+        let mut state = search.state.lock();
+        if state.is_corrupt {
+            return Err(IndexError::Corrupt.into());
+        }
+
+        // Keep serving what is indexed. A purge may proceed, because it frees space or deletes the index.
+        let has_work = state.indexed_to < Some(*shared.durable.borrow());
+        if has_work
+            && purges == state.purges_attempted
+            && let Err(error) = space
+        {
+            state.problem = Some(error.to_string());
+            search.changed.notify_all();
+            search
+                .changed
+                .wait_while_for(&mut state, |state| !state.is_closed, POLL_INTERVAL);
+            return Ok(());
+        }
+
+        let must_reconcile = state.indexed_to.is_none()
+            || purges > state.purges_attempted
+            || (state.is_stale && indexes.reconcile_after <= Instant::now());
+        state.is_stale &= !must_reconcile;
+        let reloads = state.reloads;
+        drop(state);
+
+        let end = *shared.durable.borrow();
+        if must_reconcile {
+            self.reconcile(indexes, end)?;
+        } else {
+            self.follow(indexes, end)?;
+        }
+        if indexes.verified_at.elapsed() > VERIFY_INTERVAL {
+            indexes.verified_at = Instant::now();
+            indexes.both[0].verify()?;
+        }
+        self.commit(indexes)?;
+
+        let mut state = search.state.lock();
+        // After a reload or a failed search in the meantime, the next step must start again.
+        let is_current = state.reloads == reloads && !state.is_corrupt;
+        state.indexed_to = is_current.then_some(indexes.read_to);
+        state.purges_attempted = purges;
+        state.has_stale_files = false;
+        state.problem = indexes
+            .is_full
+            .then(|| format!("sealed alerts exceed its limit of {SEALED_BYTES_MAX} bytes"));
+
+        let backlog = shared.durable.borrow().0.saturating_sub(indexes.read_to.0);
+        shared.metrics.search_backlog.set(backlog.cast_signed());
+        search.changed.notify_all();
+
+        if indexes.read_to >= end {
+            wait_for_work(&shared, &mut state, indexes.read_to);
+        }
+
+        Ok(())
+    }
+
+    fn open(&self) -> Result<Indexes, IndexError> {
+        let both = [
+            self.path
+                .as_deref()
+                .map_or_else(Index::in_memory, Index::open)?,
+            Index::in_memory()?,
+        ];
+        let reconcile_after = Instant::now();
+        let verified_at = Instant::now();
+        Ok(Indexes {
+            both,
+            read_to: Position(0),
+            key_max: 0,
+            reconcile_after,
+            verified_at,
+            is_full: false,
+        })
+    }
+
+    /// Fails if the disk is nearly full, because the remaining space is for alerts.
+    fn check_space(&self) -> anyhow::Result<()> {
+        let Some(Ok(disk)) = self.path.as_deref().map(rustix::fs::statvfs) else {
+            return Ok(());
+        };
+
+        let [free, total] =
+            [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        let reserved = RESERVED_BYTES.min(total / 8);
+        anyhow::ensure!(
+            free >= reserved,
+            "only {free} bytes are free, and {reserved} are reserved for the store"
+        );
+        Ok(())
+    }
+
+    fn commit(&self, indexes: &mut Indexes) -> Result<(), IndexError> {
+        indexes.both.iter_mut().try_for_each(Index::commit)?;
+        let searchers = indexes.both.each_ref().map(Index::searcher);
+        self.shared.search.state.lock().searchers = Some(searchers);
+        Ok(())
+    }
+
+    /// Indexes the alerts that have stream rows up to `end`, or the first [`COMMIT_ROWS_MAX`] of those rows.
+    fn follow(&mut self, indexes: &mut Indexes, end: Position) -> anyhow::Result<()> {
+        let shared = self.shared.clone();
+        let mut keys = BTreeSet::new();
+        let mut read_to = indexes.read_to;
+        while read_to < end && read_to.0 - indexes.read_to.0 < COMMIT_ROWS_MAX as u64 {
+            let page = shared
+                .views
+                .reader
+                .snapshot()?
+                .stream_after(read_to, PAGE_ROWS_MAX)?;
+            let listing = shared.listing.read();
+            let records = page
+                .rows
+                .iter()
+                .map(|row| shared.views.origins.unmasked(*row).record);
+            keys.extend(records.filter_map(|record| Some(listing.get(record)?.created.0)));
+            read_to = match page.last {
+                Some(last) if page.has_more => last.min(end),
+                _ => end,
+            };
+        }
+
+        self.index(indexes, &Vec::from_iter(keys))?;
+        indexes.read_to = read_to;
+        Ok(())
+    }
+
+    /// Purges the documents that differ from their list rows, and indexes the alerts that then have no document.
+    fn reconcile(&mut self, indexes: &mut Indexes, end: Position) -> anyhow::Result<()> {
+        let shared = self.shared.clone();
+        let started = Instant::now();
+        let mut current = Vec::new();
+        for index in &mut indexes.both {
+            let mut documents = Vec::new();
+            index
+                .searcher()
+                .for_each_document(|key, version| documents.push((key, version)))?;
+
+            for chunk in documents.chunks(ROWS_PER_LOCK) {
+                let listing = shared.listing.read();
+                let is_current = |(key, version): &&(u64, u32)| {
+                    listing
+                        .created_at(Position(*key))
+                        .is_some_and(|row| version_of(row) == *version)
+                };
+                let (kept, outdated): (Vec<&(u64, u32)>, Vec<_>) =
+                    chunk.iter().partition(is_current);
+                drop(listing);
+                current.extend(kept.into_iter().map(|(key, _)| *key));
+                for (key, _) in outdated {
+                    index.remove(*key)?;
+                }
+            }
+
+            index.purge()?;
+        }
+
+        current.sort_unstable();
+        indexes.reconcile_after = Instant::now() + started.elapsed() * PAUSE_FACTOR;
+        indexes.key_max = current.last().copied().unwrap_or(0);
+        indexes.is_full = false;
+
+        let mut missing = Vec::new();
+        let mut after = Some(Position(0));
+        while let Some(from) = after.take() {
+            for row in shared.listing.read().all_after(from).take(ROWS_PER_LOCK) {
+                after = Some(row.created);
+                let is_alert = !row.is_hidden && row.summary.record_kind == RecordKind::Alert;
+                if is_alert && current.binary_search(&row.created.0).is_err() {
+                    missing.push(row.created.0);
+                }
+            }
+        }
+
+        drop(current);
+        if !missing.is_empty() {
+            // Until they are added, the new searchers lack alerts that the previous ones had.
+            shared.search.state.lock().indexed_to = None;
+        }
+
+        self.commit(indexes)?;
+        self.index(indexes, &missing)?;
+        indexes.read_to = end;
+        Ok(())
+    }
+
+    /// Adds or replaces the documents of the alerts with these keys, which are in ascending order.
+    fn index(&mut self, indexes: &mut Indexes, keys: &[u64]) -> anyhow::Result<()> {
+        let shared = self.shared.clone();
+        for batch in keys.chunks(BATCH_ALERTS) {
+            self.check_space()?;
+            let started = Instant::now();
+
+            // Read the rows before taking the snapshot, so that no document is older than its version.
+            let listing = shared.listing.read();
+            let rows = Vec::from_iter(
+                batch
+                    .iter()
+                    .filter_map(|key| listing.created_at(Position(*key)).copied()),
+            );
+            drop(listing);
+
+            let snapshot = shared.views.reader.snapshot()?;
+            for row in rows
+                .iter()
+                .filter(|row| row.summary.record_kind == RecordKind::Alert)
+            {
+                let view = match shared.views.whole_view(&snapshot, row.record) {
+                    Err(error) if error.is_io() => {
+                        Err(error).context("failed to read the store")?
+                    }
+                    // A corrupt record gets a new stream row once it is repaired.
+                    view => view.ok().flatten(),
+                };
+
+                let index = &mut indexes.both[usize::from(row.summary.is_sealed)];
+                if row.created.0 <= indexes.key_max {
+                    index.remove(row.created.0)?;
+                }
+
+                indexes.key_max = indexes.key_max.max(row.created.0);
+                if row.summary.is_sealed && index.memory_bytes() > SEALED_BYTES_MAX {
+                    indexes.is_full = true;
+                } else if let Some(View::Alert(alert)) = view {
+                    index.add(row.created.0, version_of(row), &alert)?;
+                }
+
+                if index.uncommitted_bytes() > COMMIT_BYTES_MAX {
+                    self.commit(indexes)?;
+                }
+            }
+
+            drop(snapshot);
+            if batch.len() == BATCH_ALERTS && !self.yield_to_ingestion(started.elapsed()) {
+                break;
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Throttles indexing during an import or catch-up, unless urgent work is pending. Returns `false` once closed.
+    fn yield_to_ingestion(&mut self, worked: Duration) -> bool {
+        let search = &self.shared.search;
+        let now = Instant::now();
+        let end = *self.shared.durable.borrow();
+        let (since, from) = self.load_sample;
+
+        // A large commit may take longer than one batch, so measure over at least a second.
+        let seconds = now.duration_since(since).as_secs_f64().max(1.0);
+        if seconds > 1.0 {
+            self.load_sample = (now, end);
+        }
+
+        let mut state = search.state.lock();
+        if (end.0 - from.0) as f64 > BUSY_ROWS_PER_SECOND * seconds {
+            search.changed.wait_while_for(
+                &mut state,
+                |state| !state.is_urgent(),
+                PAUSE_MAX.min(worked * PAUSE_FACTOR),
+            );
+        }
+
+        !state.is_closed
+    }
+}
+
+/// Waits until the next step is due. `read_to` is the position up to which the stream has been indexed.
+fn wait_for_work(shared: &DriverHandle, state: &mut MutexGuard<'_, State>, read_to: Position) {
+    let changed = &shared.search.changed;
+
+    // A search may ask for a commit that the driver has not announced yet, so always wait a moment.
+    changed.wait_for(state, Duration::from_millis(1));
+
+    // Leave the CPU and memory to an import or catch-up for as long as no search needs the index.
+    let is_idle = |state: &mut State| !state.is_urgent() && state.indexed_to.is_some();
+    let began = Instant::now();
+    let mut seen = *shared.durable.borrow();
+    while changed
+        .wait_while_for(state, is_idle, POLL_INTERVAL)
+        .timed_out()
+    {
+        let before = std::mem::replace(&mut seen, *shared.durable.borrow());
+        let new_rows = seen.0.saturating_sub(before.0);
+        let is_busy = new_rows as f64 > BUSY_ROWS_PER_SECOND * POLL_INTERVAL.as_secs_f64();
+        let backlog = seen.0.saturating_sub(read_to.0);
+        let is_due = new_rows == 0 || (!is_busy && backlog >= COMMIT_ROWS_MIN);
+        if is_due || state.is_stale || began.elapsed() >= DEFERRAL_MAX {
+            break;
+        }
+
+        shared.metrics.search_backlog.set(backlog.cast_signed());
+    }
+}
+
+/// Returns a hash that differs for every state of an alert, also between a store and its restored copy.
+fn version_of(row: &ListRow) -> u32 {
+    let state = [
+        &row.record.0[..],
+        &row.latest.0.to_le_bytes(),
+        &row.latest_at.0.to_le_bytes(),
+    ]
+    .concat();
+    xxhash_rust::xxh3::xxh3_64(&state) as u32
+}
