@@ -4,7 +4,7 @@
 # Usage: check.sh format|lints|docs|console|python|fix...
 source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
-console_dev=crates/vatra-console/console-dev
+console_dev=crates/service/vatra-console/console-dev
 console_bin=$tools/console/node_modules/.bin
 console_sources=(../console/js tests types.d.ts client.ts)
 python_bin=$tools/python/bin

@@ -107,7 +107,7 @@ install_syslog_ng() {
 
 install_console() {
   local directory=$tools/console
-  local project=crates/vatra-console/console-dev
+  local project=crates/service/vatra-console/console-dev
   if cmp -s "$project/package-lock.json" "$directory/installed"; then
     return
   fi

@@ -36,7 +36,7 @@ const ACTIONS: &[&str] = &["report-sightings", "patch", "isolate", "monitor"];
 
 /// Returns the directory that contains the licensed data extracts.
 pub fn extracts_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/vatra-formats/data")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/service/vatra-formats/data")
 }
 
 /// Source texts for generated alerts.

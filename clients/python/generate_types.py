@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
-DOCUMENT = HERE.parents[1] / "crates/vatra-api/openapi.json"
+DOCUMENT = HERE.parents[1] / "crates/service/vatra-api/openapi.json"
 OUTPUT = HERE / "src/vatra/types.py"
 
 # The operations that the client calls, with the schemas that its signatures give for the request and the response.

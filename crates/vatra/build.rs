@@ -28,12 +28,12 @@ fn main() {
 /// repository.
 fn commit(root: &Path) -> Option<String> {
     // A change to any crate rebuilds the binary anyway, so watching all their sources is free.
-    for source in fs::read_dir(root.join("crates"))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
-        watch(&source.path().join("src"));
+    watch(&root.join("crates/vatra/src"));
+    for folder in ["mesh", "records", "service"] {
+        let crates = fs::read_dir(root.join("crates").join(folder));
+        for source in crates.into_iter().flatten().flatten() {
+            watch(&source.path().join("src"));
+        }
     }
 
     // Ignore enclosing repositories: a tarball may have been unpacked inside another project.

@@ -14,7 +14,7 @@ from node import FULL, ROOT, TOKEN, send, call, javascript, publish, token, unti
 from xsdata.formats.dataclass.parsers import XmlParser
 from xsdata.formats.dataclass.parsers.handlers import XmlEventHandler
 
-XSD = etree.XMLSchema(file=ROOT / "crates/vatra-formats/data/cap/cap12.xsd")
+XSD = etree.XMLSchema(file=ROOT / "crates/service/vatra-formats/data/cap/cap12.xsd")
 GREEN = token("feeds", "green")
 
 

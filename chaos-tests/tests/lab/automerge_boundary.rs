@@ -71,16 +71,17 @@ fn collect_sources(dir: &Path, files: &mut Vec<(PathBuf, String)>) {
 
 fn all_sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
-    for crate_dir in fs::read_dir(root().join("crates")).expect("the directory is readable") {
-        collect_sources(
-            &crate_dir
-                .expect("the directory entry is readable")
-                .path()
-                .join("src"),
-            &mut files,
-        );
+    for folder in ["mesh", "records", "service"] {
+        let crates = fs::read_dir(root().join("crates").join(folder));
+        for item in crates.expect("the directory is readable") {
+            let path = item.expect("the directory entry is readable").path();
+            if path.is_dir() {
+                collect_sources(&path.join("src"), &mut files);
+            }
+        }
     }
 
+    collect_sources(&root().join("crates/vatra/src"), &mut files);
     collect_sources(&root().join("chaos-tests/src"), &mut files);
     collect_sources(&root().join("chaos-tests/sim/src"), &mut files);
     assert!(files.len() > 100, "only {} sources were found", files.len());
@@ -96,7 +97,9 @@ fn automerge_is_used_in_one_file_and_parses_nothing() {
     let paths = Vec::from_iter(users.iter().map(|(path, _)| path));
     assert_eq!(
         paths,
-        [Path::new("crates/vatra-record/src/text/three_way.rs")]
+        [Path::new(
+            "crates/records/vatra-record/src/text/three_way.rs"
+        )]
     );
     for parser in PARSERS {
         assert!(!users[0].1.contains(parser), "{parser}");

@@ -111,7 +111,7 @@ fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
         return Ok(());
     };
 
-    let data = scripts_dir().join("../../crates/vatra-formats/data");
+    let data = scripts_dir().join("../../crates/service/vatra-formats/data");
     for feed in [
         "kev/kev-extract.json",
         "misp/misp-telebots.json",

@@ -28,7 +28,7 @@ fn lab() -> Result<Lab> {
 fn sample(name: &str) -> Result<String> {
     Ok(fs::read_to_string(
         Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../crates/vatra-formats/data")
+            .join("../crates/service/vatra-formats/data")
             .join(name),
     )?)
 }

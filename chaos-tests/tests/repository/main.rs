@@ -16,3 +16,29 @@ fn root() -> &'static Path {
 
     &ROOT
 }
+
+/// The folders of `crates/`, lowest layer first.
+const FOLDERS: [&str; 3] = ["mesh", "records", "service"];
+
+/// Returns the names of the crates in one of the [`FOLDERS`].
+fn crates_in(folder: &str) -> Vec<String> {
+    let mut names = Vec::new();
+    for item in fs::read_dir(root().join("crates").join(folder)).expect("the folder is readable") {
+        let item = item.expect("the directory entry is readable");
+        if item.path().is_dir() {
+            names.push(item.file_name().to_string_lossy().into_owned());
+        }
+    }
+
+    assert!(!names.is_empty(), "crates/{folder} has no crates");
+    names
+}
+
+/// Returns the directory of a crate in one of the [`FOLDERS`].
+fn crate_dir(name: &str) -> PathBuf {
+    FOLDERS
+        .iter()
+        .map(|folder| root().join("crates").join(folder).join(name))
+        .find(|path| path.exists())
+        .unwrap_or_else(|| panic!("no folder contains {name}"))
+}

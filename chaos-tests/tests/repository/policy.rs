@@ -9,7 +9,7 @@ use std::process::Command;
 
 use toml::{Table, Value};
 
-use crate::root;
+use crate::{FOLDERS, crates_in, root};
 
 const REGISTRY: &str = "registry+https://github.com/rust-lang/crates.io-index";
 
@@ -289,17 +289,13 @@ fn is_wildcard(version: &Value) -> bool {
 
 /// Returns the manifest paths of the workspace's crates, relative to its root.
 fn members() -> Vec<String> {
-    let crates = fs::read_dir(root().join("crates")).expect("the crates directory is readable");
-    let mut members: Vec<String> = crates
-        .map(|item| {
-            format!(
-                "crates/{}/Cargo.toml",
-                item.expect("the directory entry is readable")
-                    .file_name()
-                    .to_string_lossy()
-            )
-        })
-        .collect();
+    let mut members = vec!["crates/vatra/Cargo.toml".to_owned()];
+    for folder in FOLDERS {
+        for name in crates_in(folder) {
+            members.push(format!("crates/{folder}/{name}/Cargo.toml"));
+        }
+    }
+
     members.push("chaos-tests/Cargo.toml".to_owned());
     members.push("chaos-tests/sim/Cargo.toml".to_owned());
     members

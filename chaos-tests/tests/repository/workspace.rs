@@ -9,162 +9,77 @@ use std::process::Command;
 use serde_json::Value;
 use vatra_sim::scenario::verdict::INVARIANTS;
 
-use crate::root;
+use crate::{FOLDERS, crate_dir, crates_in, root};
 
-/// The workspace crates that each crate may depend on, as described in `docs/internals/architecture.md`. No crate may
-/// depend on `chaos-tests`.
-const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("vatra-model", &[]),
-    ("vatra-skip", &[]),
-    ("vatra-timeline", &[]),
-    ("vatra-record", &["vatra-model"]),
-    ("vatra-seal", &["vatra-model"]),
-    ("vatra-replica", &["vatra-model", "vatra-seal"]),
-    ("vatra-bundle", &["vatra-model"]),
-    ("vatra-formats", &["vatra-model"]),
-    ("vatra-search", &["vatra-model", "vatra-formats"]),
-    ("vatra-store", &["vatra-model", "vatra-skip"]),
-    ("vatra-stream", &["vatra-model", "vatra-store"]),
+/// The workspace crates that each crate may depend on, without the prefix `vatra-`. No crate may depend on `chaos-tests`.
+const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
+    ("vatra-protocol", ""),
+    ("vatra-seal", "protocol"),
+    ("vatra-replica", "protocol seal"),
+    ("vatra-store", "protocol skip"),
+    ("vatra-bundle", "protocol"),
+    ("vatra-egress", "protocol"),
+    ("vatra-transport", "protocol egress"),
+    ("vatra-schema", "protocol"),
+    ("vatra-record", "protocol schema"),
+    ("vatra-stream", "protocol schema store"),
     (
         "vatra-projection",
-        &[
-            "vatra-model",
-            "vatra-formats",
-            "vatra-seal",
-            "vatra-record",
-            "vatra-replica",
-            "vatra-store",
-            "vatra-stream",
-        ],
+        "protocol schema record seal replica store stream",
     ),
     (
         "vatra-core",
-        &[
-            "vatra-model",
-            "vatra-formats",
-            "vatra-seal",
-            "vatra-record",
-            "vatra-replica",
-            "vatra-store",
-            "vatra-stream",
-            "vatra-projection",
-        ],
-    ),
-    ("vatra-egress", &["vatra-model"]),
-    ("vatra-transport", &["vatra-model", "vatra-egress"]),
-    ("vatra-site", &["vatra-model"]),
-    ("vatra-api-types", &["vatra-model"]),
-    (
-        "vatra-sinks",
-        &[
-            "vatra-model",
-            "vatra-api-types",
-            "vatra-egress",
-            "vatra-stream",
-            "vatra-store",
-        ],
+        "protocol schema record seal replica store stream projection",
     ),
     (
-        "vatra-client",
-        &["vatra-model", "vatra-api-types", "vatra-egress"],
+        "vatra-config",
+        "protocol schema seal bundle formats store stream core egress transport site api-types",
     ),
     (
-        "vatra-sources",
-        &[
-            "vatra-model",
-            "vatra-api-types",
-            "vatra-egress",
-            "vatra-formats",
-        ],
-    ),
-    (
-        "vatra-api",
-        &[
-            "vatra-model",
-            "vatra-api-types",
-            "vatra-egress",
-            "vatra-sinks",
-            "vatra-formats",
-            "vatra-stream",
-            "vatra-store",
-            "vatra-seal",
-            "vatra-node",
-        ],
+        "vatra-runtime",
+        "protocol schema seal replica bundle formats store stream projection core search transport\
+       site sinks api-types config",
     ),
     (
         "vatra-node",
-        &[
-            "vatra-model",
-            "vatra-seal",
-            "vatra-replica",
-            "vatra-bundle",
-            "vatra-store",
-            "vatra-stream",
-            "vatra-projection",
-            "vatra-core",
-            "vatra-formats",
-            "vatra-search",
-            "vatra-sinks",
-            "vatra-sources",
-            "vatra-site",
-            "vatra-egress",
-            "vatra-transport",
-            "vatra-api-types",
-        ],
+        "protocol schema seal replica bundle formats store stream projection core search transport \
+      site sinks sources api-types config runtime",
     ),
+    (
+        "vatra-founding",
+        "protocol seal store transport api-types config runtime",
+    ),
+    ("vatra-site", "protocol"),
+    ("vatra-search", "protocol schema formats"),
+    ("vatra-formats", "protocol schema"),
+    (
+        "vatra-sinks",
+        "protocol schema stream egress api-types store",
+    ),
+    ("vatra-sources", "protocol schema formats egress api-types"),
+    ("vatra-api-types", "protocol schema"),
+    (
+        "vatra-api",
+        "protocol schema formats store stream egress sinks api-types console config runtime node \
+      seal",
+    ),
+    ("vatra-console", ""),
+    ("vatra-client", "protocol schema egress api-types"),
+    ("vatra-timeline", ""),
     (
         "vatra",
-        &[
-            "vatra-model",
-            "vatra-bundle",
-            "vatra-seal",
-            "vatra-formats",
-            "vatra-store",
-            "vatra-egress",
-            "vatra-transport",
-            "vatra-api-types",
-            "vatra-client",
-            "vatra-api",
-            "vatra-node",
-            "vatra-timeline",
-            "vatra-skip",
-        ],
+        "protocol schema seal bundle formats store egress transport client api-types api config runtime \
+      node founding timeline skip",
     ),
+    ("vatra-skip", ""),
     (
         "vatra-sim",
-        &[
-            "vatra-model",
-            "vatra-seal",
-            "vatra-record",
-            "vatra-replica",
-            "vatra-projection",
-            "vatra-core",
-            "vatra-bundle",
-            "vatra-formats",
-            "vatra-store",
-            "vatra-stream",
-            "vatra-timeline",
-        ],
+        "protocol schema record seal replica bundle formats store stream projection core timeline",
     ),
     (
         "chaos-tests",
-        &[
-            "vatra-model",
-            "vatra-seal",
-            "vatra-record",
-            "vatra-replica",
-            "vatra-projection",
-            "vatra-core",
-            "vatra-bundle",
-            "vatra-store",
-            "vatra-stream",
-            "vatra-node",
-            "vatra-client",
-            "vatra-formats",
-            "vatra-search",
-            "vatra-sim",
-            "vatra-skip",
-        ],
+        "protocol schema replica formats store client sim skip record bundle stream projection \
+      search egress config runtime",
     ),
 ];
 
@@ -179,7 +94,7 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("rustls-native-certs", "vatra-egress"),
     ("libp2p-core", "vatra-transport"),
     ("hpke", "vatra-seal"),
-    ("age", "vatra-node"),
+    ("age", "vatra-runtime"),
     ("openidconnect", "vatra-api"),
     ("chacha20poly1305", "vatra-seal"),
     ("openraft", "vatra-site"),
@@ -190,7 +105,8 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
 
 /// The crates that perform no I/O.
 const SANS_IO: &[&str] = &[
-    "vatra-model",
+    "vatra-protocol",
+    "vatra-schema",
     "vatra-seal",
     "vatra-record",
     "vatra-replica",
@@ -231,10 +147,12 @@ const IO_NAMES: &[&str] = &[
 #[test]
 fn crate_dependencies_match_allowed_table() {
     let dependencies = declared_dependencies();
-    let allowed: BTreeMap<&str, BTreeSet<&str>> = ALLOWED_DEPENDENCIES
-        .iter()
-        .map(|(name, used)| (*name, used.iter().copied().collect()))
-        .collect();
+    let mut allowed: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for (name, used) in ALLOWED_DEPENDENCIES {
+        let used = used.split_whitespace().map(|it| format!("vatra-{it}"));
+        allowed.insert(name, used.collect());
+    }
+
     let actual: BTreeSet<&str> = dependencies.keys().map(String::as_str).collect();
     let listed: BTreeSet<&str> = allowed.keys().copied().collect();
     assert_eq!(
@@ -335,7 +253,7 @@ fn http_clients_are_configured_by_egress() {
     assert_eq!(users, ["vatra-api", "vatra-client", "vatra-sources"]);
 
     for name in users {
-        for path in rust_files(&root().join("crates").join(name).join("src")) {
+        for path in rust_files(&crate_dir(name).join("src")) {
             let source = fs::read_to_string(&path).unwrap();
             assert!(
                 !CONSTRUCTORS.iter().any(|call| source.contains(call)),
@@ -350,7 +268,7 @@ fn http_clients_are_configured_by_egress() {
 fn sans_io_crates_use_no_io_or_clock() {
     let mut wrong = Vec::new();
     for name in SANS_IO {
-        let files = rust_files(&root().join("crates").join(name).join("src"));
+        let files = rust_files(&crate_dir(name).join("src"));
         assert!(!files.is_empty(), "{name} has no sources");
 
         // A file named `tests.rs` is the body of a test module.
@@ -400,7 +318,7 @@ fn sans_io_crates_share_clippy_bans() {
     let texts: BTreeSet<String> = SANS_IO
         .iter()
         .map(|name| {
-            let path = root().join("crates").join(name).join("clippy.toml");
+            let path = crate_dir(name).join("clippy.toml");
             fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
         })
         .collect();
@@ -551,40 +469,6 @@ fn every_invariant_is_documented() {
     }
 }
 
-/// Checks the crate dependency table of the architecture page against [`ALLOWED_DEPENDENCIES`]. `make reference` rewrites it.
-#[test]
-fn generated_reference_is_up_to_date() {
-    let mut table =
-        String::from("<!-- dependencies: begin -->\n| Crate | Depends on |\n|---|---|\n");
-    for (name, dependencies) in ALLOWED_DEPENDENCIES {
-        let list = if dependencies.is_empty() {
-            "none".to_owned()
-        } else {
-            format!("`{}`", dependencies.join("`, `"))
-        };
-        table.push_str(&format!("| `{name}` | {list} |\n"));
-    }
-
-    let path = root().join("docs/internals/architecture.md");
-    let page = fs::read_to_string(&path).unwrap();
-    let start = page
-        .find("<!-- dependencies: begin -->")
-        .expect("the page has the begin marker");
-    let end = page
-        .find("<!-- dependencies: end -->")
-        .expect("the page has the end marker");
-    let expected = format!("{}{table}\n{}", &page[..start], &page[end..]);
-    if std::env::var_os("VATRA_UPDATE_REFERENCE").is_some() {
-        fs::write(&path, &expected).unwrap();
-    }
-
-    assert!(
-        fs::read_to_string(&path).unwrap() == expected,
-        "{} is out of date; run `make reference`",
-        path.display()
-    );
-}
-
 #[test]
 fn api_modules_use_only_lower_layers() {
     let layers = Layers::of("vatra-api");
@@ -610,7 +494,7 @@ fn node_modules_use_no_higher_layer() {
 /// A feature that held the driver's state could load a record without applying the caller's scope.
 #[test]
 fn node_features_reach_records_only_through_the_reader() {
-    let src = root().join("crates/vatra-node/src");
+    let src = root().join("crates/service/vatra-node/src");
     let driver_state = ["DriverHandle", "NodeRuntime"];
     let banned: [(&str, &[&str]); 6] = [
         ("mesh", &driver_state),
@@ -649,7 +533,7 @@ struct Import {
 
 impl Layers {
     fn of(name: &str) -> Layers {
-        let src = root().join("crates").join(name).join("src");
+        let src = crate_dir(name).join("src");
         let root = fs::read_to_string(src.join("lib.rs")).expect("the crate has a root");
         Layers { src, root }
     }

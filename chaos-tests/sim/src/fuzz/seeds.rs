@@ -24,12 +24,16 @@ use vatra_seal::{ContentKey, Readers, public_key};
 
 /// Sample import files, covering every format.
 pub(super) const IMPORTS: &[&[u8]] = &[
-    include_bytes!("../../../../crates/vatra-formats/data/cases/kev-v1.json"),
-    include_bytes!("../../../../crates/vatra-formats/data/cases/misp-v2.json"),
-    include_bytes!("../../../../crates/vatra-formats/data/cases/misp-attribute-search.json"),
-    include_bytes!("../../../../crates/vatra-formats/data/cases/stix-case-incident.json"),
-    include_bytes!("../../../../crates/vatra-formats/data/cases/stix-report-observables.json"),
-    include_bytes!("../../../../crates/vatra-formats/data/cases/csaf.json"),
+    include_bytes!("../../../../crates/service/vatra-formats/data/cases/kev-v1.json"),
+    include_bytes!("../../../../crates/service/vatra-formats/data/cases/misp-v2.json"),
+    include_bytes!(
+        "../../../../crates/service/vatra-formats/data/cases/misp-attribute-search.json"
+    ),
+    include_bytes!("../../../../crates/service/vatra-formats/data/cases/stix-case-incident.json"),
+    include_bytes!(
+        "../../../../crates/service/vatra-formats/data/cases/stix-report-observables.json"
+    ),
+    include_bytes!("../../../../crates/service/vatra-formats/data/cases/csaf.json"),
 ];
 
 /// Incarnation used in all seeds.

@@ -1,6 +1,6 @@
 //! Fuzz targets: the properties that each decoder must satisfy for arbitrary input.
 //!
-//! The crate in `fuzz/` includes this file and `seeds.rs` by path, so both may use only that crate's dependencies.
+//! The crate in `chaos-tests/fuzz/` includes this file and `seeds.rs` by path, so both may use only that crate's dependencies.
 
 use std::fmt;
 use std::sync::LazyLock;

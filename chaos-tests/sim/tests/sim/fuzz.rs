@@ -20,7 +20,7 @@ fn fuzz_targets_accept_their_seeds() {
 
 #[test]
 fn fuzz_targets_survive_regression_inputs() -> anyhow::Result<()> {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus");
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/regressions");
     for target in Target::ALL {
         let mut replayed = 0;
         for file in fs::read_dir(corpus.join(target.name()))? {

@@ -1,0 +1,218 @@
+//! Access control tests that call every route in the table with every role.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use vatra_api_types::{Access, Role, Route, routes::ROUTES};
+use vatra_protocol::Sha256;
+
+use crate::harness::{Server, TestConfig, wait_until};
+
+const ATTACHMENT: &[u8] = b"A file";
+
+/// The records that a test refers to in paths.
+struct Records {
+    alert: String,
+    contact: String,
+    erased: String,
+}
+
+fn path_of(route: &Route, records: &Records) -> String {
+    let id = if route.path.contains("contacts") {
+        &records.contact
+    } else if route.path.contains("erasures") {
+        &records.erased
+    } else {
+        &records.alert
+    };
+    route
+        .path
+        .replace("{id}", id)
+        .replace("{member}", "UA")
+        .replace("{sha256}", &hex::encode(Sha256::digest(ATTACHMENT)))
+}
+
+fn create_records(server: &Server) -> Records {
+    let admin = server.admin();
+
+    let alert = admin.publish("An alert");
+    let upload = format!("/api/v1/alerts/{alert}/attachments?name=file.txt");
+    let attached = admin.send(
+        "POST",
+        &upload,
+        &[("Content-Type", "text/plain")],
+        ATTACHMENT,
+    );
+    assert!(attached.status < 300, "{}", attached.text());
+
+    let erased = admin.publish("An erased alert");
+    let erasure = admin.json(
+        "POST",
+        &format!("/api/v1/erasures/{erased}"),
+        &json!({"reason": "A mistake"}),
+    );
+    assert_eq!(erasure.status, 200, "{}", erasure.text());
+
+    let contact = admin.json("POST", "/api/v1/contacts", &json!({"name": "Duty officer"}));
+    assert_eq!(contact.status, 201, "{}", contact.text());
+    let contact = contact.json()["id"].as_str().unwrap().to_owned();
+
+    Records {
+        alert,
+        contact,
+        erased,
+    }
+}
+
+#[test]
+fn every_route_requires_its_minimum_role() {
+    let server = Server::start(&TestConfig::default());
+    let records = create_records(&server);
+    let tokens = [
+        "",
+        "wrong",
+        "token-subscriber",
+        "token-contributor",
+        "token-operator",
+        "token-admin",
+    ];
+    for route in ROUTES {
+        let path = path_of(route, &records);
+        for token in tokens {
+            let role = Role::ALL
+                .into_iter()
+                .find(|role| token == format!("token-{role}"));
+            let expected = match (route.access, role) {
+                (Access::Open, _) => None,
+                (Access::Role(_), None) => Some(401),
+                (Access::Role(needed), Some(role)) => (role < needed).then_some(403),
+            };
+
+            let mut exchange =
+                server
+                    .with_token(token)
+                    .open(route.method.as_str(), &path, &[], b"");
+            let (status, headers) = exchange.head();
+            let context = format!("{} {path} under {token:?}: {status}", route.method);
+            let header = |name: &str| headers.iter().any(|(key, _)| key == name);
+            match expected {
+                Some(expected) => {
+                    assert_eq!(status, expected, "{context}");
+                    assert_eq!(header("www-authenticate"), status == 401, "{context}");
+                }
+                // This server has no identity provider and no sink.
+                None if route.path == "/login/oidc" || route.path.ends_with("/test") => {
+                    assert_eq!(status, 404, "{context}")
+                }
+                // The request passed authorisation, but may still fail because it has no body or conflicts with an
+                // earlier request.
+                None => assert!(matches!(status, 200 | 415 | 422 | 400 | 409), "{context}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn router_and_openapi_document_have_same_routes() {
+    let server = Server::start(&TestConfig::default());
+    let records = create_records(&server);
+    let document = server.admin().get("/api/v1/openapi.json").json();
+    let described: BTreeSet<(String, String)> = document["paths"]
+        .as_object()
+        .unwrap()
+        .iter()
+        .flat_map(|(path, methods)| {
+            methods
+                .as_object()
+                .unwrap()
+                .keys()
+                .map(|method| (method.to_uppercase(), path.clone()))
+        })
+        .collect();
+    assert_eq!(described.len(), ROUTES.len());
+
+    for route in ROUTES {
+        assert!(
+            described.contains(&(route.method.to_string(), route.path.to_owned())),
+            "{}",
+            route.path
+        );
+
+        let path = path_of(route, &records);
+        for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
+            let known = described.contains(&(method.to_owned(), route.path.to_owned()));
+            let (status, _) = server.admin().open(method, &path, &[], b"").head();
+            assert_eq!(status != 405, known, "{method} {path}: {status}");
+        }
+    }
+}
+
+#[test]
+fn records_above_clearance_are_hidden() {
+    let server = Server::start(&TestConfig::default());
+    let Records { alert, contact, .. } = create_records(&server);
+    let low = server.with_token("token-low");
+    for path in [
+        format!("/api/v1/alerts/{alert}"),
+        format!("/api/v1/alerts/{alert}/history"),
+        format!("/api/v1/alerts/{alert}/reach"),
+        format!("/api/v1/contacts/{contact}"),
+    ] {
+        assert_eq!(server.admin().get(&path).status, 200, "{path}");
+        assert_eq!(low.get(&path).status, 404, "{path}");
+    }
+
+    for path in ["/api/v1/alerts", "/api/v1/contacts", "/api/v1/roster/UA"] {
+        assert_eq!(server.admin().get(path).json()["total"], 1, "{path}");
+        assert_eq!(
+            low.get(path).json()["items"],
+            Value::Array(Vec::new()),
+            "{path}"
+        );
+    }
+}
+
+#[test]
+fn probes_expose_only_health() {
+    let server = Server::start(&TestConfig::default());
+    let anonymous = server.with_token("");
+    assert_eq!(anonymous.get("/livez").status, 200);
+    assert_eq!(anonymous.get("/livez").text(), "live\n".to_owned());
+    assert_eq!(anonymous.get("/readyz").status, 200);
+    assert_eq!(anonymous.get("/readyz").text(), "ready\n".to_owned());
+    wait_until("the node reports that it has no links", || {
+        anonymous
+            .get("/readyz?connected=true")
+            .text()
+            .contains("isolated")
+    });
+
+    let bad = anonymous.get("/readyz?connected=soon");
+    assert_eq!(bad.status, 400);
+    assert_eq!(bad.problem_field().as_deref(), Some("connected"));
+}
+
+#[test]
+fn lagging_node_is_ready_and_connected() {
+    let (server, _peers) = Server::start_lagging();
+    let anonymous = server.with_token("");
+    wait_until("the node reaches its peer", || {
+        anonymous.get("/readyz?connected=true").status == 200
+    });
+    assert_eq!(anonymous.get("/readyz?added_by=balancer").status, 200);
+}
+
+#[test]
+fn api_guide_mentions_every_route() {
+    let reference = include_str!("../../../../../docs/integrations/http-api.md");
+    for route in ROUTES {
+        let last = route.path.rsplit('/').next().unwrap();
+        let is_named =
+            reference.contains(route.path) || reference.contains(&format!("`.../{last}`"));
+        assert!(
+            is_named,
+            "docs/integrations/http-api.md does not mention {}",
+            route.path
+        );
+    }
+}
