@@ -5,9 +5,11 @@
     reason = "the age in Debian 12 and 13 creates only classic keys"
 )]
 
+use std::io::{BufRead, Read, Write};
 use std::path::Path;
 
-use age::{Identity, Recipient, pq, x25519};
+use age::stream::StreamWriter;
+use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient, pq, x25519};
 use bech32::{Bech32, Hrp};
 use vatra_protocol::Sha256;
 
@@ -58,8 +60,18 @@ impl BackupRecipients {
         matches!(self, BackupRecipients::PostQuantum(list) if list.is_empty())
     }
 
+    /// Returns a writer that encrypts to these recipients and to the node `key`. Call `finish` on it at the end.
+    ///
+    /// # Errors
+    /// Fails if the header cannot be written to `sink`.
+    pub fn encrypt<W: Write>(&self, key: &Key, sink: W) -> anyhow::Result<StreamWriter<W>> {
+        let recipients = self.with_node(key);
+        let encryptor = Encryptor::with_recipients(recipients.iter().map(Box::as_ref))?;
+        Ok(encryptor.wrap_output(sink)?)
+    }
+
     /// Returns these recipients, and one of the same kind for the node `key`.
-    pub fn with_node(&self, key: &Key) -> Vec<Box<dyn Recipient>> {
+    fn with_node(&self, key: &Key) -> Vec<Box<dyn Recipient>> {
         fn boxed<R: Recipient + Clone + 'static>(list: &[R], own: R) -> Vec<Box<dyn Recipient>> {
             list.iter()
                 .cloned()
@@ -76,19 +88,52 @@ impl BackupRecipients {
     }
 }
 
-/// Returns the identities that decrypt the backups of the node in `dir`, including those made before a key rotation.
-pub fn node_identities(dir: &Path, key: &Key) -> Vec<Box<dyn Identity>> {
-    let both = |(post_quantum, classic)| {
-        [
-            Box::new(post_quantum) as Box<dyn Identity>,
-            Box::new(classic),
-        ]
-    };
-    local_secrets(dir, key)
-        .iter()
-        .map(|(_, secret)| derive(secret))
-        .flat_map(both)
-        .collect()
+/// The private keys with which a restore tries to decrypt a backup.
+#[derive(Default)]
+pub struct BackupIdentities(Vec<Box<dyn Identity>>);
+
+impl BackupIdentities {
+    /// Returns the identities of the node in `dir`, including those from before a key rotation.
+    pub fn of_node(dir: &Path, key: &Key) -> BackupIdentities {
+        let mut identities: Vec<Box<dyn Identity>> = Vec::new();
+        for (_, secret) in &local_secrets(dir, key) {
+            let (post_quantum, classic) = derive(secret);
+            identities.push(Box::new(post_quantum));
+            identities.push(Box::new(classic));
+        }
+        BackupIdentities(identities)
+    }
+
+    /// Adds the identities in the `content` of a file that `age-keygen` has written.
+    ///
+    /// # Errors
+    /// Fails if the content is not an identity file.
+    pub fn add_file(&mut self, content: &[u8]) -> anyhow::Result<()> {
+        for identity in IdentityFile::from_buffer(content)?.into_identities()? {
+            self.0.push(identity);
+        }
+        Ok(())
+    }
+
+    /// Returns whether there is no identity.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns a reader for the plaintext of `source`, or `None` if it is not encrypted to any of the identities.
+    ///
+    /// # Errors
+    /// Fails if the header cannot be read or is corrupt.
+    pub fn decrypt<R: BufRead>(
+        &self,
+        source: R,
+    ) -> Result<Option<impl Read + use<R>>, DecryptError> {
+        let decryptor = Decryptor::new_buffered(source)?;
+        match decryptor.decrypt(self.0.iter().map(Box::as_ref)) {
+            Err(DecryptError::NoMatchingKeys) => Ok(None),
+            decrypted => decrypted.map(Some),
+        }
+    }
 }
 
 fn derive(secret: &[u8; 32]) -> (pq::Identity, x25519::Identity) {

@@ -8,10 +8,10 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf};
 
-use age::{DecryptError, Decryptor, Encryptor, Identity};
 use anyhow::{Context, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 use vatra_config::NodeConfig;
+use vatra_config::backup_keys::BackupIdentities;
 use vatra_protocol::{MemberCode, NodeKey, Public, Sha256, WallMs};
 use vatra_store::create_private_dir;
 
@@ -105,12 +105,10 @@ pub(super) fn write(
         "the node has more than {FILES_MAX} files"
     );
 
-    let recipients = config.backup_recipients.with_node(&config.key);
-    let encryptor = Encryptor::with_recipients(recipients.iter().map(Box::as_ref))?;
-    let mut archive = tar::Builder::new(zstd::Encoder::new(
-        encryptor.wrap_output(BufWriter::new(sink))?,
-        ZSTD_LEVEL,
-    )?);
+    let encrypted = config
+        .backup_recipients
+        .encrypt(&config.key, BufWriter::new(sink))?;
+    let mut archive = tar::Builder::new(zstd::Encoder::new(encrypted, ZSTD_LEVEL)?);
     let mut append = |path: &Path, bytes: u64, content: &mut dyn Read| {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes);
@@ -162,13 +160,14 @@ pub(super) fn write(
 /// Returns `None` if none of `identities` decrypts it. The caller must check whose key has signed the manifest.
 pub(super) fn extract(
     source: impl Read,
-    identities: &[Box<dyn Identity>],
+    identities: &BackupIdentities,
     place: impl Fn(&Path) -> PathBuf,
 ) -> anyhow::Result<Option<Manifest>> {
-    let decryptor = Decryptor::new_buffered(BufReader::new(source)).map_err(corrupt)?;
-    let decrypted = match decryptor.decrypt(identities.iter().map(Box::as_ref)) {
-        Err(DecryptError::NoMatchingKeys) => return Ok(None),
-        decrypted => decrypted.map_err(corrupt)?,
+    let Some(decrypted) = identities
+        .decrypt(BufReader::new(source))
+        .map_err(corrupt)?
+    else {
+        return Ok(None);
     };
     let mut archive = tar::Archive::new(zstd::Decoder::new(decrypted)?);
 

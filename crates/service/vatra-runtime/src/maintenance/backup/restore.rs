@@ -6,9 +6,8 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use age::{Identity, IdentityFile};
 use anyhow::{Context, bail, ensure};
-use vatra_config::backup_keys::node_identities;
+use vatra_config::backup_keys::BackupIdentities;
 use vatra_config::directory::lock_files;
 use vatra_config::keys::{Key, KeyKind};
 use vatra_config::layout::{
@@ -296,14 +295,9 @@ fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
     if let Some(path) = identity {
         let bytes = as_owner(path, || read_file(path, IDENTITY_BYTES_MAX))
             .with_context(|| display_path(path))?;
-        let parsed = IdentityFile::from_buffer(&bytes[..])
-            .with_context(|| display_path(path))?
-            .into_identities()?;
-        identities.extend(
-            parsed
-                .into_iter()
-                .map(|identity| identity as Box<dyn Identity>),
-        );
+        identities
+            .add_file(&bytes)
+            .with_context(|| display_path(path))?;
     }
 
     ensure!(
@@ -365,11 +359,8 @@ fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
     }
 }
 
-/// The age identities of a node, and the keys that it has or had.
-type OwnIdentities = (Vec<Box<dyn Identity>>, Vec<NodeKey>);
-
 /// Returns the identities and keys of the node in `dir`, as far as its files exist.
-fn own_identities(dir: &Path) -> anyhow::Result<OwnIdentities> {
+fn own_identities(dir: &Path) -> anyhow::Result<(BackupIdentities, Vec<NodeKey>)> {
     let mut keys = Vec::new();
     let mut key_file = dir.join(KEY_FILE);
     if exists(&dir.join(CONFIG_FILE))? {
@@ -378,12 +369,12 @@ fn own_identities(dir: &Path) -> anyhow::Result<OwnIdentities> {
         key_file = dir.join(identity.key_file);
     }
     if !exists(&key_file)? {
-        return Ok((Vec::new(), keys));
+        return Ok((BackupIdentities::default(), keys));
     }
 
     let key = Key::load(&key_file, KeyKind::Node)?;
     keys.extend(local_secrets(dir, &key).into_iter().map(|(key, _)| key));
-    Ok((node_identities(dir, &key), keys))
+    Ok((BackupIdentities::of_node(dir, &key), keys))
 }
 
 fn charter_path(dir: &Path) -> Option<PathBuf> {
