@@ -4,6 +4,7 @@ mod docs;
 mod policy;
 mod workspace;
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 

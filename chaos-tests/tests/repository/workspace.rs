@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
+use regex::Regex;
 use serde_json::Value;
 use vatra_sim::scenario::verdict::INVARIANTS;
 
@@ -37,13 +39,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "vatra-runtime",
-        "protocol schema seal replica bundle formats store stream projection core search transport\
-       site sinks api-types config",
+        "protocol schema seal replica bundle formats store stream projection core search transport \
+         site sinks api-types config",
     ),
     (
         "vatra-node",
         "protocol schema seal replica bundle formats store stream projection core search transport \
-      site sinks sources api-types config runtime",
+         site sinks sources api-types config runtime",
     ),
     (
         "vatra-founding",
@@ -61,7 +63,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     (
         "vatra-api",
         "protocol schema formats store stream egress sinks api-types console config runtime node \
-      seal",
+         seal",
     ),
     ("vatra-console", ""),
     ("vatra-client", "protocol schema egress api-types"),
@@ -69,7 +71,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     (
         "vatra",
         "protocol schema seal bundle formats store egress transport client api-types api config runtime \
-      node founding timeline skip",
+         node founding timeline skip",
     ),
     ("vatra-skip", ""),
     (
@@ -79,7 +81,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     (
         "chaos-tests",
         "protocol schema replica formats store client sim skip record bundle stream projection \
-      search egress config runtime",
+         search egress config runtime",
     ),
 ];
 
@@ -94,7 +96,7 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("rustls-native-certs", "vatra-egress"),
     ("libp2p-core", "vatra-transport"),
     ("hpke", "vatra-seal"),
-    ("age", "vatra-runtime"),
+    ("age", "vatra-config"),
     ("openidconnect", "vatra-api"),
     ("chacha20poly1305", "vatra-seal"),
     ("openraft", "vatra-site"),
@@ -175,6 +177,75 @@ fn crate_dependencies_match_allowed_table() {
         wrong.is_empty(),
         "dependencies that the table does not allow: {wrong:?}"
     );
+}
+
+#[test]
+fn folder_depends_only_on_lower_folders() {
+    let dependencies = declared_dependencies();
+    for (level, folder) in FOLDERS.into_iter().enumerate() {
+        let higher = Vec::from_iter(FOLDERS[level + 1..].iter().flat_map(|it| crates_in(it)));
+
+        for name in crates_in(folder) {
+            for other in &higher {
+                assert!(
+                    !dependencies[&name].contains(other),
+                    "{name} is in crates/{folder}, and must not depend on {other}"
+                );
+            }
+        }
+    }
+}
+
+/// A crate could also learn of a higher layer by copying its logic, which the dependencies would not show.
+#[test]
+fn mesh_names_no_alerts_and_records_name_no_foreign_formats() {
+    let banned: [(&str, &[&str]); 2] = [
+        ("mesh", &["alert", "contact", "indicator", "severity"]),
+        ("records", &["stix", "misp", "csaf", "kev", "vcard"]),
+    ];
+
+    let mut wrong = Vec::new();
+    for (folder, words) in banned {
+        for path in rust_files(&root().join("crates").join(folder)) {
+            let is_test = path
+                .iter()
+                .any(|part| part == "tests" || part == "tests.rs");
+            if is_test {
+                continue;
+            }
+
+            let source = fs::read_to_string(&path).unwrap();
+            let code = source.split("#[cfg(test)]\nmod tests").next().unwrap();
+            for word in words_in_identifiers(code) {
+                if words.contains(&word.trim_end_matches('s')) {
+                    wrong.push(format!("{}: {word}", path.display()));
+                }
+            }
+        }
+    }
+
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn identifiers_are_split_into_words_without_comments_and_strings() {
+    let code = "// misp\nlet AlertView = to_stix(\"a \\\" kev\", '\"', ALERT_1);";
+    let words = ["let", "alert", "view", "to", "stix", "alert"];
+    assert_eq!(words_in_identifiers(code), words);
+}
+
+/// Returns the words of all identifiers in `code`, in lower case.
+fn words_in_identifiers(code: &str) -> Vec<String> {
+    static SKIPPED: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r#"//.*|'\\?"'|(?s:"(\\.|[^"\\])*")"#).expect("the pattern is valid")
+    });
+    static WORD: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new("[A-Z]?[a-z]+|[A-Z]{2,}").expect("the pattern is valid"));
+
+    let code = SKIPPED.replace_all(code, " ");
+    WORD.find_iter(&code)
+        .map(|found| found.as_str().to_lowercase())
+        .collect()
 }
 
 #[test]
@@ -469,25 +540,13 @@ fn every_invariant_is_documented() {
     }
 }
 
+/// Every module has a place in an order, so there is no import cycle between the folders of these crates.
 #[test]
-fn api_modules_use_only_lower_layers() {
-    let layers = Layers::of("vatra-api");
-
-    for import in layers.imports() {
-        assert!(import.used < import.own, "{}", import.location);
-    }
-}
-
-/// The features of the node each have a layer of their own, so there is no import cycle between them.
-#[test]
-fn node_modules_use_no_higher_layer() {
-    let layers = Layers::of("vatra-node");
-    let features = ["read", "records", "desk", "delivery", "import", "admin"];
-    let distinct = BTreeSet::from_iter(features.map(|feature| layers.layer_of(feature).unwrap()));
-    assert_eq!(distinct.len(), features.len());
-
-    for import in layers.imports() {
-        assert!(import.used <= import.own, "{}", import.location);
+fn modules_use_only_lower_layers() {
+    for name in ["vatra-runtime", "vatra-node", "vatra-api"] {
+        for import in Layers::of(name).imports() {
+            assert!(import.used < import.own, "{name}: {}", import.location);
+        }
     }
 }
 

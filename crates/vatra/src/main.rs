@@ -9,8 +9,8 @@
 //!   federation.
 //! - Lab commands (`lab`) create, run, partition and verify a whole test federation.
 //!
-//! The `cli` module defines the command tree, with one submodule per command group. The `founding` module implements
-//! the file formats and checks behind the founding commands. The `daemon` module runs the node of `vatra-node` and the
+//! The `cli` module defines the command tree, with one submodule per command group. `vatra-founding` implements the
+//! file formats and checks behind the founding commands. The `daemon` module runs the node of `vatra-node` and the
 //! server of `vatra-api` as one process.
 //!
 //! `main` installs the TLS provider and the panic hook, then calls `cli::main`, which parses the arguments, runs the

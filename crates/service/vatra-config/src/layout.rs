@@ -130,7 +130,9 @@ mod tests {
 
     #[test]
     fn node_names_its_files_only_through_layout() {
-        let mut pending = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+        let service = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let crates = ["vatra-config", "vatra-runtime", "vatra-node"];
+        let mut pending = Vec::from(crates.map(|name| service.join(name).join("src")));
         while let Some(path) = pending.pop() {
             let name = path.file_name().unwrap().to_str().unwrap();
             if name.starts_with("test") {
@@ -149,7 +151,7 @@ mod tests {
             let code = source.split("#[cfg(test)]\nmod tests").next().unwrap();
             assert!(
                 !code.contains("dir.join(\""),
-                "{} names a file that has no policy; declare it in config/layout.rs",
+                "{} names a file that has no policy; declare it in vatra-config's layout.rs",
                 path.display()
             );
         }
