@@ -25,7 +25,7 @@ pub mod maintenance;
 
 pub mod threads;
 
-pub mod bundles;
-
 #[cfg(test)]
 mod tests;
+
+pub mod bundles;
