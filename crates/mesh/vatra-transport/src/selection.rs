@@ -140,8 +140,8 @@ impl ConnectionSelector {
             return self.select_unless_full(node, link);
         };
 
-        // A peer dials only while it has no connection, so it has lost this link even if we have not noticed yet. A
-        // late dial of our own proves nothing of the kind.
+        // Except to migrate, a peer dials only while it has no connection, so it has lost this link even if we have
+        // not noticed yet. A late dial of our own proves nothing of the kind.
         let has_reconnected = !dialed_by_us && self.has_outlived_dial_race(now, current);
         if has_reconnected && !is_protected {
             return self.replace(node, current, link, DownReason::Replaced);
