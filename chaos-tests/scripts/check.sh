@@ -37,7 +37,7 @@ check_console() (
   "$console_bin/openapi-typescript" ../../vatra-api/openapi.json -o openapi.d.ts
   "$console_bin/tsc"
   node --test --test-reporter=dot tests/*.test.js
-  python3 -B ../../../chaos-tests/clients/console_messages.py
+  python3 -B ../../../../chaos-tests/clients/console_messages.py
 )
 
 check_python() (

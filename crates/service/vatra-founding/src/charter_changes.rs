@@ -338,7 +338,7 @@ fn describe_cutoff(entries: &str, cutoff: &Cutoff) -> String {
     text
 }
 
-/// Joins the first [`ITEMS_SHOWN_MAX`] items, and counts the rest.
+/// Joins the first 16 items, and counts the rest.
 pub fn abbreviate(items: impl ExactSizeIterator<Item = String>) -> String {
     let hidden = items.len().saturating_sub(ITEMS_SHOWN_MAX);
     let shown = Vec::from_iter(items.take(ITEMS_SHOWN_MAX)).join(", ");

@@ -59,7 +59,7 @@ enum Activity {
 
 /// Installs a `SIGABRT` handler that flags an abort of this process.
 ///
-/// The flag is read by the next process that opens a [`CrashMarkerFile`] at `path`.
+/// The flag is read by the next process that opens a `CrashMarkerFile` at `path`.
 ///
 /// # Errors
 /// Fails if the flag file cannot be opened or the handler cannot be registered.

@@ -127,7 +127,7 @@ impl AuditWriter {
         self.sink_failures.lock()
     }
 
-    /// Waits until the queued events are durable, or for at most [`FLUSH_TIMEOUT`].
+    /// Waits until the queued events are durable, or for at most half a second.
     pub async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
         {

@@ -147,7 +147,7 @@ impl PeerPolicy {
 const FULL_MESH_NODES_MAX: usize = 16;
 
 /// Returns the nodes to keep links to: all nodes in a small mesh, otherwise this member's other nodes and this node's
-/// [`neighbours`].
+/// `neighbours`.
 pub fn desired_peers(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
     // Sort by member first, so that node neighbours match the member neighbours whose charter addresses are dialled at
     // startup.
