@@ -316,6 +316,14 @@ def daily_operation():
             "vatra exercise start LANTERN2 --members LT,PL --until 48h --dir ua-1; vatra exercise status LANTERN2 --dir lt-1"
         )
 
+    def reach_both_members():
+        sh(
+            "vatra token add --name verify --role operator --tlp amber --dir lt-1 > lt.token"
+        )
+        for code, node in (("ua", "kyiv-1"), ("lt", "vilnius-1")):
+            example = f"https://{code}.example:4443={code}.token"
+            words[example] = f"http://127.0.1.{HOSTS[node]}:4101={code}.token"
+
     def enable_tls():
         new = "openssl req -x509 -newkey ed25519 -nodes -days 90"
         sh(f"""{new} -subj /CN=CA -keyout ca.key -out site-ca.pem
@@ -339,6 +347,7 @@ def daily_operation():
     paging()
     play("quarantine.md")
     play("quota.md")
+    play("verify.md", {"vatra verify": reach_both_members})
     play(
         "exercises.md",
         {"exercise run": start_scripted_exercise},
@@ -452,6 +461,9 @@ def main(binary, work):
     found_federation(work)
     daily_operation()
     recovery(work)
+
+    # These procedures need a container engine. deploy/check-containers.sh runs them.
+    played.add("containers.md")
 
     missing = {page.name for page in GUIDE.glob("*.md")} - played
     assert not missing, f"pages that this test does not run: {missing}"
