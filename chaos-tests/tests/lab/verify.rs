@@ -222,6 +222,7 @@ fn unusable_node_is_named_and_never_passes() -> anyhow::Result<()> {
             "same clearance",
         ),
         (with_pl(&all[2]), "given twice"),
+        (with_pl(&format!("{pl_url}=missing")), "does not exist"),
         (
             [&all[..3], &[same_node]].concat(),
             "no probe would have to travel",

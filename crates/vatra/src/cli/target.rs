@@ -90,6 +90,13 @@ impl Target {
         io_timeout: Duration,
     ) -> anyhow::Result<Api> {
         let token = match (token_file, &self.token) {
+            // The error of `read_token` suggests `VATRA_TOKEN`, which a named file overrides.
+            (Some(path), _) if !path.exists() => {
+                return Err(usage(format!(
+                    "the token file {} for {url} does not exist; save the output of `vatra token add` in it",
+                    path.display()
+                )));
+            }
             (Some(path), _) => read_token(path)?,
             (None, Some(token)) => token.trim().to_owned(),
             (None, None) => env_var("VATRA_TOKEN")?.ok_or_else(|| {
