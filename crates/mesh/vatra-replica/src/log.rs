@@ -64,6 +64,8 @@ struct Ahead {
     hash: EntryHash,
     prev: EntryHash,
     durable: bool,
+    /// Whether the entry is known to be flash or priority. The class of an entry that was loaded from disk is unknown.
+    is_urgent: bool,
 }
 
 /// The in-memory state of one log.
@@ -302,6 +304,7 @@ impl Logs {
                     hash: row.hash,
                     prev: row.prev,
                     durable: true,
+                    is_urgent: false,
                 },
             );
         }

@@ -1,8 +1,8 @@
 //! Anti-entropy planner: decides which missing range to request from which peer.
 //!
 //! Each range is requested from one peer at a time. It moves to another peer only when the first stalls or finishes its
-//! response (see `responses`). The urgent entries of a gap are requested first. A *sweep* then requests the
-//! remaining classes, newest first, so that no entry is transferred twice. See ADR 0016.
+//! response (see `responses`). The urgent entries of a gap are requested first. A *sweep* requests the other classes
+//! separately, newest first, so that no entry is transferred twice. See ADR 0016.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
 use vatra_protocol::wire::{Want, WantClasses};
 use vatra_protocol::{LogId, MonoMs, NodeKey, SeqRange};
 
-use super::ranges::{newest, oldest, without};
+use super::ranges::{Ranges, newest, oldest, without};
 use super::responses::Completion;
 use super::urgent::UrgentCoverage;
 use super::{Fetch, Fetcher};
@@ -18,11 +18,11 @@ use crate::input::{Effect, Now};
 use crate::log::LogState;
 use crate::peer::{OpenRequest, Peer};
 
-/// Maximum number of in-flight non-urgent requests per peer.
-const WANTS_PER_PEER: usize = 3;
-/// Maximum number of in-flight urgent requests per peer. The limit is separate so that they never wait for other
-/// requests.
-const URGENT_WANTS_PER_PEER: usize = 3;
+/// Maximum number of full-sized requests in flight per peer and pass. Each pass has its own limits, so that urgent
+/// requests never wait for others.
+const FULL_WANTS_PER_PASS: u64 = 3;
+/// Maximum number of requests in flight per peer and pass, however short their ranges are.
+const WANTS_PER_PASS: u64 = 12;
 /// Maximum number of requests that one plan issues across all peers.
 const WANTS_PER_PLAN: usize = 64;
 /// Minimum number of consecutive stored entries for which a sweep is split in two.
@@ -49,10 +49,10 @@ pub(crate) struct FetchState {
     /// An announced height that may be requested once its grace period ends.
     grace: Option<GracePeriod>,
     pub(crate) urgent: UrgentCoverage,
-    /// Ranges whose urgent entries have been requested but whose other entries have not.
+    /// Ranges whose routine and bulk entries have yet to be requested.
     sweeps: Vec<SeqRange>,
-    /// The height up to which ranges have been added to `sweeps`.
-    swept_to: u64,
+    /// The ranges that have been added to `sweeps`.
+    swept: Ranges,
     /// Whether routine entries have been requested ahead of bulk ones.
     has_routine_pass: bool,
     /// The time of the last request for this log. The log that has waited longest is requested first.
@@ -69,18 +69,17 @@ struct GracePeriod {
 }
 
 impl FetchState {
-    /// Queues a sweep for a range whose urgent entries were just requested, omitting long runs of stored entries.
+    /// Queues a sweep for the part of `range` that has not had one, omitting long runs of stored entries.
     fn begin_sweep(&mut self, range: SeqRange, state: Option<&LogState>) {
-        let from = range.from.max(self.swept_to);
-        let to = range.to;
-        if from < to {
-            match state {
-                Some(state) => self
-                    .sweeps
-                    .extend(coalesce_gaps(state.gaps(from, to).collect())),
-                None => self.sweeps.push(SeqRange::new(from, to)),
-            }
-            self.swept_to = to;
+        let unswept = self.swept.0.iter().copied().fold(vec![range], without);
+        self.swept.add(range);
+
+        for range in unswept {
+            let parts = match state {
+                Some(state) => coalesce_gaps(state.gaps_across_urgent(range)),
+                None => vec![range],
+            };
+            self.sweeps.extend(parts);
         }
     }
 
@@ -122,7 +121,7 @@ impl FetchState {
 
     /// Returns the number of tracked ranges.
     pub(crate) fn ranges(&self) -> usize {
-        self.urgent.len() + self.sweeps.len()
+        self.urgent.len() + self.sweeps.len() + self.swept.0.len()
     }
 
     pub(crate) fn clear_sweeps(&mut self) {
@@ -381,7 +380,10 @@ impl Fetcher<'_> {
         effects: &mut Vec<Effect>,
     ) -> Option<NodeKey> {
         let height = accepted_height(self.logs.get(&log));
-        let fetch_below = self.fetch.states[&log].fetch_below.min(self.logs.end(&log));
+        let fetch = self.fetch.states.get_mut(&log)?;
+        let fetch_below = fetch.fetch_below.min(self.logs.end(&log));
+        fetch.begin_sweep(SeqRange::new(height, fetch_below), self.logs.get(&log));
+
         let is_free = |peer: &Peer| has_free_slot(peer, pass) && peer.heights.of(&log) > height;
         let rank = |peer: &Peer| {
             (
@@ -404,7 +406,7 @@ impl Fetcher<'_> {
             let top = fetch_below.min(peer.heights.of(&log));
             let part = match pass {
                 Pass::Urgent => self.urgent_range(&log, top, &key),
-                Pass::Backlog => self.next_range(&log, top, peer),
+                Pass::Backlog => self.next_range(&log, top, &key),
             };
             part.map(|part| (key, part))
         });
@@ -427,14 +429,8 @@ impl Fetcher<'_> {
 
         let fetch = self.fetch.states.entry(log).or_default();
         fetch.last_requested = now.mono;
-        match classes {
-            // Priority entries are requested after flash entries, so both urgent classes are now on their way.
-            WantClasses::Priority => fetch.begin_sweep(range, self.logs.get(&log)),
-            WantClasses::Rest => fetch.remove_sweep(range),
-            WantClasses::Flash
-            | WantClasses::All
-            | WantClasses::Routine
-            | WantClasses::Expedited => {}
+        if classes == WantClasses::Rest {
+            fetch.remove_sweep(range);
         }
 
         Some(key)
@@ -461,12 +457,13 @@ impl Fetcher<'_> {
     ///
     /// The newest range is preferred, or the oldest if many entries are stored or expected beyond the gap. Sweeps take
     /// precedence, because they skip the urgent entries that have already arrived.
-    fn next_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<(SeqRange, WantClasses)> {
+    fn next_range(&self, log: &LogId, top: u64, key: &NodeKey) -> Option<(SeqRange, WantClasses)> {
         // The origin is over its quota, so ordinary entries would be transferred only to be rejected.
         if self.logs.is_blocked(log) {
             return None;
         }
 
+        let peer = self.peers.get(key)?;
         let state = self.logs.get(log);
         let max_entries = peer.requests.entries_per_request();
         let in_flight = self.blocking_requests(log, peer);
@@ -505,10 +502,13 @@ impl Fetcher<'_> {
             Some(state) => state.gaps(0, top).rev().take(GAPS_MAX).collect(),
         };
 
+        // When many logs lag, some wait for an urgent request slot. A request for all classes would put their urgent
+        // entries on the bulk lane, behind the backlog.
         let excluded = in_flight
             .iter()
             .map(Want::range)
-            .chain(fetch.sweeps.iter().copied());
+            .chain(fetch.sweeps.iter().copied())
+            .chain(self.unrequested_urgent(log, top, key));
         for excluded in excluded {
             gaps = without(gaps, excluded);
         }
@@ -546,15 +546,27 @@ fn has_free_slot(peer: &Peer, pass: Pass) -> bool {
         return false;
     }
 
-    let urgent = peer
-        .requests
-        .iter()
-        .filter(|request| request.want.classes.is_urgent())
-        .count();
-    match pass {
-        Pass::Urgent => urgent < URGENT_WANTS_PER_PEER,
-        Pass::Backlog => peer.requests.iter().len() - urgent < WANTS_PER_PEER,
+    let wants = peer.requests.iter().map(|request| request.want);
+    let wants = wants.filter(|want| want.classes.is_urgent() == (pass == Pass::Urgent));
+
+    // After a partition, many logs lag by a few entries each. If each took a whole slot, a link with a long round trip
+    // would be idle most of the time, and the last log's flash entries would wait for many round trips.
+    let full_size = peer.requests.entries_per_request();
+    let mut count = 0;
+    let mut entries = 0;
+    for want in wants {
+        count += 1;
+        entries += want.range().len().min(full_size);
     }
+
+    // Many requests at a time are for a peer that serves what it claims.
+    let count_max = if peer.requests.is_in_doubt() {
+        FULL_WANTS_PER_PASS
+    } else {
+        WANTS_PER_PASS
+    };
+
+    count < count_max && entries + full_size <= FULL_WANTS_PER_PASS * full_size
 }
 
 /// Returns whether pushes have recently extended the contiguous part of a log.

@@ -95,12 +95,14 @@ impl Fetcher<'_> {
         let Some(request) = self.peers.finish(now, &key, request, more) else {
             return;
         };
-        let Some(peer) = self.peers.get_mut(&key) else {
-            return;
-        };
 
         let want = request.want;
         let log = request.want.log;
+        let may_be_empty = self.may_be_empty(&key, &want);
+        let may_have_only_urgent = self.has_unrequested_urgent(&key, &want);
+        let Some(peer) = self.peers.get_mut(&key) else {
+            return;
+        };
 
         // Asking again at once could repeat forever. The peer is not at fault if we rejected the log ourselves.
         if request.received == 0 && more && !self.fetch.rejected_logs.contains_key(&log) {
@@ -111,10 +113,13 @@ impl Fetcher<'_> {
         let is_of_use = request.received > 0 || request.bytes > 0 || more;
         let repairs = self.fetch.repair.is_repair_request(key, want.request);
 
-        // Do not penalise empty responses that are expected: most ranges have no urgent entries, and repair requests
-        // also go to peers that never claimed to have the entry.
-        if !want.classes.is_urgent() && (is_of_use || !repairs) {
-            peer.requests.count_empty(!is_of_use);
+        // Do not penalise empty responses that are expected. Repair requests also go to peers that never claimed to
+        // have the entry.
+        let is_expected = may_be_empty || repairs;
+        if request.received > 0 || (is_of_use && !want.classes.is_urgent()) {
+            peer.requests.count_empty(false);
+        } else if !is_expected {
+            peer.requests.count_empty(true);
         }
 
         peer.requests.back_off_if_empty(now.mono);
@@ -127,7 +132,8 @@ impl Fetcher<'_> {
             // Leave the peer's height unchanged: a peer that is missing this entry may still have all the others.
             self.fetch.repair.schedule_poll(now.mono);
         } else {
-            self.learn_from_response(&key, &request, more);
+            // A sweep that precedes the urgent requests paces a peer that invents logs, but does not disprove its claim.
+            self.learn_from_response(&key, &request, more, may_be_empty || may_have_only_urgent);
         }
 
         self.clear_behind(&log);
@@ -145,30 +151,61 @@ impl Fetcher<'_> {
         self.fetch.is_plan_stale = true;
     }
 
+    /// Returns whether a peer that has all entries of the range can respond to `want` without any.
+    fn may_be_empty(&self, key: &NodeKey, want: &Want) -> bool {
+        match want.classes {
+            WantClasses::All => false,
+            // The range may contain only urgent entries, which are then stored or on their way.
+            WantClasses::Rest => {
+                is_range_complete(self.logs, want) || self.may_await_urgent(key, want)
+            }
+            WantClasses::Flash
+            | WantClasses::Priority
+            | WantClasses::Routine
+            | WantClasses::Expedited => true,
+        }
+    }
+
+    /// Returns whether an urgent request that is in flight may fill the range of `want`, which was sent to `key`.
+    fn may_await_urgent(&self, key: &NodeKey, want: &Want) -> bool {
+        let Some(peer) = self.peers.get(key) else {
+            return false;
+        };
+
+        // A peer could otherwise have us sweep an invented backlog at full speed, by leaving one request unanswered.
+        if want.range().len() >= peer.requests.entries_per_request() {
+            return false;
+        }
+
+        self.blocking_requests(&want.log, peer).iter().any(|other| {
+            other.classes.is_urgent() && !other.range().intersection(want.range()).is_empty()
+        })
+    }
+
+    /// Returns whether `want` is a sweep of a range whose urgent entries have yet to be requested from `key`.
+    fn has_unrequested_urgent(&self, key: &NodeKey, want: &Want) -> bool {
+        let mut unrequested = self.unrequested_urgent(&want.log, want.to, key);
+        want.classes == WantClasses::Rest && unrequested.any(|range| range.to > want.from)
+    }
+
     /// Revises the peer's reported height and credibility after a completed response.
-    fn learn_from_response(&mut self, peer: &NodeKey, request: &OpenRequest, more: bool) {
+    fn learn_from_response(
+        &mut self,
+        peer: &NodeKey,
+        request: &OpenRequest,
+        more: bool,
+        may_be_empty: bool,
+    ) {
         let want = request.want;
         let log = request.want.log;
         let Some(peer) = self.peers.get_mut(peer) else {
             return;
         };
 
-        let is_complete = is_range_complete(self.logs, &want);
         if !request.has_delivered && self.logs.get(&log).is_some() {
-            let expects_entries = match want.classes {
-                WantClasses::All => true,
-                // An empty response is legitimate if the range is now stored, because it may have contained only urgent
-                // entries.
-                WantClasses::Rest => !is_complete,
-                WantClasses::Flash
-                | WantClasses::Priority
-                | WantClasses::Routine
-                | WantClasses::Expedited => false,
-            };
-
             if more {
                 peer.heights.record_failure(&want);
-            } else if expects_entries {
+            } else if !may_be_empty {
                 peer.heights.discredit(&want);
             }
         }
@@ -192,7 +229,7 @@ impl Fetcher<'_> {
         // The sweep returned nothing although the range is still incomplete, so the peer overstated its height. Fall
         // back to requesting the gaps individually, which reveals how much the peer has.
         if want.classes == WantClasses::Rest
-            && !is_complete
+            && !may_be_empty
             && let Some(state) = self.fetch.states.get_mut(&log)
         {
             state.clear_sweeps();

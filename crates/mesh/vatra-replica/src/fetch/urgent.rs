@@ -133,29 +133,7 @@ impl Fetcher<'_> {
         top: u64,
         key: &NodeKey,
     ) -> Option<(SeqRange, WantClasses)> {
-        let peer = self.peers.get(key)?;
-        let height = accepted_height(self.logs.get(log));
-        let fetch = self.fetch.states.get(log)?;
-
-        let in_flight = self.blocking_requests(log, peer);
-        let member = self.trust.member(key);
-        let is_last = |by: MemberCode| {
-            let may_differ = |(key, peer): (&NodeKey, &Peer)| {
-                peer.greeted
-                    && peer.heights.of(log) > height
-                    && self.trust.member(key).is_some_and(|member| member != by)
-            };
-            !self.peers.iter().any(may_differ)
-        };
-
-        let open = |class: Class| {
-            let in_flight = in_flight.iter().filter(|want| want.classes.include(class));
-            let excluded = in_flight
-                .map(Want::range)
-                .chain(fetch.urgent.covered(class, member, is_last));
-            let gaps = excluded.fold(vec![SeqRange::new(height, top)], without);
-            gaps.into_iter().filter(|gap| !gap.is_empty()).max()
-        };
+        let open = |class| self.unrequested(log, top, key, class).into_iter().max();
 
         if let Some(range) = open(Class::Flash) {
             // A response is in ascending order, so the newest entries of a backlog get a request of their own.
@@ -172,7 +150,44 @@ impl Fetcher<'_> {
             return Some((range, WantClasses::Priority));
         }
 
-        self.routine_range(log, top, peer)
+        self.routine_range(log, top, self.peers.get(key)?)
+    }
+
+    /// Returns the ranges below `top` whose flash or priority entries have yet to be requested from a peer.
+    pub(super) fn unrequested_urgent(
+        &self,
+        log: &LogId,
+        top: u64,
+        key: &NodeKey,
+    ) -> impl Iterator<Item = SeqRange> {
+        let flash = self.unrequested(log, top, key, Class::Flash);
+        let priority = self.unrequested(log, top, key, Class::Priority);
+        flash.into_iter().chain(priority)
+    }
+
+    fn unrequested(&self, log: &LogId, top: u64, key: &NodeKey, class: Class) -> Vec<SeqRange> {
+        let (Some(peer), Some(fetch)) = (self.peers.get(key), self.fetch.states.get(log)) else {
+            return Vec::new();
+        };
+
+        let height = accepted_height(self.logs.get(log));
+        let is_last = |by: MemberCode| {
+            let may_differ = |(key, peer): (&NodeKey, &Peer)| {
+                peer.greeted
+                    && peer.heights.of(log) > height
+                    && self.trust.member(key).is_some_and(|member| member != by)
+            };
+            !self.peers.iter().any(may_differ)
+        };
+        let covered = fetch.urgent.covered(class, self.trust.member(key), is_last);
+
+        let in_flight = self.blocking_requests(log, peer);
+        let requested = in_flight.iter().filter(|want| want.classes.include(class));
+        let excluded = requested.map(Want::range).chain(covered);
+
+        let mut open = excluded.fold(vec![SeqRange::new(height, top)], without);
+        open.retain(|range| !range.is_empty());
+        open
     }
 
     /// Returns a range whose routine entries should be requested first, because files occupy the link to `peer`.

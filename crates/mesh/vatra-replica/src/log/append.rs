@@ -209,6 +209,7 @@ impl LogState {
                 hash,
                 prev: header.prev,
                 durable: false,
+                is_urgent: header.class.is_urgent(),
             },
         );
         Ok(InsertOutcome::New)

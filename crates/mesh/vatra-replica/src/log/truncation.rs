@@ -67,6 +67,7 @@ impl Logs {
                         hash: row.hash,
                         prev: row.prev,
                         durable: true,
+                        is_urgent: false,
                     },
                 );
             }

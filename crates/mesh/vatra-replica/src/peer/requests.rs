@@ -258,6 +258,11 @@ impl Requests {
         };
     }
 
+    /// Returns whether a response was unexpectedly empty, and no entry has arrived since.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.empty_responses > 0
+    }
+
     /// Backs off exponentially once the peer has sent too many consecutive empty responses.
     pub(crate) fn back_off_if_empty(&mut self, now: MonoMs) {
         if let Some(times) = self.empty_responses.checked_sub(EMPTY_RESPONSES_MAX) {

@@ -495,3 +495,71 @@ fn served_range_is_clamped_to_durable_entries() {
         None
     );
 }
+
+/// Creates node 0 with a link to node 1, which reports `height` for each of `count` unknown logs. Returns the node and
+/// its requests.
+fn behind_in_many_logs(count: u8, height: u64) -> (Node, Vec<Want>) {
+    let mut node = Node::new(0);
+    node.greet(1, &Frontier::default());
+
+    let heights = (1..=count).map(|log| (LogId([log; 16]), height)).collect();
+    let mut effects = node.act([message(1, Message::Have { heights })]);
+    effects.extend(node.run_for(1_000));
+    (node, requested(&effects))
+}
+
+fn requested(effects: &[Effect]) -> Vec<Want> {
+    wants(effects).into_iter().map(|(_, want)| want).collect()
+}
+
+#[test]
+fn flash_entries_of_many_logs_are_requested_together_and_never_with_the_backlog() {
+    let (_, requests) = behind_in_many_logs(20, 10);
+
+    let classes: Vec<_> = requests.iter().map(|want| want.classes).collect();
+    assert_eq!(classes[..12], [WantClasses::Flash; 12]);
+    assert_eq!(classes[12..], [WantClasses::Rest; 12]);
+}
+
+#[test]
+fn sweeps_that_overtake_urgent_responses_cause_no_backoff() {
+    let (mut node, requests) = behind_in_many_logs(11, 10);
+
+    // The logs consist of flash entries, whose responses take longer than the empty ones.
+    for want in requests {
+        if want.classes != WantClasses::Flash {
+            node.act([done(1, want.request, false)]);
+        }
+    }
+
+    let mut effects = node.act([have(1, LogId([99; 16]), 1)]);
+    effects.extend(node.run_for(500));
+    let is_for_new_log = |want: &Want| want.log == LogId([99; 16]);
+    assert!(requested(&effects).iter().any(is_for_new_log));
+}
+
+#[test]
+fn sweep_spans_stored_urgent_entries() {
+    let mut writer = Node::new(9);
+    let log = writer.replica.own_log();
+    for _ in 0..5 {
+        writer.publish(Class::Routine, 1);
+        writer.publish(Class::Flash, 1);
+    }
+    writer.publish(Class::Routine, 1);
+
+    let mut node = Node::new(0);
+    node.greet(1, &Frontier::default());
+    let flash = [2, 4, 6, 8, 10].map(|seq| (log, seq));
+    let input = writer.sent(&node, 1, None, &flash);
+    let mut effects = node.act([input, have(1, log, 12)]);
+    effects.extend(node.run_for(1_000));
+
+    let sweeps = requested(&effects)
+        .into_iter()
+        .filter(|want| !is_urgent(want));
+    let sweeps: Vec<_> = sweeps
+        .map(|want| (want.classes, want.from, want.to))
+        .collect();
+    assert_eq!(sweeps, [(WantClasses::Rest, 0, 12)]);
+}

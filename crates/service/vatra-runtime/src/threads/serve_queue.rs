@@ -8,8 +8,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use vatra_core::Request;
 use vatra_protocol::NodeKey;
 
-/// Maximum number of queued requests per peer.
-const REQUESTS_PER_PEER_MAX: usize = 8;
+/// Maximum number of queued requests per peer. The planner of a peer has up to 24 in flight.
+const REQUESTS_PER_PEER_MAX: usize = 32;
 /// Delay before a response continues after the peer's send queue was full.
 const BACKPRESSURE_DELAY: Duration = Duration::from_millis(5);
 
@@ -265,10 +265,10 @@ mod tests {
     fn per_peer_limit_rejects_requests_and_link_loss_clears_queue() {
         let serve_queue = ServeQueue::default();
         let a = NodeKey([1; 32]);
-        for request in 0..8 {
+        for request in 0..REQUESTS_PER_PEER_MAX as u32 {
             assert!(serve_queue.push(a, want(request, false)));
         }
-        assert!(!serve_queue.push(a, want(9, false)));
+        assert!(!serve_queue.push(a, want(99, false)));
 
         serve_queue.remove_peer(a);
         assert!(serve_queue.push(a, want(10, false)));
