@@ -88,7 +88,8 @@ impl Replica {
 
         let requested = self.requested_range(peer, request);
         let ingress = ingress_of(peer, request, requested);
-        self.stranded.record_unsolicited(now, request, &entries);
+        self.stranded
+            .record_unsolicited(now, request, &entries, &self.logs);
         self.credit_delivery(now, peer, requested, &entries);
 
         let tally = self.ingest_entries(now, &entries, ingress, requested, effects);

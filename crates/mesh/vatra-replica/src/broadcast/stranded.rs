@@ -4,7 +4,7 @@
 //! No height covers such entries, so no peer would request them. They are sent unsolicited to every peer, a few at a
 //! time and once per link. Receivers apply them independently of the gap, which may still be filled later.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vatra_protocol::wire::{Want, WantClasses};
@@ -74,18 +74,27 @@ pub(crate) struct StrandedEntries {
 }
 
 impl StrandedEntries {
-    /// Schedules the forwarding of entries that arrived unsolicited.
+    /// Schedules the forwarding of entries that arrived unsolicited. Call it before they are added to `logs`.
     pub(crate) fn record_unsolicited(
         &mut self,
         now: Now,
         request: Option<u32>,
         entries: &[Arc<CheckedEntry>],
+        logs: &Logs,
     ) {
-        if request == Some(UNSOLICITED) {
-            let logs: BTreeSet<_> = entries.iter().map(|entry| entry.header().log).collect();
-            for log in logs {
-                self.logs.insert(log, GapState::STRANDED);
+        if request != Some(UNSOLICITED) {
+            return;
+        }
+
+        for header in entries.iter().map(|entry| entry.header()) {
+            // While we catch up, a peer behind us sees gaps that nobody fills, and returns the entries that we relayed
+            // to it. They are no evidence that our own gap is permanent.
+            let state = logs.get(&header.log);
+            if state.is_some_and(|state| state.contains(header.seq.0)) {
+                continue;
             }
+
+            self.logs.insert(header.log, GapState::STRANDED);
             self.schedule_round(now);
         }
     }
@@ -191,6 +200,12 @@ fn send_log(
     let mut is_sent = false;
     let mut is_more = false;
     for (key, peer) in peers.iter_mut().filter(|(_, peer)| peer.greeted) {
+        // A slow catch-up looks like a gap that nobody fills. Do not burden its link with what the peer already has.
+        let peer_height = peer.heights.credible(&log);
+        if state.ahead_last().is_none_or(|last| last < peer_height) {
+            continue;
+        }
+
         let known = peer.stranded_progress.get(&log).copied();
         let progress = resume_from(now, state, known);
         let mut seqs = state.ahead_durable().skip_while(|seq| *seq < progress.next);

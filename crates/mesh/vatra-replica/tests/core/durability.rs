@@ -339,6 +339,29 @@ fn stranded_entries_are_sent_once_in_batches() {
 }
 
 #[test]
+fn slow_catch_up_is_not_mistaken_for_a_permanent_gap() {
+    let mut writer = Node::new(9);
+    writer.publish(Class::Routine, 10);
+    let log = writer.replica.own_log();
+    let mut node = Node::new(0);
+    node.greet(1, &Frontier::default());
+    node.greet(2, &Frontier::default());
+
+    // Peer 1 has the whole log. Peer 2 is behind us, and returns the entry that we relayed to it.
+    let pushed = writer.sent(&node, 1, None, &[(log, 9)]);
+    let returned = writer.sent(&node, 2, Some(UNSOLICITED), &[(log, 9)]);
+    node.act([pushed, have(1, log, 10)]);
+    node.act([returned]);
+    assert_eq!(unsolicited(&node.run_for(2_000)), []);
+
+    let is_for_peer_1 =
+        |effect: &Effect| matches!(effect, Effect::Serve { peer, .. } if *peer == key(1));
+    let effects = node.run_for(30_000);
+    assert_eq!(unsolicited(&effects), [(9, 10)]);
+    assert!(!effects.iter().any(is_for_peer_1));
+}
+
+#[test]
 fn dropped_unsolicited_entries_are_requested_again() {
     let mut writer = Node::new(9);
     writer.publish(Class::Routine, 9);
