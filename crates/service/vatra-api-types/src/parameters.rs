@@ -8,8 +8,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use vatra_protocol::exercise::NAME_PATTERN;
-use vatra_protocol::limits::EXTERNAL_ID_BYTES_MAX;
+use vatra_protocol::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
 use vatra_protocol::{Class, LogId, MemberCode, NodeKey, Position, RecordId, RecordPrefix, WallMs};
+use vatra_schema::draft::audience::AUDIENCE_NAME_BYTES_MAX;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_schema::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
 use vatra_schema::string_schemas::Token;
@@ -179,11 +180,6 @@ pub struct SectorList(pub String);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReaderList(pub String);
 
-/// Maximum number of names in a [`ReaderList`].
-const READERS_MAX: usize = 64;
-/// Maximum length of a name in a [`ReaderList`], in bytes.
-const READER_BYTES_MAX: usize = 64;
-
 /// Maximum length of the name of a source, in bytes.
 const SOURCE_NAME_BYTES_MAX: usize = 48;
 
@@ -214,28 +210,29 @@ impl SectorList {
 impl ReaderList {
     fn pattern_schema() -> Value {
         // Every visible ASCII character except the comma.
-        let name = format!("[!-+.-~-]{{1,{READER_BYTES_MAX}}}");
-        let pattern = format!("^{name}(,{name}){{0,{}}}$", READERS_MAX - 1);
+        let name = format!("[!-+.-~-]{{1,{AUDIENCE_NAME_BYTES_MAX}}}");
+        let pattern = format!("^{name}(,{name}){{0,{}}}$", MEMBERS_MAX - 1);
         json!({"type": "string", "pattern": pattern})
     }
 
     /// Returns the names. The charter decides later whether they exist.
     ///
     /// # Errors
-    /// Fails unless there are 1 to 64 names, each of 1 to 64 visible ASCII characters.
+    /// Fails unless there are 1 to [`MEMBERS_MAX`] names, each of 1 to [`AUDIENCE_NAME_BYTES_MAX`] visible ASCII
+    /// characters.
     pub fn checked(self) -> Result<Vec<String>, Problem> {
         let is_name = |name: &String| {
-            (1..=READER_BYTES_MAX).contains(&name.len())
+            (1..=AUDIENCE_NAME_BYTES_MAX).contains(&name.len())
                 && name.bytes().all(|byte| byte.is_ascii_graphic())
         };
 
         let names = Vec::from_iter(self.0.split(',').map(str::to_owned));
-        if names.len() <= READERS_MAX && names.iter().all(is_name) {
+        if names.len() <= MEMBERS_MAX && names.iter().all(is_name) {
             return Ok(names);
         }
 
         let detail = format!(
-            "to must be 1 to {READERS_MAX} member codes or groups, separated by commas, as in LT,@baltic"
+            "to must be 1 to {MEMBERS_MAX} member codes or groups, separated by commas, as in LT,@baltic"
         );
         Err(Problem::parameter("to", detail))
     }
@@ -675,5 +672,22 @@ impl Part for Option<LastEventId> {
             .get(LastEventId::HEADER)
             .filter(|last| !last.is_empty());
         Ok(last.map(|last| LastEventId(String::from_utf8_lossy(last.as_bytes()).into_owned())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reader_list_has_the_limits_of_an_audience() {
+        let is_valid = |count: usize, name_bytes: usize| {
+            let names = vec!["a".repeat(name_bytes); count];
+            ReaderList(names.join(",")).checked().is_ok()
+        };
+
+        assert!(is_valid(MEMBERS_MAX, AUDIENCE_NAME_BYTES_MAX));
+        assert!(!is_valid(MEMBERS_MAX + 1, 1));
+        assert!(!is_valid(1, AUDIENCE_NAME_BYTES_MAX + 1));
     }
 }

@@ -12,7 +12,7 @@ use vatra_protocol::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX, RECORD_WRITERS_
 use vatra_protocol::time::WallMs;
 use vatra_protocol::{FieldError, Sha256};
 
-use super::audience;
+use super::audience::{self, AUDIENCE_NAME_BYTES_MAX};
 use crate::alert_elements::{
     Attachment, Indicator, IndicatorDraft, Reference, SourceState, TimelineEntry, Translation,
     write_element,
@@ -56,7 +56,7 @@ pub struct AlertDraft {
     /// Members that can read the alert in addition to the publishing member: member codes, a charter `@group`, or
     /// `@all`. Defaults to the whole federation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<Vec<Token<64>>>", length(min = 1, max = MEMBERS_MAX))]
+    #[schemars(with = "Option<Vec<Token<AUDIENCE_NAME_BYTES_MAX>>>", length(min = 1, max = MEMBERS_MAX))]
     pub audience: Option<Vec<String>>,
     /// Delivery priority. By default it is derived from `severity`.
     pub class: Option<Class>,

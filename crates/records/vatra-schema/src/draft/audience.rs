@@ -11,6 +11,8 @@ use crate::enums::Tlp;
 pub const ALL: &str = "@all";
 /// Audience name for the whole federation, including future members. The record is not sealed.
 pub const FEDERATION: &str = "@federation";
+/// Maximum length of a name in an audience, in bytes. An audience has at most [`MEMBERS_MAX`] names.
+pub const AUDIENCE_NAME_BYTES_MAX: usize = 64;
 
 const FIELD: &str = "audience";
 const AUDIENCE_REMEDY: &str = "specify member codes, a charter group, or @all";
@@ -151,8 +153,8 @@ pub(crate) fn check_names(names: Option<&[String]>, tlp: Tlp) -> CheckResult {
             AUDIENCE_REMEDY,
         )),
         Some([]) => Err(FieldError::new(FIELD, "must not be empty", AUDIENCE_REMEDY)),
-        Some(names) => {
-            check::each_up_to(FIELD, names, MEMBERS_MAX, |name| check::token("", name, 64))
-        }
+        Some(names) => check::each_up_to(FIELD, names, MEMBERS_MAX, |name| {
+            check::token("", name, AUDIENCE_NAME_BYTES_MAX)
+        }),
     }
 }

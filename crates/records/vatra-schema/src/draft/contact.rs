@@ -8,7 +8,7 @@ use vatra_protocol::ids::MemberCode;
 use vatra_protocol::limits::{CHANGE_OPS_MAX, EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
 use vatra_protocol::time::WallMs;
 
-use super::audience;
+use super::audience::{self, AUDIENCE_NAME_BYTES_MAX};
 use crate::alert_elements::{Element, write_element};
 use crate::change::{Create, IdSeed, Op, RecordKind, Value};
 use crate::check::{self, CheckResult};
@@ -84,7 +84,7 @@ pub struct ContactDraft {
     /// Members that can read the contact in addition to the publishing member: member codes, a charter `@group`, or
     /// `@all`. Defaults to the whole federation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<Vec<Token<64>>>", length(min = 1, max = MEMBERS_MAX))]
+    #[schemars(with = "Option<Vec<Token<AUDIENCE_NAME_BYTES_MAX>>>", length(min = 1, max = MEMBERS_MAX))]
     pub audience: Option<Vec<String>>,
     /// Most restrictive TLP label that the contact is cleared to read.
     pub tlp_clearance: Option<Tlp>,

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::limits::MEMBERS_MAX;
 use vatra_protocol::{Audience, MemberCode};
+use vatra_schema::draft::audience::AUDIENCE_NAME_BYTES_MAX;
 use vatra_schema::enums::Tlp;
 use vatra_schema::string_schemas::{Line, Token};
 use vatra_schema::view::Digest;
@@ -46,7 +47,7 @@ pub struct PreviewReader {
 #[serde(deny_unknown_fields)]
 pub struct ReaddressRequest {
     /// Member codes, `@group` or `@all`. Use `@federation` alone to publish the alert unsealed.
-    #[schemars(with = "Vec<Token<64>>", length(min = 1, max = MEMBERS_MAX))]
+    #[schemars(with = "Vec<Token<AUDIENCE_NAME_BYTES_MAX>>", length(min = 1, max = MEMBERS_MAX))]
     pub audience: Vec<String>,
     /// New TLP label. Unchanged if absent.
     pub tlp: Option<Tlp>,

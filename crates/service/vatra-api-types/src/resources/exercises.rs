@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use vatra_protocol::exercise::{Exercise, NAME_PATTERN};
 use vatra_protocol::limits::MEMBERS_MAX;
 use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
+use vatra_schema::draft::audience::AUDIENCE_NAME_BYTES_MAX;
 use vatra_schema::enums::AlertStatus;
 use vatra_schema::exercise::ANNOUNCEMENT;
 use vatra_schema::string_schemas::Token;
@@ -28,7 +29,7 @@ pub struct StartBody {
     #[schemars(regex(pattern = NAME_PATTERN))]
     pub name: String,
     /// Participants in addition to the controller: member codes, `@group` or `@all`.
-    #[schemars(with = "Vec<Token<64>>", length(min = 1, max = MEMBERS_MAX))]
+    #[schemars(with = "Vec<Token<AUDIENCE_NAME_BYTES_MAX>>", length(min = 1, max = MEMBERS_MAX))]
     pub members: Vec<String>,
     /// Time at which the exercise ends automatically and its alerts expire.
     pub until: WallMs,
