@@ -2,6 +2,11 @@ import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
 import { NOW, addAlert, minutesAgo, signIn } from './fixtures.js';
 import { addedItems } from '../../console/js/lib/attention.js';
+import { recordCall, storeNotes } from '../../console/js/alert/calls.js';
+import {
+  messagesToUs,
+  unseenMessages,
+} from '../../console/js/alert/comments.js';
 import { setChanges } from '../../console/js/roster/contact-dialogs.js';
 import {
   boardHash,
@@ -25,7 +30,76 @@ const item = (alert, fields) => ({
 
 const alertsOf = items => items.map(({ alert }) => alert);
 
+const callTo = (member, alert, version = 'a') =>
+  item(alert, {
+    kind: 'undelivered',
+    action: 'call',
+    key: `undelivered:${member}=${version}`,
+    code: alert,
+    member,
+  });
+
+/** Makes `fetch` answer a GET from `resources`, by path. Returns the list to which the bodies of writes are added. */
+function serve(context, resources) {
+  const written = [];
+  context.mock.method(globalThis, 'fetch', async (url, { method, body }) => {
+    if (method !== 'GET') written.push(JSON.parse(body));
+    return Response.json(resources[url.replace('/api/v1', '')] ?? {});
+  });
+  return written;
+}
+
 beforeEach(signIn);
+
+test('a call is recorded only for the alerts that its row showed', async context => {
+  const shown = [callTo('LT', 'grid'), callTo('LT', 'water')];
+  const calls = [...shown, callTo('LT', 'rail'), callTo('PL', 'grid')];
+  const items = [item(null, { kind: 'isolated', action: 'call', calls })];
+  const written = serve(context, { '/attention': { items } });
+
+  await recordCall(shown, { member: 'LT', reached: true }, 'Told');
+  assert.deepEqual(alertsOf(written), ['grid', 'water']);
+});
+
+test('a call that would close an unseen alert or version is not recorded', async context => {
+  const shown = [callTo('LT', 'grid')];
+  const items = [callTo('LT', 'grid', 'b'), callTo('LT', 'rail')];
+  const written = serve(context, { '/attention': { items } });
+  const call = { member: 'LT', reached: true };
+
+  await assert.rejects(recordCall(shown, call, 'Told'), /about grid\./);
+  await assert.rejects(storeNotes([{ text: 'Told', call }], shown), /rail/);
+  assert.deepEqual(written, []);
+
+  await storeNotes([{ text: 'Told', call }], items);
+  assert.equal(written.length, 1);
+});
+
+test('a reply finds the questions and requests that arrived while it was typed', async context => {
+  const first = { member: 'LT', id: '1', to: 'UA', text: 'Which firmware?' };
+  const seen = messagesToUs({}, [first]);
+  const request = { assistance: 'requested', assistance_text: 'Need help' };
+  const comments = [
+    first,
+    { member: 'LT', id: '2', to: 'UA', text: 'Shall we disconnect?' },
+    { member: 'LT', id: '3', text: 'We run 4.1.' },
+    { member: 'PL', id: '1', to: 'UA', text: 'Any news?' },
+  ];
+  serve(context, {
+    '/alerts/grid': { responses: { LT: request } },
+    '/alerts/grid/comments': { items: comments },
+  });
+
+  const unseen = await unseenMessages('grid', 'LT', seen);
+  assert.deepEqual(
+    unseen.map(message => message.text),
+    ['Shall we disconnect?', 'Need help'],
+  );
+  assert.deepEqual(
+    await unseenMessages('grid', 'LT', [...seen, ...unseen]),
+    [],
+  );
+});
 
 test('an item is news if its key is, unless it only moved into a truncated list', () => {
   const items = [item('same'), item('changed')];

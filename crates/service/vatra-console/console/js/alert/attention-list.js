@@ -3,6 +3,7 @@
 import { SEVERITIES } from '../lib/enums.js';
 import state, { isObserver, ownMember, readOnlyReason } from '../lib/state.js';
 import { required, h, patch } from '../lib/dom.js';
+import { recordCall, referencesOf } from './calls.js';
 import { acknowledgement, respondIfUnchanged } from './dialogs.js';
 import { messageOf, request } from '../lib/api.js';
 import {
@@ -127,21 +128,18 @@ function itemList(items, container, onReply, isOnAlertPage) {
   const callButtons = calls =>
     [true, false].map(reached => {
       const member = required(calls[0].member);
-      const codes = [...new Set(calls.map(call => call.code))];
       const outcome = reached
         ? t('handover.reached', { member })
         : t('handover.notReached', { member });
 
-      const body = {
-        text: outcome,
-        alert: codes.length === 1 ? calls[0].alert : null,
-        call: { member, reached },
-      };
+      // The row can have gained an alert during the call, so the confirmation says what was recorded.
+      const confirmation = `${outcome}: ${referencesOf(calls)}`;
 
       return button(
         reached ? t('attention.reached') : t('attention.notReached'),
         calls,
-        () => act(request('POST', '/duty/notes', { body }), outcome),
+        () =>
+          act(recordCall(calls, { member, reached }, outcome), confirmation),
       );
     });
 

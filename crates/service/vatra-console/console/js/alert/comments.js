@@ -20,18 +20,64 @@ import { toast } from '../lib/toast.js';
 /** Number of comments that are shown at first, and that "Show earlier" adds. */
 const COMMENTS_STEP = 50;
 
+/** @typedef {{ text: string, to: string, key: string }} CommentDraft */
+/** @typedef {{ member: string, key: string, text: string }} Message */
+
+/**
+ * Returns what a reply to a member can close: the comments that are addressed to us, and the requests for assistance.
+ * @param {Pick<ReceivedAlert, 'responses'>} alert
+ * @param {Api<'ThreadComment'>[]} comments
+ * @returns {Message[]}
+ */
+export function messagesToUs(alert, comments) {
+  const messages = comments
+    .filter(comment => comment.to === ownMember())
+    .map(({ member, id, text }) => ({ member, key: `comment:${id}`, text }));
+
+  for (const [member, response] of Object.entries(alert.responses ?? {})) {
+    if (response.assistance === 'requested') {
+      const text =
+        response.assistance_text ?? t('attention.assistance', { member });
+      messages.push({ member, key: 'assistance', text });
+    }
+  }
+
+  return messages;
+}
+
+/**
+ * Returns the messages of `member` about the alert `id` that the node has now, except those `seen`.
+ * @param {string} id
+ * @param {string} member
+ * @param {Message[]} seen
+ */
+export async function unseenMessages(id, member, seen) {
+  const [alert, thread] = await Promise.all([
+    request('GET', '/alerts/{id}', { id }),
+    request('GET', '/alerts/{id}/comments', { id }),
+  ]);
+
+  const known = new Set(seen.map(message => JSON.stringify(message)));
+  return messagesToUs(alert.data, thread.data.items).filter(
+    message => message.member === member && !known.has(JSON.stringify(message)),
+  );
+}
+
 /** @param {string} id */
 export function commentThread(id) {
   const storageKey = `comment.${id}`;
 
   /** The idempotency key changes only when the comment changes, so that a retry cannot post it twice. */
-  let draft = /** @type {{ text: string, to: string, key: string } | null} */ (
-    loadItem(storageKey)
-  );
+  let draft = /** @type {CommentDraft | null} */ (loadItem(storageKey));
   /** @type {Api<'ThreadComment'>[]} */
   let comments = [];
   let limit = COMMENTS_STEP;
   let isSending = false;
+  /**
+   * The messages that the page showed when the user began the comment.
+   * @type {Message[] | undefined}
+   */
+  let seen;
 
   const list = h('div');
   const text = h(
@@ -85,6 +131,54 @@ export function commentThread(id) {
     }
   }
 
+  /**
+   * Quotes below the form what `member` has written since the user began the comment. Returns whether there is any.
+   * @param {string} member
+   * @param {string} warning
+   */
+  async function showUnseen(member, warning) {
+    const unseen = await unseenMessages(id, member, seen ?? []);
+    if (!unseen.length) return false;
+
+    seen = [...(seen ?? []), ...unseen];
+    setChildren(
+      problem,
+      warning,
+      unseen.map(message => [h('br'), h('q', h('bdi', message.text))]),
+    );
+    return true;
+  }
+
+  /** @param {CommentDraft} sent */
+  async function post(sent) {
+    // A reply closes all open questions of its addressee, including one that arrived while the user was typing.
+    const member = sent.to;
+    const refusal = t('comments.unseen', { member });
+    if (member && (await showUnseen(member, refusal))) return;
+
+    const body = { text: sent.text, to: member || undefined };
+    await request('POST', '/alerts/{id}/comments', {
+      id,
+      body,
+      headers: { 'Idempotency-Key': sent.key },
+    });
+    toast(t('comments.sent'));
+
+    // Keep what the user has typed while the request was in progress.
+    if (draft === sent) {
+      text.value = '';
+      to.value = '';
+    }
+
+    saveDraft();
+
+    // A question can also arrive between the two requests. The comment is stored, so a failure here is not reported.
+    if (member) {
+      const warning = t('comments.crossed', { member });
+      await showUnseen(member, warning).catch(() => {});
+    }
+  }
+
   /** @param {Event} event */
   async function send(event) {
     event.preventDefault();
@@ -98,21 +192,7 @@ export function commentThread(id) {
     setChildren(problem);
 
     try {
-      const body = { text: sent.text, to: sent.to || undefined };
-      await request('POST', '/alerts/{id}/comments', {
-        id,
-        body,
-        headers: { 'Idempotency-Key': sent.key },
-      });
-      toast(t('comments.sent'));
-
-      // Keep what the user has typed while the request was in progress.
-      if (draft === sent) {
-        text.value = '';
-        to.value = '';
-      }
-
-      saveDraft();
+      await post(sent);
     } catch (error) {
       setChildren(problem, messageOf(error));
     }
@@ -197,6 +277,8 @@ export function commentThread(id) {
     },
     /** @param {Alert} alert */
     render(alert) {
+      if (!text.value || !seen) seen = messagesToUs(alert, comments);
+
       if (!to.options.length) {
         const readers = otherMembers().filter(
           code => !isObserver(code) && (alert.audience?.includes(code) ?? true),

@@ -735,6 +735,8 @@ export const MESSAGES = {
     '{member} does not know of the status “{status}”',
   'attention.reached': 'Reached',
   'attention.notReached': 'No answer',
+  'attention.unseenCalls':
+    'Not recorded: {member} must also be told the latest about {codes}. Then record the call again.',
   'attention.settle': 'Choose a value',
   'attention.removed': 'Removed:',
   'attention.added': 'Added:',
@@ -776,6 +778,10 @@ export const MESSAGES = {
     'All readers of the alert can read it. It cannot be edited later.',
   'comments.required': 'Enter a comment.',
   'comments.sent': 'Comment added',
+  'comments.unseen':
+    'Not sent: {member} has written again. Read this, then send your comment:',
+  'comments.crossed':
+    '{member} wrote this while your comment was being sent. It may still need a reply:',
   'comments.earlier': 'Show earlier comments ({count})',
   'files.attach': 'Attach files',
   'files.limit': 'Up to {limit} each',

@@ -814,6 +814,8 @@ export const MESSAGES = {
   'attention.endingUndelivered': '{member} не знає про стан «{status}»',
   'attention.reached': 'Додзвонилися',
   'attention.notReached': 'Немає відповіді',
+  'attention.unseenCalls':
+    'Не записано: {member} треба також повідомити останнє щодо {codes}. Потім запишіть дзвінок ще раз.',
   'attention.settle': 'Вибрати значення',
   'attention.removed': 'Вилучено:',
   'attention.added': 'Додано:',
@@ -859,6 +861,10 @@ export const MESSAGES = {
     'Його побачать усі читачі оповіщення. Змінити його згодом не можна.',
   'comments.required': 'Введіть коментар.',
   'comments.sent': 'Коментар додано',
+  'comments.unseen':
+    'Не надіслано: є нове повідомлення від {member}. Прочитайте його, а потім надішліть коментар:',
+  'comments.crossed':
+    'Поки ваш коментар надсилався, надійшло повідомлення від {member}. Воно може потребувати відповіді:',
   'comments.earlier': 'Показати давніші коментарі ({count})',
   'files.attach': 'Додати файли',
   'files.limit': 'До {limit} кожен',

@@ -2,6 +2,7 @@
 
 import state, { hasRole, otherMembers, nameOf } from '../lib/state.js';
 import { h, patch, separated, setChildren } from '../lib/dom.js';
+import { UnseenCallsError, callsIn, storeNotes } from '../alert/calls.js';
 import { messageOf, request } from '../lib/api.js';
 import {
   hasContent,
@@ -121,33 +122,46 @@ function noteForm(onSaved) {
   );
   const problem = h('p', { class: 'problem', role: 'alert' });
 
+  /**
+   * The calls that the page listed when the user began the note.
+   * @type {AttentionItem[] | undefined}
+   */
+  let seen;
+
   /** @param {Event} event */
   async function onsubmit(event) {
     event.preventDefault();
     patch(problem);
 
+    const note = {
+      text: text.value,
+      alert: alert.value || undefined,
+      call: calls[call.selectedIndex - 1],
+    };
+
     try {
-      await request('POST', '/duty/notes', {
-        body: {
-          text: text.value,
-          alert: alert.value || undefined,
-          call: calls[call.selectedIndex - 1],
-        },
-      });
+      await storeNotes([note], seen ?? []);
       text.value = '';
       call.selectedIndex = 0;
       saveItem('handover', '');
       onSaved();
     } catch (error) {
+      // The message names these calls, so the next attempt may close them.
+      if (error instanceof UnseenCallsError) {
+        seen = [...(seen ?? []), ...error.calls];
+      }
+
       patch(problem, messageOf(error));
     }
   }
 
   /**
    * Adds the incidents that the menu lacks. None is removed, so that a selection cannot change unnoticed.
-   * @param {Api<'DutyAlert'>[]} incidents
+   * @param {Api<'DutyReport'>} report
    */
-  function offer(incidents) {
+  function offer({ incidents, attention }) {
+    if (!text.value || !seen) seen = callsIn(attention.items);
+
     const known = new Set([...alert.options].map(option => option.value));
     for (const { id, code, owner } of incidents) {
       if (!known.has(id)) {
@@ -345,7 +359,7 @@ export function openHandover(main, { parameters }) {
         request('GET', '/board', { query: { since, class: 'bulk', limit: 1 } }),
       ]);
       hasFailed = false;
-      form.offer(report.incidents);
+      form.offer(report);
       patch(
         notes,
         report.notes
