@@ -870,7 +870,10 @@ fn undelivered_alerts_are_one_item_for_each_member_until_it_is_reached() -> Resu
         "{note:?}"
     );
     assert_eq!(calls()?, json!(["LT", 1, false]));
-    vatra(&lab, UA, "duty note Told --reached LT")?;
+    let note = lab
+        .cli(UA)
+        .run(["duty", "note", "Told", "--reached", "LT", "--json"])?;
+    assert!(note.stderr.contains("Not delivered to LT"), "{note:?}");
     wait_for(&lab, ua, &[])?;
 
     ua.update(

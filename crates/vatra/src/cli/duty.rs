@@ -158,7 +158,7 @@ pub(super) fn show_closed<T>(
     out: &mut Printer,
     write: impl FnOnce() -> Result<T, vatra_client::Error>,
 ) -> anyhow::Result<T> {
-    if !may_close || out.is_json() {
+    if !may_close {
         return Ok(write()?);
     }
 
@@ -174,6 +174,14 @@ pub(super) fn show_closed<T>(
     );
     let mut closed = Vec::from_iter(before.iter().flat_map(AttentionItem::parts));
     closed.retain(|item| item.alert.is_some() && !open.contains(&(item.alert, &item.key)));
+
+    // Standard output must have only the JSON result.
+    if out.is_json() {
+        for item in closed {
+            print::note(&format!("closed {}: {}", item.code, item.headline()));
+        }
+        return Ok(written);
+    }
 
     if !closed.is_empty() {
         out.line(&print::bold("Closed"))?;
