@@ -19,11 +19,10 @@ const BACKUP_WORDS: &[&str] = &[
     "резервна",
     "atsarginis",
 ];
-/// Words that show that the person is not on duty. Exchange marks a cancelled meeting only in its title.
+/// Words that show that the event does not take place. Exchange marks a cancelled meeting only in its title.
+const CANCELLATION_WORDS: &[&str] = &["declined", "canceled", "cancelled", "скасовано", "atšaukta"];
+/// Words that show that the person is away.
 const ABSENCE_WORDS: &[&str] = &[
-    "declined",
-    "canceled",
-    "cancelled",
     "holiday",
     "holidays",
     "vacation",
@@ -34,11 +33,9 @@ const ABSENCE_WORDS: &[&str] = &[
     "ooo",
     "pto",
     "day off",
-    "скасовано",
     "відпустка",
     "відпустці",
     "лікарняний",
-    "atšaukta",
     "atostogos",
 ];
 
@@ -51,9 +48,12 @@ pub enum NoShift {
     /// The title has those of several contacts.
     #[error("names several contacts")]
     Several,
-    /// The event is cancelled, or is a holiday.
-    #[error("is cancelled or an absence")]
-    Absence,
+    /// The event is cancelled. That says nothing about the person's other events.
+    #[error("is cancelled")]
+    Cancelled,
+    /// The person with this contact is away during the event, for example on holiday.
+    #[error("is an absence")]
+    Absence(RecordId),
 }
 
 /// The names and e-mail addresses of the contacts of a roster.
@@ -93,8 +93,13 @@ impl Names {
         }
 
         let rest = format!("{rest} {}", normalised(&event.categories)).replace('-', " ");
+
+        // A cancelled holiday is no absence, so this comes first.
+        if CANCELLATION_WORDS.iter().any(|word| has_words(&rest, word)) {
+            return Err(NoShift::Cancelled);
+        }
         if ABSENCE_WORDS.iter().any(|word| has_words(&rest, word)) {
-            return Err(NoShift::Absence);
+            return Err(NoShift::Absence(*person));
         }
 
         let is_backup = BACKUP_WORDS.iter().any(|word| has_words(&rest, word));
@@ -135,7 +140,7 @@ mod tests {
 
     #[test]
     fn title_names_exactly_one_contact() {
-        use NoShift::{Absence, Nobody, Several};
+        use NoShift::{Absence, Cancelled, Nobody, Several};
         use ShiftDuty::{Backup, Primary};
 
         let [bo, bo_liu, smith, holiday] = [1, 2, 3, 4].map(|number| RecordId([number; 16]));
@@ -158,9 +163,10 @@ mod tests {
             ("Bo Li-Smith", Ok((smith, Primary))),
             ("ірина holiday", Ok((holiday, Primary))),
             ("Bo\u{a0}Li, back-up", Ok((bo, Backup))),
-            ("Bo Li out-of-office", Err(Absence)),
-            ("Canceled: Bo Li", Err(Absence)),
-            ("soc vacation shift: Bo Li", Err(Absence)),
+            ("Bo Li out-of-office", Err(Absence(bo))),
+            ("Canceled: Bo Li", Err(Cancelled)),
+            ("Canceled: Bo Li vacation", Err(Cancelled)),
+            ("soc vacation shift: Bo Li", Err(Absence(bo))),
             ("Bo Li or Bo Liu", Err(Several)),
             ("jim.bo@cert.example", Err(Nobody)),
             ("", Err(Nobody)),
