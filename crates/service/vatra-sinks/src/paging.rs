@@ -17,13 +17,15 @@ use vatra_stream::Origin;
 use self::content::Composer;
 pub(crate) use self::recipients::check_policy;
 use self::recipients::{BOTH, recipients};
-use self::schedule::{Action, Notice, Page, Schedule};
+use self::schedule::{Action, Informed, Notice, Page, Schedule};
 use crate::delivery::now;
 use crate::{Report, Sink, SinkConfig};
 
 /// Maximum number of pages in a report, which must fit into the site's state. The others are opened again after a
 /// restart.
 const SAVED_PAGES_MAX: usize = 32;
+/// Maximum number of alerts for which a report says who was paged.
+const SAVED_ALERTS_MAX: usize = 32;
 
 /// What a pager needs to know of the desk.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +47,23 @@ pub struct PagerReport {
     /// The reason why a page has not been delivered.
     pub failing: Option<Failure>,
     pages: BTreeMap<String, Page>,
+    #[serde(default)]
+    informed: BTreeMap<RecordId, Informed>,
+}
+
+impl PagerReport {
+    /// Returns the report as JSON. To stay within `bytes_max`, it omits who was paged about the oldest alerts.
+    #[must_use]
+    pub fn encode(mut self, bytes_max: usize) -> String {
+        loop {
+            let json = serde_json::json!(self).to_string();
+            let oldest = self.informed.iter().min_by_key(|(_, it)| it.at);
+            match oldest {
+                Some((&alert, _)) if json.len() > bytes_max => self.informed.remove(&alert),
+                _ => return json,
+            };
+        }
+    }
 }
 
 /// The sender of the attention events of one sink.
@@ -69,7 +88,8 @@ impl Pager {
             .attention
             .as_ref()
             .map_or(1, |policy| policy.escalate_seconds);
-        let schedule = Schedule::new(u64::from(seconds) * 1000, saved.pages);
+        let mut schedule = Schedule::new(u64::from(seconds) * 1000, saved.pages);
+        schedule.informed = saved.informed;
 
         // A failure lasts until the page is delivered, whichever node tries.
         let errors = Report {
@@ -133,7 +153,7 @@ impl Pager {
         }
 
         let mut recipients = recipients(config, &desk, notice.duties);
-        for earlier in self.schedule.earlier_recipients(&notice) {
+        for earlier in self.schedule.earlier_recipients(&notice, config) {
             if recipients.iter().all(|it| it.address != earlier.address) {
                 recipients.push(earlier);
             }
@@ -186,6 +206,7 @@ impl Pager {
             alerts: Vec::new(),
             is_announcement: false,
             is_withdrawal: false,
+            is_continued: false,
             others: 0,
             level: 0,
             version: 0,
@@ -199,7 +220,7 @@ impl Pager {
             let event = self.composer.compose(&notice, &recipient, now());
             let error = self.sink.send_page(&event, None).await.err();
             results.push(TestPage {
-                duty: recipient.duty,
+                duty: recipient.officer.duty,
                 person: recipient.person,
                 default_address: recipient.is_default,
                 error,
@@ -215,6 +236,27 @@ impl Pager {
         PagerReport {
             failing: self.errors.failing.clone(),
             pages: self.schedule.saved(SAVED_PAGES_MAX),
+            informed: self.schedule.recently_informed(SAVED_ALERTS_MAX),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_that_is_too_large_omits_the_oldest_alerts() {
+        let report_of = |times: &[u8]| {
+            let mut report = PagerReport::default();
+            for &at in times {
+                let informed = report.informed.entry(RecordId([9 - at; 16])).or_default();
+                informed.at = u64::from(at);
+            }
+            report
+        };
+
+        let newest = report_of(&[2, 3]).encode(usize::MAX);
+        assert_eq!(report_of(&[1, 2, 3]).encode(newest.len()), newest);
     }
 }

@@ -8,7 +8,7 @@ use vatra_api_types::{AttentionKind, Failure, ServiceError, ServiceErrorKind, Te
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_sinks::{Attempt, DeskState, Pager, PagerReport, Sink, SinkConfig};
-use vatra_site::StreamPosition;
+use vatra_site::{REPORT_BYTES_MAX, StreamPosition};
 use vatra_stream::{Filter, Origin};
 
 use super::{Subscriptions, Turn, forbidden};
@@ -118,7 +118,7 @@ impl Subscriptions {
 
             let mut report = pager.report();
             report.failing = report.failing.or(read_failure.clone());
-            let report = serde_json::json!(report).to_string();
+            let report = report.encode(REPORT_BYTES_MAX);
             if report != saved && !turn.is_displaced() {
                 let place = StreamPosition {
                     at: wall(),

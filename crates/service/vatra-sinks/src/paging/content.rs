@@ -100,7 +100,7 @@ impl Composer {
                 "level": level,
                 "others": notice.others,
                 "item": item,
-                "duty": recipient.duty,
+                "duty": recipient.officer.duty,
                 "person": person,
                 "address": recipient.address,
             },
@@ -137,6 +137,11 @@ impl Composer {
             None if notice.is_withdrawal => {
                 return format!(
                     "TLP:GREEN WITHDRAWN {reference} The alert was erased, retracted or quarantined"
+                );
+            }
+            None if notice.is_continued => {
+                return format!(
+                    "TLP:GREEN STILL OPEN {reference} Another page waits for a reaction"
                 );
             }
             None => return format!("TLP:GREEN CLOSED {reference} No longer waits for a reaction"),
@@ -256,6 +261,7 @@ mod tests {
             alerts: Vec::new(),
             is_announcement: false,
             is_withdrawal: false,
+            is_continued: false,
             others: 0,
             level: 0,
             version: 0,

@@ -3,6 +3,7 @@
 //! The roster says who is on shift, and the sink's settings say where to reach them. Any contributor can edit the roster,
 //! and all members read it, so the ID of a contact is all that is taken from it.
 
+use serde::{Deserialize, Serialize};
 use url::Url;
 use vatra_api_types::SinkPreset;
 use vatra_protocol::{FieldError, RecordId};
@@ -15,14 +16,38 @@ pub(super) const PRIMARY: &[ShiftDuty] = &[ShiftDuty::Primary];
 pub(super) const BACKUP: &[ShiftDuty] = &[ShiftDuty::Backup];
 pub(super) const BOTH: &[ShiftDuty] = &[ShiftDuty::Primary, ShiftDuty::Backup];
 
+/// Whom a page is for. It has no name and no address, so it can be stored in the site's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Officer {
+    /// The contact of the person on shift, or `None` if the duty is vacant.
+    pub(super) contact: Option<RecordId>,
+    pub(super) duty: ShiftDuty,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Recipient {
-    pub(super) duty: ShiftDuty,
+    pub(super) officer: Officer,
     /// The name under which the administrator has listed the person on shift, if the sink may know it.
     pub(super) person: Option<String>,
     pub(super) address: Option<String>,
     /// Whether the sink has no address for the person or the duty.
     pub(super) is_default: bool,
+}
+
+impl Recipient {
+    /// Looks up the address of `officer` in the sink's settings. The recipient has no name.
+    pub(super) fn unnamed(config: &SinkConfig, officer: Officer) -> Recipient {
+        let name = listed_name(config, officer);
+        let own_address = name.and_then(|name| listed_address(config, name));
+        let address = own_address.or(listed_address(config, officer.duty.as_str()));
+
+        Recipient {
+            officer,
+            person: None,
+            address: address.cloned().or_else(|| default_address(config)),
+            is_default: address.is_none(),
+        }
+    }
 }
 
 /// Returns the recipients for `duties`. There is at least one: a vacant duty falls to whoever is on shift, and then to
@@ -50,16 +75,14 @@ pub(super) fn recipients(
         }
 
         for person in people {
-            let duty = person.map_or(duty, |person| person.duty);
-            let name = person.and_then(|person| listed_name(config, person.contact));
-            let own_address = name.and_then(|name| listed_address(config, name));
-            let address = own_address.or(listed_address(config, duty.as_str()));
-            let new = Recipient {
-                duty,
-                person: name.filter(|_| desk.may_name_people).cloned(),
-                address: address.cloned().or_else(|| default_address(config)),
-                is_default: address.is_none(),
+            let officer = Officer {
+                contact: person.map(|person| person.contact),
+                duty: person.map_or(duty, |person| person.duty),
             };
+            let mut new = Recipient::unnamed(config, officer);
+            if desk.may_name_people {
+                new.person = listed_name(config, officer).cloned();
+            }
 
             if recipients.iter().all(|it| it.address != new.address) {
                 recipients.push(new);
@@ -70,8 +93,8 @@ pub(super) fn recipients(
     recipients
 }
 
-fn listed_name(config: &SinkConfig, contact: RecordId) -> Option<&String> {
-    config.attention.as_ref()?.contacts.get(&contact)
+fn listed_name(config: &SinkConfig, officer: Officer) -> Option<&String> {
+    config.attention.as_ref()?.contacts.get(&officer.contact?)
 }
 
 /// Returns the address that the administrator has listed for `name`, which is a person or a duty.

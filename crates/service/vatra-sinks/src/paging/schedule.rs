@@ -9,7 +9,8 @@ use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{RecordId, Sha256, WallMs};
 use vatra_schema::enums::{AlertStatus, ShiftDuty};
 
-use super::recipients::{BACKUP, BOTH, PRIMARY, Recipient};
+use super::recipients::{BACKUP, BOTH, Officer, PRIMARY, Recipient};
+use crate::SinkConfig;
 
 /// Number of an origin's items that get a page of their own at a time. The others share one.
 const PAGES_PER_ORIGIN_MAX: usize = 3;
@@ -54,6 +55,8 @@ pub(super) struct Notice {
     pub(super) is_announcement: bool,
     /// Whether the page is closed because its alert is gone.
     pub(super) is_withdrawal: bool,
+    /// Whether the page is closed although another urgent item is open about one of its references.
+    pub(super) is_continued: bool,
     /// The number of its other items.
     pub(super) others: usize,
     /// The number of escalation intervals that have passed.
@@ -88,6 +91,9 @@ pub(super) struct Page {
     items: BTreeMap<String, u16>,
     #[serde(skip)]
     alerts: Vec<RecordId>,
+    /// The references of all its items and their calls.
+    #[serde(skip)]
+    references: BTreeSet<String>,
     #[serde(skip)]
     is_announcement: bool,
     /// The IDs of the events that a retry need not repeat.
@@ -106,15 +112,17 @@ pub(super) struct Schedule {
     pub(super) may_open: bool,
     pages: BTreeMap<String, Page>,
     /// Who has been paged about each alert, and when. The rate of pages bounds its size.
-    informed: BTreeMap<RecordId, Informed>,
+    pub(super) informed: BTreeMap<RecordId, Informed>,
     /// The origin and the opening time of recently closed pages.
     closed: Vec<(String, u64)>,
 }
 
-#[derive(Default)]
-struct Informed {
-    recipients: Vec<Recipient>,
-    at: u64,
+/// Who has been paged about an alert.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Informed {
+    officers: BTreeSet<Officer>,
+    /// The time of the last event, in milliseconds since the Unix epoch.
+    pub(super) at: u64,
 }
 
 impl Schedule {
@@ -151,6 +159,11 @@ impl Schedule {
                 || !page.paged.is_empty()
         });
 
+        let waiting = items
+            .iter()
+            .filter(|item| item.urgent && item.is_due(WallMs(now)));
+        let waiting = references_of(waiting);
+
         let mut due = Vec::new();
         for (id, page) in &mut self.pages {
             let items = by_page.get(id).map_or(&[][..], Vec::as_slice);
@@ -159,9 +172,11 @@ impl Schedule {
             }
 
             page.update(items, is_full(items), now);
-            if let Some(notice) = page.notice(id, items, self.interval_ms, now)
+            if let Some(mut notice) = page.notice(id, items, self.interval_ms, now)
                 && (self.may_open || notice.action == Action::Closed)
             {
+                // Calls move to another page when an isolation begins or ends. The matter is not over then.
+                notice.is_continued = notice.action == Action::Closed && page.is_about(&waiting);
                 due.push((
                     (page.failures, Reverse(page.is_urgent), page.attempted_at),
                     notice,
@@ -196,31 +211,40 @@ impl Schedule {
     }
 
     /// Returns those who must get `notice` because of an earlier event, even if their shift has ended.
-    pub(super) fn earlier_recipients(&mut self, notice: &Notice) -> Vec<Recipient> {
+    pub(super) fn earlier_recipients(
+        &mut self,
+        notice: &Notice,
+        config: &SinkConfig,
+    ) -> Vec<Recipient> {
+        let mut recipients = Vec::new();
         if notice.action == Action::Closed {
-            return self.page(notice).paged.clone();
+            recipients.clone_from(&self.page(notice).paged);
         }
 
-        let item = notice
-            .item
-            .as_ref()
-            .filter(|_| notice.action == Action::Opened);
-        item.map(|item| self.acting_on(item).to_vec())
-            .unwrap_or_default()
+        let informed = match (&notice.item, notice.alerts.first()) {
+            (Some(item), _) if notice.action == Action::Opened => self.acting_on(item),
+            (None, Some(alert)) if notice.is_withdrawal => self.informed.get(alert),
+            _ => None,
+        };
+
+        // Whether the sink may know a name is decided only for the people who are on shift now.
+        for &officer in informed.iter().flat_map(|it| &it.officers) {
+            recipients.push(Recipient::unnamed(config, officer));
+        }
+
+        recipients
     }
 
-    /// Returns those who may be following the earlier orders that `item` replaces.
-    fn acting_on(&self, item: &AttentionItem) -> &[Recipient] {
+    /// Returns those who may be following the earlier orders that `item` replaces, if there are any.
+    fn acting_on(&self, item: &AttentionItem) -> Option<&Informed> {
         let has_new_orders = match item.kind {
             AttentionKind::Changed => item.fields.iter().any(|field| field == "instruction"),
             AttentionKind::New | AttentionKind::Ended | AttentionKind::Removed => true,
             _ => false,
         };
 
-        match item.alert.and_then(|alert| self.informed.get(&alert)) {
-            Some(informed) if item.urgent && has_new_orders => &informed.recipients,
-            _ => &[],
-        }
+        let informed = self.informed.get(&item.alert?)?;
+        (item.urgent && has_new_orders && !informed.officers.is_empty()).then_some(informed)
     }
 
     pub(super) fn page(&mut self, notice: &Notice) -> &mut Page {
@@ -239,7 +263,7 @@ impl Schedule {
             page.accepted.clear();
         }
 
-        let paged = page.paged.clone();
+        let paged = Vec::from_iter(page.paged.iter().map(|it| it.officer));
         let is_over = notice.action == Action::Closed
             && (is_delivered || page.failures >= CLOSE_ATTEMPTS_MAX);
         if is_over && let Some(page) = self.pages.remove(&notice.page) {
@@ -249,15 +273,7 @@ impl Schedule {
         for alert in &notice.alerts {
             let informed = self.informed.entry(*alert).or_default();
             informed.at = now;
-            for recipient in &paged {
-                if informed
-                    .recipients
-                    .iter()
-                    .all(|it| it.address != recipient.address)
-                {
-                    informed.recipients.push(recipient.clone());
-                }
-            }
+            informed.officers.extend(&paged);
         }
     }
 
@@ -274,6 +290,15 @@ impl Schedule {
         let mut pages = Vec::from_iter(self.pages.clone());
         pages.sort_by_key(|(_, page)| Reverse((page.is_urgent, page.opened_at)));
         pages.into_iter().take(count_max).collect()
+    }
+
+    /// Returns who has been paged about the `count_max` alerts with the most recent events.
+    pub(super) fn recently_informed(&self, count_max: usize) -> BTreeMap<RecordId, Informed> {
+        let mut alerts = Vec::from_iter(&self.informed);
+        alerts.sort_by_key(|(_, informed)| Reverse(informed.at));
+
+        let recent = alerts.into_iter().take(count_max);
+        recent.map(|(alert, it)| (*alert, it.clone())).collect()
     }
 
     /// Gives each item a page, and returns the items of each page.
@@ -310,7 +335,7 @@ impl Schedule {
 
                 // A shared page shows only its first item. A flood cannot use this, as it needs our acknowledgements.
                 let replaces_orders =
-                    item.kind != AttentionKind::New && !self.acting_on(item).is_empty();
+                    item.kind != AttentionKind::New && self.acting_on(item).is_some();
                 if is_excess && !replaces_orders {
                     id.clone_from(&origin);
                 }
@@ -365,10 +390,14 @@ impl Page {
         if let Some(first) = items.first() {
             self.alerts = items.iter().filter_map(|item| item.alert).collect();
             self.is_announcement = first.kind == AttentionKind::New && first.urgent;
-
-            let realm = if first.exercise { "EXERCISE " } else { "" };
-            self.reference = format!("{realm}{:.20}", first.code);
+            self.reference = reference_of(first);
+            self.references = references_of(items.iter().copied());
         }
+    }
+
+    /// Returns whether the page has had one of `references`. After a restart, only its first one is known.
+    fn is_about(&self, references: &BTreeSet<String>) -> bool {
+        references.contains(&self.reference) || !references.is_disjoint(&self.references)
     }
 
     fn notice(
@@ -421,6 +450,7 @@ impl Page {
             alerts: self.alerts.clone(),
             is_announcement: self.is_announcement,
             is_withdrawal: false,
+            is_continued: false,
             others: items.len().saturating_sub(1),
             level,
             version,
@@ -429,6 +459,18 @@ impl Page {
             reference: self.reference.clone(),
         })
     }
+}
+
+fn reference_of(item: &AttentionItem) -> String {
+    let realm = if item.exercise { "EXERCISE " } else { "" };
+    format!("{realm}{:.20}", item.code)
+}
+
+fn references_of<'a>(items: impl Iterator<Item = &'a AttentionItem>) -> BTreeSet<String> {
+    items
+        .flat_map(AttentionItem::parts)
+        .map(reference_of)
+        .collect()
 }
 
 fn item_id(item: &AttentionItem) -> String {
@@ -463,7 +505,13 @@ fn hash(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+    use vatra_protocol::NodeKey;
+    use vatra_stream::Origin;
+
     use super::*;
+    use crate::paging::PagerReport;
+    use crate::paging::content::Composer;
 
     const MINUTE: u64 = 60_000;
 
@@ -480,6 +528,68 @@ mod tests {
                 WallMs(0),
             )
         }
+    }
+
+    /// Returns the settings of a pager, and the only recipient that they list.
+    fn pager_of_olena() -> (SinkConfig, Recipient) {
+        let contact = RecordId([1; 16]);
+        let contacts = BTreeMap::from([(contact, "Olena")]);
+        let config = json!({
+            "kind": "webhook", "url": "https://gateway.example", "tlp": "red",
+            "attention": {"escalate_seconds": 60, "recipients": {"Olena": "+15550101"}, "contacts": contacts},
+        });
+        let olena = Recipient {
+            officer: Officer {
+                contact: Some(contact),
+                duty: ShiftDuty::Primary,
+            },
+            person: None,
+            address: Some("+15550101".to_owned()),
+            is_default: false,
+        };
+
+        (serde_json::from_value(config).unwrap(), olena)
+    }
+
+    /// Returns the schedule of a sibling that takes over from `schedule`.
+    fn after_failover(schedule: &Schedule) -> Schedule {
+        let report = PagerReport {
+            failing: None,
+            pages: schedule.saved(32),
+            informed: schedule.recently_informed(32),
+        };
+        let json = report.encode(usize::MAX);
+        assert!(!json.contains("Olena") && !json.contains("+1555"), "{json}");
+
+        let saved: PagerReport = serde_json::from_str(&json).unwrap();
+        let mut sibling = Schedule::new(schedule.interval_ms, saved.pages);
+        sibling.informed = saved.informed;
+        sibling
+    }
+
+    /// Sends all due events at `minute`, and returns the headlines of the closings.
+    fn closings(schedule: &mut Schedule, items: &[AttentionItem], minute: u64) -> Vec<String> {
+        let (config, olena) = pager_of_olena();
+        let composer = Composer {
+            config,
+            origin: Origin {
+                member: "UA".parse().unwrap(),
+                node: NodeKey([1; 32]),
+            },
+            console_url: String::new(),
+        };
+
+        let now = WallMs(minute * MINUTE);
+        let mut headlines = Vec::new();
+        while let Some(notice) = schedule.next(items, now) {
+            schedule.finish(&notice, true, now);
+            if notice.action == Action::Closed {
+                let event = composer.compose(&notice, &olena, now).event;
+                headlines.push(event["data"]["headline"].as_str().unwrap().to_owned());
+            }
+        }
+
+        headlines
     }
 
     /// Sends all due events at `minute`, and describes them.
@@ -580,12 +690,7 @@ mod tests {
     #[test]
     fn new_instruction_has_its_own_page_and_reaches_whoever_was_paged() {
         let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
-        let olena = Recipient {
-            duty: ShiftDuty::Primary,
-            person: None,
-            address: Some("olena".to_owned()),
-            is_default: false,
-        };
+        let (config, olena) = pager_of_olena();
         let notice = schedule
             .next(&[item(9, "PL", "a")], WallMs(MINUTE))
             .unwrap();
@@ -603,7 +708,73 @@ mod tests {
 
         let notice = schedule.next(&items, WallMs(3 * MINUTE)).unwrap();
         assert_eq!(notice.item.as_ref(), items.last());
-        assert_eq!(schedule.earlier_recipients(&notice), [olena]);
+        assert_eq!(schedule.earlier_recipients(&notice, &config), [olena]);
+    }
+
+    #[test]
+    fn new_orders_reach_whoever_a_sibling_has_paged() {
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        let (config, olena) = pager_of_olena();
+        let announcement = [item(9, "PL", "a")];
+        let notice = schedule.next(&announcement, WallMs(MINUTE)).unwrap();
+        schedule.page(&notice).paged.push(olena.clone());
+        schedule.finish(&notice, true, WallMs(MINUTE));
+        let paged = [olena];
+
+        // The alert is erased while its page is open.
+        let mut sibling = after_failover(&schedule);
+        events(&mut sibling, &announcement, 2, true);
+        let mut notice = sibling.next(&[], WallMs(3 * MINUTE)).unwrap();
+        notice.is_withdrawal = true;
+        assert_eq!(sibling.earlier_recipients(&notice, &config), paged);
+
+        // Its instruction changes after the acknowledgement.
+        events(&mut schedule, &[], 2, true);
+        let mut sibling = after_failover(&schedule);
+        let change = AttentionItem {
+            kind: AttentionKind::Changed,
+            key: "changed=b".to_owned(),
+            fields: vec!["instruction".to_owned()],
+            ..item(9, "PL", "b")
+        };
+        let notice = sibling.next(&[change], WallMs(3 * MINUTE)).unwrap();
+        assert_eq!(sibling.earlier_recipients(&notice, &config), paged);
+    }
+
+    #[test]
+    fn page_whose_calls_move_to_another_page_is_not_called_closed() {
+        let call = AttentionItem {
+            kind: AttentionKind::Undelivered,
+            key: "undelivered:LT=a".to_owned(),
+            code: "108M-SBXH".to_owned(),
+            member: Some("LT".parse().unwrap()),
+            ..item(1, "UA", "a")
+        };
+        let isolation = [AttentionItem {
+            alert: None,
+            kind: AttentionKind::Isolated,
+            key: "isolated=".to_owned(),
+            code: "ua-1".to_owned(),
+            calls: vec![call.clone()],
+            ..item(1, "UA", "a")
+        }];
+        let undelivered = [call];
+
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        closings(&mut schedule, &undelivered, 1);
+        let mut schedule = after_failover(&schedule);
+        assert_eq!(
+            closings(&mut schedule, &isolation, 2),
+            ["TLP:GREEN STILL OPEN 108M-SBXH Another page waits for a reaction"]
+        );
+        assert_eq!(
+            closings(&mut schedule, &undelivered, 3),
+            ["TLP:GREEN STILL OPEN ua-1 Another page waits for a reaction"]
+        );
+        assert_eq!(
+            closings(&mut schedule, &[item(2, "PL", "a")], 4),
+            ["TLP:GREEN CLOSED 108M-SBXH No longer waits for a reaction"]
+        );
     }
 
     #[test]
