@@ -304,11 +304,6 @@ def paging():
 
 
 def daily_operation():
-    def end_alert():
-        publish("vilnius-1", "extreme")
-        sh(f"vatra alert respond {words['ID']} --acknowledge Officer {KYIV}")
-        sh(f"vatra alert cancel {words['ID']} --reason Mistake --dir lt-1")
-
     def start_scripted_exercise():
         words["LANTERN"] = "LANTERN2"
         pathlib.Path("script.toml").write_text(blocks("exercises.md", "toml")[0])
@@ -342,7 +337,7 @@ def daily_operation():
         "access.md", {"vatra node reload": lambda: configure("access.md", "[api.oidc]")}
     )
     play("bundles.md")
-    play("console.md", {"alert ack": end_alert})
+    play("console.md")
     play("monitoring.md", {"alert reach": lambda: publish("kyiv-1")})
     paging()
     play("quarantine.md")
