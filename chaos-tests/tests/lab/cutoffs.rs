@@ -20,14 +20,14 @@ const LT: usize = 1;
 const PL: usize = 2;
 
 /// Runs a command line, in which `@` stands for the directory of the federation, and expects it to succeed.
-fn vatra(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
+pub(crate) fn vatra(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
     let dir = format!("{}/lab/", lab.dir().display());
     lab.vatra(line.split(' ').map(|word| word.replace('@', &dir)))?
         .expect_code(0)
         .with_context(|| line.to_owned())
 }
 
-fn sign(lab: &Lab, draft: &str, members: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn sign(lab: &Lab, draft: &str, members: &[&str]) -> anyhow::Result<()> {
     for member in members {
         vatra(
             lab,

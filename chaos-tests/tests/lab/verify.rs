@@ -9,6 +9,7 @@ use chaos_tests::lab::{Lab, LabConfig, text};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::cutoffs;
 use crate::site_lab::SiteLab;
 
 /// Returns `verify --json` with the URL and the admin token of every node.
@@ -81,8 +82,12 @@ impl Watch {
 #[test]
 fn watch_fails_during_a_cut_and_passes_after_it() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let html_path = lab.dir().join("vatra-verify.html");
+    fs::write(&html_path, "earlier report")?;
+
     let mut whole = Watch::start(&lab, "30s")?;
     let mut during = Watch::start(&lab, "1s")?;
+    assert_eq!(fs::read_to_string(&html_path)?, "earlier report");
 
     lab.client(0).cut(json!("all"), 600, "test")?;
     during.wait_for("ua-1 does not reach lt-1")?;
@@ -103,7 +108,7 @@ fn watch_fails_during_a_cut_and_passes_after_it() -> anyhow::Result<()> {
     assert_eq!(route["arrived"], route["sent"]);
     assert!(route["interruptions"][0]["to_ms"].is_u64(), "{route}");
 
-    let html = fs::read_to_string(lab.dir().join("vatra-verify.html"))?;
+    let html = fs::read_to_string(&html_path)?;
     for expected in ["vatra verify: PASS", "<svg", "ua-1 to lt-1: from"] {
         assert!(html.contains(expected), "{expected:?} is missing");
     }
@@ -190,6 +195,25 @@ fn relay_only_node_passes_without_probes() -> anyhow::Result<()> {
     let running = &arguments(&site.lab)[..5];
     let report = site.lab.vatra(running)?.expect_code(0)?.json()?;
     assert_eq!(report["probes"], 2);
+    Ok(())
+}
+
+#[test]
+fn removed_member_is_named_and_the_others_are_verified() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    cutoffs::vatra(&lab, "charter new --dir @ua-1 --out @draft")?;
+    cutoffs::vatra(&lab, "charter remove @draft PL")?;
+    cutoffs::sign(&lab, "@draft", &["ua", "lt"])?;
+    cutoffs::vatra(&lab, "charter verify @draft --dir @ua-1")?;
+    lab.wait_until(30, "the new charter at lt-1", || {
+        Ok(lab.client(1).get("/api/v1/charter")?.expect_status(200)?["epoch"] == 2)
+    })?;
+
+    let report = lab.vatra(arguments(&lab))?.expect_code(1)?.json()?;
+    let error = text(&report["unreachable"], &lab.client(2).url());
+    assert!(error.contains("PL is not a member"), "{report}");
+    assert_eq!(report["probes"], 2, "{report}");
+    assert_eq!(report["lost_probes"], json!([]));
     Ok(())
 }
 

@@ -10,6 +10,7 @@ mod verifier;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -63,11 +64,13 @@ pub(super) fn run(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyh
 
     let (nodes, unusable) = connect(&args.nodes, target)?;
 
-    // An unwritable path must not be discovered only after an hour of measurements.
+    // An unwritable path must not be discovered only after an hour of measurements. An earlier report stays intact
+    // until there is a new one.
     let default_path = args.watch.then(|| PathBuf::from(DEFAULT_REPORT));
     let report_path = args.out.clone().or(default_path);
     if let Some(path) = &report_path {
-        std::fs::write(path, "").with_context(|| format!("failed to write {}", path.display()))?;
+        let file = File::options().create(true).append(true).open(path);
+        file.with_context(|| format!("failed to write {}", path.display()))?;
     }
 
     warn_of_interference(&nodes, None);
@@ -115,7 +118,9 @@ fn connect(
         clients.push((url, target.connect_to(url, token_file, REQUEST_TIMEOUT)?));
     }
 
-    let results = concurrently(&clients, |(url, api)| node::identify(url, api.clone()));
+    let mut results = concurrently(&clients, |(url, api)| node::identify(url, api.clone()));
+    node::reject_former_members(&mut results);
+
     let mut identified = Vec::new();
     let mut unusable = BTreeMap::new();
     let mut last_error = None;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::{panic, thread};
 
+use anyhow::anyhow;
 use vatra_api_types::routes::{
     CreateAlert, Diagnose, ListAlerts, ListAudiences, ReadAlert, ReadCharter, ReadMe, ReadStatus,
 };
-use vatra_api_types::{Filters, LinkState, ListParameters, Status};
+use vatra_api_types::{CharterStatus, Filters, LinkState, ListParameters, Status};
 use vatra_client::Error;
 use vatra_client::reqwest::Url;
 use vatra_node::records::probes;
@@ -124,7 +125,7 @@ impl Node {
 pub(super) struct Identified {
     node: Node,
     url: String,
-    founding_hash: String,
+    charter: CharterStatus,
     clearance: Tlp,
 }
 
@@ -150,9 +151,35 @@ pub(super) fn identify(url: &str, api: Api) -> anyhow::Result<Identified> {
     Ok(Identified {
         node,
         url: url.to_owned(),
-        founding_hash: charter.founding_hash,
+        charter,
         clearance: me.clearance,
     })
+}
+
+/// Replaces with an error each node whose member is missing from the newest charter that any of the nodes has.
+///
+/// Nothing can be sealed for a former member, so the probes of all other nodes would be refused.
+pub(super) fn reject_former_members(results: &mut [anyhow::Result<Identified>]) {
+    let charters = results.iter().flatten().map(|node| &node.charter);
+    let Some(newest) = charters.max_by_key(|charter| charter.epoch).cloned() else {
+        return;
+    };
+
+    for result in results {
+        let Ok(Identified { node, charter, .. }) = result else {
+            continue;
+        };
+
+        // The mix of two federations has its own error.
+        let is_comparable = charter.founding_hash == newest.founding_hash;
+        let member = node.member;
+        if is_comparable && !newest.members.iter().any(|it| it.code == member) {
+            let epoch = newest.epoch;
+            *result = Err(anyhow!(
+                "{member} is not a member in epoch {epoch} of the charter"
+            ));
+        }
+    }
 }
 
 /// Returns the host of `url`, unless that is an IP address or `localhost`.
@@ -185,7 +212,7 @@ pub(super) fn check_replication_is_tested(nodes: &[Identified]) -> anyhow::Resul
 pub(super) fn comparable(identified: Vec<Identified>) -> anyhow::Result<Vec<Node>> {
     for pair in identified.windows(2) {
         let (first, second) = (&pair[0], &pair[1]);
-        if first.founding_hash != second.founding_hash {
+        if first.charter.founding_hash != second.charter.founding_hash {
             return Err(usage(format!(
                 "{} and {} belong to different federations",
                 first.url, second.url
@@ -235,4 +262,19 @@ pub(in crate::cli) fn concurrently<N: Sync, T: Send>(
         }
         results
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_of_a_site_is_named_by_its_host() {
+        let site = host_name("https://vatra.cert.example:4443");
+        assert_eq!(site.as_deref(), Some("vatra.cert.example"));
+
+        for url in ["http://localhost:4101", "http://192.0.2.1", "http://[::1]"] {
+            assert_eq!(host_name(url), None, "{url}");
+        }
+    }
 }
