@@ -28,6 +28,7 @@ struct World {
     known: Mutex<BTreeSet<NodeKey>>,
     partitioned: Mutex<BTreeSet<NodeKey>>,
     revoked: Mutex<BTreeSet<NodeKey>>,
+    fails_to_save_ledgers: Mutex<bool>,
 }
 
 struct TestHost {
@@ -169,6 +170,10 @@ impl Host for TestHost {
     }
 
     fn save_ledger(&self, bytes: &[u8]) -> Result<(), String> {
+        if *self.world.fails_to_save_ledgers.lock() {
+            return Err("the node directory is full".to_owned());
+        }
+
         self.world.ledgers.lock().insert(self.me, bytes.to_vec());
         Ok(())
     }
@@ -293,6 +298,24 @@ async fn single_node_commits_quickly_and_keeps_state_across_restart() {
     let site = world.start(1, 1);
     let (outcome, _) = commit(&site, &claim(1, "taras")).await;
     assert!(matches!(outcome, Outcome::Held(current) if current.by == "olena"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn raft_state_is_kept_until_the_ledger_is_saved() {
+    let world = Arc::<World>::default();
+    *world.fails_to_save_ledgers.lock() = true;
+    let site = world.start(1, 1);
+    set_sink(&site, "siem", Some("secret")).await;
+
+    // A new incarnation must leave its group, but the rows are the only copy of the sink. The clock is virtual.
+    let rows = world.back_up(1);
+    let site = world.restore(1, site, rows.clone(), false).await;
+    sleep(Duration::from_secs(30)).await;
+    assert!(world.back_up(1) == rows, "the rows were reset");
+
+    *world.fails_to_save_ledgers.lock() = false;
+    commit(&site, &claim(1, "olena")).await;
+    assert!(site.read(|state| state.subscriptions.contains_key("siem")));
 }
 
 #[tokio::test(start_paused = true)]
