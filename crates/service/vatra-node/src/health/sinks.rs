@@ -20,7 +20,7 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
         } else {
             IssueSeverity::Note
         };
-        let message = "this site lost its state with a disk; any sinks, subscriptions and claims that are no longer listed are gone, and revoked tokens may be valid again";
+        let message = "this site started on an empty disk; unless it is new, any sinks, subscriptions and claims that are no longer listed are gone, and revoked tokens may be valid again";
         let remedy = "compare `vatra sink list` with your records, and add the missing sinks with `vatra sink add`; review `vatra token list`";
         findings.add(finding(severity, "site-state-lost", message, remedy).since(Some(at)));
     }
