@@ -108,17 +108,33 @@ pub fn is_added_by(commit: &Commit) -> bool {
 /// # Errors
 /// Fails if the store cannot be read.
 pub fn notes_on(snapshot: &Snapshot, alert: RecordId) -> Result<Vec<RecordId>, ReadError> {
-    // The ID of the note ends the key, so the keys of one alert's notes differ only there.
+    followers(snapshot, |note| FollowUp::Note { alert, note })
+}
+
+/// Returns the readdressed copies of `original`, up to one page of them. Any member can claim to have made one.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub fn copies_of(snapshot: &Snapshot, original: RecordId) -> Result<Vec<RecordId>, ReadError> {
+    followers(snapshot, |copy| FollowUp::Copy { original, copy })
+}
+
+/// Returns the records for which the index has the row `follow_up`, up to one page of them.
+fn followers(
+    snapshot: &Snapshot,
+    follow_up: impl FnOnce(RecordId) -> FollowUp,
+) -> Result<Vec<RecordId>, ReadError> {
+    // The ID of the follower ends the key, so the keys of one alert's followers differ only there.
     let any = RecordId([0; 16]);
-    let mut prefix = FollowUp::Note { alert, note: any }.key();
+    let mut prefix = follow_up(any).key();
     prefix.truncate(prefix.len() - any.0.len());
 
     let page = snapshot.index_with_prefix(&prefix, None, PAGE_ROWS_MAX)?;
-    let notes = page
+    let ids = page
         .rows
         .iter()
         .filter_map(|(key, _)| key.last_chunk().copied());
-    Ok(notes.map(RecordId).collect())
+    Ok(ids.map(RecordId).collect())
 }
 
 /// Returns up to `limit` follow-ups after the key `after`, and the key to continue from if there are more.

@@ -33,7 +33,7 @@ pub use self::reload::ConfigListener;
 pub(crate) use self::reload::{RELOADS_QUEUED_MAX, ReloadReply, Reloader};
 use crate::context::Context;
 use crate::delivery::Subscriptions;
-use crate::import::Sources;
+use crate::import::{Imports, Sources};
 use crate::mesh::MeshView;
 use crate::read::Catalog;
 
@@ -47,6 +47,7 @@ pub struct Admin {
     pub(crate) drills: Arc<Drills>,
     pub(crate) bundles: Arc<Bundles>,
     pub(crate) subscriptions: Arc<Subscriptions>,
+    pub(crate) imports: Arc<Imports>,
     pub(crate) sources: Arc<Sources>,
     pub(crate) reloads: mpsc::Sender<ReloadReply>,
     /// Software version and build.

@@ -6,6 +6,7 @@
 //! Each finding has a message that states the problem and a remedy. The remedy is either an existing command or
 //! something that an operator can check.
 
+mod alarms;
 mod audit;
 mod configuration;
 pub(crate) mod deletions;
@@ -30,6 +31,7 @@ use vatra_api_types::{
 use vatra_projection::incarnations::IncarnationInfo;
 use vatra_protocol::WallMs;
 
+pub(crate) use self::alarms::WebhookRefusals;
 pub use self::configuration::exposed_root_keys;
 pub(crate) use self::configuration::review;
 pub(crate) use self::facts::{
@@ -68,6 +70,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sinks::check(&facts.subscriptions, &mut findings);
     sinks::check_site_state(facts, &mut findings);
     sources::check(&facts.sources, facts.at, &mut findings);
+    alarms::check(&facts.webhook_refusals, facts.at, &mut findings);
 
     // Raft stops while the store rejects writes, which has its own finding.
     let is_writable = facts.store.read_only_reason.is_none();

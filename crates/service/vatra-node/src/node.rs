@@ -280,6 +280,7 @@ impl NodeHandle {
             drills: driver.drills.clone(),
             bundles: Arc::new(Bundles::new(driver.clone(), config.subscribe())),
             subscriptions: subscriptions.clone(),
+            imports: imports.clone(),
             sources: sources.clone(),
             reloads,
             version,

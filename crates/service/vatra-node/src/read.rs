@@ -31,7 +31,7 @@ pub use self::archive::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, Exp
 pub use self::blocklists::{Blocklist, BlocklistChunks, BlocklistSnapshot};
 pub(crate) use self::catalog::Catalog;
 pub use self::events::{EventStream, StreamOptions};
-pub(crate) use self::imported_alerts::ImportScope;
+pub(crate) use self::imported_alerts::{ImportScope, Occurrences};
 pub(crate) use self::lists::PageItem;
 pub use self::query::{
     HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson, filter_problem,

@@ -141,7 +141,9 @@ impl BulkTask {
             self.fill_group();
 
             // A group with a very large line waits until no other group of this request is in flight.
-            let in_flight_max = if self.group.bytes > BULK_GROUP_BYTES_MAX {
+            // So does an update, which must not overtake an earlier line about the same item.
+            let is_update = self.publisher.on_existing == OnExisting::Update;
+            let in_flight_max = if is_update || self.group.bytes > BULK_GROUP_BYTES_MAX {
                 1
             } else {
                 BULK_GROUPS_IN_FLIGHT
@@ -355,11 +357,13 @@ async fn publish(
     let node = &api.shared.node;
     let mut writes = Vec::new();
     if !alerts.is_empty() {
-        writes = with_address(
-            caller.address(),
-            node.records().create_alerts(caller, alerts),
-        )
-        .await;
+        let write = async {
+            match on_existing {
+                OnExisting::Update => node.imports().put_alerts(caller, alerts).await,
+                _ => node.records().create_alerts(caller, alerts).await,
+            }
+        };
+        writes = with_address(caller.address(), write).await;
     }
 
     let mut writes = writes.into_iter();

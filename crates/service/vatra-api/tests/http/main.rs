@@ -5,6 +5,7 @@
     reason = "test helpers report failure by panicking"
 )]
 
+mod alarms;
 mod bulk;
 mod bundles;
 mod client;

@@ -112,6 +112,8 @@ impl Admin {
             wall(),
         );
 
+        let webhook_refusals = self.imports.refusals.lock().clone();
+
         Facts {
             at: wall(),
             node: replica.node,
@@ -159,6 +161,7 @@ impl Admin {
             search_problem: self.driver.search.problem(),
             subscriptions: self.subscriptions.list(),
             sources: self.sources.list(),
+            webhook_refusals,
             sealing: SealingFacts::of(&config, trust.charter()),
             configuration: health::review(&config, wall()),
         }

@@ -88,6 +88,8 @@ pub(crate) struct Facts {
     pub subscriptions: Vec<vatra_api_types::NamedSubscription>,
     /// The site's sources. Empty for a stopped node.
     pub sources: Vec<vatra_api_types::SourceStatus>,
+    /// The notifications from Alertmanager that were refused. Empty for a stopped node.
+    pub webhook_refusals: super::WebhookRefusals,
     /// Active drills.
     pub cuts: Vec<CutStatus>,
     /// Configuration warnings.

@@ -198,6 +198,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         sealing: SealingFacts::default(),
         subscriptions: Vec::new(),
         sources: Vec::new(),
+        webhook_refusals: Default::default(),
     }
 }
 

@@ -132,6 +132,7 @@ fn healthy() -> Facts {
         configuration: Vec::new(),
         subscriptions: Vec::new(),
         sources: Vec::new(),
+        webhook_refusals: Default::default(),
     }
 }
 

@@ -1,21 +1,22 @@
 //! Alerts that our own systems raise: through the webhook of Alertmanager, or under an external ID.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{
-    IfMatch, ImportReport, ImportRequest, NoticeKind, ServiceError, ServiceErrorKind, WriteResult,
+    IfMatch, ImportReport, ImportRequest, NoticeKind, Problem, ServiceError, ServiceErrorKind,
+    WriteResult,
 };
-use vatra_formats::identity::{self, fingerprint};
+use vatra_formats::identity;
 use vatra_formats::import::{ImportDefaults, alertmanager};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
-use vatra_schema::enums::{AlertKind, Sector, Tlp};
+use vatra_schema::enums::{Sector, Tlp};
 use vatra_schema::foreign::alert_id;
 
-use super::plan::alarms::{latest, next_occurrence};
+use super::plan::alarms::{RELABELLED, next_occurrence};
 use super::{Imports, admit};
-use crate::read::ImportScope;
+use crate::read::{ImportScope, Occurrences};
 use crate::records::{NewAlert, OnExisting};
 
 /// Time after its start for which an alarm is new even though its predecessor can no longer be compared with it.
@@ -85,10 +86,20 @@ impl Imports {
                     .remedy
                     .as_deref()
                     .unwrap_or("check the parameters of the URL and the clearance of the token");
-                Err(ServiceError::new(ServiceErrorKind::Invalid, detail).with_remedy(remedy))
+                let kind = if notice.problem == RELABELLED {
+                    ServiceErrorKind::Conflict
+                } else {
+                    ServiceErrorKind::Invalid
+                };
+                Err(ServiceError::new(kind, detail).with_remedy(remedy))
             }
             None => Ok(report),
         }
+    }
+
+    /// Records for the health check that a notification of `caller` was refused with `problem`.
+    pub fn note_refused_alarms(&self, caller: &Caller, problem: &Problem) {
+        self.refusals.lock().add(caller.name(), problem, wall());
     }
 
     /// Creates or updates the alert that has the external ID of `draft`. If that has ended, this updates the item's
@@ -109,80 +120,156 @@ impl Imports {
         };
 
         // Most items never end and fire again, so they are spared the search for their occurrences.
-        if !self.has_ended(caller, &draft)? {
-            match write(draft.clone()).await {
-                Err(error) if error.kind == ServiceErrorKind::Gone => {}
-                result => return result,
+        if !self.has_ended(caller, &draft) {
+            let result = write(draft.clone()).await;
+            if !is_gone(&result) {
+                return result;
             }
         }
 
-        if let Some(id) = self.current_occurrence(caller, &draft).await? {
-            draft.external_id = Some(id);
-        }
+        self.select_occurrences(caller, vec![&mut draft]).await?;
         write(draft).await
     }
 
-    /// Returns whether the first occurrence of the item of `draft` is stored, and has ended.
-    fn has_ended(&self, caller: &Caller, draft: &AlertDraft) -> Result<bool, ServiceError> {
-        let member = self.context.member;
-        let audience = self
-            .records
-            .resolve_audience(caller, &mut draft.audience.clone())?;
-        let writers = BTreeSet::from_iter(draft.writers.iter().copied().chain([member]));
-
-        let item = draft.external_id.as_deref().unwrap_or_default();
-        let id = alert_id(member, item, Vec::from_iter(writers), audience);
-        let summary = self.catalog.unchecked_summary(id);
-        Ok(summary.is_some_and(|summary| summary.status.is_terminal()))
-    }
-
-    /// Returns the external ID of the occurrence that `draft` describes, or `None` for the first.
-    async fn current_occurrence(
+    /// Like [`Imports::put_alert`] for a batch of alerts, in few commits. Returns one result per alert, in order.
+    pub async fn put_alerts(
         &self,
         caller: &Caller,
-        draft: &AlertDraft,
-    ) -> Result<Option<String>, ServiceError> {
-        let item = draft.external_id.clone().unwrap_or_default();
-        let scope = match draft.kind {
-            AlertKind::Incident | AlertKind::Outage => ImportScope::Warnings,
-            _ => ImportScope::All,
-        };
+        alerts: Vec<NewAlert>,
+    ) -> Vec<Result<WriteResult, ServiceError>> {
+        let mut results = Vec::with_capacity(alerts.len());
+        let mut wave = Vec::new();
+        let mut wave_items = BTreeSet::new();
 
-        let reader = self.catalog.reader(caller);
-        let holders = reader
-            .holders(BTreeSet::from([fingerprint(&item)]), scope)
-            .await?;
-        let mut occurrences = holders.of([fingerprint(&item)]);
-        occurrences.retain(|alert| identity::item_of(alert) == Some(&item));
-
-        let Some(latest) = latest(&occurrences) else {
-            // Every occurrence was erased or pruned. The core refuses a start that an erased one had.
-            let was_erased = !reader
-                .erased_items(BTreeSet::from([item.clone()]))
-                .await?
-                .is_empty();
-            let start = draft
-                .onset
-                .or(draft.source_modified.filter(|_| !was_erased));
-            let start = start
-                .filter(|start| wall() < start.plus(RECENT_MS) && draft.source_status.is_none());
-            return Ok(start.map(|start| identity::occurrence_id(&item, start)));
-        };
-
-        // A late retry must not change the occurrence that has followed.
-        if draft.onset < latest.onset
-            && let Some(earlier) = occurrences
-                .iter()
-                .find(|it| it.onset.is_some() && it.onset == draft.onset)
-        {
-            return Ok(earlier.external_id.clone());
-        }
-
-        match next_occurrence(draft, latest) {
-            Some(start) if latest.status.is_terminal() => {
-                Ok(Some(identity::occurrence_id(&item, start)))
+        for alert in alerts {
+            if let Some(item) = &alert.draft.external_id {
+                // The occurrence that a version belongs to depends on the earlier versions, so those are written first.
+                if wave_items.contains(item) {
+                    results.extend(self.put_wave(caller, std::mem::take(&mut wave)).await);
+                    wave_items.clear();
+                }
+                wave_items.insert(item.clone());
             }
-            _ => Ok(latest.external_id.clone()),
+            wave.push(alert);
         }
+
+        results.extend(self.put_wave(caller, wave).await);
+        results
+    }
+
+    /// Writes `alerts`, whose external IDs must differ. Returns one result per alert, in order.
+    async fn put_wave(
+        &self,
+        caller: &Caller,
+        alerts: Vec<NewAlert>,
+    ) -> Vec<Result<WriteResult, ServiceError>> {
+        let (mut recurring, others): (BTreeMap<_, _>, BTreeMap<_, _>) = alerts
+            .into_iter()
+            .enumerate()
+            .partition(|(_, alert)| self.has_ended(caller, &alert.draft));
+
+        let mut results = BTreeMap::new();
+        let first_attempts = others.values().cloned().collect();
+        let written = self.records.create_alerts(caller, first_attempts).await;
+        for ((index, alert), result) in others.into_iter().zip(written) {
+            if is_gone(&result) {
+                recurring.insert(index, alert);
+            } else {
+                results.insert(index, result);
+            }
+        }
+
+        if !recurring.is_empty() {
+            let (indexes, mut alerts): (Vec<_>, Vec<_>) = recurring.into_iter().unzip();
+            let drafts = alerts.iter_mut().map(|alert| &mut alert.draft).collect();
+            let written = match self.select_occurrences(caller, drafts).await {
+                Ok(()) => self.records.create_alerts(caller, alerts).await,
+                Err(error) => vec![Err(error); indexes.len()],
+            };
+            results.extend(indexes.into_iter().zip(written));
+        }
+
+        results.into_values().collect()
+    }
+
+    /// Returns whether the first occurrence of the item of `draft` is stored, and has ended.
+    fn has_ended(&self, caller: &Caller, draft: &AlertDraft) -> bool {
+        let Some(item) = &draft.external_id else {
+            return false;
+        };
+
+        // The write reports an audience that is invalid or forbidden.
+        let mut names = draft.audience.clone();
+        let Ok(audience) = self.records.resolve_audience(caller, &mut names) else {
+            return false;
+        };
+
+        let member = self.context.member;
+        let writers = BTreeSet::from_iter(draft.writers.iter().copied().chain([member]));
+        let id = alert_id(member, item, Vec::from_iter(writers), audience);
+        let summary = self.catalog.unchecked_summary(id);
+        summary.is_some_and(|summary| summary.status.is_terminal())
+    }
+
+    /// Gives each of `drafts` the external ID of the occurrence that it describes.
+    async fn select_occurrences(
+        &self,
+        caller: &Caller,
+        drafts: Vec<&mut AlertDraft>,
+    ) -> Result<(), ServiceError> {
+        let items = drafts.iter().filter_map(|draft| draft.external_id.clone());
+        let items = BTreeSet::from_iter(items);
+
+        // The earlier occurrences may be of any kind.
+        let reader = self.catalog.reader(caller);
+        let found = reader.occurrences(items, ImportScope::All).await?;
+
+        for draft in drafts {
+            if let Some(item) = &draft.external_id
+                && let Some(id) = current_occurrence(item, draft, &found[item])
+            {
+                draft.external_id = Some(id);
+            }
+        }
+
+        Ok(())
+    }
+}
+
+/// Returns whether a write was refused because its alert was erased or pruned.
+fn is_gone(result: &Result<WriteResult, ServiceError>) -> bool {
+    result
+        .as_ref()
+        .is_err_and(|error| error.kind == ServiceErrorKind::Gone)
+}
+
+/// Returns the external ID of the occurrence of `item` that `draft` describes, or `None` for the first.
+fn current_occurrence(item: &str, draft: &AlertDraft, occurrences: &Occurrences) -> Option<String> {
+    let may_begin = !occurrences.has_erased_after(draft.onset);
+
+    let Some(latest) = occurrences.latest() else {
+        // Every occurrence was erased or pruned. The core refuses a start that an erased one had.
+        let start = draft
+            .onset
+            .or(draft.source_modified.filter(|_| !occurrences.has_erased))?;
+        let is_new = may_begin && wall() < start.plus(RECENT_MS) && draft.source_status.is_none();
+        return is_new.then(|| identity::occurrence_id(item, start));
+    };
+
+    // A late retry must not change the occurrence that has followed.
+    if draft.onset < latest.onset
+        && let Some(earlier) = occurrences
+            .alerts
+            .iter()
+            .find(|it| it.onset.is_some() && it.onset == draft.onset)
+    {
+        return earlier.external_id.clone();
+    }
+
+    match next_occurrence(draft, latest) {
+        Some(start) if may_begin && latest.status.is_terminal() => {
+            Some(identity::occurrence_id(item, start))
+        }
+        _ => latest.external_id.clone(),
     }
 }

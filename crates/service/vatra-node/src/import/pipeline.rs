@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use vatra_api_types::limits::{BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT};
 use vatra_api_types::{
@@ -13,16 +14,18 @@ use vatra_api_types::{
     ServiceError, WriteResult,
 };
 use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
+use vatra_formats::import::alertmanager;
 use vatra_protocol::{Audience, RecordId, WallMs};
 use vatra_runtime::audit::{AuditEvent, is_restricted};
 use vatra_runtime::caller::Caller;
-use vatra_schema::draft::AlertDraft;
+use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::foreign::alert_id;
 use vatra_schema::view::AlertView;
 
 use super::plan::{Doubt, INDICATORS, Plan, Planner, Step, related_items};
 use super::report::ItemName;
 use crate::context::Context;
+use crate::health::WebhookRefusals;
 use crate::read::{Catalog, ImportScope, RecordReader};
 use crate::records::{CloseAction, NewAlert, OnExisting, Records};
 
@@ -36,6 +39,7 @@ pub struct Imports {
     pub(super) context: Arc<Context>,
     pub(super) catalog: Arc<Catalog>,
     pub(super) records: Arc<Records>,
+    pub(crate) refusals: Mutex<WebhookRefusals>,
 }
 
 /// Where items come from. The default is a file or a TAXII client.
@@ -85,6 +89,7 @@ impl Imports {
             context,
             catalog,
             records,
+            refusals: Mutex::default(),
         }
     }
 
@@ -170,10 +175,14 @@ impl Import<'_> {
     ) -> Result<Vec<Result<Plan, ServiceError>>, ServiceError> {
         let mut prepared = Vec::new();
         let mut wanted = BTreeSet::new();
+        let mut alarms = BTreeSet::new();
         for item in &mut items {
             let audience = self.prepare(item);
             let mut related = related_items(item);
-            if !audience.as_ref().is_ok_and(|audience| {
+            if is_alarm(item) {
+                alarms.insert(item.external_id.clone());
+                related.clear();
+            } else if !audience.as_ref().is_ok_and(|audience| {
                 related.len() > 1 || self.needs_lookup(item, audience.as_ref())
             }) {
                 related.clear();
@@ -198,6 +207,10 @@ impl Import<'_> {
             .collect();
         let holders = self.reader.holders(fingerprints, scope).await?;
         let erased = self.reader.erased_items(wanted).await?;
+        let alarms = self
+            .reader
+            .occurrences(alarms, ImportScope::Warnings)
+            .await?;
 
         let plans = items
             .into_iter()
@@ -206,6 +219,8 @@ impl Import<'_> {
                 let planner = Planner {
                     member: self.imports.context.member,
                     provenance: &self.provenance,
+                    clearance: self.caller.clearance(),
+                    alarms: &alarms,
                     holders: holders.of(related),
                     erased: &erased,
                     audience: audience?,
@@ -294,6 +309,8 @@ impl Import<'_> {
             names.push((name, is_counted, for_review));
         }
 
+        // An item that must be sent again does not hold back the others.
+        let mut result = Ok(());
         let mut executed = Vec::new();
         let mut steps = Vec::new();
         for ((name, is_counted, for_review), plan) in names.into_iter().zip(self.plan(items).await?)
@@ -301,7 +318,7 @@ impl Import<'_> {
             let plan = match plan {
                 Ok(plan) => plan,
                 Err(error) => {
-                    name.report_refusal(error, &mut self.report)?;
+                    result = result.and(name.report_refusal(error, &mut self.report));
                     continue;
                 }
             };
@@ -320,7 +337,9 @@ impl Import<'_> {
             }
             if let Some(error) = plan.refusal {
                 name.report_refusal(error, &mut self.report)?;
-                continue;
+                if plan.steps.is_empty() {
+                    continue;
+                }
             }
 
             for doubt in plan.doubts {
@@ -347,7 +366,6 @@ impl Import<'_> {
             }
         }
 
-        let mut result = Ok(());
         for ((name, is_withdrawal), written) in executed.into_iter().zip(self.execute(steps).await)
         {
             match written {
@@ -433,6 +451,10 @@ impl Import<'_> {
                     results.push((plan, self.cancel(alert.id, reason).await));
                     continue;
                 }
+                Step::Patch { alert, patch } => {
+                    results.push((plan, self.patch(alert.id, *patch).await));
+                    continue;
+                }
                 Step::Publish(draft) => alerts.push(self.new_alert(*draft, None)),
                 Step::Amend {
                     alert,
@@ -499,6 +521,22 @@ impl Import<'_> {
         Ok(written)
     }
 
+    async fn patch(&self, alert: RecordId, patch: AlertPatch) -> Result<WriteResult, ServiceError> {
+        let Imports {
+            context, records, ..
+        } = self.imports;
+        let written = records
+            .update_alert(self.caller, alert, patch, IfMatch::default())
+            .await?;
+
+        context.audit().record(AuditEvent::done(
+            self.caller.actor(),
+            "updateAlert",
+            vec![alert.to_string()],
+        ));
+        Ok(written)
+    }
+
     /// Names the active alerts that a catalogue no longer lists. A file may be an extract, so none is cancelled.
     async fn report_delisted(
         &mut self,
@@ -533,6 +571,11 @@ impl Import<'_> {
 
         Ok(())
     }
+}
+
+fn is_alarm(item: &ImportItem) -> bool {
+    matches!(item.content, ItemContent::Alert(_))
+        && item.external_id.starts_with(alertmanager::PREFIX)
 }
 
 fn is_warning(item: &ImportItem) -> bool {

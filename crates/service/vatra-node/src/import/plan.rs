@@ -7,22 +7,22 @@ mod areas;
 mod indicators;
 mod warnings;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_api_types::{ImportItem, ItemContent, ItemWithdrawal, ServiceError, ServiceErrorKind};
 use vatra_core::local::{LocalError, check_source};
 use vatra_formats::identity::{self, RELISTED_SUFFIX, item_of};
-use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::Lineage;
 use vatra_protocol::{Audience, MemberCode, WallMs};
 use vatra_runtime::errors::service_error;
-use vatra_schema::draft::AlertDraft;
+use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::AlertView;
 
 pub(super) use self::indicators::INDICATORS;
 use super::pipeline::Provenance;
+use crate::read::Occurrences;
 
 /// The reason in the timeline of an alert that was cancelled because its source no longer lists it.
 pub(super) const ABSENT: &str = "No longer listed by its source";
@@ -40,7 +40,7 @@ pub(super) struct Plan {
     pub(super) doubts: Vec<Doubt>,
     /// What is deliberately left out of the item.
     pub(super) omission: Option<String>,
-    /// Why the item is skipped although the plan has other effects.
+    /// Why the item, or a part of it, is refused although the plan has other effects.
     pub(super) refusal: Option<ServiceError>,
     /// A private record of a skipped CAP message, through which its successors are recognised. It needs no review.
     pub(super) link: Option<Box<AlertDraft>>,
@@ -57,6 +57,11 @@ pub(super) enum Step {
         alert: Arc<AlertView>,
         draft: Box<AlertDraft>,
         fields: &'static [&'static str],
+    },
+    /// Edits a readdressed copy, which has no external ID.
+    Patch {
+        alert: Arc<AlertView>,
+        patch: Box<AlertPatch>,
     },
     Cancel {
         alert: Arc<AlertView>,
@@ -87,6 +92,10 @@ pub(super) fn related_items(item: &ImportItem) -> BTreeSet<String> {
 pub(super) struct Planner<'a> {
     pub(super) member: MemberCode,
     pub(super) provenance: &'a Provenance,
+    /// The clearance of the importer.
+    pub(super) clearance: Tlp,
+    /// At least its own occurrences, if it is an alarm of Alertmanager.
+    pub(super) alarms: &'a BTreeMap<String, Occurrences>,
     /// The alerts that hold one of its [`related_items`].
     pub(super) holders: Vec<Arc<AlertView>>,
     /// At least those of its related items that were erased.
@@ -99,8 +108,8 @@ impl Planner<'_> {
     /// Plans the import of the item `id`. Fails with the reason if it is not imported.
     pub(super) fn plan(&self, id: &str, content: ItemContent) -> Result<Plan, ServiceError> {
         match content {
-            ItemContent::Alert(draft) if id.starts_with(alertmanager::PREFIX) => {
-                self.plan_alarm(id, *draft)
+            ItemContent::Alert(draft) if self.alarms.contains_key(id) => {
+                self.plan_alarm(id, *draft, &self.alarms[id])
             }
             ItemContent::Alert(draft) => match Lineage::of_draft(&draft) {
                 Some(lineage) => self.plan_message(&draft, &lineage),

@@ -10,9 +10,10 @@ use parking_lot::Mutex;
 use vatra_api_types::ServiceError;
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
+use vatra_projection::follow_up::copies_of;
 use vatra_projection::listing::ListRow;
-use vatra_protocol::{MemberCode, Position, RecordId};
-use vatra_schema::enums::AlertKind;
+use vatra_protocol::{MemberCode, Position, RecordId, WallMs};
+use vatra_schema::enums::{AlertKind, AlertStatus};
 use vatra_schema::view::{AlertView, View};
 
 use super::reader::RecordReader;
@@ -60,7 +61,74 @@ impl Holders {
     }
 }
 
+/// What the node knows about an item that can fire again. The alerts may exceed the caller's clearance, so nothing of
+/// them may be returned to it.
+#[derive(Default)]
+pub(crate) struct Occurrences {
+    /// The alerts of the item that the caller sees, or saw before their label was raised.
+    pub(crate) alerts: Vec<Arc<AlertView>>,
+    /// The readdressed copies of those alerts, and of these copies.
+    pub(crate) copies: Vec<Arc<AlertView>>,
+    /// Whether any occurrence was erased.
+    pub(crate) has_erased: bool,
+    /// The latest onset of an erased occurrence.
+    erased_onset: Option<WallMs>,
+}
+
+impl Occurrences {
+    /// Returns the newest of the alerts.
+    pub(crate) fn latest(&self) -> Option<&Arc<AlertView>> {
+        self.alerts
+            .iter()
+            .max_by_key(|alert| identity::occurrence_of(alert))
+    }
+
+    /// Returns whether an occurrence that began after `onset` was erased.
+    pub(crate) fn has_erased_after(&self, onset: Option<WallMs>) -> bool {
+        onset.is_some() && onset < self.erased_onset
+    }
+}
+
 impl RecordReader {
+    /// Returns the occurrences of each of `items`. The read is not audited.
+    pub(crate) async fn occurrences(
+        &self,
+        items: BTreeSet<String>,
+        scope: ImportScope,
+    ) -> Result<BTreeMap<String, Occurrences>, ServiceError> {
+        if items.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+
+        // If a relabelled alert were left out, its resolution would be accepted without any effect.
+        let fingerprints = items.iter().map(|item| fingerprint(item)).collect();
+        let unrestricted = self.catalog.fully_cleared_reader();
+        let holders = unrestricted.holders(fingerprints, scope).await?;
+
+        let member = self.catalog.context.member;
+        self.read_unaudited(move |records| {
+            let mut found = BTreeMap::new();
+            for item in &items {
+                let mut alerts = holders.of([fingerprint(item)]);
+                alerts.retain(|alert| {
+                    identity::item_of(alert) == Some(item) && was_shown(records, alert)
+                });
+
+                let snapshot = records.snapshot()?;
+                let occurrences = Occurrences {
+                    copies: load_copies(records, &alerts, member)?,
+                    alerts,
+                    has_erased: records.views.is_item_erased(&snapshot, member, item)?,
+                    erased_onset: records.views.erased_onset(&snapshot, member, item)?,
+                };
+                found.insert(item.clone(), occurrences);
+            }
+
+            Ok(found)
+        })
+        .await
+    }
+
     /// Finds the alerts of this member that hold one of `items`, which are fingerprints. The read is not audited.
     pub(crate) async fn holders(
         &self,
@@ -214,6 +282,39 @@ fn is_warning(row: &ListRow) -> bool {
         row.summary.alert_kind,
         Some(AlertKind::Incident | AlertKind::Outage | AlertKind::Note)
     )
+}
+
+/// Returns whether the caller sees `alert`, or saw it before its label was raised.
+fn was_shown(records: &VisibleRecords<'_>, alert: &AlertView) -> bool {
+    let listing = records.lock_listing();
+    let row = listing.get(alert.id);
+    row.is_some_and(|row| records.scope.has_shown_row(row))
+}
+
+/// Loads the copies that `member` has made of `alerts` by readdressing them once or more, regardless of their labels.
+fn load_copies(
+    records: &VisibleRecords<'_>,
+    alerts: &[Arc<AlertView>],
+    member: MemberCode,
+) -> anyhow::Result<Vec<Arc<AlertView>>> {
+    let mut copies = Vec::new();
+
+    // The ID of a copy is a hash over that of its original, so there are no cycles.
+    let mut originals = alerts.to_vec();
+    while let Some(original) = originals.pop() {
+        if original.status != AlertStatus::Superseded {
+            continue;
+        }
+
+        for record in copies_of(&*records.snapshot()?, original.id)? {
+            if let Some(copy) = load(records, record)?.filter(|copy| copy.owner == member) {
+                originals.push(copy.clone());
+                copies.push(copy);
+            }
+        }
+    }
+
+    Ok(copies)
 }
 
 /// Loads an alert regardless of its label.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::{LocalOp, UpsertOptions};
+use vatra_formats::import::alertmanager;
 use vatra_protocol::{Audience, MemberCode, RecordId};
 use vatra_runtime::audit::{AuditClass, AuditEvent};
 use vatra_runtime::caller::Caller;
@@ -327,9 +328,11 @@ fn widening_error(
 fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, ServiceError> {
     alert.draft.bind_translations();
     let class = alert.draft.class();
+    let external_id = alert.draft.external_id.as_deref().unwrap_or_default();
+    let is_alarm = external_id.starts_with(alertmanager::PREFIX);
     let mut options = UpsertOptions {
         is_partial: alert.draft.source_partial,
-        records_ending: alert.on_existing == OnExisting::Update,
+        records_ending: is_alarm || alert.on_existing == OnExisting::Update,
         ..UpsertOptions::default()
     };
     if let OnExisting::Import { only, takes_over } = alert.on_existing {

@@ -76,7 +76,7 @@ impl Targets {
                 )
             }
             Step::Amend { alert, draft, .. } => (vec![&**alert], Some(draft)),
-            Step::Cancel { alert, .. } => (vec![&**alert], None),
+            Step::Patch { alert, .. } | Step::Cancel { alert, .. } => (vec![&**alert], None),
         };
         alerts.retain(|alert| self.reviewer.is_cleared_for(alert.tlp));
 
@@ -106,7 +106,10 @@ impl Targets {
     pub(super) fn check_plan(&self, plan: &Plan) -> Result<Tlp, ServiceError> {
         let mut label = Tlp::Clear;
         for step in &plan.steps {
-            if let Step::Amend { alert, .. } | Step::Cancel { alert, .. } = step {
+            if let Step::Amend { alert, .. }
+            | Step::Patch { alert, .. }
+            | Step::Cancel { alert, .. } = step
+            {
                 self.check(alert)?;
                 label = label.max(alert.tlp);
             }

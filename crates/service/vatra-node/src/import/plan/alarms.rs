@@ -5,11 +5,16 @@ use std::sync::Arc;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_formats::identity::{occurrence_id, occurrence_of};
 use vatra_protocol::WallMs;
-use vatra_schema::draft::AlertDraft;
+use vatra_schema::draft::{AlertDraft, AlertPatch, Patched};
 use vatra_schema::enums::AlertStatus;
 use vatra_schema::view::AlertView;
 
-use super::{Plan, Planner, Step, amendment, is_readdressed};
+use super::{Plan, Planner, Step, amendment, erased_error, is_readdressed};
+use crate::read::Occurrences;
+
+/// The reason for refusing an alarm whose alert a person has relabelled. It must not reveal the label.
+pub(in crate::import) const RELABELLED: &str =
+    "its alert now has a label above the clearance of this token";
 
 impl Planner<'_> {
     /// Plans one alarm of a notification from Alertmanager.
@@ -17,33 +22,44 @@ impl Planner<'_> {
         &self,
         item: &str,
         mut draft: AlertDraft,
+        occurrences: &Occurrences,
     ) -> Result<Plan, ServiceError> {
-        let mut active = Vec::from_iter(
-            self.holders
-                .iter()
-                .filter(|alert| !alert.status.is_terminal()),
-        );
+        let latest = occurrences.latest();
+        let alerts = occurrences.alerts.iter().chain(&occurrences.copies);
+        let mut active = Vec::from_iter(alerts.filter(|alert| !alert.status.is_terminal()));
         let mut plan = Plan::default();
 
-        // An alarm that flaps between two notifications is resolved with a start that was never reported.
         if draft.source_status.is_some() {
+            // The original records the ending of its copy. Otherwise, the alarm could not resume with the same start.
+            if active.iter().any(|alert| is_copy(alert))
+                && let Some(original) = latest.filter(|alert| is_readdressed(alert))
+            {
+                active.insert(0, original);
+            }
+
+            // An alarm that flaps between two notifications is resolved with a start that was never reported.
             active.retain(|alert| alert.onset <= draft.expires);
-            plan.steps = active
-                .into_iter()
-                .map(|alert| resolution(alert, &draft))
-                .collect();
+            self.retain_writable(&mut active, &mut plan);
+
+            for alert in active {
+                plan.steps.push(resolution(alert, &draft));
+            }
             plan.is_withdrawal = true;
-            plan.is_readdressed = latest(&self.holders).is_some_and(|alert| is_readdressed(alert));
             return Ok(plan);
         }
 
         // The first occurrence has its start in its ID too, so that siblings agree on it without knowing earlier ones.
-        let start = match latest(&self.holders) {
+        let start = match latest {
             Some(latest) => next_occurrence(&draft, latest),
             None => draft.onset,
         };
         if let Some(start) = start {
+            if occurrences.has_erased_after(draft.onset) {
+                return Err(erased_error());
+            }
+
             // Its source did not report the end of these.
+            self.retain_writable(&mut active, &mut plan);
             let resolutions =
                 Vec::from_iter(active.into_iter().map(|alert| resolution(alert, &draft)));
 
@@ -54,7 +70,7 @@ impl Planner<'_> {
         }
 
         // This is either a late retry, or the alarm has resumed. Only in that case will Alertmanager keep sending it.
-        let is_just_resolved = latest(&self.holders).is_some_and(|latest| {
+        let is_just_resolved = latest.is_some_and(|latest| {
             latest.onset == draft.onset
                 && latest
                     .newest_source_state()
@@ -68,7 +84,10 @@ impl Planner<'_> {
             return Err(error.with_remedy("send it again if it is still firing"));
         }
 
-        if active.iter().any(|alert| alert.audience != self.audience) {
+        if active
+            .iter()
+            .any(|alert| !is_copy(alert) && alert.audience != self.audience)
+        {
             let error = ServiceError::new(
                 ServiceErrorKind::Invalid,
                 "the alarm is active with other readers",
@@ -78,27 +97,28 @@ impl Planner<'_> {
                 .with_remedy("route each alarm to one receiver"));
         }
 
-        // Annotations often quote the current value, which is no reason to wake anybody again.
-        for alert in active
-            .into_iter()
-            .filter(|alert| alert.onset == draft.onset)
-        {
-            let mut repeat = amendment(alert);
-            repeat.expires = draft.expires;
-            repeat.source_modified = draft.source_modified;
-            plan.steps.push(Step::Amend {
-                alert: alert.clone(),
-                draft: repeat,
-                fields: &["expires"],
-            });
+        active.retain(|alert| alert.onset == draft.onset);
+        self.retain_writable(&mut active, &mut plan);
+        for alert in active {
+            plan.steps.extend(extension(alert, &draft));
         }
         Ok(plan)
     }
-}
 
-/// Returns the newest of the `occurrences` of one item.
-pub(in crate::import) fn latest(occurrences: &[Arc<AlertView>]) -> Option<&Arc<AlertView>> {
-    occurrences.iter().max_by_key(|alert| occurrence_of(alert))
+    /// Removes the `alerts` above the importer's clearance. If there are any, `plan` gets a refusal.
+    ///
+    /// A person may have added to such an alert, so a token that cannot read it must not end it either.
+    fn retain_writable(&self, alerts: &mut Vec<&Arc<AlertView>>, plan: &mut Plan) {
+        if alerts.iter().all(|alert| alert.tlp <= self.clearance) {
+            return;
+        }
+
+        alerts.retain(|alert| alert.tlp <= self.clearance);
+        let error = ServiceError::new(ServiceErrorKind::Conflict, RELABELLED)
+            .with_field("external_id")
+            .with_remedy("use a token with a higher clearance, or resolve the alert by hand");
+        plan.refusal = Some(error);
+    }
 }
 
 /// Returns the number of the occurrence that `draft` begins after `latest`, or `None` if it is a repeat or a late retry.
@@ -127,7 +147,47 @@ pub(in crate::import) fn next_occurrence(draft: &AlertDraft, latest: &AlertView)
     (state.ended && is_newer).then_some(after_latest)
 }
 
+/// Returns whether `alert`, which belongs to the occurrences of an alarm, is a readdressed copy.
+fn is_copy(alert: &AlertView) -> bool {
+    alert.external_id.is_none()
+}
+
+/// Returns the step that moves the expiry of `alert` to that of `repeat`.
+///
+/// Annotations often quote the current value, which is no reason to wake anybody again, so nothing else changes.
+fn extension(alert: &Arc<AlertView>, repeat: &AlertDraft) -> Option<Step> {
+    if is_copy(alert) {
+        // A patch is not merged with local edits, so it must not shorten an expiry that a person has moved or removed.
+        let current = alert.expires?;
+        let expires = repeat.expires.filter(|expires| *expires > current)?;
+        let patch = AlertPatch {
+            expires: Patched::To(expires),
+            ..AlertPatch::default()
+        };
+        return Some(Step::Patch {
+            alert: alert.clone(),
+            patch: Box::new(patch),
+        });
+    }
+
+    let mut draft = amendment(alert);
+    draft.expires = repeat.expires;
+    draft.source_modified = repeat.source_modified;
+    Some(Step::Amend {
+        alert: alert.clone(),
+        draft,
+        fields: &["expires"],
+    })
+}
+
 fn resolution(alert: &Arc<AlertView>, cause: &AlertDraft) -> Step {
+    if is_copy(alert) {
+        return Step::Patch {
+            alert: alert.clone(),
+            patch: Box::new(AlertPatch::status(AlertStatus::Resolved)),
+        };
+    }
+
     let mut draft = amendment(alert);
     draft.source_status = Some(AlertStatus::Resolved);
     draft.source_modified = cause.source_modified.max(alert.source_modified());

@@ -1,0 +1,343 @@
+//! Tests of alarms, through the webhook of Alertmanager and under an external ID: refusals, recurrences, and alerts
+//! that a person has relabelled, readdressed or erased.
+
+use serde_json::{Value, json};
+use vatra_api_types::Role;
+use vatra_protocol::WallMs;
+use vatra_runtime::clock::wall;
+
+use crate::client::{Client, Response, alert};
+use crate::harness::{Server, TestConfig};
+
+const WEBHOOK: &str = "/api/v1/imports/alertmanager";
+const LINK: &str = "/api/v1/alerts/by-external-id/link";
+
+/// A node, a TLP:GREEN token of a monitoring system, and an officer who may do everything.
+struct Site {
+    server: Server,
+    monitor: Client,
+    officer: Client,
+    hour_ago: WallMs,
+}
+
+impl Site {
+    fn start() -> Site {
+        let server = Server::start(&TestConfig::default());
+        Site {
+            monitor: server.client(Role::Contributor),
+            officer: server.red_admin(),
+            hour_ago: WallMs(wall().0 - 3_600_000),
+            server,
+        }
+    }
+
+    fn at(&self, minute: u64) -> WallMs {
+        self.hour_ago.plus(minute * 60_000)
+    }
+
+    fn firing(&self, name: &str, minute: u64) -> Value {
+        json!({"status": "firing", "labels": {"alertname": name}, "startsAt": self.at(minute)})
+    }
+
+    fn resolved(&self, name: &str, minute: u64) -> Value {
+        let mut alarm = self.firing(name, minute);
+        alarm["status"] = "resolved".into();
+        alarm["endsAt"] = json!(self.at(minute + 1));
+        alarm
+    }
+
+    fn notify(&self, alarms: &[Value]) -> Response {
+        self.monitor
+            .json("POST", WEBHOOK, &json!({"alerts": alarms}))
+    }
+
+    /// Returns a version of the item `link` whose source changed it at `minute`.
+    fn version(&self, minute: u64, status: Option<&str>) -> Value {
+        let mut draft = alert("Link down");
+        draft["external_id"] = "link".into();
+        draft["audience"] = json!(["UA"]);
+        draft["body"] = minute.to_string().into();
+        draft["source_modified"] = json!(self.at(minute));
+        draft["source_status"] = json!(status);
+        draft
+    }
+
+    fn put(&self, draft: &Value) -> Response {
+        self.monitor.json("PUT", LINK, draft)
+    }
+
+    /// Sends `drafts` as a bulk update, and returns the result of each.
+    fn put_in_bulk(&self, drafts: &[Value]) -> Vec<Value> {
+        let body = String::from_iter(drafts.iter().map(|draft| format!("{draft}\n")));
+        let headers = [("Content-Type", "application/x-ndjson")];
+        let path = "/api/v1/alerts/bulk?update=true";
+
+        let text = self
+            .monitor
+            .send("POST", path, &headers, body.as_bytes())
+            .text();
+        text.lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect()
+    }
+
+    /// Makes a request as the officer, which must succeed.
+    fn act(&self, method: &str, path: &str, body: &Value) -> Value {
+        let response = self.officer.json(method, path, body);
+        assert!(response.status < 300, "{}", response.text());
+        response.json()
+    }
+
+    fn erase(&self, id: &str) {
+        let reason = json!({"reason": "mistake"});
+        self.act("POST", &format!("/api/v1/erasures/{id}"), &reason);
+    }
+
+    /// Returns the IDs of the active alerts, newest first.
+    fn active(&self) -> Vec<String> {
+        let page = self.officer.get("/api/v1/alerts?status=active").json();
+        page["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(id_of)
+            .collect()
+    }
+
+    fn read(&self, id: &str) -> Value {
+        self.officer.get(&path_of(id)).json()
+    }
+
+    /// Returns the messages of the findings about refused notifications.
+    fn refusals(&self) -> Vec<String> {
+        let diagnosis = self.officer.get("/api/v1/doctor").json();
+        let findings = diagnosis["findings"].as_array().unwrap().iter();
+        findings
+            .filter(|finding| finding["code"] == "alarms-refused")
+            .map(|finding| finding["message"].as_str().unwrap().to_owned())
+            .collect()
+    }
+
+    #[track_caller]
+    fn assert_refusal(&self, cause: &str) {
+        let refusals = self.refusals();
+        assert_eq!(refusals.len(), 1, "{refusals:?}");
+
+        let message = &refusals[0];
+        assert!(message.contains("token contributor"), "{message}");
+        assert!(message.ends_with(cause), "{message}");
+        assert!(!message.contains("secret"), "{message}");
+    }
+}
+
+fn id_of(value: &Value) -> String {
+    value["id"].as_str().unwrap().to_owned()
+}
+
+fn path_of(id: &str) -> String {
+    format!("/api/v1/alerts/{id}")
+}
+
+#[test]
+fn refused_notification_of_a_token_is_a_finding_without_its_content() {
+    let site = Site::start();
+    let valid = json!({"alerts": [site.firing("secret", 1)]});
+
+    let stranger = site.server.with_token("unknown");
+    assert_eq!(stranger.json("POST", WEBHOOK, &valid).status, 401);
+    assert!(site.refusals().is_empty());
+
+    let invalid = json!({"alerts": "secret"});
+    for (query, body, cause) in [
+        (
+            "?sector=secret",
+            &valid,
+            "a parameter of the URL is invalid",
+        ),
+        ("", &invalid, "the body is invalid"),
+        ("?tlp=red", &valid, "are not allowed"),
+    ] {
+        let response = site
+            .monitor
+            .json("POST", &format!("{WEBHOOK}{query}"), body);
+        assert!(response.status >= 400, "{}", response.text());
+        site.assert_refusal(cause);
+    }
+
+    // The notification of another group says nothing about the refused one.
+    assert_eq!(site.notify(&[site.firing("Disk", 1)]).status, 200);
+    site.assert_refusal("are not allowed");
+}
+
+#[test]
+fn relabelled_alarm_is_refused_and_reported_without_blocking_others() {
+    let site = Site::start();
+    site.notify(&[site.firing("Disk", 1)]);
+    let hidden = site.active().remove(0);
+    site.act("PATCH", &path_of(&hidden), &json!({"tlp": "red"}));
+
+    let refused = site.notify(&[site.resolved("Disk", 1), site.firing("Fan", 1)]);
+    assert_eq!(refused.status, 409, "{}", refused.text());
+    assert!(!refused.text().contains(&hidden));
+    site.assert_refusal("an alert that the token may not change");
+    assert_eq!(site.active().len(), 2);
+
+    // The next occurrence is published although its predecessor cannot be resolved.
+    assert_eq!(site.notify(&[site.firing("Disk", 5)]).status, 409);
+    assert_eq!(site.active().len(), 3);
+    assert_eq!(site.read(&hidden)["tlp"], "red");
+
+    site.act("POST", &format!("{}/resolve", path_of(&hidden)), &json!({}));
+    assert_eq!(site.notify(&[site.resolved("Disk", 5)]).status, 200);
+    assert_eq!(site.active().len(), 1);
+}
+
+#[test]
+fn resolution_of_a_relabelled_recurrence_is_refused() {
+    let site = Site::start();
+    site.put(&site.version(1, None));
+    site.put(&site.version(2, Some("resolved")));
+    let second = id_of(&site.put(&site.version(3, None)).json());
+    site.act("PATCH", &path_of(&second), &json!({"tlp": "red"}));
+
+    assert_eq!(site.put(&site.version(4, Some("resolved"))).status, 409);
+    assert_eq!(site.active(), [second]);
+}
+
+#[test]
+fn alarm_that_must_be_sent_again_blocks_no_other() {
+    let site = Site::start();
+    site.notify(&[site.firing("Disk", 1)]);
+    site.notify(&[site.resolved("Disk", 1)]);
+
+    site.notify(&[site.firing("Disk", 1), site.firing("Fan", 1)]);
+    assert!(
+        site.active()
+            .iter()
+            .any(|id| site.read(id)["title"] == "Fan")
+    );
+    assert!(site.refusals().is_empty());
+}
+
+#[test]
+fn bulk_update_applies_each_line_to_its_occurrence() {
+    let site = Site::start();
+    let results = site.put_in_bulk(&[
+        site.version(1, None),
+        site.version(2, Some("resolved")),
+        site.version(3, None),
+        alert("Unrelated"),
+        site.version(4, Some("resolved")),
+        site.version(5, None),
+    ]);
+
+    let created = Vec::from_iter(results.iter().map(|result| result["created"].clone()));
+    assert_eq!(
+        created,
+        [true, false, true, true, false, true],
+        "{results:?}"
+    );
+    assert_eq!(results[4]["id"], results[2]["id"]);
+    assert_eq!(site.active(), [id_of(&results[5]), id_of(&results[3])]);
+}
+
+#[test]
+fn recurrence_may_have_another_kind() {
+    let site = Site::start();
+    for (minute, status) in [(1, None), (2, Some("resolved"))] {
+        let mut draft = site.version(minute, status);
+        draft["kind"] = "vulnerability".into();
+        assert!(site.put(&draft).status < 300);
+    }
+
+    let late_retry = site.put(&site.version(1, None));
+    assert_eq!(late_retry.json()["changed"], false, "{}", late_retry.text());
+
+    // Without a date, only its predecessor shows that this is a recurrence.
+    let mut undated = site.version(3, None);
+    undated["source_modified"] = Value::Null;
+    let second = site.put(&undated);
+    assert_eq!(second.status, 201, "{}", second.text());
+
+    let resolved = site.put(&site.version(4, Some("resolved")));
+    assert_eq!(resolved.json()["id"], second.json()["id"]);
+    assert!(site.active().is_empty());
+}
+
+#[test]
+fn notification_that_precedes_an_erased_occurrence_creates_nothing() {
+    let site = Site::start();
+    site.notify(&[site.firing("Disk", 5)]);
+    site.erase(&site.active()[0]);
+
+    assert_eq!(site.notify(&[site.firing("Disk", 4)]).status, 200);
+    assert!(site.active().is_empty());
+
+    // This start is later than that of the erased occurrence, although it precedes the erasure.
+    site.notify(&[site.firing("Disk", 6)]);
+    site.notify(&[site.firing("Disk", 9)]);
+    site.erase(&site.active()[0]);
+
+    assert_eq!(site.notify(&[site.firing("Disk", 8)]).status, 200);
+    assert!(site.active().is_empty());
+}
+
+#[test]
+fn version_that_precedes_an_erased_occurrence_creates_nothing() {
+    let site = Site::start();
+    let starting = |minute| {
+        let mut draft = site.version(minute, None);
+        draft["onset"] = json!(site.at(minute));
+        draft
+    };
+    site.erase(&id_of(&site.put(&starting(5)).json()));
+
+    assert_eq!(site.put(&starting(4)).status, 409);
+    assert_eq!(
+        site.put_in_bulk(&[starting(4)])[0]["problem"]["status"],
+        409
+    );
+    assert!(site.active().is_empty());
+
+    assert_eq!(site.put_in_bulk(&[starting(6)])[0]["created"], true);
+}
+
+#[test]
+fn erased_onset_in_the_future_suppresses_no_later_alarm() {
+    let site = Site::start();
+    site.notify(&[site.firing("Disk", 600)]);
+    site.erase(&site.active()[0]);
+
+    site.notify(&[site.firing("Disk", 120)]);
+    assert_eq!(site.active().len(), 1);
+}
+
+#[test]
+fn readdressed_copy_follows_its_alarm() {
+    let site = Site::start();
+    let readdress = |id: &str, audience: &str| {
+        let path = format!("{}/readdress", path_of(id));
+        id_of(&site.act("POST", &path, &json!({"audience": [audience]})))
+    };
+    site.notify(&[site.firing("Disk", 1)]);
+    let first_copy = readdress(&site.active()[0], "LT");
+    let copy = readdress(&first_copy, "@federation");
+
+    let soon = json!({"expires": site.at(120)});
+    site.act("PATCH", &path_of(&copy), &soon);
+    assert_eq!(site.notify(&[site.firing("Disk", 1)]).status, 200);
+
+    let expires: WallMs = serde_json::from_value(site.read(&copy)["expires"].take()).unwrap();
+    assert!(expires > site.at(24 * 60));
+
+    assert_eq!(site.notify(&[site.resolved("Disk", 1)]).status, 200);
+    assert_eq!(site.read(&copy)["status"], "resolved");
+
+    // An alarm that resumes with the same start is accepted, at once or after a retry, and is never ignored.
+    let resumed = site.notify(&[site.firing("Disk", 1)]);
+    assert!(
+        resumed.status == 503 || site.active().len() == 1,
+        "{}",
+        resumed.text()
+    );
+}
