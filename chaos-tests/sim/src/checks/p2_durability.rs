@@ -108,7 +108,11 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
                         .iter()
                         .any(|(of, seq)| of == log && disk.is_stray(log, *seq))
                 };
+                // Heights are not lowered when a checkpoint becomes void, although its entries have been deleted.
+                let is_refetched =
+                    disk.height(log) < head.height && disk.reaches_after_refetch(log, head.height);
                 durable.0.get(log) == Some(head)
+                    || is_refetched
                     || last.is_some_and(|seq| disk.hash(*log, seq) == Some(head.head))
                     || (is_fork && (lower == Some(*head) || has_corrupt_strays()))
             };
