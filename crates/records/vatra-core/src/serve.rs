@@ -39,15 +39,18 @@ pub enum ResponseFrame {
 }
 
 impl Request {
-    /// Returns the class whose lane carries the response. A backlog of urgent entries overtakes other backlogs, but
-    /// never newly written urgent entries.
+    /// Returns the class whose lane carries the response.
+    ///
+    /// A backlog of urgent entries never delays a new flash entry. It must not share the routine lane either, because
+    /// the pushes of a large import can keep that full for minutes.
     #[must_use]
     pub fn response_lane(&self) -> Class {
         match self {
-            // Urgent entries wait for these.
-            Request::Range(want) if want.classes == WantClasses::Expedited => Class::Priority,
-            Request::Range(want) if want.classes.is_urgent() => Class::Routine,
-            Request::Range(_) | Request::Strays { .. } => Class::Bulk,
+            Request::Range(want) => match want.classes.response_class() {
+                Class::Flash => Class::Priority,
+                class => class,
+            },
+            Request::Strays { .. } => Class::Bulk,
         }
     }
 }
