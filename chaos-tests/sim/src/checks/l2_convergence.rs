@@ -49,9 +49,9 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
     true
 }
 
-/// Moves the head of each log that has a gap to the first missing entry that is not pruned.
+/// Moves the head of each log that can still grow to the first missing entry that is not pruned.
 ///
-/// A height covers the pruned entries before a gap only at a node that received them before they were pruned.
+/// A height covers the pruned entries before a missing one only at a node that received them before they were pruned.
 fn comparable(node: &Node, mut frontier: Frontier) -> Frontier {
     let disk = node.disk.durable();
     for (log, head) in &mut frontier.0 {
@@ -61,7 +61,8 @@ fn comparable(node: &Node, mut frontier: Frontier) -> Frontier {
             .range((*log, missing)..=(*log, u64::MAX))
             .next()
             .is_some();
-        if has_gap
+        let has_ended = disk.forks.contains_key(log) || disk.end_of(log).is_some();
+        if (has_gap || !has_ended)
             && missing
                 .checked_sub(1)
                 .is_some_and(|last| disk.next_required(log, last) > last)

@@ -72,10 +72,19 @@ fn credible_height(logs: &Logs, peers: &Peers, beacons: &Beacons, log: &LogId) -
         .map(|(_, peer)| peer.heights.credible(log))
         .max()
         .unwrap_or(0);
-    let signed = logs
-        .get(log)
-        .map_or(0, |state| origin_height(beacons, log, state));
-    confirmed.max(signed).min(logs.end(log))
+    let Some(state) = logs.get(log) else {
+        return confirmed;
+    };
+    let signed = origin_height(beacons, log, state);
+    let height = confirmed.max(signed).min(state.end());
+
+    // If the entry after a pruned run is lost, the nodes that had the run stay ahead, but nothing is missing here.
+    let ours = state.accepted().height;
+    if state.next_kept(ours) >= height {
+        return height.min(ours);
+    }
+
+    height
 }
 
 /// Returns the height that the log's origin signed in its beacons and pulses, or 0 if there is none.

@@ -4,11 +4,12 @@
 //! response (see `responses`). The urgent entries of a gap are requested first. A *sweep* requests the other classes
 //! separately, newest first, so that no entry is transferred twice. See ADR 0016.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::vec;
 
 use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
 use vatra_protocol::wire::{Want, WantClasses};
-use vatra_protocol::{LogId, MonoMs, NodeKey, SeqRange};
+use vatra_protocol::{LogId, MemberCode, MonoMs, NodeKey, SeqRange};
 
 use super::ranges::{Ranges, newest, oldest, without};
 use super::responses::Completion;
@@ -22,7 +23,7 @@ use crate::peer::{OpenRequest, Peer};
 /// requests never wait for others.
 const FULL_WANTS_PER_PASS: u64 = 3;
 /// Maximum number of requests in flight per peer and pass, however short their ranges are.
-const WANTS_PER_PASS: u64 = 12;
+const WANTS_PER_PASS: u64 = 8;
 /// Maximum number of requests that one plan issues across all peers.
 const WANTS_PER_PLAN: usize = 64;
 /// Minimum number of consecutive stored entries for which a sweep is split in two.
@@ -69,20 +70,6 @@ struct GracePeriod {
 }
 
 impl FetchState {
-    /// Queues a sweep for the part of `range` that has not had one, omitting long runs of stored entries.
-    fn begin_sweep(&mut self, range: SeqRange, state: Option<&LogState>) {
-        let unswept = self.swept.0.iter().copied().fold(vec![range], without);
-        self.swept.add(range);
-
-        for range in unswept {
-            let parts = match state {
-                Some(state) => coalesce_gaps(state.gaps_across_urgent(range)),
-                None => vec![range],
-            };
-            self.sweeps.extend(parts);
-        }
-    }
-
     /// Returns the next range to sweep between our height and the peer's, taken from the oldest or the newest end.
     fn next_sweep(
         &self,
@@ -287,7 +274,7 @@ impl Fetcher<'_> {
         self.remove_completed();
     }
 
-    /// Requests one range per log in round-robin order, so that a long backlog does not starve other logs.
+    /// Requests up to one range per log, so that a long backlog does not starve other logs.
     ///
     /// The pass ends early when a peer runs out of request slots. Returns whether any request was sent.
     fn request_round_robin(
@@ -298,29 +285,48 @@ impl Fetcher<'_> {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let mut is_sent = false;
-        for log in self.lagging_logs(pass) {
-            if *left == 0 {
+        let mut turns = self.turns_of_members(self.lagging_logs(pass));
+        while *left > 0
+            && let Some(mut logs) = turns.pop_front()
+        {
+            let Some(key) = logs.find_map(|log| self.request_range(now, log, pass, effects)) else {
+                continue;
+            };
+            is_sent = true;
+            *left -= 1;
+
+            let peer = self.peers.get(&key);
+            if !peer.is_some_and(|peer| has_free_slot(peer, pass)) {
                 break;
             }
-
-            if let Some(key) = self.request_range(now, log, pass, effects) {
-                is_sent = true;
-                *left -= 1;
-                if !self
-                    .peers
-                    .get(&key)
-                    .is_some_and(|peer| has_free_slot(peer, pass))
-                {
-                    break;
-                }
-            }
+            turns.push_back(logs);
         }
 
         is_sent
     }
 
-    /// Returns the logs on which a peer with a free request slot is ahead, least recently requested first.
-    fn lagging_logs(&self, pass: Pass) -> Vec<LogId> {
+    /// Groups `logs` by member, starting with the member that has waited longest. Unknown logs form one group.
+    ///
+    /// Members take turns, because one that floods the mesh can open any number of logs.
+    fn turns_of_members(&self, logs: BTreeSet<(MonoMs, LogId)>) -> VecDeque<vec::IntoIter<LogId>> {
+        let mut members: BTreeMap<Option<MemberCode>, (MonoMs, Vec<LogId>)> = BTreeMap::new();
+        for (last_requested, log) in logs {
+            let member = self.logs.get(&log).map(LogState::member);
+            let (latest, logs) = members.entry(member).or_default();
+            *latest = last_requested;
+            logs.push(log);
+        }
+
+        let mut turns = Vec::from_iter(members.into_values());
+        turns.sort_by_key(|(latest, _)| *latest);
+        turns
+            .into_iter()
+            .map(|(_, logs)| logs.into_iter())
+            .collect()
+    }
+
+    /// Returns the logs on which a peer with a free request slot is ahead, each with the time of its last request.
+    fn lagging_logs(&self, pass: Pass) -> BTreeSet<(MonoMs, LogId)> {
         let mut open = BTreeSet::new();
         for (_, peer) in self.peers.iter() {
             if !has_free_slot(peer, pass) {
@@ -348,7 +354,7 @@ impl Fetcher<'_> {
             }
         }
 
-        open.into_iter().map(|(_, log)| log).collect()
+        open
     }
 
     /// Drops the catch-up state of changed logs that have nothing left to request.
@@ -380,9 +386,8 @@ impl Fetcher<'_> {
         effects: &mut Vec<Effect>,
     ) -> Option<NodeKey> {
         let height = accepted_height(self.logs.get(&log));
-        let fetch = self.fetch.states.get_mut(&log)?;
-        let fetch_below = fetch.fetch_below.min(self.logs.end(&log));
-        fetch.begin_sweep(SeqRange::new(height, fetch_below), self.logs.get(&log));
+        let fetch_below = self.fetch.states[&log].fetch_below.min(self.logs.end(&log));
+        self.begin_sweep(&log, SeqRange::new(height, fetch_below));
 
         let is_free = |peer: &Peer| has_free_slot(peer, pass) && peer.heights.of(&log) > height;
         let rank = |peer: &Peer| {
@@ -436,6 +441,36 @@ impl Fetcher<'_> {
         Some(key)
     }
 
+    /// Queues a sweep for the part of `range` that has not had one, omitting long runs of stored entries.
+    fn begin_sweep(&mut self, log: &LogId, range: SeqRange) {
+        let Some(fetch) = self.fetch.states.get_mut(log) else {
+            return;
+        };
+
+        let mut unswept = fetch.swept.0.iter().copied().fold(vec![range], without);
+        if unswept.is_empty() {
+            return;
+        }
+        fetch.swept.add(range);
+
+        // Every erasure restarts catch-up, but the requests that are in flight continue.
+        for (_, peer) in self.peers.iter() {
+            for want in peer.requests.iter().map(|request| request.want) {
+                if want.log == *log && !want.classes.is_urgent() {
+                    unswept = without(unswept, want.range());
+                }
+            }
+        }
+
+        for range in unswept {
+            let parts = match self.logs.get(log) {
+                Some(state) => coalesce_gaps(state.gaps_across_urgent(range)),
+                None => vec![range],
+            };
+            fetch.sweeps.extend(parts);
+        }
+    }
+
     /// Returns the in-flight requests for `log` whose ranges must not also be requested from `peer`.
     ///
     /// Requests to peers with more stalls than `peer` are excluded. A peer that claims entries and never serves them
@@ -480,13 +515,19 @@ impl Fetcher<'_> {
         let oldest_first = is_full || expected >= AHEAD_ENTRIES_MAX as u64 / 2;
 
         let lowest = accepted_height(state);
-        if expected + max_entries > AHEAD_ENTRIES_MAX as u64
-            && in_flight
-                .iter()
-                .any(|want| !want.classes.is_urgent() && want.from <= lowest && lowest < want.to)
-        {
+        let is_lowest_in_flight = in_flight
+            .iter()
+            .any(|want| !want.classes.is_urgent() && want.from <= lowest && lowest < want.to);
+        if expected + max_entries > AHEAD_ENTRIES_MAX as u64 && is_lowest_in_flight {
             // The oldest missing entry is in flight. Until it arrives, no more entries fit beyond the gap.
             return None;
+        }
+
+        // A response for some of the classes may be empty, so it cannot expose an invented log. One for all classes can.
+        if peer.requests.needs_proof() {
+            let probe = SeqRange::new(lowest, top).truncated(1);
+            return (!is_lowest_in_flight && !probe.is_empty())
+                .then_some((probe, WantClasses::All));
         }
 
         let fetch = &self.fetch.states[log];
@@ -560,7 +601,8 @@ fn has_free_slot(peer: &Peer, pass: Pass) -> bool {
     }
 
     // Many requests at a time are for a peer that serves what it claims.
-    let count_max = if peer.requests.is_in_doubt() {
+    let is_in_doubt = peer.requests.is_in_doubt() || peer.heights.has_failures();
+    let count_max = if is_in_doubt {
         FULL_WANTS_PER_PASS
     } else {
         WANTS_PER_PASS

@@ -99,7 +99,6 @@ impl Fetcher<'_> {
         let want = request.want;
         let log = request.want.log;
         let may_be_empty = self.may_be_empty(&key, &want);
-        let may_have_only_urgent = self.has_unrequested_urgent(&key, &want);
         let Some(peer) = self.peers.get_mut(&key) else {
             return;
         };
@@ -117,12 +116,11 @@ impl Fetcher<'_> {
         // have the entry.
         let is_expected = may_be_empty || repairs;
         if request.received > 0 || (is_of_use && !want.classes.is_urgent()) {
-            peer.requests.count_empty(false);
+            peer.requests.record_useful();
         } else if !is_expected {
-            peer.requests.count_empty(true);
+            peer.requests.record_empty(now.mono);
         }
 
-        peer.requests.back_off_if_empty(now.mono);
         if repairs {
             if !more {
                 self.fetch
@@ -132,8 +130,7 @@ impl Fetcher<'_> {
             // Leave the peer's height unchanged: a peer that is missing this entry may still have all the others.
             self.fetch.repair.schedule_poll(now.mono);
         } else {
-            // A sweep that precedes the urgent requests paces a peer that invents logs, but does not disprove its claim.
-            self.learn_from_response(&key, &request, more, may_be_empty || may_have_only_urgent);
+            self.learn_from_response(&key, &request, more, may_be_empty);
         }
 
         self.clear_behind(&log);
@@ -155,7 +152,7 @@ impl Fetcher<'_> {
     fn may_be_empty(&self, key: &NodeKey, want: &Want) -> bool {
         match want.classes {
             WantClasses::All => false,
-            // The range may contain only urgent entries, which are then stored or on their way.
+            // The range may contain only urgent entries, which are then stored or still to come.
             WantClasses::Rest => {
                 is_range_complete(self.logs, want) || self.may_await_urgent(key, want)
             }
@@ -166,26 +163,18 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Returns whether an urgent request that is in flight may fill the range of `want`, which was sent to `key`.
+    /// Returns whether the urgent entries in the range of `want` are in flight, or have yet to be requested from `key`.
     fn may_await_urgent(&self, key: &NodeKey, want: &Want) -> bool {
         let Some(peer) = self.peers.get(key) else {
             return false;
         };
 
-        // A peer could otherwise have us sweep an invented backlog at full speed, by leaving one request unanswered.
-        if want.range().len() >= peer.requests.entries_per_request() {
-            return false;
-        }
-
-        self.blocking_requests(&want.log, peer).iter().any(|other| {
-            other.classes.is_urgent() && !other.range().intersection(want.range()).is_empty()
-        })
-    }
-
-    /// Returns whether `want` is a sweep of a range whose urgent entries have yet to be requested from `key`.
-    fn has_unrequested_urgent(&self, key: &NodeKey, want: &Want) -> bool {
-        let mut unrequested = self.unrequested_urgent(&want.log, want.to, key);
-        want.classes == WantClasses::Rest && unrequested.any(|range| range.to > want.from)
+        let in_flight = self.blocking_requests(&want.log, peer);
+        let urgent = in_flight.iter().filter(|other| other.classes.is_urgent());
+        let mut awaited = urgent
+            .map(Want::range)
+            .chain(self.unrequested_urgent(&want.log, want.to, key));
+        awaited.any(|range| !range.intersection(want.range()).is_empty())
     }
 
     /// Revises the peer's reported height and credibility after a completed response.

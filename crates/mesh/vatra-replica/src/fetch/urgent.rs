@@ -17,8 +17,6 @@ use crate::peer::{OpenRequest, Peer};
 /// Number of entries at the newest end of a gap that are searched for flash entries first, so that a new entry does not
 /// wait for old ones.
 const FRESH_ENTRIES: u64 = 16;
-/// Number of entries per response below which bulk entries count as files that delay routine entries.
-const FILE_ENTRIES_PER_REQUEST_MAX: u64 = 16;
 /// Maximum number of empty responses kept for confirmation. On overflow, the oldest is trusted without it.
 const UNCONFIRMED_MAX: usize = 32;
 
@@ -193,8 +191,7 @@ impl Fetcher<'_> {
     /// Returns a range whose routine entries should be requested first, because files occupy the link to `peer`.
     fn routine_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<(SeqRange, WantClasses)> {
         let state = self.logs.get(log)?;
-        let has_large_entries = peer.requests.entries_per_request() < FILE_ENTRIES_PER_REQUEST_MAX;
-        let is_behind_files = peer.is_serving_bulk && has_large_entries;
+        let is_behind_files = peer.is_serving_bulk && peer.requests.has_large_entries();
 
         // The other request slots stay free for urgent entries.
         let is_in_flight = peer

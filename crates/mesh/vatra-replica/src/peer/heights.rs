@@ -78,6 +78,11 @@ impl ReportedHeights {
         if is_discredited { 0 } else { self.of(log) }
     }
 
+    /// Returns whether the peer has failed to serve any log, and has delivered no entry of it since.
+    pub(crate) fn has_failures(&self) -> bool {
+        !self.failures.is_empty()
+    }
+
     /// Records that the peer delivered a requested entry, which restores its credibility for `log`.
     pub(crate) fn record_delivery(&mut self, log: &LogId) {
         self.failures.remove(log);

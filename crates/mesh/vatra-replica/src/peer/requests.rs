@@ -10,8 +10,10 @@ use vatra_protocol::wire::Want;
 
 use crate::gossip::Cost;
 
-/// Minimum budget of a request, and the initial budget on a metered link, in bytes.
-pub(crate) const BUDGET_MIN: u32 = 64 * 1024;
+/// Minimum budget of a request, in bytes. A request waits for those before it, and each takes two seconds at 64 kbit/s.
+pub(crate) const BUDGET_MIN: u32 = 16 * 1024;
+/// Initial budget on a metered link, in bytes.
+const BUDGET_START_METERED: u32 = 64 * 1024;
 /// Initial budget on an unmetered link, in bytes. The link's throughput is still unknown, and too large a response
 /// would look like a stall.
 const BUDGET_START: u32 = 128 * 1024;
@@ -19,6 +21,8 @@ const BUDGET_START: u32 = 128 * 1024;
 pub(crate) const BUDGET_MAX: u32 = 4 * 1024 * 1024;
 /// Maximum number of consecutive entries in one request.
 const WANT_ENTRIES_MAX: u64 = 4096;
+/// Number of entries per response below which they count as large.
+const LARGE_ENTRIES_PER_REQUEST: u64 = 16;
 /// Entry size assumed until the first response, in bytes.
 const ENTRY_BYTES_START: u64 = 512;
 /// Minimum length of a throughput sample, in milliseconds.
@@ -31,8 +35,10 @@ const QUICK_MS: u64 = 500;
 const SLOW_MS: u64 = 3_000;
 /// Backoff after a peer responds with `more` but no entries, in milliseconds.
 const BUSY_BACKOFF_MS: u64 = 1_000;
-/// Number of consecutive empty responses from which each one triggers a backoff.
+/// Number of empty responses from which each one triggers a backoff.
 const EMPTY_RESPONSES_MAX: u32 = 8;
+/// Number of responses without any entry after which the peer is asked for an entry that it must have.
+const FRUITLESS_RESPONSES_MAX: u32 = 8;
 /// Backoff after empty responses.
 const EMPTY_BACKOFF: Backoff = Backoff {
     min_ms: 200,
@@ -67,8 +73,10 @@ pub(crate) struct Requests {
     stalls: u32,
     /// The time before which no request is sent.
     backoff_until: Option<MonoMs>,
-    /// Number of consecutive empty responses.
+    /// Number of responses that were empty although the peer had claimed their entries, less the useful ones since.
     empty_responses: u32,
+    /// Number of responses of any kind since an entry last arrived.
+    fruitless_responses: u32,
     /// Moving average of the response throughput in uncompressed bytes per second, or 0 before the first sample.
     rate: u64,
     /// The start time of the current throughput sample.
@@ -82,7 +90,7 @@ pub(crate) struct Requests {
 impl Requests {
     pub(super) fn new(cost: Cost, since: MonoMs) -> Requests {
         let budget = if cost == Cost::Metered {
-            BUDGET_MIN
+            BUDGET_START_METERED
         } else {
             BUDGET_START
         };
@@ -120,6 +128,12 @@ impl Requests {
     /// Requests of this size split a gap between them, which keeps the link busy while the next one is issued.
     pub(crate) fn entries_per_request(&self) -> u64 {
         (u64::from(self.budget) / self.entry_bytes.max(1)).clamp(1, WANT_ENTRIES_MAX)
+    }
+
+    /// Returns whether the peer's entries are so large that only a few fit into a response.
+    pub(crate) fn has_large_entries(&self) -> bool {
+        self.entry_bytes
+            > u64::from(self.budget.max(BUDGET_START_METERED)) / LARGE_ENTRIES_PER_REQUEST
     }
 
     /// Returns twice the expected transfer time of all in-flight budgets, in milliseconds, up to `TRANSFER_MS_MAX`.
@@ -177,6 +191,10 @@ impl Requests {
         bytes: u64,
     ) {
         self.update_averages(now, entries, bytes);
+        if entries > 0 {
+            self.fruitless_responses = 0;
+        }
+
         if accepted > 0 {
             // Responses share the bandwidth of a slow link, so progress on one resets the timeouts of all.
             for request in self.open.values_mut() {
@@ -238,6 +256,9 @@ impl Requests {
         if request.received > 0 {
             self.stalls = self.stalls.saturating_sub(1);
         }
+        if request.bytes == 0 {
+            self.fruitless_responses = self.fruitless_responses.saturating_add(1);
+        }
 
         Some(request)
     }
@@ -248,30 +269,31 @@ impl Requests {
         self.backoff_until = Some(now.plus(BUSY_BACKOFF_MS));
     }
 
-    /// Updates the count of consecutive empty responses. Heights are unsigned, so false claims must stay cheap to
-    /// disprove.
-    pub(crate) fn count_empty(&mut self, is_empty: bool) {
-        self.empty_responses = if is_empty {
-            self.empty_responses.saturating_add(1)
-        } else {
-            0
-        };
-    }
+    /// Counts a response that was empty although the peer had claimed its entries, and backs off exponentially after too
+    /// many. Heights are unsigned, so false claims must stay cheap to disprove.
+    pub(crate) fn record_empty(&mut self, now: MonoMs) {
+        self.empty_responses = (self.empty_responses + 1).min(2 * EMPTY_RESPONSES_MAX);
 
-    /// Returns whether a response was unexpectedly empty, and no entry has arrived since.
-    pub(crate) fn is_in_doubt(&self) -> bool {
-        self.empty_responses > 0
-    }
-
-    /// Backs off exponentially once the peer has sent too many consecutive empty responses.
-    pub(crate) fn back_off_if_empty(&mut self, now: MonoMs) {
         if let Some(times) = self.empty_responses.checked_sub(EMPTY_RESPONSES_MAX) {
             let backoff = now.plus(EMPTY_BACKOFF.delay_ms(times));
-            self.backoff_until = Some(
-                self.backoff_until
-                    .map_or(backoff, |until| until.max(backoff)),
-            );
+            self.backoff_until = self.backoff_until.max(Some(backoff));
         }
+    }
+
+    /// Counts a useful response. It makes up for only one empty response, because a liar can mix true claims with false
+    /// ones.
+    pub(crate) fn record_useful(&mut self) {
+        self.empty_responses = self.empty_responses.saturating_sub(1);
+    }
+
+    /// Returns whether the peer has stalled or has failed to serve an entry that it claimed, and has not made up for it.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.empty_responses > 0 || self.stalls > 0
+    }
+
+    /// Returns whether so many responses in a row had no entries that the peer's claims should be tested.
+    pub(crate) fn needs_proof(&self) -> bool {
+        self.fruitless_responses >= FRUITLESS_RESPONSES_MAX
     }
 
     /// Removes timed-out requests and halves the budget if there were any. Also clears an expired backoff.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use vatra_protocol::charter::Retention;
+use vatra_protocol::erasure::{Pruned, Statement};
 use vatra_protocol::wire::{Message, Want, WantClasses};
 use vatra_protocol::{Class, Frontier, LogId};
 use vatra_replica::{Effect, Event, Input, Reject};
@@ -102,24 +104,12 @@ fn requested_ranges_do_not_overlap() {
 #[test]
 fn request_budget_halves_after_timeout() {
     let (mut node, _, mut effects) = behind(&[1], 20_000);
-    let mut budgets = Vec::new();
-    for _ in 0..4 {
-        let requests = wants(&effects);
-        budgets.extend(
-            requests
-                .iter()
-                .filter(|(_, want)| !is_urgent(want))
-                .map(|(_, want)| want.budget)
-                .min(),
-        );
-        effects = node.run_for(30_000);
-    }
+    effects.extend(node.run_for(120_000));
 
-    assert!(
-        budgets.len() >= 3 && budgets.is_sorted_by(|a, b| a >= b),
-        "{budgets:?}"
-    );
-    assert_eq!(budgets[1], budgets[0] / 2);
+    let requests = requested(&effects);
+    let mut budgets_kib = Vec::from_iter(requests.iter().map(|want| want.budget / 1024));
+    budgets_kib.dedup();
+    assert_eq!(budgets_kib, [128, 64, 32, 16]);
 }
 
 #[test]
@@ -517,25 +507,8 @@ fn flash_entries_of_many_logs_are_requested_together_and_never_with_the_backlog(
     let (_, requests) = behind_in_many_logs(20, 10);
 
     let classes: Vec<_> = requests.iter().map(|want| want.classes).collect();
-    assert_eq!(classes[..12], [WantClasses::Flash; 12]);
-    assert_eq!(classes[12..], [WantClasses::Rest; 12]);
-}
-
-#[test]
-fn sweeps_that_overtake_urgent_responses_cause_no_backoff() {
-    let (mut node, requests) = behind_in_many_logs(11, 10);
-
-    // The logs consist of flash entries, whose responses take longer than the empty ones.
-    for want in requests {
-        if want.classes != WantClasses::Flash {
-            node.act([done(1, want.request, false)]);
-        }
-    }
-
-    let mut effects = node.act([have(1, LogId([99; 16]), 1)]);
-    effects.extend(node.run_for(500));
-    let is_for_new_log = |want: &Want| want.log == LogId([99; 16]);
-    assert!(requested(&effects).iter().any(is_for_new_log));
+    assert_eq!(classes[..8], [WantClasses::Flash; 8]);
+    assert_eq!(classes[8..], [WantClasses::Rest; 8]);
 }
 
 #[test]
@@ -562,4 +535,40 @@ fn sweep_spans_stored_urgent_entries() {
         .map(|want| (want.classes, want.from, want.to))
         .collect();
     assert_eq!(sweeps, [(WantClasses::Rest, 0, 12)]);
+}
+
+#[test]
+fn pruned_entries_before_a_lost_one_are_not_reported_as_missing() {
+    let charter = next_epoch(&charter(MEMBERS), MEMBERS, |epoch| {
+        epoch.retention = Some(Retention {
+            seconds: 86_400,
+            waived: Vec::new(),
+        });
+    });
+    let mut writer = Node::with_charter(9, charter.clone());
+    let log = writer.replica.own_log();
+    writer.publish(Class::Routine, 4);
+
+    let mut pruned = Pruned::default();
+    pruned.insert_entries(log, 2, 4);
+    let checkpoint = Statement::Checkpoint {
+        epoch: 2,
+        ranges: pruned.ranges().collect(),
+    };
+    writer.act([Input::Publish {
+        readers: None,
+        token: 99,
+        class: Class::Routine,
+        changes: vec![checkpoint.encode()],
+    }]);
+
+    // Entry 4 is lost. The peer received entries 2 and 3 before they were pruned.
+    let mut node = Node::with_charter(0, charter);
+    node.greet(1, &Frontier::default());
+    let input = writer.sent(&node, 1, None, &[(log, 0), (log, 1), (log, 5)]);
+    node.act([input, have(1, log, 4)]);
+    node.run_for(1_000);
+
+    assert_eq!(node.height(log), 2);
+    assert_eq!(node.replica.status(node.now).behind[&code(9)].entries, 0);
 }

@@ -8,7 +8,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use vatra_core::Request;
 use vatra_protocol::NodeKey;
 
-/// Maximum number of queued requests per peer. The planner of a peer has up to 24 in flight.
+/// Maximum number of queued requests per peer. A peer has up to 16 in flight for catch-up, and others for dependencies
+/// and repairs.
 const REQUESTS_PER_PEER_MAX: usize = 32;
 /// Delay before a response continues after the peer's send queue was full.
 const BACKPRESSURE_DELAY: Duration = Duration::from_millis(5);
