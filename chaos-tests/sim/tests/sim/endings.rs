@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use vatra_core::ReaddressParams;
-use vatra_core::local::{LocalError, LocalOp};
+use vatra_core::local::{LocalError, LocalOp, UpsertOptions};
 use vatra_projection::listing::Listing;
 use vatra_protocol::charter::{Quota, Retention};
 use vatra_protocol::{Audience, Class, Position, RecordId};
@@ -206,6 +206,62 @@ fn forwarded_ending_is_disputed_by_updates_that_it_missed_and_is_not_repeated() 
         state(&world, NEWCOMER, copies[1]),
         Some((AlertStatus::Active, false))
     );
+}
+
+/// Writes a version of the imported `item` at `node`, as an alarm does.
+fn put(world: &mut World, node: usize, item: &str, source_status: Option<&str>) -> RecordId {
+    let draft = json!({
+        "kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy"], "tlp": "green",
+        "audience": codes(world, &[OWNER, READER]), "external_id": item, "source_status": source_status,
+    });
+    let LocalOp::Create {
+        create,
+        parts,
+        class,
+    } = world.create_op(node, &draft)
+    else {
+        unreachable!()
+    };
+
+    let options = UpsertOptions {
+        records_ending: true,
+        ..UpsertOptions::default()
+    };
+    call(
+        world,
+        node,
+        LocalOp::Upsert {
+            create,
+            parts,
+            class,
+            options,
+        },
+    )
+}
+
+#[test]
+fn ending_by_the_source_is_forwarded_only_if_it_missed_the_readdressing() {
+    let mut world = world(5, 1);
+    let originals = ["concurrent", "later"].map(|item| put(&mut world, OWNER, item, None));
+    world.converge(10_000);
+
+    world.isolate(&[OWNER]);
+    let copies = originals.map(|record| readdress(&mut world, record, &[NEWCOMER]));
+    put(&mut world, SIBLING, "concurrent", Some("resolved"));
+    put(&mut world, OWNER, "later", Some("resolved"));
+
+    // The owner must react on its own, when the ending arrives long after the copy was made.
+    world.run_for(3_000);
+    world.transfer_bundles(SIBLING, OWNER);
+    world.run_for(3_000);
+    let expected = [
+        Some((AlertStatus::Resolved, false)),
+        Some((AlertStatus::Active, false)),
+    ];
+    assert_eq!(copies.map(|copy| state(&world, OWNER, copy)), expected);
+
+    heal(&mut world);
+    assert_eq!(copies.map(|copy| state(&world, NEWCOMER, copy)), expected);
 }
 
 fn enable_pruning(world: &mut World) {

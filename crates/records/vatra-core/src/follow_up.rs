@@ -66,12 +66,14 @@ pub(crate) enum Progress {
 
 impl NodeCore {
     /// Schedules a scan if `projected` adds a follow-up, raises a label, or leaves one of this member's alerts with
-    /// competing endings.
+    /// endings that may compete.
     pub(crate) fn note_follow_ups(&mut self, projected: &ProjectedChunk) {
         let has_contested_ending = projected.list_updates.iter().any(|(_, _, summary)| {
-            summary.has_conflicts
-                && summary.owner == self.me.member
-                && (summary.status != AlertStatus::Active || summary.cancel_disputed)
+            let has_ending = summary.status != AlertStatus::Active || summary.cancel_disputed;
+
+            // An ending by the source that is concurrent with a readdressing does not show as a conflict.
+            let may_compete = summary.has_conflicts || summary.status == AlertStatus::Superseded;
+            summary.owner == self.me.member && has_ending && may_compete
         });
         let has_raised_label = projected.last_raised_label().is_some();
         if has_contested_ending || has_raised_label || follow_up::is_added_by(&projected.commit) {

@@ -398,8 +398,8 @@ impl Graph {
         }
     }
 
-    /// Returns the status assignments that no later one causally follows. A person's assignment hides automatic ones.
-    fn claims(&self) -> Vec<(&Node, AlertStatus)> {
+    /// Returns the status assignments that no later one causally follows.
+    pub(crate) fn latest_statuses(&self) -> Vec<(&Node, AlertStatus)> {
         let assigning = || self.applied().filter(|node| node.status.is_some());
         if assigning().next().is_none() {
             return Vec::new();
@@ -410,9 +410,14 @@ impl Graph {
             .iter()
             .zip(superseded)
             .filter(|(node, is_past)| node.is_applied() && !is_past);
-        let mut claims: Vec<_> = current
+        current
             .filter_map(|(node, _)| Some((node, node.status?)))
-            .collect();
+            .collect()
+    }
+
+    /// Returns the latest status assignments that count. A person's assignment hides automatic ones.
+    fn claims(&self) -> Vec<(&Node, AlertStatus)> {
+        let mut claims = self.latest_statuses();
         if claims
             .iter()
             .any(|(node, _)| !node.initiator.is_automatic())

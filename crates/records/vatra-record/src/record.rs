@@ -9,6 +9,7 @@ use vatra_protocol::{Audience, ChangeId, Hlc, Incarnation, MemberCode, NodeKey, 
 use vatra_schema::SectionId;
 use vatra_schema::change::{Change, Create, Edit, Initiator, Op, Seen, TLP, Value};
 use vatra_schema::draft::StoredPart;
+use vatra_schema::enums::AlertStatus;
 use vatra_schema::fields::SectionSchema;
 use vatra_schema::view::View;
 
@@ -478,6 +479,17 @@ impl Record {
                 .applied()
                 .all(|node| node.initiator.is_automatic())
         })
+    }
+
+    /// Returns the concurrent statuses of an alert, including those of imports, which the view hides behind a person's.
+    #[must_use]
+    pub fn concurrent_statuses(&self) -> Vec<AlertStatus> {
+        let Some(core) = self.sections.get(&SectionId::Core) else {
+            return Vec::new();
+        };
+
+        let latest = core.graph.latest_statuses().into_iter();
+        latest.map(|(_, status)| status).collect()
     }
 
     /// Returns whether a change is in the causal graph of any section.

@@ -14,7 +14,7 @@ use vatra_schema::alert_elements::TimelineEntry;
 use vatra_schema::change::{Op, SectionId, Value};
 use vatra_schema::draft::{AlertPatch, SetPatch};
 use vatra_schema::enums::AlertStatus;
-use vatra_schema::view::{AlertView, Scalar, View};
+use vatra_schema::view::{AlertView, View};
 use vatra_store::Snapshot;
 
 use crate::NodeCore;
@@ -68,9 +68,9 @@ fn status_op(status: AlertStatus) -> Op {
 }
 
 /// Returns the ending of `alert` that is concurrent with its replacement, if there is one.
-fn concurrent_ending(alert: &AlertView) -> Option<AlertStatus> {
-    let claims = alert.conflicts.get(STATUS)?;
-    let is_claimed = |status: &AlertStatus| claims.contains(&Scalar::Text(status.to_string()));
+fn concurrent_ending(alert: &Record) -> Option<AlertStatus> {
+    let claims = alert.concurrent_statuses();
+    let is_claimed = |status: &AlertStatus| claims.contains(status);
     [AlertStatus::Cancelled, AlertStatus::Resolved]
         .into_iter()
         .find(is_claimed)
@@ -78,7 +78,8 @@ fn concurrent_ending(alert: &AlertView) -> Option<AlertStatus> {
 }
 
 impl NodeCore {
-    /// Ends `copy` if `original` was cancelled or resolved by a node that had not seen the readdressing.
+    /// Ends `copy` if `original` was cancelled or resolved, by a person or its source, at a node that had not seen the
+    /// readdressing.
     ///
     /// The ending follows only the create of the copy, so any edit of the copy disputes it.
     pub(crate) fn forward_ending(
@@ -106,7 +107,9 @@ impl NodeCore {
         };
 
         let is_writable = original.owner == member && self.admission_error().is_none();
-        let Some(status) = concurrent_ending(&original).filter(|_| is_writable) else {
+        let record = views.record(snapshot, original.id)?;
+        let ending = record.as_ref().and_then(concurrent_ending);
+        let Some(status) = ending.filter(|_| is_writable) else {
             return Ok(Progress::Watching);
         };
 
@@ -141,7 +144,7 @@ impl NodeCore {
         let is_disputed = unreplaced
             .as_ref()
             .and_then(View::as_alert)
-            .is_some_and(|alert| alert.cancel_disputed)
+            .is_some_and(|alert| !alert.status.is_terminal())
             || !of_original.iter().any(|change| change.sets(&copy, status));
 
         let mut changes = Vec::new();
