@@ -201,9 +201,16 @@ impl Absences {
     /// Adds an absence, which must not start before any that was added earlier.
     fn push(&mut self, person: RecordId, event: &Event) {
         let absences = self.0.entry(person).or_default();
-        match absences.last_mut() {
-            Some(last) if event.from < last.to => last.to = last.to.max(event.to),
-            _ => absences.push(event.clone()),
+
+        // An overlap is trimmed instead of merged, so that a warning names the event that covers the time.
+        let from = absences
+            .last()
+            .map_or(event.from, |last| last.to.max(event.from));
+        if from < event.to {
+            absences.push(Event {
+                from,
+                ..event.clone()
+            });
         }
     }
 
@@ -304,7 +311,7 @@ fn match_events(events: &[Event], names: &Names, now: WallMs) -> Matched {
     let names_somebody = outcomes.values().any(|(_, outcome)| {
         matches!(
             outcome,
-            Ok(_) | Err(NoShift::Cancelled | NoShift::Absence(_))
+            Ok(_) | Err(NoShift::Cancelled | NoShift::Absence(_) | NoShift::Ambiguous)
         )
     });
     let mut titles = BTreeSet::new();
@@ -375,6 +382,34 @@ mod tests {
         let conflicts = Vec::from_iter(rota.warnings.iter().filter(|it| it.contains("cancels")));
         assert_eq!(conflicts.len(), 2, "{conflicts:?}");
         assert!(conflicts[1].starts_with("line 3: \"Olena vacation\""));
+    }
+
+    #[test]
+    fn warning_names_the_one_of_two_overlapping_absences_that_cancels() {
+        let rota = matched([
+            ("Olena", 50, 100),
+            ("Olena day off", 20, 40),
+            ("Olena vacation", 30, 60),
+        ]);
+
+        assert_eq!(times_of(&rota, OLENA), [(60, 100)]);
+
+        let conflicts = Vec::from_iter(rota.warnings.iter().filter(|it| it.contains("cancels")));
+        assert_eq!(conflicts.len(), 1, "{conflicts:?}");
+        assert!(conflicts[0].starts_with("line 3: \"Olena vacation\""));
+    }
+
+    #[test]
+    fn ambiguous_event_is_reported_and_cancels_no_shift() {
+        let rota = matched([("Olena", 0, 100), ("Olena (holiday cover)", 20, 140)]);
+
+        assert_eq!(times_of(&rota, OLENA), [(0, 100)]);
+        assert_eq!(
+            rota.warnings,
+            [
+                "line 2: \"Olena (holiday cover)\" could be a shift or an absence, so it covers nothing"
+            ]
+        );
     }
 
     #[test]

@@ -38,6 +38,30 @@ const ABSENCE_WORDS: &[&str] = &[
     "лікарняний",
     "atostogos",
 ];
+/// Words that show that the person is on duty. Two are left out because absences have them too: `shift`, as in
+/// `soc vacation shift: NAME`, and `чергова`, as in `чергова відпустка` (annual leave).
+const DUTY_WORDS: &[&str] = &[
+    "cover",
+    "covers",
+    "covering",
+    "on call",
+    "oncall",
+    "on duty",
+    "чергування",
+    "черговий",
+    "чергує",
+    "заміна",
+    "замінює",
+    "заміняє",
+    "підміна",
+    "підміняє",
+    "budėjimas",
+    "budi",
+    "budintis",
+    "budinti",
+    "pavadavimas",
+    "pavaduoja",
+];
 
 /// The reason why an event is not a shift.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -54,6 +78,9 @@ pub enum NoShift {
     /// The person with this contact is away during the event, for example on holiday.
     #[error("is an absence")]
     Absence(RecordId),
+    /// The event has words of both an absence and a duty, such as `holiday cover`. It does not affect other events.
+    #[error("could be a shift or an absence")]
+    Ambiguous,
 }
 
 /// The names and e-mail addresses of the contacts of a roster.
@@ -93,16 +120,21 @@ impl Names {
         }
 
         let rest = format!("{rest} {}", normalised(&event.categories)).replace('-', " ");
+        let has_any = |words: &[&str]| words.iter().any(|word| has_words(&rest, word));
 
         // A cancelled holiday is no absence, so this comes first.
-        if CANCELLATION_WORDS.iter().any(|word| has_words(&rest, word)) {
+        if has_any(CANCELLATION_WORDS) {
             return Err(NoShift::Cancelled);
         }
-        if ABSENCE_WORDS.iter().any(|word| has_words(&rest, word)) {
+
+        let is_backup = has_any(BACKUP_WORDS);
+        if has_any(ABSENCE_WORDS) {
+            if is_backup || has_any(DUTY_WORDS) {
+                return Err(NoShift::Ambiguous);
+            }
             return Err(NoShift::Absence(*person));
         }
 
-        let is_backup = BACKUP_WORDS.iter().any(|word| has_words(&rest, word));
         Ok((
             *person,
             if is_backup {
@@ -140,7 +172,7 @@ mod tests {
 
     #[test]
     fn title_names_exactly_one_contact() {
-        use NoShift::{Absence, Cancelled, Nobody, Several};
+        use NoShift::{Absence, Ambiguous, Cancelled, Nobody, Several};
         use ShiftDuty::{Backup, Primary};
 
         let [bo, bo_liu, smith, holiday] = [1, 2, 3, 4].map(|number| RecordId([number; 16]));
@@ -167,6 +199,13 @@ mod tests {
             ("Canceled: Bo Li", Err(Cancelled)),
             ("Canceled: Bo Li vacation", Err(Cancelled)),
             ("soc vacation shift: Bo Li", Err(Absence(bo))),
+            ("Bo Li: чергова відпустка", Err(Absence(bo))),
+            ("Bo Li (holiday cover)", Err(Ambiguous)),
+            ("Christmas holiday on-call: Bo Li", Err(Ambiguous)),
+            ("Bo Li (covering Taras's sick leave)", Err(Ambiguous)),
+            ("Holiday backup: Bo Li", Err(Ambiguous)),
+            ("Bo Li, заміна (Тарас у відпустці)", Err(Ambiguous)),
+            ("Bo Li pavaduoja (atostogos)", Err(Ambiguous)),
             ("Bo Li or Bo Liu", Err(Several)),
             ("jim.bo@cert.example", Err(Nobody)),
             ("", Err(Nobody)),
@@ -180,5 +219,19 @@ mod tests {
             };
             assert_eq!(names.shift_of(&event), expected, "{title}");
         }
+    }
+
+    #[test]
+    fn duty_in_a_holiday_category_is_ambiguous() {
+        let names = Names::new([("Bo Li", RecordId([1; 16]))]);
+        let event = Event {
+            from: WallMs(0),
+            to: WallMs(1),
+            title: "On call: Bo Li".into(),
+            categories: "Holiday".into(),
+            line: 1,
+        };
+
+        assert_eq!(names.shift_of(&event), Err(NoShift::Ambiguous));
     }
 }
