@@ -52,13 +52,13 @@ pub struct PagerReport {
 }
 
 impl PagerReport {
-    /// Returns the report as JSON. To stay within `bytes_max`, it omits who was paged about the oldest alerts.
+    /// Returns the report as JSON. To stay within `bytes_max`, it omits who was paged about the alerts of lowest rank.
     #[must_use]
     pub fn encode(mut self, bytes_max: usize) -> String {
         loop {
             let json = serde_json::json!(self).to_string();
-            let oldest = self.informed.iter().min_by_key(|(_, it)| it.at);
-            match oldest {
+            let lowest = self.informed.iter().min_by_key(|(_, it)| it.rank());
+            match lowest {
                 Some((&alert, _)) if json.len() > bytes_max => self.informed.remove(&alert),
                 _ => return json,
             };
@@ -258,5 +258,17 @@ mod tests {
 
         let newest = report_of(&[2, 3]).encode(usize::MAX);
         assert_eq!(report_of(&[1, 2, 3]).encode(newest.len()), newest);
+    }
+
+    #[test]
+    fn report_that_is_too_large_omits_the_alerts_of_a_shared_page_first() {
+        let mut report = PagerReport::default();
+        report.informed.entry(RecordId([1; 16])).or_default().at = 1;
+        let without_flood = report.clone().encode(usize::MAX);
+
+        let flooded = report.informed.entry(RecordId([2; 16])).or_default();
+        flooded.at = 2;
+        flooded.is_shared = true;
+        assert_eq!(report.encode(without_flood.len()), without_flood);
     }
 }

@@ -55,7 +55,7 @@ pub(super) struct Notice {
     pub(super) is_announcement: bool,
     /// Whether the page is closed because its alert is gone.
     pub(super) is_withdrawal: bool,
-    /// Whether the page is closed although another urgent item is open about one of its references.
+    /// Whether the page is closed although another urgent item is open about one of its subjects.
     pub(super) is_continued: bool,
     /// The number of its other items.
     pub(super) others: usize,
@@ -91,9 +91,9 @@ pub(super) struct Page {
     items: BTreeMap<String, u16>,
     #[serde(skip)]
     alerts: Vec<RecordId>,
-    /// The references of all its items and their calls.
+    /// The subjects of all its items and their calls.
     #[serde(skip)]
-    references: BTreeSet<String>,
+    subjects: BTreeSet<String>,
     #[serde(skip)]
     is_announcement: bool,
     /// The IDs of the events that a retry need not repeat.
@@ -123,6 +123,16 @@ pub(super) struct Informed {
     officers: BTreeSet<Officer>,
     /// The time of the last event, in milliseconds since the Unix epoch.
     pub(super) at: u64,
+    /// Whether the alert has never had a page of its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_shared: bool,
+}
+
+impl Informed {
+    /// Returns the priority for a place in the report. A flood on a shared page must not displace other alerts.
+    pub(super) fn rank(&self) -> (bool, u64) {
+        (!self.is_shared, self.at)
+    }
 }
 
 impl Schedule {
@@ -162,7 +172,7 @@ impl Schedule {
         let waiting = items
             .iter()
             .filter(|item| item.urgent && item.is_due(WallMs(now)));
-        let waiting = references_of(waiting);
+        let waiting = subjects_of(waiting);
 
         let mut due = Vec::new();
         for (id, page) in &mut self.pages {
@@ -264,6 +274,7 @@ impl Schedule {
         }
 
         let paged = Vec::from_iter(page.paged.iter().map(|it| it.officer));
+        let is_shared = page.origin == notice.page;
         let is_over = notice.action == Action::Closed
             && (is_delivered || page.failures >= CLOSE_ATTEMPTS_MAX);
         if is_over && let Some(page) = self.pages.remove(&notice.page) {
@@ -271,8 +282,12 @@ impl Schedule {
         }
 
         for alert in &notice.alerts {
-            let informed = self.informed.entry(*alert).or_default();
+            let informed = self.informed.entry(*alert).or_insert_with(|| Informed {
+                is_shared,
+                ..Informed::default()
+            });
             informed.at = now;
+            informed.is_shared &= is_shared;
             informed.officers.extend(&paged);
         }
     }
@@ -292,10 +307,10 @@ impl Schedule {
         pages.into_iter().take(count_max).collect()
     }
 
-    /// Returns who has been paged about the `count_max` alerts with the most recent events.
+    /// Returns who has been paged about the `count_max` alerts of highest rank.
     pub(super) fn recently_informed(&self, count_max: usize) -> BTreeMap<RecordId, Informed> {
         let mut alerts = Vec::from_iter(&self.informed);
-        alerts.sort_by_key(|(_, informed)| Reverse(informed.at));
+        alerts.sort_by_key(|(_, informed)| Reverse(informed.rank()));
 
         let recent = alerts.into_iter().take(count_max);
         recent.map(|(alert, it)| (*alert, it.clone())).collect()
@@ -326,17 +341,17 @@ impl Schedule {
                     continue;
                 }
 
-                let is_shared = self
-                    .pages
-                    .get(&origin)
-                    .is_some_and(|page| page.items.contains_key(&id));
-                let is_excess = is_shared
+                let shared_version = self.pages.get(&origin).and_then(|page| page.items.get(&id));
+                let is_excess = shared_version.is_some()
                     || self.recent_pages(&origin, item.urgent, now) >= PAGES_PER_ORIGIN_MAX;
 
                 // A shared page shows only its first item. A flood cannot use this, as it needs our acknowledgements.
                 let replaces_orders =
                     item.kind != AttentionKind::New && self.acting_on(item).is_some();
-                if is_excess && !replaces_orders {
+
+                // Those whom the shared page has told of this version are not following earlier orders.
+                let stays_shared = shared_version == Some(&version_of(item));
+                if stays_shared || (is_excess && !replaces_orders) {
                     id.clone_from(&origin);
                 }
             }
@@ -391,13 +406,13 @@ impl Page {
             self.alerts = items.iter().filter_map(|item| item.alert).collect();
             self.is_announcement = first.kind == AttentionKind::New && first.urgent;
             self.reference = reference_of(first);
-            self.references = references_of(items.iter().copied());
+            self.subjects = subjects_of(items.iter().copied());
         }
     }
 
-    /// Returns whether the page has had one of `references`. After a restart, only its first one is known.
-    fn is_about(&self, references: &BTreeSet<String>) -> bool {
-        references.contains(&self.reference) || !references.is_disjoint(&self.references)
+    /// Returns whether the page has had one of `subjects`. After a restart, only its first reference is known.
+    fn is_about(&self, subjects: &BTreeSet<String>) -> bool {
+        subjects.contains(&self.reference) || !subjects.is_disjoint(&self.subjects)
     }
 
     fn notice(
@@ -466,10 +481,17 @@ fn reference_of(item: &AttentionItem) -> String {
     format!("{realm}{:.20}", item.code)
 }
 
-fn references_of<'a>(items: impl Iterator<Item = &'a AttentionItem>) -> BTreeSet<String> {
+/// Returns what `items` and their calls are about: the reference of an alert, or the topic of an item about the site.
+fn subjects_of<'a>(items: impl Iterator<Item = &'a AttentionItem>) -> BTreeSet<String> {
+    // All items about the site have the name of the node as their reference.
+    let subject_of = |item: &AttentionItem| match item.alert {
+        Some(_) => reference_of(item),
+        None => item.topic().to_owned(),
+    };
+
     items
         .flat_map(AttentionItem::parts)
-        .map(reference_of)
+        .map(subject_of)
         .collect()
 }
 
@@ -527,6 +549,15 @@ mod tests {
                 owner.parse().unwrap(),
                 WallMs(0),
             )
+        }
+    }
+
+    fn new_instruction(number: u8, version: &str) -> AttentionItem {
+        AttentionItem {
+            kind: AttentionKind::Changed,
+            key: format!("changed={version}"),
+            fields: vec!["instruction".to_owned()],
+            ..item(number, "PL", version)
         }
     }
 
@@ -699,12 +730,7 @@ mod tests {
 
         let mut items = Vec::from_iter((0..5).map(|number| item(number, "PL", "a")));
         events(&mut schedule, &items, 2, true);
-        items.push(AttentionItem {
-            kind: AttentionKind::Changed,
-            key: "changed=b".to_owned(),
-            fields: vec!["instruction".to_owned()],
-            ..item(9, "PL", "b")
-        });
+        items.push(new_instruction(9, "b"));
 
         let notice = schedule.next(&items, WallMs(3 * MINUTE)).unwrap();
         assert_eq!(notice.item.as_ref(), items.last());
@@ -731,14 +757,67 @@ mod tests {
         // Its instruction changes after the acknowledgement.
         events(&mut schedule, &[], 2, true);
         let mut sibling = after_failover(&schedule);
-        let change = AttentionItem {
-            kind: AttentionKind::Changed,
-            key: "changed=b".to_owned(),
-            fields: vec!["instruction".to_owned()],
-            ..item(9, "PL", "b")
-        };
+        let change = new_instruction(9, "b");
         let notice = sibling.next(&[change], WallMs(3 * MINUTE)).unwrap();
         assert_eq!(sibling.earlier_recipients(&notice, &config), paged);
+    }
+
+    #[test]
+    fn flood_does_not_displace_who_was_paged_about_an_earlier_alert() {
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        let (config, olena) = pager_of_olena();
+        let announcement = [item(99, "PL", "a")];
+        let notice = schedule.next(&announcement, WallMs(MINUTE)).unwrap();
+        schedule.page(&notice).paged.push(olena.clone());
+        schedule.finish(&notice, true, WallMs(MINUTE));
+        events(&mut schedule, &[], 2, true);
+
+        let flood = Vec::from_iter((0..40).map(|number| item(number, "PL", "a")));
+        events(&mut schedule, &flood, 3, true);
+        events(&mut schedule, &[], 4, true);
+
+        let mut sibling = after_failover(&schedule);
+        let change = new_instruction(99, "b");
+        let notice = sibling.next(&[change], WallMs(5 * MINUTE)).unwrap();
+        assert_eq!(sibling.earlier_recipients(&notice, &config), [olena]);
+    }
+
+    #[test]
+    fn instruction_stays_on_the_shared_page_until_it_changes_again() {
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        let (_, olena) = pager_of_olena();
+        let mut items = Vec::from_iter((0..3).map(|number| item(number, "PL", "a")));
+        events(&mut schedule, &items, 1, true);
+
+        // Nobody is known to have been paged about this alert, so it gets no page of its own.
+        items.push(new_instruction(9, "b"));
+        let shared = schedule.next(&items, WallMs(2 * MINUTE)).unwrap();
+        schedule.page(&shared).paged.push(olena);
+        schedule.finish(&shared, true, WallMs(2 * MINUTE));
+        assert_eq!(events(&mut schedule, &items, 3, true), [""; 0]);
+
+        items[3] = new_instruction(9, "c");
+        let own = schedule.next(&items, WallMs(4 * MINUTE)).unwrap();
+        assert_eq!(own.item.as_ref(), items.last());
+        assert_ne!(own.page, shared.page);
+    }
+
+    #[test]
+    fn site_item_is_called_closed_while_an_unrelated_one_is_open() {
+        let items = ["p2", "p3"].map(|sink| AttentionItem {
+            alert: None,
+            kind: AttentionKind::PageFailed,
+            key: format!("page_failed:{sink}="),
+            code: "ua-1".to_owned(),
+            ..item(1, "UA", "a")
+        });
+
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        closings(&mut schedule, &items, 1);
+        assert_eq!(
+            closings(&mut schedule, &items[1..], 2),
+            ["TLP:GREEN CLOSED ua-1 No longer waits for a reaction"]
+        );
     }
 
     #[test]
