@@ -61,6 +61,35 @@ test('a call is recorded only for the alerts that its row showed', async context
   assert.deepEqual(alertsOf(written), ['grid', 'water']);
 });
 
+test('a call about all that a member must be told is one note', async context => {
+  const shown = [callTo('LT', 'grid'), callTo('LT', 'water')];
+  const items = [...shown, callTo('PL', 'rail')];
+  const written = serve(context, { '/attention': { items } });
+  const call = { member: 'LT', reached: true };
+
+  await recordCall(shown, call, 'Told');
+  assert.deepEqual(written, [{ text: 'Told', call }]);
+});
+
+test('a call reports the items that arrived while it was stored', async context => {
+  const shown = [callTo('LT', 'grid'), callTo('LT', 'water')];
+  const changed = Object.entries({
+    grid: { 'undelivered:LT': 'a', 'overdue:LT': 'earlier' },
+    water: { 'undelivered:LT': 'b' },
+    rail: { 'undelivered:LT': 'a' },
+    port: { 'undelivered:PL': 'a' },
+  }).map(([id, cleared]) => ({ id, code: id, responses: { UA: { cleared } } }));
+  serve(context, {
+    '/attention': { items: shown },
+    '/duty/notes': { position: 7 },
+    '/alerts?since=7': { items: changed },
+  });
+
+  const call = { member: 'LT', reached: true };
+  const warning = await recordCall(shown, call, 'Told');
+  assert.match(warning, /but water and rail changed/);
+});
+
 test('a call that would close an unseen alert or version is not recorded', async context => {
   const shown = [callTo('LT', 'grid')];
   const items = [callTo('LT', 'grid', 'b'), callTo('LT', 'rail')];

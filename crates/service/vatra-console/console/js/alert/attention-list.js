@@ -84,19 +84,16 @@ function itemList(items, container, onReply, isOnAlertPage) {
       text,
     );
 
-  /**
-   * @param {Promise<unknown>} writing
-   * @param {string} successMessage
-   */
-  const act = async (writing, successMessage) => {
+  /** @param {Promise<string>} outcome The message to show once the write has succeeded. */
+  const act = async outcome => {
     container.focus({ preventScroll: true });
-    toast(await writing.then(() => successMessage, messageOf));
+    toast(await outcome.catch(messageOf));
     refreshAttention();
   };
 
   /** @param {AttentionItem} item */
   const clear = item =>
-    act(clearItems([item]), t('attention.cleared', { count: 1 }));
+    act(clearItems([item]).then(() => t('attention.cleared', { count: 1 })));
 
   /** @param {AttentionItem} item */
   const acknowledge = item => {
@@ -115,10 +112,8 @@ function itemList(items, container, onReply, isOnAlertPage) {
       isAsShown,
     );
 
-    return act(
-      writing,
-      t('response.acknowledged', { title: itemText(item).title }),
-    );
+    const { title } = itemText(item);
+    return act(writing.then(() => t('response.acknowledged', { title })));
   };
 
   /**
@@ -134,12 +129,13 @@ function itemList(items, container, onReply, isOnAlertPage) {
 
       // The row can have gained an alert during the call, so the confirmation says what was recorded.
       const confirmation = `${outcome}: ${referencesOf(calls)}`;
+      const record = async () =>
+        (await recordCall(calls, { member, reached }, outcome)) ?? confirmation;
 
       return button(
         reached ? t('attention.reached') : t('attention.notReached'),
         calls,
-        () =>
-          act(recordCall(calls, { member, reached }, outcome), confirmation),
+        () => act(record()),
       );
     });
 

@@ -49,7 +49,7 @@ export function callsByMember(item) {
   return members.map(member => calls.filter(call => call.member === member));
 }
 
-/** @param {AttentionItem} item */
+/** @param {Pick<AttentionItem, 'alert' | 'key'>} item */
 export const identityOf = ({ alert, key }) => `${alert} ${key}`;
 
 /**

@@ -737,6 +737,8 @@ export const MESSAGES = {
   'attention.notReached': 'No answer',
   'attention.unseenCalls':
     'Not recorded: {member} must also be told the latest about {codes}. Then record the call again.',
+  'attention.crossedCalls':
+    'Recorded, but {codes} changed at that moment. {member} may still need to be told.',
   'attention.settle': 'Choose a value',
   'attention.removed': 'Removed:',
   'attention.added': 'Added:',

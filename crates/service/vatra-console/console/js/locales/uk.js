@@ -816,6 +816,8 @@ export const MESSAGES = {
   'attention.notReached': 'Немає відповіді',
   'attention.unseenCalls':
     'Не записано: {member} треба також повідомити останнє щодо {codes}. Потім запишіть дзвінок ще раз.',
+  'attention.crossedCalls':
+    'Записано, але саме тоді з’явилися зміни щодо {codes}. Можливо, про них ще треба повідомити {member}.',
   'attention.settle': 'Вибрати значення',
   'attention.removed': 'Вилучено:',
   'attention.added': 'Додано:',

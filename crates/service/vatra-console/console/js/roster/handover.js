@@ -140,7 +140,8 @@ function noteForm(onSaved) {
     };
 
     try {
-      await storeNotes([note], seen ?? []);
+      const warning = await storeNotes([note], seen ?? []);
+      patch(problem, warning);
       text.value = '';
       call.selectedIndex = 0;
       saveItem('handover', '');
