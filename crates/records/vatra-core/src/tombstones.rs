@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use vatra_projection::views::tombstones::{defeating, onset_mark};
-use vatra_protocol::{Class, RecordId, WallMs};
+use vatra_projection::views::tombstones::defeating;
+use vatra_protocol::{Class, RecordId};
 use vatra_replica::{Effect, Now};
 use vatra_schema::change::{Create, IdSeed, Tombstone};
 use vatra_schema::enums::AlertStatus;
@@ -37,35 +37,13 @@ pub(crate) fn for_pruning(alert: &AlertView) -> Option<Tombstone> {
     })
 }
 
-/// Returns the tombstones that keep the items of an erased alert from returning as part of another alert, or as an
-/// earlier occurrence.
+/// Returns the tombstones that keep the items of an erased alert from returning as part of another alert.
 fn erasure_marks(
     formats: &dyn ForeignFormats,
     alert: &AlertView,
-    now: WallMs,
 ) -> impl Iterator<Item = Tombstone> {
-    let items = formats.items_of(alert);
-    let mut marks = Vec::new();
-
-    // The external ID of an occurrence begins with that of its item.
-    let external_id = alert.external_id.as_deref().unwrap_or_default();
-    let recurring = items.iter().find(|item| external_id.starts_with(*item));
-    if let (Some(item), Some(onset)) = (recurring, alert.onset) {
-        // The mark is permanent, so an onset in the future would suppress genuine alarms until then.
-        let onset = onset.min(now);
-        marks.push(onset_mark(alert.owner, item, alert.audience.clone(), onset));
-    }
-
-    for item in &items {
-        marks.push(foreign::erasure_mark(
-            alert.owner,
-            item,
-            alert.audience.clone(),
-        ));
-    }
-
-    marks.into_iter().map(|record| Tombstone {
-        record,
+    formats.items_of(alert).into_iter().map(|item| Tombstone {
+        record: foreign::erasure_mark(alert.owner, &item, alert.audience.clone()),
         status: AlertStatus::Cancelled,
         erased: None,
         audience: alert.audience.clone(),
@@ -186,7 +164,7 @@ impl NodeCore {
                 if let Some(View::Alert(alert)) = views.whole_view(snapshot, record)?
                     && alert.exercise.is_none()
                 {
-                    let mut marks = erasure_marks(self.views().formats, &alert, now.wall);
+                    let mut marks = erasure_marks(self.views().formats, &alert);
                     changes.extend(
                         marks
                             .by_ref()

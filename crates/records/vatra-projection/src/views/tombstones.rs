@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use vatra_protocol::{Audience, LogId, MemberCode, RecordId, Seq, WallMs};
+use vatra_protocol::{LogId, MemberCode, RecordId, Seq, WallMs};
 use vatra_record::Record;
 use vatra_schema::Change;
 use vatra_schema::change::Tombstone;
@@ -21,30 +21,6 @@ use crate::Result;
 const PREFIX: &[u8] = b"tombstone/";
 /// Maximum number of tombstones of one record that are read. A member needs at most two for each of its nodes.
 const TOMBSTONES_MAX: usize = 64;
-/// Number of leading bytes of an [`onset_mark`] that identify its item. The other six hold any time up to the year 9999.
-const ITEM_BYTES: usize = 10;
-
-/// Returns the ID of the tombstone that records the `onset` of an erased occurrence of `item`.
-///
-/// The ID ends with the time instead of its hash, so that the index has the marks of one item in order.
-#[must_use]
-pub fn onset_mark(
-    owner: MemberCode,
-    item: &str,
-    audience: Option<Audience>,
-    onset: WallMs,
-) -> RecordId {
-    // No external ID contains a line break, so this cannot be the erasure mark of an item.
-    let mut mark = erasure_mark(owner, &format!("{item}\nonset"), audience);
-    mark.0[ITEM_BYTES..].copy_from_slice(&onset.0.to_be_bytes()[2..]);
-    mark
-}
-
-fn onset_of(mark: RecordId) -> WallMs {
-    let mut bytes = [0; 8];
-    bytes[2..].copy_from_slice(&mark.0[ITEM_BYTES..]);
-    WallMs(u64::from_be_bytes(bytes))
-}
 
 fn prefix(record: RecordId, owner: MemberCode) -> Vec<u8> {
     [PREFIX, &record.0, &owner.padded()].concat()
@@ -166,7 +142,13 @@ impl Views {
             return Ok(false);
         }
 
-        for audience in self.import_audiences() {
+        let audiences = self
+            .origins
+            .keys
+            .own_audiences()
+            .into_iter()
+            .filter(|audience| audience.exercise().is_none());
+        for audience in audiences.map(Some).chain([None]) {
             let mark = erasure_mark(owner, item, audience);
             if !self.tombstones(snapshot, mark, owner)?.is_empty() {
                 return Ok(true);
@@ -174,48 +156,6 @@ impl Views {
         }
 
         Ok(false)
-    }
-
-    /// Returns the latest onset among the occurrences of `item` that `owner`, which must be this node's member, has erased.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
-    pub fn erased_onset(
-        &self,
-        snapshot: &Snapshot,
-        owner: MemberCode,
-        item: &str,
-    ) -> Result<Option<WallMs>> {
-        let mut latest = None;
-        for audience in self.import_audiences() {
-            let last = onset_mark(owner, item, audience, WallMs(u64::MAX));
-            let prefix = [PREFIX, &last.0[..ITEM_BYTES]].concat();
-            let last_key = [PREFIX, &last.0].concat();
-
-            let page = snapshot.index_up_to(&prefix, &last_key, TOMBSTONES_MAX)?;
-            for (key, _) in &page.rows {
-                let Some(mark) = key[PREFIX.len()..].first_chunk().copied().map(RecordId) else {
-                    continue;
-                };
-
-                // A row may belong to another member, or to an entry that a revocation has voided.
-                if !self.tombstones(snapshot, mark, owner)?.is_empty() {
-                    latest = latest.max(Some(onset_of(mark)));
-                    break;
-                }
-            }
-        }
-
-        Ok(latest)
-    }
-
-    /// Returns the audiences for which this member may have imported an item. `None` is the whole federation.
-    fn import_audiences(&self) -> impl Iterator<Item = Option<Audience>> {
-        let sealed = self.origins.keys.own_audiences().into_iter();
-        sealed
-            .filter(|audience| audience.exercise().is_none())
-            .map(Some)
-            .chain([None])
     }
 
     /// Returns the local time at which the latest tombstone that `owner` has written for `record` arrived.

@@ -228,12 +228,14 @@ impl Api {
             body: None,
         };
 
-        let alertmanager =
-            (route.operation == Operation::ImportAlarms).then(|| call.caller.clone());
+        // A token that may not publish must not be able to make the node unhealthy.
+        let is_notification =
+            route.operation == Operation::ImportAlarms && call.caller.role() >= Role::Contributor;
+        let alertmanager = is_notification.then(|| call.caller.clone());
         let audit = AuditGuard::begin(&shared, route, &call);
         let mut result = with_address(address, Api::execute(&shared, route, call)).await;
 
-        // The handler never sees a request that is refused for its role, its parameters or its size.
+        // The handler never sees a request that is refused for its parameters or its size.
         if let (Some(caller), Err(problem)) = (&alertmanager, &result) {
             shared.node.imports().note_refused_alarms(caller, problem);
         }

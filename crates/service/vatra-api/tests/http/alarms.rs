@@ -88,6 +88,11 @@ impl Site {
         response.json()
     }
 
+    /// Readdresses an alert, and returns the ID of its copy.
+    fn readdress(&self, id: &str, request: &Value) -> String {
+        id_of(&self.act("POST", &format!("{}/readdress", path_of(id)), request))
+    }
+
     fn erase(&self, id: &str) {
         let reason = json!({"reason": "mistake"});
         self.act("POST", &format!("/api/v1/erasures/{id}"), &reason);
@@ -145,6 +150,8 @@ fn refused_notification_of_a_token_is_a_finding_without_its_content() {
 
     let stranger = site.server.with_token("unknown");
     assert_eq!(stranger.json("POST", WEBHOOK, &valid).status, 401);
+    let subscriber = site.server.client(Role::Subscriber);
+    assert_eq!(subscriber.json("POST", WEBHOOK, &valid).status, 403);
     assert!(site.refusals().is_empty());
 
     let invalid = json!({"alerts": "secret"});
@@ -242,6 +249,36 @@ fn bulk_update_applies_each_line_to_its_occurrence() {
 }
 
 #[test]
+fn retried_bulk_update_announces_no_ended_item_again() {
+    let site = Site::start();
+    let line = |item: &str, onset: Option<u64>, status| {
+        let mut draft = site.version(0, status);
+        draft["external_id"] = item.into();
+        draft["source_modified"] = Value::Null;
+        draft["onset"] = json!(onset.map(|minute| site.at(minute)));
+        draft
+    };
+    let request = [
+        line("link", None, None),
+        line("link", None, Some("resolved")),
+        line("disk", Some(1), None),
+        line("disk", Some(1), Some("resolved")),
+        line("fan", Some(1), None),
+        line("fan", None, Some("resolved")),
+    ];
+
+    for _ in 0..3 {
+        site.put_in_bulk(&request);
+        assert_eq!(site.server.alert_count(), 3);
+        assert!(site.active().is_empty());
+    }
+
+    let later = site.put_in_bulk(&[line("disk", Some(2), None)]);
+    assert_eq!(later[0]["created"], true, "{later:?}");
+    assert_eq!(site.put(&line("link", None, None)).status, 201);
+}
+
+#[test]
 fn recurrence_may_have_another_kind() {
     let site = Site::start();
     for (minute, status) in [(1, None), (2, Some("resolved"))] {
@@ -265,63 +302,62 @@ fn recurrence_may_have_another_kind() {
 }
 
 #[test]
-fn notification_that_precedes_an_erased_occurrence_creates_nothing() {
+fn erasure_suppresses_only_the_erased_occurrence() {
     let site = Site::start();
     site.notify(&[site.firing("Disk", 5)]);
     site.erase(&site.active()[0]);
 
+    assert_eq!(site.notify(&[site.firing("Disk", 5)]).status, 200);
+    assert!(site.active().is_empty());
+
+    // If earlier starts were refused, any token could find the erased one by bisection.
     assert_eq!(site.notify(&[site.firing("Disk", 4)]).status, 200);
-    assert!(site.active().is_empty());
-
-    // This start is later than that of the erased occurrence, although it precedes the erasure.
-    site.notify(&[site.firing("Disk", 6)]);
-    site.notify(&[site.firing("Disk", 9)]);
-    site.erase(&site.active()[0]);
-
-    assert_eq!(site.notify(&[site.firing("Disk", 8)]).status, 200);
-    assert!(site.active().is_empty());
-}
-
-#[test]
-fn version_that_precedes_an_erased_occurrence_creates_nothing() {
-    let site = Site::start();
-    let starting = |minute| {
-        let mut draft = site.version(minute, None);
-        draft["onset"] = json!(site.at(minute));
-        draft
-    };
-    site.erase(&id_of(&site.put(&starting(5)).json()));
-
-    assert_eq!(site.put(&starting(4)).status, 409);
-    assert_eq!(
-        site.put_in_bulk(&[starting(4)])[0]["problem"]["status"],
-        409
-    );
-    assert!(site.active().is_empty());
-
-    assert_eq!(site.put_in_bulk(&[starting(6)])[0]["created"], true);
-}
-
-#[test]
-fn erased_onset_in_the_future_suppresses_no_later_alarm() {
-    let site = Site::start();
-    site.notify(&[site.firing("Disk", 600)]);
-    site.erase(&site.active()[0]);
-
-    site.notify(&[site.firing("Disk", 120)]);
     assert_eq!(site.active().len(), 1);
+}
+
+#[test]
+fn copy_of_an_erased_alert_follows_its_alarm() {
+    let site = Site::start();
+
+    // The second occurrence has a stored predecessor.
+    site.notify(&[site.firing("Disk", 1)]);
+    site.notify(&[site.resolved("Disk", 1)]);
+
+    for name in ["Fan", "Disk"] {
+        site.notify(&[site.firing(name, 5)]);
+        let original = site.active().remove(0);
+        let copy = site.readdress(&original, &json!({"audience": ["LT"]}));
+        site.erase(&original);
+
+        site.act("PATCH", &path_of(&copy), &json!({"expires": site.at(120)}));
+        assert_eq!(site.notify(&[site.firing(name, 5)]).status, 200);
+
+        let expires: WallMs = serde_json::from_value(site.read(&copy)["expires"].take()).unwrap();
+        assert!(expires > site.at(24 * 60), "{name}");
+
+        assert_eq!(site.notify(&[site.resolved(name, 5)]).status, 200);
+        assert_eq!(site.read(&copy)["status"], "resolved", "{name}");
+    }
+}
+
+#[test]
+fn hidden_copy_of_an_erased_alert_is_not_revealed() {
+    let site = Site::start();
+    site.notify(&[site.firing("Disk", 1)]);
+    let original = site.active().remove(0);
+    let copy = site.readdress(&original, &json!({"audience": ["LT"], "tlp": "red"}));
+    site.erase(&original);
+
+    assert_eq!(site.notify(&[site.resolved("Disk", 1)]).status, 200);
+    assert_eq!(site.active(), [copy]);
 }
 
 #[test]
 fn readdressed_copy_follows_its_alarm() {
     let site = Site::start();
-    let readdress = |id: &str, audience: &str| {
-        let path = format!("{}/readdress", path_of(id));
-        id_of(&site.act("POST", &path, &json!({"audience": [audience]})))
-    };
     site.notify(&[site.firing("Disk", 1)]);
-    let first_copy = readdress(&site.active()[0], "LT");
-    let copy = readdress(&first_copy, "@federation");
+    let first_copy = site.readdress(&site.active()[0], &json!({"audience": ["LT"]}));
+    let copy = site.readdress(&first_copy, &json!({"audience": ["@federation"]}));
 
     let soon = json!({"expires": site.at(120)});
     site.act("PATCH", &path_of(&copy), &soon);

@@ -13,6 +13,7 @@ use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{Sector, Tlp};
 use vatra_schema::foreign::alert_id;
+use vatra_schema::view::AlertView;
 
 use super::plan::alarms::{RELABELLED, next_occurrence};
 use super::{Imports, admit};
@@ -31,6 +32,15 @@ pub struct AlarmSettings {
     pub audience: Vec<String>,
     /// The sectors. Empty means `digital-infrastructure`.
     pub sectors: Vec<Sector>,
+}
+
+/// What a version without a later date means for an item that its source has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Undated {
+    /// The item has fired again.
+    Recurs,
+    /// It may precede that ending in a request that is being retried.
+    MayBeRetry,
 }
 
 impl Imports {
@@ -127,11 +137,14 @@ impl Imports {
             }
         }
 
-        self.select_occurrences(caller, vec![&mut draft]).await?;
+        self.select_occurrences(caller, vec![&mut draft], Undated::Recurs)
+            .await?;
         write(draft).await
     }
 
     /// Like [`Imports::put_alert`] for a batch of alerts, in few commits. Returns one result per alert, in order.
+    ///
+    /// A batch can hold both the start and the end of an item, so only a later date begins a new occurrence.
     pub async fn put_alerts(
         &self,
         caller: &Caller,
@@ -182,7 +195,8 @@ impl Imports {
         if !recurring.is_empty() {
             let (indexes, mut alerts): (Vec<_>, Vec<_>) = recurring.into_iter().unzip();
             let drafts = alerts.iter_mut().map(|alert| &mut alert.draft).collect();
-            let written = match self.select_occurrences(caller, drafts).await {
+            let selected = self.select_occurrences(caller, drafts, Undated::MayBeRetry);
+            let written = match selected.await {
                 Ok(()) => self.records.create_alerts(caller, alerts).await,
                 Err(error) => vec![Err(error); indexes.len()],
             };
@@ -216,9 +230,10 @@ impl Imports {
         &self,
         caller: &Caller,
         drafts: Vec<&mut AlertDraft>,
+        undated: Undated,
     ) -> Result<(), ServiceError> {
         let items = drafts.iter().filter_map(|draft| draft.external_id.clone());
-        let items = BTreeSet::from_iter(items);
+        let items = BTreeMap::from_iter(items.map(|item| (item, None)));
 
         // The earlier occurrences may be of any kind.
         let reader = self.catalog.reader(caller);
@@ -226,7 +241,7 @@ impl Imports {
 
         for draft in drafts {
             if let Some(item) = &draft.external_id
-                && let Some(id) = current_occurrence(item, draft, &found[item])
+                && let Some(id) = current_occurrence(item, draft, &found[item], undated)
             {
                 draft.external_id = Some(id);
             }
@@ -244,15 +259,18 @@ fn is_gone(result: &Result<WriteResult, ServiceError>) -> bool {
 }
 
 /// Returns the external ID of the occurrence of `item` that `draft` describes, or `None` for the first.
-fn current_occurrence(item: &str, draft: &AlertDraft, occurrences: &Occurrences) -> Option<String> {
-    let may_begin = !occurrences.has_erased_after(draft.onset);
-
+fn current_occurrence(
+    item: &str,
+    draft: &AlertDraft,
+    occurrences: &Occurrences,
+    undated: Undated,
+) -> Option<String> {
     let Some(latest) = occurrences.latest() else {
         // Every occurrence was erased or pruned. The core refuses a start that an erased one had.
         let start = draft
             .onset
             .or(draft.source_modified.filter(|_| !occurrences.has_erased))?;
-        let is_new = may_begin && wall() < start.plus(RECENT_MS) && draft.source_status.is_none();
+        let is_new = wall() < start.plus(RECENT_MS) && draft.source_status.is_none();
         return is_new.then(|| identity::occurrence_id(item, start));
     };
 
@@ -266,10 +284,19 @@ fn current_occurrence(item: &str, draft: &AlertDraft, occurrences: &Occurrences)
         return earlier.external_id.clone();
     }
 
+    let may_begin = undated == Undated::Recurs || is_dated_after(draft, latest);
     match next_occurrence(draft, latest) {
         Some(start) if may_begin && latest.status.is_terminal() => {
             Some(identity::occurrence_id(item, start))
         }
         _ => latest.external_id.clone(),
     }
+}
+
+/// Returns whether `draft` has a later onset or modification time than `alert`. A date that either lacks proves nothing.
+fn is_dated_after(draft: &AlertDraft, alert: &AlertView) -> bool {
+    let modified = alert.source_modified();
+    let has_later_onset = alert.onset.is_some() && draft.onset > alert.onset;
+    let is_modified_later = modified.is_some() && draft.source_modified > modified;
+    has_later_onset || is_modified_later
 }

@@ -175,12 +175,14 @@ impl Import<'_> {
     ) -> Result<Vec<Result<Plan, ServiceError>>, ServiceError> {
         let mut prepared = Vec::new();
         let mut wanted = BTreeSet::new();
-        let mut alarms = BTreeSet::new();
+        let mut alarms = BTreeMap::new();
         for item in &mut items {
             let audience = self.prepare(item);
             let mut related = related_items(item);
             if is_alarm(item) {
-                alarms.insert(item.external_id.clone());
+                let audience = audience.as_ref().ok();
+                let expected = audience.and_then(|it| self.expected_alert(item, it.clone()));
+                alarms.insert(item.external_id.clone(), expected);
                 related.clear();
             } else if !audience.as_ref().is_ok_and(|audience| {
                 related.len() > 1 || self.needs_lookup(item, audience.as_ref())
@@ -405,6 +407,17 @@ impl Import<'_> {
         self.imports
             .records
             .resolve_audience(self.caller, &mut draft.audience)
+    }
+
+    /// Returns the ID of the alert that the alarm `item` becomes when it first fires with its present start.
+    fn expected_alert(&self, item: &ImportItem, audience: Option<Audience>) -> Option<RecordId> {
+        let ItemContent::Alert(draft) = &item.content else {
+            return None;
+        };
+
+        let member = self.imports.context.member;
+        let occurrence = identity::occurrence_id(&item.external_id, draft.onset?);
+        Some(alert_id(member, &occurrence, vec![member], audience))
     }
 
     /// Returns whether the plan for an item without relatives can be anything else than to publish it.

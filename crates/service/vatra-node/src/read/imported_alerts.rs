@@ -12,7 +12,7 @@ use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
 use vatra_projection::follow_up::copies_of;
 use vatra_projection::listing::ListRow;
-use vatra_protocol::{MemberCode, Position, RecordId, WallMs};
+use vatra_protocol::{MemberCode, Position, RecordId};
 use vatra_schema::enums::{AlertKind, AlertStatus};
 use vatra_schema::view::{AlertView, View};
 
@@ -67,12 +67,10 @@ impl Holders {
 pub(crate) struct Occurrences {
     /// The alerts of the item that the caller sees, or saw before their label was raised.
     pub(crate) alerts: Vec<Arc<AlertView>>,
-    /// The readdressed copies of those alerts, and of these copies.
+    /// The readdressed copies of those alerts or of an erased one, and of these copies.
     pub(crate) copies: Vec<Arc<AlertView>>,
     /// Whether any occurrence was erased.
     pub(crate) has_erased: bool,
-    /// The latest onset of an erased occurrence.
-    erased_onset: Option<WallMs>,
 }
 
 impl Occurrences {
@@ -82,18 +80,15 @@ impl Occurrences {
             .iter()
             .max_by_key(|alert| identity::occurrence_of(alert))
     }
-
-    /// Returns whether an occurrence that began after `onset` was erased.
-    pub(crate) fn has_erased_after(&self, onset: Option<WallMs>) -> bool {
-        onset.is_some() && onset < self.erased_onset
-    }
 }
 
 impl RecordReader {
     /// Returns the occurrences of each of `items`. The read is not audited.
+    ///
+    /// An item may map to the ID that its alert would have. The copies of that alert are found even if it was erased.
     pub(crate) async fn occurrences(
         &self,
-        items: BTreeSet<String>,
+        items: BTreeMap<String, Option<RecordId>>,
         scope: ImportScope,
     ) -> Result<BTreeMap<String, Occurrences>, ServiceError> {
         if items.is_empty() {
@@ -101,25 +96,39 @@ impl RecordReader {
         }
 
         // If a relabelled alert were left out, its resolution would be accepted without any effect.
-        let fingerprints = items.iter().map(|item| fingerprint(item)).collect();
+        let fingerprints = items.keys().map(|item| fingerprint(item)).collect();
         let unrestricted = self.catalog.fully_cleared_reader();
         let holders = unrestricted.holders(fingerprints, scope).await?;
 
         let member = self.catalog.context.member;
         self.read_unaudited(move |records| {
             let mut found = BTreeMap::new();
-            for item in &items {
+            for (item, expected) in &items {
                 let mut alerts = holders.of([fingerprint(item)]);
                 alerts.retain(|alert| {
                     identity::item_of(alert) == Some(item) && was_shown(records, alert)
                 });
 
+                let mut copies = Vec::new();
+                for alert in &alerts {
+                    if alert.status == AlertStatus::Superseded {
+                        copies.extend(load_copies(records, alert.id, member)?);
+                    }
+                }
+
+                // Nothing shows whether the caller saw an erased alert, so it must not learn of a hidden copy.
+                if let Some(original) = *expected
+                    && load(records, original)?.is_none()
+                {
+                    let orphans = load_copies(records, original, member)?.into_iter();
+                    copies.extend(orphans.filter(|copy| was_shown(records, copy)));
+                }
+
                 let snapshot = records.snapshot()?;
                 let occurrences = Occurrences {
-                    copies: load_copies(records, &alerts, member)?,
+                    copies,
                     alerts,
                     has_erased: records.views.is_item_erased(&snapshot, member, item)?,
-                    erased_onset: records.views.erased_onset(&snapshot, member, item)?,
                 };
                 found.insert(item.clone(), occurrences);
             }
@@ -291,24 +300,22 @@ fn was_shown(records: &VisibleRecords<'_>, alert: &AlertView) -> bool {
     row.is_some_and(|row| records.scope.has_shown_row(row))
 }
 
-/// Loads the copies that `member` has made of `alerts` by readdressing them once or more, regardless of their labels.
+/// Loads the copies that `member` has made of `alert` by readdressing it once or more, regardless of their labels.
 fn load_copies(
     records: &VisibleRecords<'_>,
-    alerts: &[Arc<AlertView>],
+    alert: RecordId,
     member: MemberCode,
 ) -> anyhow::Result<Vec<Arc<AlertView>>> {
     let mut copies = Vec::new();
 
     // The ID of a copy is a hash over that of its original, so there are no cycles.
-    let mut originals = alerts.to_vec();
+    let mut originals = vec![alert];
     while let Some(original) = originals.pop() {
-        if original.status != AlertStatus::Superseded {
-            continue;
-        }
-
-        for record in copies_of(&*records.snapshot()?, original.id)? {
+        for record in copies_of(&*records.snapshot()?, original)? {
             if let Some(copy) = load(records, record)?.filter(|copy| copy.owner == member) {
-                originals.push(copy.clone());
+                if copy.status == AlertStatus::Superseded {
+                    originals.push(copy.id);
+                }
                 copies.push(copy);
             }
         }

@@ -9,7 +9,7 @@ use vatra_schema::draft::{AlertDraft, AlertPatch, Patched};
 use vatra_schema::enums::AlertStatus;
 use vatra_schema::view::AlertView;
 
-use super::{Plan, Planner, Step, amendment, erased_error, is_readdressed};
+use super::{Plan, Planner, Step, amendment, is_readdressed};
 use crate::read::Occurrences;
 
 /// The reason for refusing an alarm whose alert a person has relabelled. It must not reveal the label.
@@ -53,11 +53,15 @@ impl Planner<'_> {
             Some(latest) => next_occurrence(&draft, latest),
             None => draft.onset,
         };
-        if let Some(start) = start {
-            if occurrences.has_erased_after(draft.onset) {
-                return Err(erased_error());
-            }
 
+        // If the alert of this occurrence was erased, only its copy shows that this is a repeat.
+        let has_only_copy = latest.is_none_or(|latest| latest.onset < draft.onset)
+            && active
+                .iter()
+                .any(|alert| is_copy(alert) && alert.onset == draft.onset);
+        if let Some(start) = start
+            && !has_only_copy
+        {
             // Its source did not report the end of these.
             self.retain_writable(&mut active, &mut plan);
             let resolutions =
