@@ -24,8 +24,8 @@ pub const BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const EMPTY_WINDOW_SECONDS: usize = 5;
 /// Maximum number of empty responses from one peer to one node within the window.
 ///
-/// Honest meshes peaked at 30 over 500 random seeds, just after faults. A retry loop paced only by the round-trip time
-/// produces hundreds.
+/// Random seeds come close to it when a node restarts its catch-up several times, because most logs have no urgent
+/// entries. A retry loop paced only by the round-trip time produces hundreds.
 pub const EMPTY_RESPONSES_MAX: u32 = 100;
 /// Maximum number of outstanding requests tracked per node and peer.
 const OUTSTANDING_MAX: usize = 1_024;
