@@ -256,7 +256,7 @@ impl WantClasses {
         self.response_class() != Class::Bulk
     }
 
-    /// Returns the class of the lane in which the response is sent.
+    /// Returns the class that determines the urgency of the response.
     #[must_use]
     pub fn response_class(self) -> Class {
         match self {

@@ -313,6 +313,8 @@ impl Fetcher<'_> {
         for (last_requested, log) in logs {
             let member = self.logs.get(&log).map(LogState::member);
             let (latest, logs) = members.entry(member).or_default();
+
+            // The set is in ascending order of time, so the last assignment is the member's latest request.
             *latest = last_requested;
             logs.push(log);
         }
@@ -523,7 +525,8 @@ impl Fetcher<'_> {
             return None;
         }
 
-        // A response for some of the classes may be empty, so it cannot expose an invented log. One for all classes can.
+        // An empty response to a request for one class is legitimate, so it cannot expose an invented log. Request one
+        // entry regardless of its class, which an honest peer must have.
         if peer.requests.needs_proof() {
             let probe = SeqRange::new(lowest, top).truncated(1);
             return (!is_lowest_in_flight && !probe.is_empty())
@@ -600,7 +603,7 @@ fn has_free_slot(peer: &Peer, pass: Pass) -> bool {
         entries += want.range().len().min(full_size);
     }
 
-    // Many requests at a time are for a peer that serves what it claims.
+    // A peer that has not served its claims gets fewer requests, which limits the traffic that false claims cause.
     let is_in_doubt = peer.requests.is_in_doubt() || peer.heights.has_failures();
     let count_max = if is_in_doubt {
         FULL_WANTS_PER_PASS

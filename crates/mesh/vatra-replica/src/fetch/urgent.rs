@@ -163,6 +163,7 @@ impl Fetcher<'_> {
         flash.into_iter().chain(priority)
     }
 
+    /// Returns the ranges below `top` whose entries of `class` are neither in flight nor already served.
     fn unrequested(&self, log: &LogId, top: u64, key: &NodeKey, class: Class) -> Vec<SeqRange> {
         let (Some(peer), Some(fetch)) = (self.peers.get(key), self.fetch.states.get(log)) else {
             return Vec::new();

@@ -10,7 +10,8 @@ use vatra_protocol::wire::Want;
 
 use crate::gossip::Cost;
 
-/// Minimum budget of a request, in bytes. A request waits for those before it, and each takes two seconds at 64 kbit/s.
+/// Minimum budget of a request, in bytes. It is small because a response waits for all earlier ones on its lane.
+/// This size takes two seconds at 64 kbit/s.
 pub(crate) const BUDGET_MIN: u32 = 16 * 1024;
 /// Initial budget on a metered link, in bytes.
 const BUDGET_START_METERED: u32 = 64 * 1024;
@@ -75,7 +76,7 @@ pub(crate) struct Requests {
     backoff_until: Option<MonoMs>,
     /// Number of responses that were empty although the peer had claimed their entries, less the useful ones since.
     empty_responses: u32,
-    /// Number of responses of any kind since an entry last arrived.
+    /// Number of empty responses since an entry last arrived, including the legitimate ones.
     fruitless_responses: u32,
     /// Moving average of the response throughput in uncompressed bytes per second, or 0 before the first sample.
     rate: u64,
@@ -132,8 +133,9 @@ impl Requests {
 
     /// Returns whether the peer's entries are so large that only a few fit into a response.
     pub(crate) fn has_large_entries(&self) -> bool {
-        self.entry_bytes
-            > u64::from(self.budget.max(BUDGET_START_METERED)) / LARGE_ENTRIES_PER_REQUEST
+        // The budget of a slow link can shrink so far that ordinary alerts would count as large.
+        let budget = self.budget.max(BUDGET_START_METERED);
+        self.entry_bytes > u64::from(budget) / LARGE_ENTRIES_PER_REQUEST
     }
 
     /// Returns twice the expected transfer time of all in-flight budgets, in milliseconds, up to `TRANSFER_MS_MAX`.
@@ -272,6 +274,7 @@ impl Requests {
     /// Counts a response that was empty although the peer had claimed its entries, and backs off exponentially after too
     /// many. Heights are unsigned, so false claims must stay cheap to disprove.
     pub(crate) fn record_empty(&mut self, now: MonoMs) {
+        // The count is capped, so that an honest peer can make up for a burst of empty responses.
         self.empty_responses = (self.empty_responses + 1).min(2 * EMPTY_RESPONSES_MAX);
 
         if let Some(times) = self.empty_responses.checked_sub(EMPTY_RESPONSES_MAX) {
@@ -280,8 +283,8 @@ impl Requests {
         }
     }
 
-    /// Counts a useful response. It makes up for only one empty response, because a liar can mix true claims with false
-    /// ones.
+    /// Counts a useful response. It makes up for only one empty response, because a malicious peer can mix true and
+    /// false claims.
     pub(crate) fn record_useful(&mut self) {
         self.empty_responses = self.empty_responses.saturating_sub(1);
     }
