@@ -18,6 +18,8 @@ use crate::site_lab::{SECONDS_MAX, alert};
 const NODES: usize = 3;
 /// The index of the only running node of the other member.
 const OTHER_MEMBER: usize = NODES;
+/// The balancer's log, in the lab's directory.
+const HAPROXY_LOG: &str = "haproxy.log";
 
 struct Process(Child);
 
@@ -39,6 +41,15 @@ struct Site {
 
 fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
+}
+
+/// Waits until `node` passes the balancer's check for a node that reaches another member.
+fn wait_connected(lab: &Lab, node: usize) -> Result<()> {
+    let client = lab.client(node);
+    lab.wait_until(SECONDS_MAX, "a link to the other member", || {
+        Ok(client.get("/readyz?connected=true")?.status == 200)
+    })?;
+    Ok(())
 }
 
 impl Site {
@@ -75,8 +86,10 @@ impl Site {
             .arg(&key))?;
 
         let address = free_address()?;
+        let socket = lab.dir().join("haproxy.sock");
         let mut config = fs::read_to_string(scripts_dir().join("../../deploy/haproxy.cfg"))?
             .replace("bind :443", &format!("bind {address}"))
+            .replace("/run/haproxy-vatra.sock", &socket.display().to_string())
             .replace(
                 "/etc/haproxy/vatra-ca.pem",
                 &certificate.display().to_string(),
@@ -105,12 +118,17 @@ impl Site {
         }
         lab.start(OTHER_MEMBER)?;
 
+        // HAProxy closes the requests of a node whose check fails, so no node may still be starting.
+        for node in 0..NODES {
+            wait_connected(&lab, node)?;
+        }
+
         let path = lab.dir().join("haproxy.cfg");
         fs::write(&path, config)?;
         let haproxy = Command::new("haproxy")
             .arg("-f")
             .arg(path)
-            .stdout(Stdio::null())
+            .stdout(File::create(lab.dir().join(HAPROXY_LOG))?)
             .spawn()?;
         let site = Site {
             lab,
@@ -142,6 +160,15 @@ impl Site {
             .args(options)
             .arg(format!("{}{path}", self.url)))?;
         Ok(serde_json::from_str(&body)?)
+    }
+
+    /// Publishes an alert through the balancer under the idempotency key `key`, and returns its ID.
+    fn publish(&self, key: &str) -> Result<String> {
+        let header = format!("Idempotency-Key: {key}");
+        let draft = alert("Grid", "green").to_string();
+        let options = ["--header", &header, "--json", &draft];
+        let written = self.request(&self.token, "/api/v1/alerts", &options)?;
+        Ok(text(&written, "id"))
     }
 
     /// Waits until the node `name` gets the requests of clients without a session.
@@ -203,6 +230,38 @@ fn requests_avoid_an_isolated_node_and_a_session_stays_on_its_own() -> Result<()
 }
 
 #[test]
+fn isolated_node_takes_over_at_once_from_the_last_connected_one() -> Result<()> {
+    let Some(mut site) = Site::start()? else {
+        return Ok(());
+    };
+
+    let first = site.lab.client(0).status()?["node"].take();
+    let cut = json!({"members": "all", "nodes": [first], "seconds": 600, "reason": "test"});
+    for node in 1..NODES {
+        site.lab
+            .client(node)
+            .post("/api/v1/links/cut", &cut)?
+            .expect_status(200)?;
+    }
+    site.lab.wait_until(SECONDS_MAX, "two failed checks", || {
+        let log = fs::read_to_string(site.lab.dir().join(HAPROXY_LOG))?;
+        Ok(log.contains("connected/kyiv-2 is DOWN") && log.contains("connected/kyiv-3 is DOWN"))
+    })?;
+
+    // These requests arrive before a health check finds the node gone.
+    site.lab.node_mut(0).kill()?;
+    let id = site.publish("first")?;
+    let session = site.sign_in()?;
+
+    let read = site.browse(&session, &format!("/api/v1/alerts/{id}"), &[])?;
+    assert_eq!(read["title"], "Grid");
+
+    let cookies = fs::read_to_string(site.lab.dir().join("cookies"))?;
+    assert!(cookies.contains("vatra_node\tkyiv-2"), "{cookies}");
+    Ok(())
+}
+
+#[test]
 fn rolling_restart_loses_no_acknowledged_write_and_no_event() -> Result<()> {
     let Some(mut site) = Site::start()? else {
         return Ok(());
@@ -227,31 +286,25 @@ fn rolling_restart_loses_no_acknowledged_write_and_no_event() -> Result<()> {
     let _tail = Process(tail);
 
     let mut routine = Vec::new();
-    let mut published = Vec::new();
-    let mut publish = |site: &Site| {
-        let key = format!("Idempotency-Key: {}", published.len());
-        let draft = alert("Grid", "green").to_string();
-        let written = site.request(
-            &site.token,
-            "/api/v1/alerts",
-            &["--header", &key, "--json", &draft],
-        )?;
-        published.push(text(&written, "id"));
-        anyhow::Ok(())
-    };
-
-    publish(&site)?;
+    let mut published = vec![site.publish("first")?];
     site.lab.wait_until(SECONDS_MAX, "the stream", || {
         Ok(fs::metadata(&events)?.len() > 0)
     })?;
+
     for node in 0..NODES {
-        // The first write finds the node gone before a health check does.
+        // This write finds the node gone before a health check does.
         site.lab.node_mut(node).stop()?;
-        publish(&site)?;
+        published.push(site.publish(&format!("stopped-{node}"))?);
+
+        // A node is isolated when it starts. If that fails its second check in a row, HAProxy closes the requests that
+        // it has already sent there, and the client repeats them.
         site.lab.start(node)?;
-        publish(&site)?;
+        let key = format!("starting-{node}");
+        published.push(site.publish(&key).or_else(|_| site.publish(&key))?);
+
+        wait_connected(&site.lab, node)?;
         site.wait_for_node("ua-1")?;
-        publish(&site)?;
+        published.push(site.publish(&format!("connected-{node}"))?);
 
         // The stream is still open at ua-2, but its acknowledgements now reach ua-1. Exceed their window of 100 events.
         if node == 0 {
