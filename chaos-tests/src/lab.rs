@@ -249,6 +249,13 @@ impl Lab {
         (self.ports.mesh(index), self.ports.api(index))
     }
 
+    /// Reserves a TCP address for a program that cannot choose its own port. Fails if the lab's ports are used up.
+    ///
+    /// An ephemeral port would not do, because another test could get it before the program has bound it.
+    pub fn spare_address(&self) -> anyhow::Result<SocketAddr> {
+        self.ports.spare()
+    }
+
     /// Runs the `vatra` binary with `arguments`, without selecting a node directory.
     pub fn vatra<I: AsRef<OsStr>>(
         &self,

@@ -1,6 +1,7 @@
 //! Port allocation that prevents collisions between concurrent labs on one host.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::bail;
 
@@ -17,6 +18,9 @@ pub const NODES_MAX: usize = (BLOCK_PORTS as usize - 1) / 2;
 #[derive(Debug)]
 pub struct PortBlock {
     base: u16,
+    nodes: usize,
+    /// Number of ports that `spare` has used, counted down from the lock.
+    spares: AtomicU16,
     _guard: TcpListener,
 }
 
@@ -38,6 +42,8 @@ impl PortBlock {
             if all_free(base, nodes) {
                 return Ok(PortBlock {
                     base,
+                    nodes,
+                    spares: AtomicU16::new(0),
                     _guard: guard,
                 });
             }
@@ -62,6 +68,23 @@ impl PortBlock {
     /// Returns the API address (TCP) of node `index`.
     pub fn api(&self, index: usize) -> SocketAddr {
         self.address(2 * index + 1)
+    }
+
+    /// Returns a TCP address that no earlier call has returned, or fails if the block is used up.
+    pub fn spare(&self) -> anyhow::Result<SocketAddr> {
+        loop {
+            // Tests that add a node use the ports after those of the last node, so start at the other end.
+            let used = self.spares.fetch_add(1, Ordering::Relaxed) + 1;
+            let offset = usize::from((BLOCK_PORTS - 1).saturating_sub(used));
+            if offset < 2 * self.nodes {
+                bail!("the block at port {} has no spare port left", self.base);
+            }
+
+            let address = self.address(offset);
+            if TcpListener::bind(address).is_ok() {
+                return Ok(address);
+            }
+        }
     }
 
     fn address(&self, offset: usize) -> SocketAddr {
@@ -92,6 +115,15 @@ mod tests {
         assert!(first.base().abs_diff(second.base()) >= BLOCK_PORTS);
         assert_eq!(second.api(2).port(), second.base() + 5);
         assert_eq!(second.mesh(1).port(), second.base() + 2);
+    }
+
+    #[test]
+    fn spare_ports_are_distinct_and_belong_to_no_node() {
+        let block = PortBlock::claim(NODES_MAX - 1).unwrap();
+        let spares: Vec<u16> = std::iter::from_fn(|| block.spare().ok())
+            .map(|address| address.port() - block.base())
+            .collect();
+        assert_eq!(spares, [62, 61, 60]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! A real Prometheus server that evaluates the shipped alerting rules, set up as `docs/operations/monitoring.md` describes.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -42,7 +42,7 @@ impl Prometheus {
         let config = json!({"rule_files": [rules], "scrape_configs": jobs});
         std::fs::write(lab.dir().join("prometheus.yml"), config.to_string())?;
 
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let address = lab.spare_address()?;
         let process = Command::new("prometheus")
             .args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"])
             .arg(format!("--web.listen-address={address}"))

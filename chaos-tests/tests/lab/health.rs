@@ -368,7 +368,7 @@ fn syslog_ng_stores_the_alert_or_the_sink_fails() -> Result<()> {
 
     let mut config = "@version: current\n".to_owned();
     for (name, driver, options) in sources {
-        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let port = site.lab.spare_address()?.port();
         config += &format!(
             "log {{ source {{ {driver}(ip(\"127.0.0.1\") port({port}) transport(\"tcp\") {options}); }}; \
              destination {{ file(\"{}/{name}.log\"); }}; }};\n",

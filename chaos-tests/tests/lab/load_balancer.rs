@@ -1,9 +1,8 @@
 //! A site of three nodes behind a real HAProxy, with the configuration that is shipped.
 
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 
 use anyhow::Result;
 use chaos_tests::clients::{run, scripts_dir};
@@ -13,7 +12,7 @@ use chaos_tests::prerequisites::has_programs;
 use serde_json::{Value, json};
 
 use crate::erasure::vatra;
-use crate::site_lab::{SECONDS_MAX, alert};
+use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
 
 const NODES: usize = 3;
 /// The index of the only running node of the other member.
@@ -37,10 +36,6 @@ struct Site {
     /// A token that every node accepts.
     token: String,
     _haproxy: Process,
-}
-
-fn free_address() -> Result<SocketAddr> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
 }
 
 /// Waits until `node` passes the balancer's check for a node that reaches another member.
@@ -85,7 +80,7 @@ impl Site {
             .arg("-keyout")
             .arg(&key))?;
 
-        let address = free_address()?;
+        let address = lab.spare_address()?;
         let socket = lab.dir().join("haproxy.sock");
         let mut config = fs::read_to_string(scripts_dir().join("../../deploy/haproxy.cfg"))?
             .replace("bind :443", &format!("bind {address}"))
@@ -107,7 +102,7 @@ impl Site {
                 )?;
             }
 
-            let listen = free_address()?;
+            let listen = lab.spare_address()?;
             let path = lab.node(node).dir().join("node.toml");
             let tls = format!(
                 "\n[api.tls]\nlisten = \"{listen}\"\ncertificate_file = {certificate:?}\nkey_file = {key:?}\n"
@@ -117,6 +112,7 @@ impl Site {
             lab.start(node)?;
         }
         lab.start(OTHER_MEMBER)?;
+        let lab = SiteLab::form_group(lab, NODES)?.lab;
 
         // HAProxy closes the requests of a node whose check fails, so no node may still be starting.
         for node in 0..NODES {
@@ -281,7 +277,6 @@ fn rolling_restart_loses_no_acknowledged_write_and_no_event() -> Result<()> {
         .env("VATRA_TOKEN", &site.token)
         .env("VATRA_CA", &site.certificate)
         .stdout(File::create(&events)?)
-        .stderr(Stdio::null())
         .spawn()?;
     let _tail = Process(tail);
 

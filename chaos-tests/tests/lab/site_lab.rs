@@ -62,6 +62,11 @@ impl SiteLab {
             lab.start(index)?;
         }
 
+        SiteLab::form_group(lab, size)
+    }
+
+    /// Waits for the group of a site whose `size` nodes are already running in `lab`.
+    pub(crate) fn form_group(lab: Lab, size: usize) -> anyhow::Result<SiteLab> {
         let site = SiteLab {
             lab,
             size,

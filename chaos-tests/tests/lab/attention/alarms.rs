@@ -1,6 +1,5 @@
 //! Alerts that monitoring systems raise: through a real Alertmanager, and under an external ID.
 
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 
 use chaos_tests::prerequisites::has_programs;
@@ -61,7 +60,7 @@ fn alarm_of_a_real_alertmanager_fires_resolves_and_fires_again() -> Result<()> {
         "route": {"receiver": "vatra", "group_wait": "0s", "group_interval": "1s", "repeat_interval": "1s"},
         "receivers": [{"name": "vatra", "webhook_configs": [webhook]}],
     });
-    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let address = lab.spare_address()?;
     let process = Command::new("prometheus-alertmanager")
         .arg(format!(
             "--config.file={}",

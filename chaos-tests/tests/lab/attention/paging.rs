@@ -1,7 +1,7 @@
 //! Paging without a browser: through a real ntfy server, and in the format of PagerDuty.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::UNIX_EPOCH;
 
@@ -27,7 +27,7 @@ impl Ntfy {
             return Ok(None);
         };
 
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let address = lab.spare_address()?;
         let process = Command::new(program)
             .args([
                 "serve",
