@@ -10,8 +10,8 @@ use vatra_protocol::wire::Message;
 
 use crate::rng::SimRng;
 
-/// Number of lanes per connection: one for control messages and one per class.
-pub const LANES: usize = 5;
+/// Number of lanes per connection: one for control messages, one per class and one for missed flash entries.
+pub const LANES: usize = 6;
 /// The lane for hellos, frontiers, beacons, digests and requests.
 pub const CONTROL: usize = 0;
 /// Maximum number of frames queued in one lane.
@@ -199,7 +199,6 @@ pub struct Pipe {
     /// Incremented by each cut, so that an idle timeout scheduled for an earlier cut can be ignored.
     pub cut_number: u64,
     lanes: [Lane; LANES],
-    next_lane: usize,
     is_sending: bool,
     /// Frames that arrived during a cut. They are retransmitted if the link heals before the connection times out.
     stalled: Vec<InFlight>,
@@ -238,7 +237,6 @@ impl Pipe {
             is_cut: false,
             cut_number: 0,
             lanes: Default::default(),
-            next_lane: 0,
             is_sending: false,
             stalled: Vec::new(),
             is_bad: false,
@@ -308,8 +306,8 @@ impl Pipe {
         })
     }
 
-    /// Transmits the next piece of a frame, serving the lanes round-robin. `is_free` signals that the previous
-    /// transmission has ended.
+    /// Transmits the next piece of a frame from the most urgent lane that has one, as the transport does. `is_free`
+    /// signals that the previous transmission has ended.
     ///
     /// Returns `None` if the pipe is busy or has nothing to send.
     pub fn send(&mut self, now: u64, is_free: bool, rng: &mut SimRng) -> Option<Transmission> {
@@ -318,15 +316,11 @@ impl Pipe {
             return None;
         }
 
-        let rotation = (0..LANES).map(|step| (self.next_lane + step) % LANES);
-        let lane_index = rotation
-            .into_iter()
-            .find(|lane| !self.lanes[*lane].frames.is_empty())?;
-        self.next_lane = (lane_index + 1) % LANES;
+        let lane_index = self.lanes.iter().position(|lane| !lane.frames.is_empty())?;
         let lane = &mut self.lanes[lane_index];
         let len = lane.frames.front().map_or(0, Frame::bytes);
 
-        // Send about 5 ms of data at a time, so that lanes share the bandwidth as QUIC streams do.
+        // Send about 5 ms of data at a time, so that a more urgent lane can interrupt a large frame.
         let piece_max = self
             .shape
             .rate

@@ -15,7 +15,7 @@ use vatra_store::{PAGE_ROWS_MAX, PageLimits, Space};
 use crate::checks::o1_corruption;
 use crate::disk::{Backup, Keep};
 use crate::injected_bugs::Bug;
-use crate::world::driver::lane_of;
+use crate::world::driver::response_lane_of;
 use crate::world::{Event, World};
 
 /// Delay before a node repairs corrupt rows other than entries, in microseconds.
@@ -173,7 +173,7 @@ impl World {
 
         let views = core.views().clone();
         let reader = &views.reader;
-        let lane = lane_of(request.response_lane());
+        let lane = response_lane_of(request.class());
         let corrupt_before = reader.corrupt_count();
         let mut frames = Vec::new();
         let mut rest = Some(request);

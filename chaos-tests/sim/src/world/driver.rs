@@ -24,11 +24,23 @@ use crate::world::{Event, World};
 const REOPEN_US: u64 = 1_000_000;
 /// Maximum number of recent pushes remembered per peer.
 const PUSHED_MAX: usize = 20;
-/// Response frames are queued in a lane only while it has fewer than this many frames.
-const RESPONSES_QUEUED_MAX: usize = 2;
 
+/// Returns the transport's number for the lane that carries pushed entries of `class`.
 pub(crate) fn lane_of(class: Class) -> usize {
-    class as usize + 1
+    match class {
+        Class::Flash => 1,
+        Class::Priority => 3,
+        Class::Routine => 4,
+        Class::Bulk => 5,
+    }
+}
+
+/// Returns the transport's number for the lane that carries the response to a request for `class`.
+pub(crate) fn response_lane_of(class: Class) -> usize {
+    match class {
+        Class::Flash => 2,
+        class => lane_of(class),
+    }
 }
 
 impl World {
@@ -477,8 +489,7 @@ impl World {
         }
 
         for lane in 1..crate::network::LANES {
-            while self.is_up(index, to) && self.pipe(index, to).queued(lane) < RESPONSES_QUEUED_MAX
-            {
+            while self.is_up(index, to) {
                 let waiting = self.nodes[index]
                     .serving
                     .get(&(to, lane))

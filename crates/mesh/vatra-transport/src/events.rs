@@ -214,7 +214,7 @@ pub struct MeshEvents {
     pub links: LinkEvents,
     /// Frames of the `control` lane.
     pub control: Frames,
-    /// Frames of the `flash` and `priority` lanes.
+    /// Frames of the `flash`, `flash-catch-up` and `priority` lanes.
     pub urgent: Frames,
     /// Frames of the `routine` and `bulk` lanes.
     pub bulk: Frames,
@@ -351,7 +351,7 @@ impl EventSenders {
         let [control, urgent, bulk] = &self.inlets;
         match lane {
             Lane::Control => control.clone(),
-            Lane::Flash | Lane::Priority => urgent.clone(),
+            Lane::Flash | Lane::FlashCatchUp | Lane::Priority => urgent.clone(),
             Lane::Routine | Lane::Bulk => bulk.clone(),
         }
     }

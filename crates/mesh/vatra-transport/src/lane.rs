@@ -11,28 +11,42 @@ use vatra_protocol::Class;
 pub enum Lane {
     /// Control messages: hellos, frontiers, beacons, and digests of stored and wanted entries.
     Control = 0,
-    /// Entries of the `flash` class.
+    /// Pushed entries of the `flash` class.
     Flash = 1,
+    /// Entries of the `flash` class that the peer has missed and requested.
+    FlashCatchUp = 2,
     /// Entries of the `priority` class.
-    Priority = 2,
+    Priority = 3,
     /// Entries of the `routine` class.
-    Routine = 3,
-    /// Entries of the `bulk` class, and catch-up (anti-entropy) traffic.
-    Bulk = 4,
+    Routine = 4,
+    /// Entries of the `bulk` class, and the remaining catch-up (anti-entropy) traffic.
+    Bulk = 5,
 }
 
 impl Lane {
     /// Number of lanes per link.
-    pub const COUNT: usize = 5;
+    pub const COUNT: usize = 6;
 
     /// All lanes in numerical order, from most to least urgent.
     pub const ALL: [Lane; Lane::COUNT] = [
         Lane::Control,
         Lane::Flash,
+        Lane::FlashCatchUp,
         Lane::Priority,
         Lane::Routine,
         Lane::Bulk,
     ];
+
+    /// Returns the lane that carries the response to a catch-up request for `class`.
+    ///
+    /// Missed flash entries have their own lane, so that they neither delay a new one nor wait for an import.
+    #[must_use]
+    pub fn of_response(class: Class) -> Lane {
+        match class {
+            Class::Flash => Lane::FlashCatchUp,
+            class => Lane::from(class),
+        }
+    }
 
     /// Returns the lane's index in [`Lane::ALL`].
     #[must_use]
@@ -50,6 +64,7 @@ impl Lane {
         match self {
             Lane::Control => "control",
             Lane::Flash => "flash",
+            Lane::FlashCatchUp => "flash-catch-up",
             Lane::Priority => "priority",
             Lane::Routine => "routine",
             Lane::Bulk => "bulk",
@@ -86,7 +101,7 @@ mod tests {
                 (index, Some(lane))
             );
         }
-        assert_eq!(Lane::from_number(5), None);
+        assert_eq!(Lane::from_number(6), None);
     }
 
     #[test]
@@ -95,5 +110,12 @@ mod tests {
             Class::ALL.map(Lane::from),
             [Lane::Flash, Lane::Priority, Lane::Routine, Lane::Bulk]
         );
+    }
+
+    #[test]
+    fn missed_flash_entries_rank_between_new_flash_and_priority_entries() {
+        let missed = Lane::of_response(Class::Flash);
+        assert!(Lane::from(Class::Flash) < missed);
+        assert!(missed < Lane::from(Class::Priority));
     }
 }

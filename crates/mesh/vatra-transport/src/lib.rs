@@ -12,7 +12,7 @@
 //!
 //! - [`Mesh`] is the handle that configures peers and sends frames.
 //! - [`MeshEvents`] receives each [`LinkEvent`] and [`Frame`].
-//! - [`Lane`] selects one of a link's five prioritised streams. Frames are ordered within a lane.
+//! - [`Lane`] selects one of a link's six prioritised streams. Frames are ordered within a lane.
 //! - [`Identity`] is the node's key pair, and [`Admission`] decides which keys may link.
 //!
 //! # Usage

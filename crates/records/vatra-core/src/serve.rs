@@ -9,7 +9,7 @@ use vatra_projection::views::Views;
 use vatra_protocol::entry::CompressedChanges;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::{FRAME_ENTRIES_BYTES, Want, WantClasses};
-use vatra_protocol::{Class, Entry, EntryHash, EntryHeader, LogId, Seq};
+use vatra_protocol::{Entry, EntryHash, EntryHeader, LogId, Seq};
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError};
 
 use crate::Request;
@@ -36,23 +36,6 @@ pub enum ResponseFrame {
         /// Whether the request's byte budget cut the response short.
         more: bool,
     },
-}
-
-impl Request {
-    /// Returns the class whose lane carries the response.
-    ///
-    /// A backlog of urgent entries never delays a new flash entry. It must not share the routine lane either, because
-    /// the pushes of a large import can keep that full for minutes.
-    #[must_use]
-    pub fn response_lane(&self) -> Class {
-        match self {
-            Request::Range(want) => match want.classes.response_class() {
-                Class::Flash => Class::Priority,
-                class => class,
-            },
-            Request::Strays { .. } => Class::Bulk,
-        }
-    }
 }
 
 /// Reads the response to `request` and passes its frames to `send`, which returns `false` if it has no capacity for one.

@@ -25,7 +25,7 @@ async fn frames_flow_on_all_lanes_in_both_directions() {
             got.push(text_from(&mut node.events.control).await);
         }
 
-        for _ in 0..6 {
+        for _ in 0..9 {
             got.push(text_from(&mut node.events.urgent).await);
         }
 

@@ -35,7 +35,7 @@ impl Egress {
     pub(crate) fn run(self, serve_queue: &ServeQueue, views: &Views) {
         let mut packer = Packer::new();
         while let Some((peer, request)) = serve_queue.next() {
-            let lane = Lane::from(request.response_lane());
+            let lane = Lane::of_response(request.class());
             let _link = trace::link_span(&self.trust, &peer, lane).entered();
 
             match serve(views, &mut packer, request, |packer, frame| {

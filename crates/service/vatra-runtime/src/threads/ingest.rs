@@ -373,7 +373,7 @@ impl Ingest {
 fn urgency_of(lane: Lane) -> Urgency {
     match lane {
         Lane::Control => Urgency::Control,
-        Lane::Flash | Lane::Priority => Urgency::Urgent,
+        Lane::Flash | Lane::FlashCatchUp | Lane::Priority => Urgency::Urgent,
         Lane::Routine | Lane::Bulk => Urgency::Bulk,
     }
 }
