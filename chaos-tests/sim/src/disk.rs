@@ -534,7 +534,8 @@ impl Image {
             .collect()
     }
 
-    /// Returns the entries that a bundle of this disk contains: statements first, and no erased or pruned changes.
+    /// Returns the entries that a bundle of this disk contains: statements first, and no pruned entries or deleted
+    /// changes.
     #[must_use]
     pub fn bundle_entries(&self) -> Vec<Arc<CheckedEntry>> {
         let kept = self

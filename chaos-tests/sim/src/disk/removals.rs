@@ -128,11 +128,13 @@ impl Image {
         })
     }
 
-    /// Returns `entry` as the node may pass it on: without its erased and pruned changes.
+    /// Returns `entry` as the node passes it on: without the changes whose statements are due.
+    ///
+    /// A node serves hidden changes during the grace period, because a revocation can still restore them.
     #[must_use]
     pub fn stripped(&self, entry: Arc<CheckedEntry>) -> Arc<CheckedEntry> {
         match self.origin(&entry.header().log) {
-            Some((member, _)) => self.removals.ledger.for_member(member).strip(entry),
+            Some((member, _)) => self.removals.ledger.deleted(member).strip(entry),
             None => entry,
         }
     }
