@@ -56,7 +56,7 @@ acts! {
     ForkChain "fork_chain" "Sends a chain of entries that forks its log at an old sequence number"
     Malformed "malformed" "Sends undecodable frames and messages with invalid fields"
     Oversized "oversized" "Sends entries and changes that exceed the size limits"
-    SeqJump "seq_jump" "Sends an entry that skips 2^63 sequence numbers"
+    SeqJump "seq_jump" "Sends entries that skip 2^53 and 2^63 sequence numbers"
     NeverFilledGap "never_filled_gap" "Sends entries beyond a gap that it never fills"
     MissingDeps "missing_deps" "Sends edits that depend on nonexistent changes"
     ClockLies "clock_lies" "Sends timestamps from the far future and the far past"
@@ -316,7 +316,11 @@ impl World {
             Act::ForkChain => self.fork_chain(node, hostile),
             Act::Malformed => self.send_malformed(node, hostile),
             Act::Oversized => self.send_oversized(node, hostile),
-            Act::SeqJump => self.jump(node, hostile, 1 << 63),
+            Act::SeqJump => {
+                // The first entry is valid, and the second exceeds the limit of sequence numbers.
+                self.jump(node, hostile, 1 << 53);
+                self.jump(node, hostile, 1 << 63);
+            }
             Act::NeverFilledGap => self.jump(node, hostile, 10),
             Act::MissingDeps => self.send_missing_deps(node, hostile),
             Act::ClockLies => self.lie_about_time(node, hostile),

@@ -17,7 +17,7 @@ use crate::Sha256;
 use crate::class::Class;
 use crate::ids::{ChangeId, EntryHash, KeyId, LogId, Realm, Seq};
 use crate::keys::{LABEL_ENTRY, Public, SIGNATURE_LEN, Secret, SignatureBytes, VerifyError};
-use crate::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
+use crate::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX, SEQ_MAX};
 use crate::time::Hlc;
 
 /// Version of the header layout that this crate writes.
@@ -106,6 +106,9 @@ pub enum EntryError {
     /// The changes do not match the signed hash, count or length.
     #[error("the changes do not match the signed header")]
     Root,
+    /// The sequence number exceeds [`SEQ_MAX`].
+    #[error("the sequence number exceeds the limit of {SEQ_MAX}")]
+    Seq,
     /// Entry 0 has a predecessor hash, or a later entry has none.
     #[error("the predecessor hash must be zero for entry 0 and non-zero for later entries")]
     Prev,
@@ -404,6 +407,11 @@ impl Entry {
             || !(len..=len_max).contains(&(header.changes_len as usize))
         {
             return Err(EntryError::Root);
+        }
+
+        // Such an entry could never be pruned, nor restored after a void erasure.
+        if header.seq.0 > SEQ_MAX {
+            return Err(EntryError::Seq);
         }
 
         header.validate()?;

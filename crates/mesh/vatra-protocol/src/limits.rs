@@ -4,6 +4,8 @@
 pub const CHANGE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of changes in one entry.
 pub const ENTRY_CHANGES_MAX: usize = 256;
+/// Maximum sequence number of an entry. Pruning and restoration address a change as `512 * seq + index` in 64 bits.
+pub const SEQ_MAX: u64 = (1 << 54) - 1;
 /// Maximum total stored size of the changes in one entry. A key announcement for [`MEMBERS_MAX`] readers takes 152 KiB.
 pub const ENTRY_BYTES_MAX: usize = 160 * 1024;
 /// Maximum compressed size of a frame on a link.

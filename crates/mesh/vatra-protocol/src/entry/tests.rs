@@ -98,10 +98,21 @@ fn signing_enforces_size_limits() {
     assert!(Entry::sign(&draft(0), vec![vec![0; CHANGE_BYTES_MAX]; 3], &secret()).is_err());
 }
 
+#[test]
+fn sequence_number_above_the_limit_fails_verification() {
+    let check = |seq| {
+        let signed = Entry::sign(&draft(seq), vec![b"one".to_vec()], &secret()).expect("small");
+        signed.into_entry().check(&public())
+    };
+
+    assert!(check(SEQ_MAX).is_ok());
+    assert_eq!(check(SEQ_MAX + 1), Err(EntryError::Seq));
+}
+
 proptest! {
     #[test]
     fn headers_and_changes_round_trip(changes in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 1..20),
-                                   seq in any::<u64>(), hlc in any::<u64>(), class in 0..4_u8, hours in any::<u32>()) {
+                                   seq in 0..=SEQ_MAX, hlc in any::<u64>(), class in 0..4_u8, hours in any::<u32>()) {
         let draft = EntryDraft {
             hlc: Hlc(hlc),
             class: Class::from_u8(class).expect("below 4"),

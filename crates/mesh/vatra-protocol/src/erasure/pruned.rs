@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 
 use crate::charter::LogEnd;
+use crate::limits::SEQ_MAX;
 use crate::{LogId, Seq, SeqRange};
 
 /// Number of points per entry: one for each possible change, and the last one for the header.
 const POINTS: u64 = 512;
+
+// The points of every valid entry, and the end of their range, must fit in 64 bits.
+const _: () = assert!(SEQ_MAX < u64::MAX / POINTS);
 
 /// Sorted, non-adjacent ranges of pruned points, where a point is `512 * seq + index`.
 ///
