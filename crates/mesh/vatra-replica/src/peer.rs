@@ -59,6 +59,8 @@ pub(crate) struct Peer {
     resume_from: Option<[u8; 32]>,
     /// The frontier hash in the hello that we sent to the peer.
     announced_frontier: [u8; 32],
+    /// Whether the cached frontier of the peer was learned on this link rather than on an earlier one.
+    is_frontier_current: bool,
 }
 
 impl Peer {
@@ -78,6 +80,7 @@ impl Peer {
             partial_charter: Default::default(),
             resume_from: None,
             announced_frontier,
+            is_frontier_current: false,
         }
     }
 

@@ -50,10 +50,13 @@ impl Peers {
         });
     }
 
-    /// Returns the heights in the last frontier received from each linked peer.
+    /// Returns the heights in the last frontier received from each peer on its current link.
     pub(crate) fn last_frontiers(&self) -> Vec<(NodeKey, Vec<(vatra_protocol::LogId, u64)>)> {
+        // A peer may have lost entries since an earlier link. Its next frontier would not lower a stale height, and
+        // entries below that height are never announced to it.
         let received = self
             .greeted()
+            .filter(|(_, peer)| peer.is_frontier_current)
             .filter_map(|(key, _)| Some((*key, &self.cache.get(key)?.received.as_ref()?.frontier)));
         received
             .map(|(key, frontier)| {
@@ -87,6 +90,13 @@ impl Peers {
         known.received = Some(snapshot.clone());
         known.is_partial = false;
         known.record_sent(snapshot);
+        self.mark_frontier_current(&peer);
+    }
+
+    fn mark_frontier_current(&mut self, peer: &NodeKey) {
+        if let Some(state) = self.links.get_mut(peer) {
+            state.is_frontier_current = true;
+        }
     }
 
     /// Sends one page of our frontier, as a delta if the peer's `Resume` named a frontier that we still remember.
@@ -188,6 +198,7 @@ impl Replica {
         let known = self.peers.cache.entry(peer, now.mono);
         known.received = Some(snapshot);
         known.is_partial = is_partial;
+        self.peers.mark_frontier_current(&peer);
 
         // Without room for another page, the periodic poll continues once the unknown logs have been fetched.
         if is_partial && theirs.0.len() + FRONTIER_PAGE_LOGS <= limit {

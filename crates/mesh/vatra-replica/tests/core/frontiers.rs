@@ -1,5 +1,7 @@
 //! Frontier exchange: deltas across reconnections, and round-robin polling of peers whose frontier differs.
 
+use vatra_protocol::charter::Retention;
+use vatra_protocol::erasure::{Pruned, Statement};
 use vatra_protocol::wire::{Beacon, FrontierDigest, Message, SignedBeacon};
 use vatra_protocol::{Class, EntryHash, Frontier, Head, LogId, NodeKey, WallMs};
 use vatra_replica::{CheckedBeacon, Effect, Input};
@@ -389,4 +391,53 @@ fn frontier_is_sent_to_peer_that_differs_from_outdated_hello() {
         "the peer found the hashes different and expects a frontier"
     );
     assert!(resumes(&effects).is_empty());
+}
+
+#[test]
+fn statement_does_not_restore_the_heights_of_an_earlier_link() {
+    let charter = next_epoch(&charter(MEMBERS), MEMBERS, |epoch| {
+        epoch.retention = Some(Retention {
+            seconds: 86_400,
+            waived: Vec::new(),
+        });
+    });
+    let mut writer = Node::with_charter(9, charter.clone());
+    let log = writer.replica.own_log();
+    writer.publish(Class::Routine, 1);
+
+    let mut pruned = Pruned::default();
+    pruned.insert_entries(log, 0, 1);
+    let checkpoint = Statement::Checkpoint {
+        epoch: 2,
+        ranges: pruned.ranges().collect(),
+    };
+    writer.act([Input::Publish {
+        readers: None,
+        token: 99,
+        class: Class::Routine,
+        changes: vec![checkpoint.encode()],
+    }]);
+
+    // Peer 1 had all our entries, and returns without them.
+    let mut node = Node::with_charter(0, charter);
+    let own = node.replica.own_log();
+    node.publish(Class::Routine, 3);
+    node.greet(1, &node.replica.frontier());
+    node.run_for(1_000);
+    node.act([Input::LinkDown { peer: key(1) }]);
+    node.greet(1, &Frontier::default());
+
+    // The statement arrives before the peer's new frontier.
+    node.greet(2, &Frontier::default());
+    let input = writer.sent(&node, 2, None, &[(log, 0), (log, 1)]);
+    node.act([input]);
+
+    let is_announced = node.run_for(1_000).iter().any(|effect| match effect {
+        Effect::Send {
+            peer,
+            message: Message::Have { heights },
+        } => *peer == key(1) && heights.contains(&(own, 3)),
+        _ => false,
+    });
+    assert!(is_announced, "the peer is assumed to have our entries");
 }
