@@ -117,6 +117,13 @@ impl Fetch {
         }
     }
 
+    /// Like [`Fetch::clear_responses`], but for one log.
+    pub(crate) fn clear_responses_of(&mut self, log: &LogId) {
+        if let Some(state) = self.states.get_mut(log) {
+            state.clear_responses();
+        }
+    }
+
     /// Returns the number of logs being fetched.
     pub(crate) fn log_count(&self) -> usize {
         self.states.len()

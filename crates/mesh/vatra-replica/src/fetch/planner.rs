@@ -455,7 +455,7 @@ impl Fetcher<'_> {
         }
         fetch.swept.add(range);
 
-        // Every erasure restarts catch-up, but the requests that are in flight continue.
+        // An erasure restarts the catch-up of its member's logs, but the requests that are in flight continue.
         for (_, peer) in self.peers.iter() {
             for want in peer.requests.iter().map(|request| request.want) {
                 if want.log == *log && !want.classes.is_urgent() {

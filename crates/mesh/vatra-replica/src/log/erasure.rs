@@ -101,9 +101,16 @@ impl Logs {
         }
     }
 
-    fn apply_statements(&mut self) {
+    /// Applies the current statements to every log. Returns the logs of the members whose removals have changed.
+    fn apply_statements(&mut self) -> Vec<LogId> {
+        let mut affected = Vec::new();
         for (log, state) in &mut self.logs {
-            state.removals = self.removals.for_member(state.member()).clone();
+            let removals = self.removals.for_member(state.member());
+            if state.removals != *removals {
+                affected.push(*log);
+            }
+
+            state.removals = removals.clone();
             state
                 .ahead
                 .retain(|seq, _| !state.removals.pruned.has_entry(*log, *seq));
@@ -123,6 +130,8 @@ impl Logs {
             })
         };
         self.omitted.retain(is_absent);
+
+        affected
     }
 
     /// Returns the fully pruned logs whose bytes are not deleted yet.
@@ -229,7 +238,13 @@ impl Replica {
         for log in self.logs.wake_dormant_logs() {
             self.end_log(&log);
         }
-        self.logs.apply_statements();
+
+        // Entries that were rejected without the statements may now be valid. Other logs keep their progress, or a
+        // node that catches up on many statements would repeat all its requests after each one.
+        for log in self.logs.apply_statements() {
+            self.fetch.clear_responses_of(&log);
+        }
+
         self.abandon_pruned_logs(effects);
     }
 
@@ -271,11 +286,10 @@ impl Replica {
         self.recount_usage();
     }
 
-    /// Restarts catch-up after new statements became durable, because entries that were rejected without them may now
+    /// Resumes catch-up after new statements became durable, because entries that were rejected without them may now
     /// be valid.
     pub(crate) fn handle_statements_saved(&mut self, now: Now) {
         self.remove_fully_pruned_logs();
-        self.fetch.clear_responses();
 
         // A response whose entries were all rejected has lowered the height of its peer, so restore the heights.
         for (peer, heights) in self.peers.last_frontiers() {
