@@ -87,6 +87,11 @@ impl Projector {
     /// Replaces the set of erased and pruned changes, and queues work for those that are new.
     pub fn apply_statements(&mut self, ledger: ErasureLedger) {
         let before = self.views.origins.replace_erasure_ledger(ledger.clone());
+        self.queue_removals(&before, &ledger);
+    }
+
+    /// Queues work for the changes that `ledger` hides or deletes and `before` does not.
+    fn queue_removals(&mut self, before: &ErasureLedger, ledger: &ErasureLedger) {
         for (log, origin) in self.views.origins.all().iter() {
             let member = origin.member;
 
@@ -157,6 +162,13 @@ impl Projector {
     pub(super) fn after_removal(&mut self, projected: &ProjectedChunk) {
         if let Some(ledger) = &projected.erasure_ledger {
             self.apply_statements(ledger.clone());
+        }
+
+        // A step skips an unreadable record, which the repair would make visible again until the store is rebuilt. After
+        // such a step, the sweep is still queued or has requested that rebuild.
+        if projected.has_repairs && (self.has_removal_work() || self.views.reader.needs_rebuild()) {
+            let ledger = self.views.origins.erasure_ledger();
+            self.queue_removals(&ErasureLedger::default(), &ledger);
         }
 
         if let Some(progress) = &projected.deletion_progress {
