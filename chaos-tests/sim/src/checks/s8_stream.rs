@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_core::NodeCore;
+use vatra_projection::views::Views;
 use vatra_protocol::{ChangeId, Position, RecordId};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::AlertStatus;
 use vatra_schema::view::Summary;
+use vatra_store::{Snapshot, StreamRow};
 use vatra_stream::{EncodedEvent, StoreId, StoredEvent};
 
 use self::mirror::Mirror;
@@ -26,6 +28,8 @@ pub struct Subscriber {
     store: Option<StoreId>,
     cursor: Position,
     received: BTreeSet<ChangeId>,
+    /// The changes that a replay coalesced into an unreadable event. The next event of their record delivers them.
+    awaiting_repair: BTreeMap<RecordId, Vec<ChangeId>>,
     /// The alerts that were active according to their latest event.
     active: BTreeMap<RecordId, Summary>,
     /// Consumers that filter and deduplicate the same events.
@@ -53,6 +57,10 @@ impl Subscriber {
             self.out_of_order += u64::from(event.position <= self.cursor);
             self.cursor = event.position;
             self.received.insert(event.change);
+            if let Some(coalesced) = self.awaiting_repair.remove(&event.record) {
+                self.received.extend(coalesced);
+            }
+
             if let Some(summary) = event.summary.filter(is_active) {
                 self.active.insert(event.record, summary);
             } else {
@@ -104,6 +112,8 @@ impl Subscriber {
 
     /// Counts a change after `start` as received if a later event of its record was. `latest` has the position of each
     /// record's last replayed event.
+    ///
+    /// If the later event is unreadable, the change counts only once the node has emitted the record again.
     fn add_coalesced(
         &mut self,
         core: &NodeCore,
@@ -120,11 +130,18 @@ impl Subscriber {
         while let Some(Ok(page)) = after.map(|position| snapshot.stream_after(position, PAGE)) {
             after = page.last.filter(|_| page.has_more);
             for row in &page.rows {
-                if latest.get(&row.record) > Some(&row.position)
-                    && let Ok(entry) = views.entry(&snapshot, row.log, row.seq)
-                    && let Ok(event) = entry.event(row, None, Arc::default())
-                {
+                let Ok(entry) = views.entry(&snapshot, row.log, row.seq) else {
+                    continue;
+                };
+                let Ok(event) = entry.event(row, None, Arc::default()) else {
+                    continue;
+                };
+
+                if latest.get(&row.record) > Some(&row.position) {
                     self.received.insert(event.change);
+                } else if precedes_unreadable_event(views, &snapshot, row) {
+                    let coalesced = self.awaiting_repair.entry(row.record).or_default();
+                    coalesced.push(event.change);
                 }
             }
         }
@@ -139,6 +156,18 @@ impl Subscriber {
             .last_position()
             .expect("an in-memory store is readable");
     }
+}
+
+/// Returns whether the record of `row` has a later event as its last one, and the entry of that event is unreadable.
+fn precedes_unreadable_event(views: &Views, snapshot: &Snapshot, row: &StreamRow) -> bool {
+    let Ok(Some(id)) = snapshot.id(row.record) else {
+        return false;
+    };
+    let Ok(Some(last)) = snapshot.stream_row(id.latest) else {
+        return false;
+    };
+
+    last.position > row.position && views.entry(snapshot, last.log, last.seq).is_err()
 }
 
 fn is_active(summary: &Summary) -> bool {
