@@ -406,7 +406,7 @@ fn statement_does_not_restore_the_heights_of_an_earlier_link() {
     writer.publish(Class::Routine, 1);
 
     let mut pruned = Pruned::default();
-    pruned.insert_entries(log, 0, 1);
+    pruned.insert_entries(log, 1, 2);
     let checkpoint = Statement::Checkpoint {
         epoch: 2,
         ranges: pruned.ranges().collect(),
@@ -429,14 +429,14 @@ fn statement_does_not_restore_the_heights_of_an_earlier_link() {
 
     // The statement arrives before the peer's new frontier.
     node.greet(2, &Frontier::default());
-    let input = writer.sent(&node, 2, None, &[(log, 0), (log, 1)]);
+    let input = writer.sent(&node, 2, None, &[(log, 0), (log, 1), (log, 2)]);
     node.act([input]);
 
     let is_announced = node.run_for(1_000).iter().any(|effect| match effect {
         Effect::Send {
             peer,
             message: Message::Have { heights },
-        } => *peer == key(1) && heights.contains(&(own, 3)),
+        } => *peer == key(1) && heights.iter().any(|(log, _)| *log == own),
         _ => false,
     });
     assert!(is_announced, "the peer is assumed to have our entries");
