@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use vatra_protocol::charter::Retention;
-use vatra_protocol::erasure::{Pruned, Statement};
 use vatra_protocol::wire::{Message, Want, WantClasses};
 use vatra_protocol::{Class, Frontier, LogId};
 use vatra_replica::{Effect, Event, Input, Reject};
@@ -539,28 +537,11 @@ fn sweep_spans_stored_urgent_entries() {
 
 #[test]
 fn pruned_entries_before_a_lost_one_are_not_reported_as_missing() {
-    let charter = next_epoch(&charter(MEMBERS), MEMBERS, |epoch| {
-        epoch.retention = Some(Retention {
-            seconds: 86_400,
-            waived: Vec::new(),
-        });
-    });
+    let charter = charter_with_retention();
     let mut writer = Node::with_charter(9, charter.clone());
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 4);
-
-    let mut pruned = Pruned::default();
-    pruned.insert_entries(log, 2, 4);
-    let checkpoint = Statement::Checkpoint {
-        epoch: 2,
-        ranges: pruned.ranges().collect(),
-    };
-    writer.act([Input::Publish {
-        readers: None,
-        token: 99,
-        class: Class::Routine,
-        changes: vec![checkpoint.encode()],
-    }]);
+    writer.prune_own_entries(2..4);
 
     // Entry 4 is lost. The peer received entries 2 and 3 before they were pruned.
     let mut node = Node::with_charter(0, charter);

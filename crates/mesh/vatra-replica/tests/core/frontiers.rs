@@ -1,7 +1,5 @@
 //! Frontier exchange: deltas across reconnections, and round-robin polling of peers whose frontier differs.
 
-use vatra_protocol::charter::Retention;
-use vatra_protocol::erasure::{Pruned, Statement};
 use vatra_protocol::wire::{Beacon, FrontierDigest, Message, SignedBeacon};
 use vatra_protocol::{Class, EntryHash, Frontier, Head, LogId, NodeKey, WallMs};
 use vatra_replica::{CheckedBeacon, Effect, Input};
@@ -395,28 +393,11 @@ fn frontier_is_sent_to_peer_that_differs_from_outdated_hello() {
 
 #[test]
 fn statement_does_not_restore_the_heights_of_an_earlier_link() {
-    let charter = next_epoch(&charter(MEMBERS), MEMBERS, |epoch| {
-        epoch.retention = Some(Retention {
-            seconds: 86_400,
-            waived: Vec::new(),
-        });
-    });
+    let charter = charter_with_retention();
     let mut writer = Node::with_charter(9, charter.clone());
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 1);
-
-    let mut pruned = Pruned::default();
-    pruned.insert_entries(log, 1, 2);
-    let checkpoint = Statement::Checkpoint {
-        epoch: 2,
-        ranges: pruned.ranges().collect(),
-    };
-    writer.act([Input::Publish {
-        readers: None,
-        token: 99,
-        class: Class::Routine,
-        changes: vec![checkpoint.encode()],
-    }]);
+    writer.prune_own_entries(1..2);
 
     // Peer 1 had all our entries, and returns without them.
     let mut node = Node::with_charter(0, charter);

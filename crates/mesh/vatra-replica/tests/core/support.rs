@@ -1,12 +1,14 @@
 //! Test fixtures: a small federation, and a driver for one replica with an in-memory disk.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::{
-    Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
+    Charter, CharterEpoch, CharterMember, MemberRole, Retention, SealingPublicKey, SignedEpoch,
 };
+use vatra_protocol::erasure::{Pruned, Statement};
 use vatra_protocol::wire::{Beacon, Hello, Message, PROTOCOL_VERSION, SignedBeacon, Want};
 use vatra_protocol::{
     CheckedEntry, Class, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, MonoMs,
@@ -487,6 +489,25 @@ impl Node {
         effects
     }
 
+    /// Publishes a checkpoint that prunes `entries` of the node's log. It needs [`charter_with_retention`].
+    pub(crate) fn prune_own_entries(&mut self, entries: Range<u64>) {
+        let mut pruned = Pruned::default();
+        pruned.insert_entries(self.replica.own_log(), entries.start, entries.end);
+        let checkpoint = Statement::Checkpoint {
+            epoch: 2,
+            ranges: pruned.ranges().collect(),
+        };
+
+        let token = self.next_token;
+        self.next_token += 1;
+        self.act([Input::Publish {
+            readers: None,
+            token,
+            class: Class::Routine,
+            changes: vec![checkpoint.encode()],
+        }]);
+    }
+
     /// Links to `peer` and delivers its hello with the hash of `frontier`.
     pub(crate) fn greet(&mut self, peer: u8, frontier: &Frontier) -> Vec<Effect> {
         let mut effects = self.act([Input::LinkUp {
@@ -533,6 +554,16 @@ impl Node {
     pub(crate) fn height(&self, log: LogId) -> u64 {
         self.replica.head(&log).height
     }
+}
+
+/// Returns a charter whose second epoch sets a retention period, so that checkpoints are valid.
+pub(crate) fn charter_with_retention() -> Charter {
+    next_epoch(&charter(MEMBERS), MEMBERS, |epoch| {
+        epoch.retention = Some(Retention {
+            seconds: 86_400,
+            waived: Vec::new(),
+        });
+    })
 }
 
 pub(crate) fn config(index: u8, charter: Charter) -> ReplicaConfig {
