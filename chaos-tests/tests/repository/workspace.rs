@@ -111,6 +111,8 @@ const SANS_IO: &[&str] = &[
     "vatra-schema",
     "vatra-seal",
     "vatra-record",
+    "vatra-projection",
+    "vatra-core",
     "vatra-replica",
     "vatra-bundle",
     "vatra-formats",
@@ -127,16 +129,10 @@ const IO_NAMES: &[&str] = &[
     "std::env",
     "std::thread",
     "std::process",
-    "Mutex",
-    "RwLock",
-    "std::sync::atomic",
     "std::sync::mpsc",
     "std::os",
     "tokio",
     "async fn",
-    "HashMap",
-    "HashSet",
-    "thread_local!",
     "static mut",
     "rand::rng",
     "rand::random",
@@ -144,6 +140,16 @@ const IO_NAMES: &[&str] = &[
     "OsRng",
     "println!",
     "eprintln!",
+];
+
+/// Identifiers that are banned in the same way, except in `vatra-projection`, whose caches all readers of a node share.
+const CACHE_NAMES: &[&str] = &[
+    "Mutex",
+    "RwLock",
+    "std::sync::atomic",
+    "thread_local!",
+    "HashMap",
+    "HashSet",
 ];
 
 #[test]
@@ -347,6 +353,7 @@ fn sans_io_crates_use_no_io_or_clock() {
             wrong.extend(
                 io_names_in(&fs::read_to_string(&path).unwrap())
                     .into_iter()
+                    .filter(|(_, word)| *name != "vatra-projection" || !CACHE_NAMES.contains(word))
                     .map(|(line, word)| {
                         format!(
                             "{}:{line}: {word}",
@@ -503,6 +510,7 @@ fn io_names_in(source: &str) -> Vec<(usize, &'static str)> {
         found.extend(
             IO_NAMES
                 .iter()
+                .chain(CACHE_NAMES)
                 .filter(|name| code.contains(**name))
                 .map(|name| (index + 1, *name)),
         );

@@ -4,6 +4,7 @@
 //! stack overflow, can be attributed to that entry. The node provides an implementation that survives the process.
 
 use vatra_protocol::EntryHash;
+use vatra_schema::Change;
 
 /// Records the entry being processed, and identifies entries that have crashed earlier processes.
 ///
@@ -40,6 +41,9 @@ pub trait CrashMarker: Send + Sync {
 
     /// Resumes recording if an earlier write failed. Call this when the disk accepts writes again.
     fn resume(&mut self) {}
+
+    /// Aborts the process if a test has asked for a crash at this change. Only builds with debug assertions call it.
+    fn inject_crash(&self, _change: &Change) {}
 }
 
 struct Disabled;
@@ -49,34 +53,5 @@ impl CrashMarker for Disabled {}
 impl Default for Box<dyn CrashMarker> {
     fn default() -> Self {
         Box::new(Disabled)
-    }
-}
-
-/// Environment variable for debug builds: a change that sets a field to its value aborts the process.
-#[cfg(debug_assertions)]
-const CRASH_VARIABLE: &str = "VATRA_TEST_CRASH_ON";
-
-/// Aborts the process if `change` sets a field to the text in `VATRA_TEST_CRASH_ON`. Used for fault injection.
-#[cfg(debug_assertions)]
-pub fn inject_crash(change: &vatra_schema::Change) {
-    use vatra_schema::{Change, Op, Value};
-    static TEXT: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
-
-    let Some(trigger) = TEXT.get_or_init(|| std::env::var(CRASH_VARIABLE).ok()) else {
-        return;
-    };
-
-    let ops = match change {
-        Change::Create(create) => &create.ops,
-        Change::Edit(edit) => &edit.ops,
-        Change::Open(_) | Change::Tombstone(_) | Change::Withdrawal(_) | Change::Unknown { .. } => {
-            return;
-        }
-    };
-    if ops
-        .iter()
-        .any(|op| matches!(op, Op::Set { value: Value::Text(text), .. } if text == trigger))
-    {
-        std::process::abort();
     }
 }

@@ -21,10 +21,9 @@ mod unsealing;
 mod withdrawals;
 mod withholding;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use vatra_protocol::charter::Charter;
 use vatra_protocol::erasure::{DeletionProgress, ErasureLedger};
@@ -73,8 +72,6 @@ const CHUNK_DOCUMENT_BYTES_MAX: usize = 40 << 20;
 /// Maximum number of changes that may panic in one chunk. Beyond that, the cause is assumed to lie elsewhere and the
 /// panic is propagated.
 const PANICS_MAX: usize = 16;
-/// Time after which an entry is counted as slow. This only affects metrics, never the result.
-const SLOW_ENTRY_THRESHOLD: Duration = Duration::from_millis(50);
 
 // A full chunk plus one more entry must fit in a commit, even if each change of that entry belongs to a part and so
 // adds a notice for its alert.
@@ -87,7 +84,7 @@ const _: () = assert!(
 );
 
 /// The stream position of each change in this node's own entries.
-pub type Positions = HashMap<ChangeAddress, StoredChange>;
+pub type Positions = BTreeMap<ChangeAddress, StoredChange>;
 
 /// The result of projecting one chunk of a batch.
 pub struct ProjectedChunk {
@@ -414,15 +411,11 @@ impl Projector {
                     break;
                 }
 
-                let started = Instant::now();
                 let checked = &entries[round.out.next_entry];
                 if let Some(received) = self.received.get(&checked.hash()) {
                     round.now = *received;
                 }
                 self.project_entry(round, checked, prepared)?;
-                if started.elapsed() > SLOW_ENTRY_THRESHOLD {
-                    self.metrics.slow_entries.inc();
-                }
                 round.out.next_entry += 1;
             }
         }
@@ -657,12 +650,14 @@ fn was_applied(round: &Round<'_>, decoded: &DecodedEntry) -> bool {
     })
 }
 
-/// Injects a panic or a crash for tests. Does nothing in release builds.
-fn inject_faults(_change: &Change) {
+/// Lets tests inject a panic or a crash at `change`. Does nothing in release builds.
+fn inject_faults(marker: &dyn CrashMarker, change: &Change) {
     #[cfg(test)]
-    tests::inject_panic(_change);
-    #[cfg(debug_assertions)]
-    crate::crash_marker::inject_crash(_change);
+    tests::inject_panic(change);
+
+    if cfg!(debug_assertions) {
+        marker.inject_crash(change);
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
 //! Test fixture: a store, its projector and two writing members. Also used by the tests of dependent crates.
 #![allow(missing_docs, reason = "test-only module with self-explanatory names")]
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::{
@@ -35,7 +34,7 @@ pub struct ProjectorFixture {
     pub store: Store,
     pub projector: Projector,
     pub batches: u64,
-    pub heads: HashMap<u8, (u64, EntryHash)>,
+    pub heads: BTreeMap<u8, (u64, EntryHash)>,
 }
 
 pub const UA: u8 = 1;
@@ -128,7 +127,7 @@ impl ProjectorFixture {
             store,
             projector,
             batches: 0,
-            heads: HashMap::new(),
+            heads: BTreeMap::new(),
         }
     }
 
@@ -194,7 +193,7 @@ impl ProjectorFixture {
             let end = self.store.next_position();
             let chunk = self
                 .projector
-                .project(&batch, next, secret(UA).node_key(), end, now())
+                .project(&batch, next, secret(UA).node_key(), end, NOW)
                 .expect("projection should succeed");
             self.store
                 .commit(&chunk.commit)
@@ -250,7 +249,7 @@ impl ProjectorFixture {
                 0,
                 secret(UA).node_key(),
                 self.store.next_position(),
-                now(),
+                NOW,
             )
             .expect("projection should succeed");
         self.store
@@ -311,7 +310,7 @@ impl ProjectorFixture {
                 0,
                 secret(UA).node_key(),
                 self.store.next_position(),
-                now(),
+                NOW,
             )
             .expect("projection should succeed");
         self.store
@@ -540,11 +539,5 @@ pub fn batch_from_another_node(named: Create) -> Batch {
     }
 }
 
-/// Returns the wall-clock time.
-#[must_use]
-pub fn now() -> WallMs {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-}
+/// The wall-clock time at which the fixture stores its entries.
+pub const NOW: WallMs = WallMs(1_798_000_000_000);

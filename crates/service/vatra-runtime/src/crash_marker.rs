@@ -202,6 +202,29 @@ impl CrashMarkerFile {
 }
 
 impl CrashMarker for CrashMarkerFile {
+    /// Aborts the process if `change` sets a field to the text in `VATRA_TEST_CRASH_ON`.
+    #[cfg(debug_assertions)]
+    fn inject_crash(&self, change: &vatra_schema::Change) {
+        use std::sync::LazyLock;
+
+        use vatra_schema::{Change, Op, Value};
+
+        static TRIGGER: LazyLock<Option<Value>> =
+            LazyLock::new(|| std::env::var("VATRA_TEST_CRASH_ON").ok().map(Value::Text));
+
+        let ops = match change {
+            Change::Create(create) => &create.ops,
+            Change::Edit(edit) => &edit.ops,
+            _ => return,
+        };
+
+        let is_trigger =
+            |op: &Op| matches!(op, Op::Set { value, .. } if Some(value) == TRIGGER.as_ref());
+        if ops.iter().any(is_trigger) {
+            std::process::abort();
+        }
+    }
+
     fn begin(&mut self, entry: EntryHash) {
         self.activity(Activity::Entry(entry));
     }

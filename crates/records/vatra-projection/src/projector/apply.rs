@@ -80,7 +80,7 @@ impl Projector {
             return Ok(());
         };
 
-        inject_faults(&change);
+        inject_faults(&*self.crash_marker, &change);
         let is_withheld = self.views.origins.is_withheld(&decoded);
         if let Some(follow_up) = FollowUp::of(record, &change)
             && !is_withheld

@@ -117,7 +117,7 @@ impl Projector {
         };
 
         self.crash_marker.begin(pending.entry.hash);
-        inject_faults(&change);
+        inject_faults(&*self.crash_marker, &change);
         if self.views.origins.is_withheld(&pending.entry) {
             return self.restrict(state, pending, &change);
         }

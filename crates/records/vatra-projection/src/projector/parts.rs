@@ -2,7 +2,7 @@
 //!
 //! Subscribers receive events for the alert, never for a part.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vatra_protocol::{Position, RecordId};
@@ -30,7 +30,7 @@ impl Projector {
             return Ok(());
         }
 
-        let with_event: HashSet<RecordId> =
+        let with_event: BTreeSet<RecordId> =
             round.out.events.iter().map(|event| event.record).collect();
         for (alert, parts) in std::mem::take(&mut round.parts) {
             if with_event.contains(&alert) {

@@ -17,6 +17,7 @@ use vatra_schema::view::{Summary, View};
 use super::round::Round;
 use super::{CHUNK_BYTES, Projector, inject_faults};
 use crate::Result;
+use crate::crash_marker::CrashMarker;
 use crate::entry_codec::pack_entry;
 use crate::error::Context;
 use crate::expiry::{self, Expiry};
@@ -158,6 +159,7 @@ impl Projector {
         }
 
         let workers = self.workers.for_changes(changes);
+        let marker = &*self.crash_marker;
         let watermark = round.watermark;
         let rendered_bytes = AtomicUsize::new(0);
         let prepare = |decoded: &DecodedEntry, index| {
@@ -167,7 +169,7 @@ impl Projector {
             }
             // After a panic, the sequential stage repeats the work and suppresses the change.
             let create = catch_unwind(AssertUnwindSafe(|| {
-                prepare_create(decoded, index, watermark)
+                prepare_create(marker, decoded, index, watermark)
             }))
             .ok()??;
             rendered_bytes.fetch_add(create.view.json.len(), Ordering::Relaxed);
@@ -206,7 +208,12 @@ impl Projector {
 }
 
 /// Prepares change `index` of `decoded`. Returns `None` unless it is a valid create that needs no CRDT document.
-fn prepare_create(decoded: &DecodedEntry, index: u16, watermark: Expiry) -> Option<PreparedCreate> {
+fn prepare_create(
+    marker: &dyn CrashMarker,
+    decoded: &DecodedEntry,
+    index: u16,
+    watermark: Expiry,
+) -> Option<PreparedCreate> {
     let change = decoded.change(index).ok()?;
     let Change::Create(create) = &change else {
         return None;
@@ -215,7 +222,7 @@ fn prepare_create(decoded: &DecodedEntry, index: u16, watermark: Expiry) -> Opti
         return None;
     }
 
-    inject_faults(&change);
+    inject_faults(marker, &change);
     let record = record_id(decoded.origin.member, create);
     let authored = decoded.authored(index, &change);
     let view = view_of_create(record, authored.id, authored.author, authored.hlc, create)?;

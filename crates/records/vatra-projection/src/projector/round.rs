@@ -1,7 +1,7 @@
 //! Intermediate state of the chunk being projected.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_protocol::erasure::ErasureLedger;
@@ -45,7 +45,7 @@ pub(super) struct Round<'b> {
     pub(super) views: Arc<Views>,
     pub(super) snapshot: Snapshot,
     pub(super) entries: Vec<Arc<DecodedEntry>>,
-    pub(super) records: HashMap<RecordId, RecordState>,
+    pub(super) records: BTreeMap<RecordId, RecordState>,
     pub(super) next: Position,
     pub(super) digest: Digest,
     /// This node's key.
@@ -89,10 +89,6 @@ impl<'b> Round<'b> {
         state: &StateRow,
         skipped: &'b BTreeSet<ChangeAddress>,
     ) -> Round<'b> {
-        let changes = batch.entries[from..]
-            .iter()
-            .map(|entry| usize::from(entry.header().change_count));
-
         // A new incarnation may restart the HLC at a lower value.
         let hlc = if batch.incarnation.is_some() {
             batch.hlc
@@ -104,14 +100,14 @@ impl<'b> Round<'b> {
             views,
             snapshot,
             entries: Vec::with_capacity(batch.entries.len() - from),
-            records: HashMap::with_capacity(changes.sum::<usize>().min(CHUNK_CHANGES)),
+            records: BTreeMap::new(),
             next,
             digest: Digest(state.digest),
             me,
             out: ProjectedChunk {
                 commit: Commit::default(),
                 next_entry: from,
-                positions: HashMap::new(),
+                positions: BTreeMap::new(),
                 events: Vec::new(),
                 list_updates: Vec::new(),
                 suppressed: Vec::new(),

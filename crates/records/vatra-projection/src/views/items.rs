@@ -2,9 +2,10 @@
 //!
 //! Clients repeatedly list the same alerts, so each rendered item is cached until its record changes.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use vatra_protocol::{Audience, KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
 use vatra_schema::enums::Assessment;
 use vatra_schema::view::{ResponseView, Summary, View, with_field};

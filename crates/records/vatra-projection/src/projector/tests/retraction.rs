@@ -595,7 +595,7 @@ fn retraction_is_not_recorded_before_charter_is_durable() {
                 0,
                 secret(UA).node_key(),
                 fixture.store.next_position(),
-                now(),
+                NOW,
             )
             .expect("projection should succeed"),
     );
