@@ -56,7 +56,7 @@ fn suppressed(lab: &Lab, index: usize) -> anyhow::Result<bool> {
     let metrics = lab.client(index).get("/metrics")?;
     Ok(metrics
         .text
-        .contains("vatra_changes_quarantined_total{reason=\"crashed\"} 1"))
+        .contains("vatra_changes_suppressed_total{reason=\"crashed\"} 1"))
 }
 
 #[test]

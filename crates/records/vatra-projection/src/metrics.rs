@@ -26,8 +26,6 @@ pub struct ByMember {
 /// The metrics of a projector. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct ProjectorMetrics {
-    /// Entries that exceeded the per-entry time budget.
-    pub slow_entries: Counter,
     /// Changes suppressed since startup, by reason.
     pub suppressed: Family<ByReason, Counter>,
     /// Suppressed changes, by member, including those from before startup.
@@ -57,19 +55,14 @@ impl ProjectorMetrics {
         }
 
         registry.register(
-            "vatra_entries_slow",
-            "Entries that were slow to apply",
-            self.slow_entries.clone(),
-        );
-        registry.register(
-            "vatra_changes_quarantined",
-            "Changes quarantined, by reason",
+            "vatra_changes_suppressed",
+            "Changes suppressed, by reason",
             self.suppressed.clone(),
         );
 
         registry.register(
-            "vatra_quarantine",
-            "Changes in quarantine, by member",
+            "vatra_suppressions",
+            "Suppressed changes in the store, by member",
             self.suppressions.clone(),
         );
         registry.register(

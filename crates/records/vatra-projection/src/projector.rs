@@ -328,7 +328,7 @@ impl Projector {
 
             skipped.insert(at);
             let (log, seq, index) = at;
-            tracing::error!(%log, seq = seq.0, index, "change caused a panic and will be quarantined; this is a bug");
+            tracing::error!(%log, seq = seq.0, index, "change caused a panic and will be suppressed; this is a bug");
         }
     }
 

@@ -22,7 +22,7 @@ const ROWS_MAX: usize = 10_000;
 const NEWEST_MAX: usize = 256;
 /// Number of poison entries from one origin after which its further entries are not applied.
 const ORIGIN_CRASHES_MAX: u32 = 3;
-/// Key prefix of suppression rows.
+/// Key prefix of suppression rows. It is part of the store format, and unrelated to a site's quarantine.
 const PREFIX: &[u8] = b"quarantine/";
 /// The change index that denotes all changes of an entry.
 pub const WHOLE_ENTRY: u16 = u16::MAX;
@@ -207,7 +207,7 @@ impl Suppressions {
         let index = first.index;
         let reason = first.reason.name();
         tracing::warn!(member = %first.member, %log, seq, index, reason, count = changes.len(),
-            "changes quarantined");
+            "changes suppressed");
     }
 
     /// Returns whether entries from `node` are no longer applied because too many of them crashed the process.
@@ -248,7 +248,7 @@ impl SuppressionState {
         let Some((log, seq, index)) = parse(key) else {
             return;
         };
-        let Ok(row) = codec::decode::<Row>(value, "a quarantined change") else {
+        let Ok(row) = codec::decode::<Row>(value, "a suppressed change") else {
             return;
         };
 

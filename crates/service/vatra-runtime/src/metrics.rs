@@ -324,7 +324,7 @@ mod tests {
         for line in [
             r#"vatra_rejects_total{reason="other_federation"} 1"#,
             r#"vatra_rejects_total{reason="full"} 0"#,
-            r#"vatra_changes_quarantined_total{reason="panicked"} 0"#,
+            r#"vatra_changes_suppressed_total{reason="panicked"} 0"#,
             r#"vatra_bundle_entries_total{outcome="refused"} 0"#,
         ] {
             assert!(text.lines().any(|found| found == line), "{line} in {text}");
