@@ -25,8 +25,10 @@ mod sinks;
 mod sources;
 mod stopped;
 
+use vatra_api_types::IssueSeverity::{Note, Warning};
 use vatra_api_types::{
-    Diagnosis, Finding, IssueSeverity, QuarantinedOrigin, Reachability, RunState,
+    Diagnosis, Finding, FindingCode as Code, IssueSeverity, QuarantinedOrigin, Reachability,
+    RunState,
 };
 use vatra_projection::incarnations::IncarnationInfo;
 use vatra_protocol::WallMs;
@@ -43,7 +45,7 @@ pub(crate) use self::published::{NodeHealth, failed_check, prevents_storing};
 pub(crate) use self::quota::QuotaFacts;
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
-pub use self::stopped::{RUNNING, SILENT, diagnose_offline};
+pub use self::stopped::diagnose_offline;
 
 /// Maximum number of findings in a diagnosis. A large outage produces more, but they are repetitive.
 const FINDINGS_MAX: usize = 200;
@@ -77,12 +79,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     if facts.lacks_site_quorum && is_writable && !facts.is_in_grace_period() {
         let message = "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";
         let remedy = "start the other nodes of the site; if one is permanently gone, revoke it with `vatra node revoke`";
-        findings.add(finding(
-            IssueSeverity::Warning,
-            "site-quorum",
-            message,
-            remedy,
-        ));
+        findings.add(finding(Warning, Code::SiteQuorum, message, remedy));
     }
 
     if let Some(problem) = &facts.search_problem {
@@ -90,12 +87,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
             "searches may miss alerts, because the search index cannot be updated: {problem}"
         );
         let remedy = "check the free space and permissions of the node directory; the index is rebuilt automatically";
-        findings.add(finding(
-            IssueSeverity::Warning,
-            "search-index",
-            message,
-            remedy,
-        ));
+        findings.add(finding(Warning, Code::SearchIndex, message, remedy));
     }
 
     for QuarantinedOrigin {
@@ -108,12 +100,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
         let remedy = format!(
             "once it can be trusted again or is revoked, run `vatra quarantine release {origin}`"
         );
-        let warning = finding(
-            IssueSeverity::Warning,
-            "origin-quarantined",
-            message,
-            remedy,
-        );
+        let warning = finding(Warning, Code::OriginQuarantined, message, remedy);
         findings.add(warning.about(origin).since(Some(*since)));
     }
 
@@ -130,8 +117,8 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
         diagnosis.findings.truncate(FINDINGS_MAX);
         let message = format!("{surplus} more findings of the lowest severity were omitted");
         diagnosis.findings.push(finding(
-            IssueSeverity::Note,
-            "more",
+            Note,
+            Code::More,
             message,
             "resolve the findings above first",
         ));
@@ -173,13 +160,13 @@ impl Findings {
 /// Creates a finding without a subject or start time.
 fn finding(
     severity: IssueSeverity,
-    code: &'static str,
+    code: Code,
     message: impl Into<String>,
     remedy: impl Into<String>,
 ) -> Finding {
     Finding {
         severity,
-        code: code.into(),
+        code,
         subject: None,
         message: message.into(),
         remedy: remedy.into(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use vatra_api_types::routes::{Diagnose, Live};
-use vatra_api_types::{Diagnosis, Finding, IssueSeverity, RunState};
+use vatra_api_types::{Diagnosis, Finding, FindingCode, IssueSeverity, RunState};
 use vatra_client::Error;
 use vatra_client::blocking::wait;
 use vatra_node::health;
@@ -128,16 +128,11 @@ fn heading(diagnosis: &Diagnosis, examiner: Examiner) -> String {
     };
 
     let node_name = print::sanitize(&format!("{} of {}", diagnosis.name, diagnosis.member));
-    let has = |code: &str| {
-        diagnosis
-            .findings
-            .iter()
-            .any(|finding| finding.code == code)
-    };
+    let has = |code| diagnosis.findings.iter().any(|it| it.code == code);
     let state = match examiner {
         Examiner::Node => "running",
-        Examiner::Directory if has(health::RUNNING) => "running",
-        Examiner::Directory if has(health::SILENT) => "not responding",
+        Examiner::Directory if has(FindingCode::NodeRunning) => "running",
+        Examiner::Directory if has(FindingCode::NodeSilent) => "not responding",
         Examiner::Directory => "not running",
     };
 
@@ -196,12 +191,12 @@ mod tests {
 
     use super::*;
 
-    fn finding(severity: IssueSeverity, code: &'static str) -> Finding {
+    fn finding(severity: IssueSeverity, code: FindingCode) -> Finding {
         let message = String::new();
         let remedy = "check NTP".to_owned();
         Finding {
             severity,
-            code: code.into(),
+            code,
             subject: None,
             message,
             remedy,
@@ -212,7 +207,7 @@ mod tests {
 
     #[test]
     fn heading_summarises_node_health() {
-        use {Examiner::*, IssueSeverity::*, RunState::*};
+        use {Examiner::*, FindingCode::*, IssueSeverity::*, RunState::*};
 
         let heading_of = |state, findings, examiner| {
             let key = "ab".repeat(32).parse().unwrap();
@@ -224,16 +219,16 @@ mod tests {
         };
 
         assert_eq!(
-            heading_of(Running, vec![finding(Note, "a")], Node),
+            heading_of(Running, vec![finding(Note, Drill)], Node),
             "HEALTHY  kyiv-1 of UA, running: no problems found"
         );
         assert_eq!(
             heading_of(
                 Stopped,
                 vec![
-                    finding(Note, "a"),
-                    finding(Critical, "b"),
-                    finding(Warning, "c")
+                    finding(Note, Drill),
+                    finding(Critical, Twin),
+                    finding(Warning, Fork)
                 ],
                 Directory
             ),
@@ -248,7 +243,7 @@ mod tests {
                 .starts_with("STOPPED  kyiv-1 of UA, not running:")
         );
         assert_eq!(
-            heading_of(Running, vec![finding(Warning, "node-running")], Directory),
+            heading_of(Running, vec![finding(Warning, NodeRunning)], Directory),
             "UNHEALTHY  kyiv-1 of UA, running: 0 critical, 1 warnings"
         );
     }
@@ -258,7 +253,7 @@ mod tests {
         let finding = Finding {
             message: format!("{} \u{1b}[2J end", "word ".repeat(50)),
             since: WallMs::parse("2026-11-27T08:00:12.345Z"),
-            ..finding(IssueSeverity::Warning, "peer-clock")
+            ..finding(IssueSeverity::Warning, FindingCode::PeerClock)
         };
         let lines = finding_lines(&finding);
         assert!(lines.len() > 3, "{lines:?}");

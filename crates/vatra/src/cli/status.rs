@@ -348,8 +348,7 @@ fn link_row(link: &LinkStatus) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use vatra_api_types::CutTarget;
-    use vatra_api_types::IssueSeverity;
+    use vatra_api_types::{CutTarget, FindingCode, IssueSeverity};
 
     use super::*;
 
@@ -384,7 +383,7 @@ mod tests {
     fn issue(message: &str, since: Option<WallMs>) -> Issue {
         Issue {
             severity: IssueSeverity::Warning,
-            code: "link-down".into(),
+            code: FindingCode::LinkDown,
             message: message.to_owned(),
             since,
         }

@@ -1,12 +1,10 @@
 //! The results of a node's health checks.
 
-use std::borrow::Cow;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::{MemberCode, NodeKey, RecordId, WallMs};
 
-use crate::Issue;
+use crate::{FindingCode, Issue};
 
 /// Results of a node's health checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,25 +56,15 @@ impl Diagnosis {
     /// Returns the critical and warning findings, in the form used by the status response.
     #[must_use]
     pub fn issues(self) -> Vec<Issue> {
-        let actionable = self
-            .findings
+        self.findings
             .into_iter()
-            .filter(|finding| finding.severity != IssueSeverity::Note);
-        actionable
-            .map(
-                |Finding {
-                     severity,
-                     code,
-                     message,
-                     since,
-                     ..
-                 }| Issue {
-                    severity,
-                    code,
-                    message,
-                    since,
-                },
-            )
+            .filter(|finding| finding.severity != IssueSeverity::Note)
+            .map(|finding| Issue {
+                severity: finding.severity,
+                code: finding.code,
+                message: finding.message,
+                since: finding.since,
+            })
             .collect()
     }
 }
@@ -125,7 +113,7 @@ pub struct Finding {
     /// Severity of the finding.
     pub severity: IssueSeverity,
     /// Machine-readable code, such as `member-unreachable`.
-    pub code: Cow<'static, str>,
+    pub code: FindingCode,
     /// The affected member (such as `LT`), log or other object. Absent if the finding concerns the node itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,

@@ -1,6 +1,5 @@
 //! The status of a node, and the result of reloading its configuration.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
@@ -9,7 +8,7 @@ use vatra_protocol::{Incarnation, MemberCode, NodeKey, Position, WallMs};
 use vatra_schema::view::Digest;
 
 use crate::{
-    CutStatus, ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, RunState,
+    CutStatus, FindingCode, ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, RunState,
     SuppressionStatus,
 };
 
@@ -255,7 +254,7 @@ pub struct Issue {
     /// Severity of the issue.
     pub severity: IssueSeverity,
     /// Machine-readable code.
-    pub code: Cow<'static, str>,
+    pub code: FindingCode,
     /// Human-readable description.
     pub message: String,
     /// Time at which the condition began, if known.

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use vatra_api_types::{Diagnosis, Finding, ServiceError, ServiceErrorKind, Status, StoreState};
+use vatra_api_types::{
+    Diagnosis, Finding, FindingCode, ServiceError, ServiceErrorKind, Status, StoreState,
+};
 use vatra_runtime::clock::wall;
 
 use super::Admin;
@@ -26,7 +28,7 @@ pub(crate) struct Report {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Readiness {
     /// The code of the finding that prevents the node from storing alerts, or `None` if it is ready.
-    pub failure: Option<String>,
+    pub failure: Option<FindingCode>,
     /// Whether the node reaches no other member.
     pub is_isolated: bool,
 }
@@ -37,7 +39,7 @@ impl Admin {
     pub fn readiness(&self) -> Readiness {
         let health = self.context.health();
         Readiness {
-            failure: health.storage_failure().map(|it| it.code.into_owned()),
+            failure: health.storage_failure().map(|it| it.code),
             is_isolated: health.is_isolated(),
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use vatra_api_types::{IssueSeverity, Problem};
 use vatra_protocol::WallMs;
 
-use super::{FindingExt, Findings, finding};
+use super::{Code, FindingExt, Findings, finding};
 
 /// Time for which a refusal is reported, in milliseconds. Alertmanager repeats a refused notification at each group
 /// interval, which is 5 minutes by default.
@@ -72,7 +72,7 @@ pub(super) fn check(refusals: &WebhookRefusals, now: WallMs, findings: &mut Find
         );
         let remedy = "compare the alarms in Alertmanager with the active alerts, and check the receiver's URL and token; \
                       this finding ends an hour after the last refusal";
-        let warning = finding(IssueSeverity::Warning, "alarms-refused", message, remedy);
+        let warning = finding(IssueSeverity::Warning, Code::AlarmsRefused, message, remedy);
         findings.add(warning.about(token).since(Some(refusal.first_at)));
     }
 }

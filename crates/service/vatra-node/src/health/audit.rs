@@ -5,7 +5,7 @@ use std::path::Path;
 use vatra_api_types::IssueSeverity::{Note, Warning};
 use vatra_runtime::audit::AuditHealth;
 
-use super::{Findings, finding};
+use super::{Code, Findings, finding};
 
 pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
     if let Some(error) = &audit.error {
@@ -13,12 +13,8 @@ pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
             "make sure that the node can write to {}/audit",
             dir.display()
         );
-        findings.add(finding(
-            Warning,
-            "audit-failed",
-            format!("the audit log cannot be written: {error}"),
-            remedy,
-        ));
+        let message = format!("the audit log cannot be written: {error}");
+        findings.add(finding(Warning, Code::AuditFailed, message, remedy));
     }
 
     if !audit.limited_actors.is_empty() {
@@ -28,7 +24,7 @@ pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
         );
         let remedy = "run `vatra audit list --text omitEvents`; remove the token or block the address if the volume is \
                       unexpected";
-        findings.add(finding(Note, "audit-limited", message, remedy));
+        findings.add(finding(Note, Code::AuditLimited, message, remedy));
     }
 
     if audit.excess_files > 0 {
@@ -38,6 +34,6 @@ pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
             "make sure that the disk of {}/audit has enough free space",
             dir.display()
         );
-        findings.add(finding(Note, "audit-large", message, remedy));
+        findings.add(finding(Note, Code::AuditLarge, message, remedy));
     }
 }

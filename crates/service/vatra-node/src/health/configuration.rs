@@ -7,7 +7,7 @@ use vatra_config::keys::{self, Purpose};
 use vatra_protocol::WallMs;
 use vatra_runtime::maintenance::LatestBackup;
 
-use super::{FindingExt, finding};
+use super::{Code, FindingExt, finding};
 
 /// Time before its expiry from which a token is reported: 14 days.
 const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3_600_000;
@@ -35,7 +35,7 @@ pub fn exposed_root_keys(config: &NodeConfig) -> Vec<Finding> {
         } else {
             Warning
         };
-        Some(finding(severity, "root-key-exposed", message, remedy).about(path.display()))
+        Some(finding(severity, Code::RootKeyExposed, message, remedy).about(path.display()))
     };
     config.root_keys.iter().filter_map(describe).collect()
 }
@@ -46,7 +46,7 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
     if config.backup_recipients.is_empty() && config.key.purpose() == Purpose::Real {
         let message = "backups are encrypted only to the node's key, so they are useless if this machine is lost";
         let remedy = "create a key with `age-keygen` on another machine, and add its public key to backup.recipients";
-        findings.push(finding(Note, "backup-recipient", message, remedy));
+        findings.push(finding(Note, Code::BackupRecipient, message, remedy));
     }
 
     if let Some(LatestBackup { node, made_at }) = LatestBackup::read(&config.dir) {
@@ -55,10 +55,10 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
             let message = format!(
                 "the latest backup, from {made_at}, contains a node key that has been replaced"
             );
-            findings.push(finding(Note, "backup-old", message, remedy));
+            findings.push(finding(Note, Code::BackupOld, message, remedy));
         } else if made_at.plus(BACKUP_AGE_MAX_MS) < now {
             let message = format!("the latest backup, from {made_at}, is more than two days old");
-            findings.push(finding(Note, "backup-old", message, remedy));
+            findings.push(finding(Note, Code::BackupOld, message, remedy));
         }
     }
 
@@ -73,7 +73,7 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
             if at <= now { "expired" } else { "expires" }
         );
         let remedy = "give its client a new token from `vatra token add`, and remove this one";
-        findings.push(finding(Note, "token-expiry", message, remedy).about(&token.name));
+        findings.push(finding(Note, Code::TokenExpiry, message, remedy).about(&token.name));
     }
 
     findings

@@ -9,7 +9,7 @@ use vatra_protocol::MemberCode;
 use vatra_replica::Trust;
 use vatra_runtime::threads::names::name_of;
 
-use super::{FindingExt, Findings, finding};
+use super::{Code, FindingExt, Findings, finding};
 
 /// The state of deletions at a running node.
 #[derive(Clone, Debug, Default)]
@@ -72,7 +72,7 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
             "ask {member} whether they had ended; if not, {member} restores them with `vatra node revoke`; if so, for \
              example while this node was away, run `vatra erase confirm`"
         );
-        findings.add(finding(Critical, "deletion-suspended", message, remedy).about(signer));
+        findings.add(finding(Critical, Code::DeletionSuspended, message, remedy).about(signer));
     }
 
     for MissingEntries { member, entries } in &facts.open.missing {
@@ -93,7 +93,7 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
         let remedy = format!(
             "connect a node that still has them, or import an older bundle; if no copy survives, {last_resort}"
         );
-        findings.add(finding(Warning, "deleted-entries-missing", message, remedy).about(member));
+        findings.add(finding(Warning, Code::DeletedEntriesMissing, message, remedy).about(member));
     }
 
     if !facts.invalid.is_empty() {
@@ -108,6 +108,6 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
             counts.join(", ")
         );
         let remedy = "search the node's log for `rejected statement` and tell the signer's member; its key may be stolen";
-        findings.add(finding(Warning, "statements-rejected", message, remedy));
+        findings.add(finding(Warning, Code::StatementsRejected, message, remedy));
     }
 }

@@ -1,9 +1,9 @@
 //! Diagnostic rule for the fixed limits that a federation can approach as it ages.
 
-use vatra_api_types::IssueSeverity;
+use vatra_api_types::IssueSeverity::Warning;
 use vatra_core::CURSOR_LOGS_MAX;
 use vatra_projection::lineage::Lineage;
-use vatra_projection::views::Views;
+use vatra_projection::origins::Origins;
 use vatra_protocol::charter::{
     CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, GROUPS_MAX, OWN_REVOCATIONS_MAX,
 };
@@ -12,7 +12,7 @@ use vatra_protocol::limits::MEMBERS_MAX;
 use vatra_replica::ReplicaStatus;
 
 use super::quota::is_near;
-use super::{FindingExt, Findings, finding};
+use super::{Code, FindingExt, Findings, finding};
 
 /// The usage of one limit.
 #[derive(Clone, Debug)]
@@ -28,20 +28,17 @@ impl LimitUsage {
     pub(crate) fn collect(
         replica: &ReplicaStatus,
         charter: &Charter,
-        views: &Views,
+        origins: &Origins,
+        lineage: Option<Lineage>,
     ) -> Vec<LimitUsage> {
         let heights = replica
             .logs
             .iter()
             .map(|log| (log.log, log.head.height))
             .collect();
-        let lineage = views
-            .reader
-            .snapshot()
-            .map(|snapshot| Lineage::load(views, &snapshot, None));
         let cursor_logs = lineage.map_or(0, |lineage| lineage.required_items(&heights));
         let epoch = charter.current();
-        let ledger = views.origins.erasure_ledger();
+        let ledger = origins.erasure_ledger();
         let (erased, erased_max) = ledger.erased_usage(replica.member, replica.node);
 
         let dropped = ledger.for_member(replica.member);
@@ -132,7 +129,7 @@ pub(super) fn check(limits: &[LimitUsage], findings: &mut Findings) {
         .filter(|usage| is_near(usage.used as u64, usage.limit as u64))
     {
         let message = format!("there are {used} {what}, and the limit is {limit}");
-        findings.add(finding(IssueSeverity::Warning, "limit-near", message, *remedy).about(what));
+        findings.add(finding(Warning, Code::LimitNear, message, *remedy).about(what));
     }
 }
 

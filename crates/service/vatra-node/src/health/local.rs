@@ -7,7 +7,9 @@ use vatra_protocol::WallMs;
 use vatra_protocol::charter::AdmitError;
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 
-use super::{Facts, FindingExt, Findings, IncarnationInfo, STARTUP_GRACE_MS, SharedKey, finding};
+use super::{
+    Code, Facts, FindingExt, Findings, IncarnationInfo, STARTUP_GRACE_MS, SharedKey, finding,
+};
 
 /// Free space below which the disk counts as nearly full.
 const FREE_BYTES_LOW: u64 = 1 << 30;
@@ -42,9 +44,9 @@ fn check_admission(facts: &Facts, findings: &mut Findings) {
     };
 
     let code = if matches!(error.reason, AdmitError::Revoked(_)) {
-        "key-revoked"
+        Code::KeyRevoked
     } else {
-        "not-admitted"
+        Code::NotAdmitted
     };
 
     let message = format!(
@@ -67,25 +69,21 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
                  possible, start the node: peers will resend all entries, but entries that only this node had are \
                  lost"
         );
-        findings.add(finding(Critical, "store-lost", message, remedy));
+        findings.add(finding(Critical, Code::StoreLost, message, remedy));
     } else if !store.exists {
         let message = format!(
             "there is no store at {} because the node has never been started",
             facts.paths.store.display()
         );
-        findings.add(finding(
-            Note,
-            "store-new",
-            message,
-            format!("start the node with `vatra node run --dir {dir}`"),
-        ));
+        let remedy = format!("start the node with `vatra node run --dir {dir}`");
+        findings.add(finding(Note, Code::StoreNew, message, remedy));
     }
 
     if let Some(reason) = store.read_only_reason {
         let message =
             format!("the store is read-only: {reason}; reads, streams and relaying still work");
         findings.add(
-            finding(Critical, "store-read-only", message, reason.remedy())
+            finding(Critical, Code::StoreReadOnly, message, reason.remedy())
                 .since(store.read_only_since),
         );
     }
@@ -99,7 +97,7 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
             "check the disk; corrupt entries are fetched again automatically from linked peers. If this finding \
                  persists, stop the node and run `vatra fsck --dir {dir}` to see what cannot be repaired"
         );
-        findings.add(finding(Warning, "store-damaged", message, remedy));
+        findings.add(finding(Warning, Code::StoreDamaged, message, remedy));
     }
 
     if let Some(free) = store.free_bytes
@@ -113,7 +111,7 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
         };
         let message = format!("the store's disk has only {} free", mib(free));
         let remedy = "free up disk space; the node cannot publish while the disk is full";
-        findings.add(finding(severity, "disk-low", message, remedy));
+        findings.add(finding(severity, Code::DiskLow, message, remedy));
     }
 
     for (path, bytes) in &store.old_copies {
@@ -128,7 +126,7 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
         );
         let remedy = "delete it once you have confirmed that the alerts that only this node had are back; erasures are not \
              applied to it";
-        findings.add(finding(Note, "old-copy", message, remedy).about(path.display()));
+        findings.add(finding(Note, Code::OldCopy, message, remedy).about(path.display()));
     }
 }
 
@@ -136,12 +134,8 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
     if facts.store.has_erased_pages {
         let remedy = "wait a minute for compaction; if this finding persists, the disk has no space for a copy of the \
                  store";
-        findings.add(finding(
-            Note,
-            "erased-bytes",
-            "free pages in the store may still contain erased data",
-            remedy,
-        ));
+        let message = "free pages in the store may still contain erased data";
+        findings.add(finding(Note, Code::ErasedBytes, message, remedy));
     }
 
     let unreachable_members = Vec::from_iter(
@@ -165,15 +159,9 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
             "no action needed; if the member is permanently gone, run `vatra charter retention DRAFT TIME \
                  --waive {member}`"
         );
-        findings.add(
-            finding(
-                Note,
-                "pruning-waits",
-                format!("entries are not pruned until {member} is known to have received them"),
-                remedy,
-            )
-            .about(member),
-        );
+        let message =
+            format!("entries are not pruned until {member} is known to have received them");
+        findings.add(finding(Note, Code::PruningWaits, message, remedy).about(member));
     }
 }
 
@@ -182,7 +170,7 @@ fn check_incarnations(facts: &Facts, findings: &mut Findings) {
         let message = format!("the next start will open a new incarnation: {reason}");
         let remedy =
             "no action needed; entries of the previous incarnation will be fetched from peers";
-        findings.add(finding(Note, "next-incarnation", message, remedy));
+        findings.add(finding(Note, Code::NextIncarnation, message, remedy));
     }
 
     let Some(incarnation) = facts.incarnations.last() else {
@@ -197,7 +185,8 @@ fn check_incarnations(facts: &Facts, findings: &mut Findings) {
         );
         let remedy = "no action needed if the store was repaired or restored, the node was moved, or its key was \
              rotated; otherwise check for a second node that uses this key";
-        findings.add(finding(Note, "incarnation", message, remedy).since(Some(incarnation.opened)));
+        let note = finding(Note, Code::Incarnation, message, remedy);
+        findings.add(note.since(Some(incarnation.opened)));
     }
 
     check_duplicate_writer(facts, incarnation, findings);
@@ -210,7 +199,7 @@ fn check_incarnations(facts: &Facts, findings: &mut Findings) {
     if recent >= RECENT_INCARNATIONS_MAX {
         let message = format!("{recent} incarnations were opened in the last 24 hours");
         let remedy = "make sure that nothing is restoring old copies of the store, and that no other node uses this key";
-        findings.add(finding(Warning, "incarnations-many", message, remedy));
+        findings.add(finding(Warning, Code::IncarnationsMany, message, remedy));
     }
 }
 
@@ -259,7 +248,7 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
     );
     let remedy = "find and stop any copy of this host (use `vatra node init` to create a second node with its own key); if \
          there is no copy, the key may be stolen: revoke it with `vatra charter revoke`";
-    findings.add(finding(Critical, "twin", message, remedy).since(Some(since)));
+    findings.add(finding(Critical, Code::Twin, message, remedy).since(Some(since)));
 }
 
 /// Reports keys that two processes use at once, so that each displaces the other's links.
@@ -285,7 +274,7 @@ fn check_shared_keys(facts: &Facts, findings: &mut Findings) {
             "{prefix}stop the process that is a copy (use `vatra node init` to create a second node with its \
                  own key); if no copy was made, the key is stolen: revoke it with `vatra charter revoke`"
         );
-        let finding = finding(Warning, "twin", message, remedy).since(Some(*since));
+        let finding = finding(Warning, Code::Twin, message, remedy).since(Some(*since));
         findings.add(match node {
             Some(node) => finding.about(node),
             None => finding,
@@ -303,7 +292,7 @@ fn check_clock(facts: &Facts, findings: &mut Findings) {
                  been set back"
         );
         let remedy = "no action needed if this node's clock is correct; the timestamps restart at its next change";
-        findings.add(finding(Note, "stamp-ahead", message, remedy));
+        findings.add(finding(Note, Code::StampAhead, message, remedy));
     }
 }
 
@@ -315,7 +304,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
             traffic.panics
         );
         let remedy = "report this as a bug and attach the log; restart the node if anything has stopped working";
-        findings.add(finding(Critical, "faults", message, remedy));
+        findings.add(finding(Critical, Code::Faults, message, remedy));
     }
 
     super::audit::check(&traffic.audit, &facts.paths.dir, findings);
@@ -325,14 +314,14 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
             traffic.commits_failed
         );
         let remedy = "check the disk, and search the node's log for `failed to commit batch`";
-        findings.add(finding(Note, "commits-failed", message, remedy));
+        findings.add(finding(Note, Code::CommitsFailed, message, remedy));
     }
 
     if traffic.queued >= QUEUE_LENGTH_HIGH {
         let message = format!("{} items are queued for writing", traffic.queued);
         let remedy = "check the load on the host and `vatra_commit_seconds` in /metrics; urgent alerts are still \
                  processed first";
-        findings.add(finding(Warning, "queue-long", message, remedy));
+        findings.add(finding(Warning, Code::QueueLong, message, remedy));
     }
 
     if traffic.shed > 0 {
@@ -341,12 +330,8 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
                  them instead",
             traffic.shed
         );
-        findings.add(finding(
-            Note,
-            "pushes-shed",
-            message,
-            "no action needed; if the count keeps rising, a link is too slow for the load",
-        ));
+        let remedy = "no action needed; if the count keeps rising, a link is too slow for the load";
+        findings.add(finding(Note, Code::PushesShed, message, remedy));
     }
 
     if traffic.throttled > 0 {
@@ -356,7 +341,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
         );
         let remedy = "run `vatra status` to see which member has a backlog; ask that member to reduce its rate, or raise \
              limits.origin_entries_per_second";
-        findings.add(finding(Note, "pushes-throttled", message, remedy));
+        findings.add(finding(Note, Code::PushesThrottled, message, remedy));
     }
 
     if traffic.newer > 0 {
@@ -364,12 +349,8 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
             "{} changes were written by a newer software version; they are stored and forwarded",
             traffic.newer
         );
-        findings.add(finding(
-            Note,
-            "newer-changes",
-            message,
-            "upgrade this node to see them in full",
-        ));
+        let remedy = "upgrade this node to see them in full";
+        findings.add(finding(Note, Code::NewerChanges, message, remedy));
     }
 
     let rejected: Vec<String> = traffic
@@ -384,7 +365,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
             rejected.join(", ")
         );
         let remedy = "search the node's log for `rejected` to see the peer and the reason";
-        findings.add(finding(Note, "refusals", message, remedy));
+        findings.add(finding(Note, Code::Refusals, message, remedy));
     }
 }
 
@@ -402,12 +383,8 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
             None => (Critical, "the console and remote clients cannot connect"),
         };
         let message = format!("the API's TLS certificate cannot be used ({impact}): {error}");
-        findings.add(finding(
-            severity,
-            "api-certificate",
-            message,
-            "fix the certificate file; the node reloads it automatically",
-        ));
+        let remedy = "fix the certificate file; the node reloads it automatically";
+        findings.add(finding(severity, Code::ApiCertificate, message, remedy));
     }
 
     let Some((begins, expires)) = certificate.validity else {
@@ -440,7 +417,7 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
     let remedy = "renew the certificate and replace the file; the node reloads it automatically";
     findings.add(finding(
         severity,
-        "api-certificate-expires",
+        Code::ApiCertificateExpires,
         message,
         remedy,
     ));
@@ -452,7 +429,7 @@ fn check_configuration(facts: &Facts, findings: &mut Findings) {
             "fix node.toml, then verify it with `vatra node check --dir {}`",
             facts.paths.dir.display()
         );
-        findings.add(finding(Warning, "configuration", warning.clone(), remedy));
+        findings.add(finding(Warning, Code::Configuration, warning, remedy));
     }
 
     check_unapplied_changes(facts, findings);
@@ -460,29 +437,21 @@ fn check_configuration(facts: &Facts, findings: &mut Findings) {
         let message = "no peers are configured, so the node does not connect to any other node";
         let remedy =
             "set mesh.peers = \"charter\" in node.toml, or add peers with `vatra peer add`";
-        findings.add(finding(Note, "no-peers", message, remedy));
+        findings.add(finding(Note, Code::NoPeers, message, remedy));
     }
 
     let (current, configured) = facts.charter_epochs;
     if configured < current {
         let message =
             format!("charter.vatra is at epoch {configured}, but the current epoch is {current}");
-        findings.add(finding(
-            Note,
-            "charter-file-old",
-            message,
-            "no action needed; the store contains the newer charter",
-        ));
+        let remedy = "no action needed; the store contains the newer charter";
+        findings.add(finding(Note, Code::CharterFileOld, message, remedy));
     }
 
     if facts.paths.is_lab {
         let message = "the node's key was generated for a lab";
-        findings.add(finding(
-            Note,
-            "lab-key",
-            message,
-            "never use this key in production; create a new node with `vatra node init`",
-        ));
+        let remedy = "never use this key in production; create a new node with `vatra node init`";
+        findings.add(finding(Note, Code::LabKey, message, remedy));
     }
 }
 
@@ -497,7 +466,7 @@ fn check_unapplied_changes(facts: &Facts, findings: &mut Findings) {
             );
             return findings.add(finding(
                 Note,
-                "configuration",
+                Code::Configuration,
                 message,
                 "fix the configuration, or the node will fail to restart",
             ));
@@ -523,7 +492,7 @@ fn check_unapplied_changes(facts: &Facts, findings: &mut Findings) {
     ] {
         if !keys.is_empty() {
             let message = format!("configuration changes have not been applied yet: {keys}");
-            findings.add(finding(Note, "configuration", message, remedy));
+            findings.add(finding(Note, Code::Configuration, message, remedy));
         }
     }
 }

@@ -5,7 +5,7 @@ use vatra_api_types::{LinkStatus, LinkTransport, Reachability};
 use vatra_config::NodeConfig;
 use vatra_protocol::WallMs;
 
-use super::{Facts, FindingExt, Findings, finding};
+use super::{Code, Facts, FindingExt, Findings, finding};
 
 /// Time without any other member from which isolation is critical, in milliseconds. It outlasts a failover and the
 /// restart of a node's only peer.
@@ -69,7 +69,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
         let message = format!("the link to {name} uses the TCP fallback instead of QUIC{cause}");
         let remedy = "allow UDP to the mesh port in both directions if possible; the link returns to QUIC automatically";
         findings.add(
-            finding(Note, "link-fallback", message, remedy)
+            finding(Note, Code::LinkFallback, message, remedy)
                 .about(name)
                 .since(link.since),
         );
@@ -80,7 +80,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
             format!("{error}; peers that cannot use QUIC may be unable to reach this node");
         let remedy = "renew the certificate, or free the port and restart the node; to use only QUIC, set \
              `mesh.fallback = false`";
-        findings.add(finding(Warning, "mesh-listener", message, remedy));
+        findings.add(finding(Warning, Code::MeshListener, message, remedy));
     }
 }
 
@@ -130,5 +130,5 @@ fn check_isolation(facts: &Facts, findings: &mut Findings) {
 
     let message =
         "this node cannot reach any other member; its alerts stay local, and it receives none";
-    findings.add(finding(severity, "isolated", message, remedy).since(Some(since)));
+    findings.add(finding(severity, Code::Isolated, message, remedy).since(Some(since)));
 }

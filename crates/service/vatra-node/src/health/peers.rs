@@ -14,7 +14,7 @@ use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_protocol::{LogId, MemberCode};
 use vatra_runtime::maintenance::revoked::RevokedEntries;
 
-use super::{Facts, FindingExt, Findings, IncarnationInfo, finding};
+use super::{Code, Facts, FindingExt, Findings, IncarnationInfo, finding};
 
 /// Replication lag at which a warning is raised, in seconds.
 const LAG_WARNING_SECONDS: u64 = 60;
@@ -39,7 +39,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
             "wait for the drill to end, or run `vatra link heal --dir {}`",
             facts.paths.dir.display()
         );
-        findings.add(finding(Note, "drill", message, remedy).since(Some(cut.since)));
+        findings.add(finding(Note, Code::Drill, message, remedy).since(Some(cut.since)));
     }
 }
 
@@ -64,7 +64,7 @@ fn check_charters(facts: &Facts, findings: &mut Findings) {
              discarded one, replace their charter.vatra with the new charter, and start them again",
         facts.paths.dir.display()
     );
-    findings.add(finding(Critical, "charter-split", message, remedy));
+    findings.add(finding(Critical, Code::CharterSplit, message, remedy));
 }
 
 /// Reports entries of a revoked key that arrived before the revocation did. They have been retracted, but people may
@@ -104,7 +104,7 @@ fn check_revoked_entries(facts: &Facts, findings: &mut Findings) {
         let records = revoked.records.clone();
         findings.add(Finding {
             records,
-            ..finding(Note, "revoked-entries", message, remedy).about(revoked.log)
+            ..finding(Note, Code::RevokedEntries, message, remedy).about(revoked.log)
         });
     }
 }
@@ -159,7 +159,7 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
                 behind.entries, member.member, behind.seconds
             );
             let remedy = "check the links with `vatra status`; the node keeps requesting missing entries until they arrive";
-            findings.add(finding(Warning, "behind", message, remedy).about(member.member));
+            findings.add(finding(Warning, Code::Behind, message, remedy).about(member.member));
         }
     }
 }
@@ -200,7 +200,7 @@ fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
     };
 
     findings.add(
-        finding(Warning, "member-unreachable", message, remedy)
+        finding(Warning, Code::MemberUnreachable, message, remedy)
             .about(code)
             .since(member.since),
     );
@@ -224,15 +224,8 @@ fn check_node(
     let name = format!("{}/{}", member.member, node.name);
     if node.writable == Some(false) {
         let message = format!("{name} reports that its store is read-only");
-        findings.add(
-            finding(
-                Note,
-                "peer-read-only",
-                message,
-                format!("notify {} if it is not already aware", member.member),
-            )
-            .about(&name),
-        );
+        let remedy = format!("notify {} if it is not already aware", member.member);
+        findings.add(finding(Note, Code::PeerReadOnly, message, remedy).about(&name));
     }
 
     let is_peer = facts.peers.contains(&node.node);
@@ -269,7 +262,7 @@ fn check_node(
         let remedy = "check that the node is running and that its mesh port is open for UDP and TCP; this node reconnects \
              automatically";
         findings.add(
-            finding(severity, "link-down", message, remedy)
+            finding(severity, Code::LinkDown, message, remedy)
                 .about(&name)
                 .since(node.since),
         );
@@ -333,7 +326,7 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
             .filter(is_caused_by_fork)
             .map(|incarnation| incarnation.opened);
         findings.add(
-            finding(severity, "fork", format!("{message}{suffix}"), remedy)
+            finding(severity, Code::Fork, format!("{message}{suffix}"), remedy)
                 .about(fork.log)
                 .since(since),
         );
@@ -365,14 +358,14 @@ fn check_suppressions(facts: &Facts, findings: &mut Findings) {
             .collect();
         let members: Vec<String> = members.into_iter().collect();
         let message = format!(
-            "{} changes or entries from {} are quarantined because this version crashes on them; they are \
+            "{} changes or entries from {} are suppressed because this version crashes on them; they are \
                  stored and forwarded, but not visible on this node",
             faults.count(),
             members.join(", ")
         );
         let remedy =
             "report this as a bug and attach the log; they are retried after the next upgrade";
-        findings.add(finding(Critical, "held-back", message, remedy).since(Some(last)));
+        findings.add(finding(Critical, Code::HeldBack, message, remedy).since(Some(last)));
     }
 
     let mut by_member: BTreeMap<MemberCode, Vec<&SuppressionStatus>> = BTreeMap::new();
@@ -400,7 +393,7 @@ fn check_suppressions(facts: &Facts, findings: &mut Findings) {
         };
 
         let message = format!(
-            "{} recent changes from {member} are quarantined and have no effect on any node: {}",
+            "{} recent changes from {member} are invalid and have no effect on any node: {}",
             changes.len(),
             reasons.join(", ")
         );
@@ -408,7 +401,7 @@ fn check_suppressions(facts: &Facts, findings: &mut Findings) {
             "ask {member} which software or user made them; other changes are not affected"
         );
         findings.add(
-            finding(severity, "quarantined", message, remedy)
+            finding(severity, Code::InvalidChanges, message, remedy)
                 .about(member)
                 .since(last),
         );
@@ -452,12 +445,8 @@ fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
             "this node's clock is at least {seconds} s {direction} the clocks of all its peers, so the records \
                  that it publishes have wrong times"
         );
-        findings.add(finding(
-            Warning,
-            "clock",
-            message,
-            "correct the clock and enable NTP; entries are still accepted",
-        ));
+        let remedy = "correct the clock and enable NTP; entries are still accepted";
+        findings.add(finding(Warning, Code::Clock, message, remedy));
         return;
     }
 
@@ -468,7 +457,7 @@ fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
             ahead.unsigned_abs() / 1000
         );
         let remedy = "check NTP on both nodes; entries are still accepted";
-        findings.add(finding(Warning, "peer-clock", message, remedy).about(name));
+        findings.add(finding(Warning, Code::PeerClock, message, remedy).about(name));
     }
 }
 
@@ -484,7 +473,7 @@ fn check_certificates(facts: &Facts, findings: &mut Findings) {
                 "the certificate of {name} only becomes valid in {ahead} s according to this node's clock"
             );
             let remedy = "check this node's clock; the certificate is still accepted";
-            findings.add(finding(Warning, "certificate-early", message, remedy).about(&name));
+            findings.add(finding(Warning, Code::CertificateEarly, message, remedy).about(&name));
         }
 
         let newer = facts
@@ -518,7 +507,7 @@ fn check_certificates(facts: &Facts, findings: &mut Findings) {
         };
 
         let severity = if has_new_key { Warning } else { Note };
-        findings.add(finding(severity, "certificate-superseded", message, remedy).about(name));
+        findings.add(finding(severity, Code::CertificateSuperseded, message, remedy).about(name));
     }
 }
 

@@ -6,16 +6,17 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use vatra_api_types::{Finding, IssueSeverity};
+use vatra_api_types::Finding;
+use vatra_api_types::IssueSeverity::{Critical, Note};
 use vatra_protocol::WallMs;
 use vatra_runtime::metrics::disk_wait::DiskWait;
 
-use super::finding;
+use super::{Code, finding};
 
 /// The findings that take the place of a health check that could not run.
-const CHECK_FAILURES: [&str; 2] = ["store-stalled", "health-unknown"];
+const CHECK_FAILURES: [Code; 2] = [Code::StoreStalled, Code::HealthUnknown];
 /// The other findings that prevent a node from storing new alerts.
-const STORAGE_FAILURES: [&str; 3] = ["store-read-only", "key-revoked", "not-admitted"];
+const STORAGE_FAILURES: [Code; 3] = [Code::StoreReadOnly, Code::KeyRevoked, Code::NotAdmitted];
 
 /// The findings of a running node, each with the time since which it has applied.
 #[derive(Debug, Default)]
@@ -55,9 +56,7 @@ impl NodeHealth {
     /// Returns the reason why the latest health check could not run, if it could not.
     pub(crate) fn check_failure(&self) -> Option<Finding> {
         let findings = self.0.read();
-        let failure = findings
-            .iter()
-            .find(|it| CHECK_FAILURES.contains(&&*it.code));
+        let failure = findings.iter().find(|it| CHECK_FAILURES.contains(&it.code));
         failure.cloned()
     }
 
@@ -71,13 +70,13 @@ impl NodeHealth {
         self.0
             .read()
             .iter()
-            .any(|finding| finding.code == "isolated")
+            .any(|finding| finding.code == Code::Isolated)
     }
 }
 
 /// Returns whether a node that has `finding` cannot store new alerts.
 pub(crate) fn prevents_storing(finding: &Finding) -> bool {
-    CHECK_FAILURES.contains(&&*finding.code) || STORAGE_FAILURES.contains(&&*finding.code)
+    CHECK_FAILURES.contains(&finding.code) || STORAGE_FAILURES.contains(&finding.code)
 }
 
 /// Returns the finding for a health check that has failed with `error`.
@@ -87,30 +86,23 @@ pub(crate) fn failed_check(disk: &DiskWait, error: &str) -> Finding {
             "a disk write has been stalled for {} s, so the node stores no alerts; any other findings are from before that",
             stalled.as_secs()
         );
-        return finding(
-            IssueSeverity::Critical,
-            "store-stalled",
-            message,
-            DiskWait::REMEDY,
-        );
+        return finding(Critical, Code::StoreStalled, message, DiskWait::REMEDY);
     }
 
     let message = format!(
         "the node cannot check its health, and may be storing no alerts: {error}; any other findings are from before that"
     );
     let remedy = "check the disk and the load of the host; if this finding persists, restart the node and report a bug";
-    finding(IssueSeverity::Critical, "health-unknown", message, remedy)
+    finding(Critical, Code::HealthUnknown, message, remedy)
 }
 
 fn is_same(one: &Finding, other: &Finding) -> bool {
     one.code == other.code && one.subject == other.subject
 }
 
-fn issues(findings: &[Finding]) -> impl Iterator<Item = (&str, Option<&str>)> {
-    let issues = findings
-        .iter()
-        .filter(|it| it.severity != IssueSeverity::Note);
-    issues.map(|it| (&*it.code, it.subject.as_deref()))
+fn issues(findings: &[Finding]) -> impl Iterator<Item = (&Code, Option<&str>)> {
+    let issues = findings.iter().filter(|it| it.severity != Note);
+    issues.map(|it| (&it.code, it.subject.as_deref()))
 }
 
 #[cfg(test)]
@@ -118,22 +110,22 @@ mod tests {
     use super::*;
     use crate::health::FindingExt;
 
-    fn critical(code: &'static str) -> Finding {
-        finding(IssueSeverity::Critical, code, "", "")
+    fn critical(code: Code) -> Finding {
+        finding(Critical, code, "", "")
     }
 
     #[test]
     fn only_failures_to_store_affect_readiness() {
         let health = NodeHealth::default();
         for (code, is_ready) in [
-            ("isolated", true),
-            ("disk-low", true),
-            ("pager-stopped", true),
-            ("store-read-only", false),
-            ("store-stalled", false),
-            ("health-unknown", false),
+            (Code::Isolated, true),
+            (Code::DiskLow, true),
+            (Code::PagerStopped, true),
+            (Code::StoreReadOnly, false),
+            (Code::StoreStalled, false),
+            (Code::HealthUnknown, false),
         ] {
-            assert!(health.publish(vec![critical(code)], WallMs(1)));
+            assert!(health.publish(vec![critical(code.clone())], WallMs(1)));
             assert_eq!(health.is_ready(), is_ready, "{code}");
         }
     }
@@ -142,7 +134,7 @@ mod tests {
     fn finding_keeps_its_start_and_never_starts_in_the_future() {
         let health = NodeHealth::default();
         let since_at = |now, stated: Option<u64>| {
-            let finding = critical("store-stalled").since(stated.map(WallMs));
+            let finding = critical(Code::StoreStalled).since(stated.map(WallMs));
             health.publish(vec![finding], WallMs(now));
             health.findings()[0].since
         };

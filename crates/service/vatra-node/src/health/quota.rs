@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use vatra_api_types::IssueSeverity;
+use vatra_api_types::IssueSeverity::{Critical, Warning};
 use vatra_protocol::MemberCode;
 use vatra_protocol::charter::{Quota, format_bytes};
 use vatra_replica::OriginUsage;
 
-use super::{FindingExt, Findings, finding};
+use super::{Code, FindingExt, Findings, finding};
 
 /// The quota and its usage. Empty for a stopped node.
 #[derive(Clone, Debug, Default)]
@@ -73,27 +73,19 @@ fn report(
     let remedy = "raise the quota with `vatra charter quota`, or set a retention period with `vatra charter retention`; \
          if a stolen key wrote the entries, void them with `vatra node revoke --keep LOG:SEQ`";
     let found = if used < limit {
-        finding(
-            IssueSeverity::Warning,
-            "quota-low",
-            format!("{usage} ({} %)", used * 100 / limit),
-            remedy,
-        )
+        let message = format!("{usage} ({} %)", used * 100 / limit);
+        finding(Warning, Code::QuotaLow, message, remedy)
     } else if is_blocked {
         let message = format!(
             "{usage}, so this node rejects its entries; flash entries use a bounded reserve"
         );
-        finding(IssueSeverity::Critical, "quota-reached", message, remedy)
+        finding(Critical, Code::QuotaReached, message, remedy)
     } else {
-        let severity = if is_own {
-            IssueSeverity::Critical
-        } else {
-            IssueSeverity::Warning
-        };
+        let severity = if is_own { Critical } else { Warning };
         let message = format!(
             "{usage}, so it can publish only flash alerts, responses and cancellations, until their reserve is used too"
         );
-        finding(severity, "quota-reached", message, remedy)
+        finding(severity, Code::QuotaReached, message, remedy)
     };
     findings.add(found.about(subject));
 }

@@ -4,7 +4,7 @@ use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::Note;
 use vatra_protocol::limits::SECTION_WARNING_PERCENT;
 
-use super::{Facts, Findings, finding};
+use super::{Code, Facts, Findings, finding};
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     let Some(first) = facts.records_near_limit.first() else {
@@ -21,6 +21,6 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     let records = facts.records_near_limit.clone();
     findings.add(Finding {
         records,
-        ..finding(Note, "record-near-limit", message, remedy)
+        ..finding(Note, Code::RecordNearLimit, message, remedy)
     });
 }

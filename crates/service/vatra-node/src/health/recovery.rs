@@ -4,7 +4,7 @@ use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::{Note, Warning};
 use vatra_runtime::maintenance::damaged::{DamagedStore, REPORT_FILE};
 
-use super::{Facts, FindingExt, Findings, finding};
+use super::{Code, Facts, FindingExt, Findings, finding};
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     if facts.store.is_recovering {
@@ -16,13 +16,13 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
         let message = "the store is new or was replaced, and has not caught up with a peer; feeds return 503, \
                        and other reads may be outdated or show erased records";
         let remedy = "connect the node to any other node; to serve the feeds as they are, run `vatra node end-recovery`";
-        findings.add(finding(severity, "recovering", message, remedy));
+        findings.add(finding(severity, Code::Recovering, message, remedy));
     }
 
     if facts.store.needs_rebuild {
         let message = "the store is damaged or has another version's schema, and has not been rebuilt; records may be shown wrongly";
         let remedy = "make room for a second copy of the store, and the node rebuilds it; otherwise stop it and run `vatra node rebuild`";
-        findings.add(finding(Warning, "rebuild-needed", message, remedy));
+        findings.add(finding(Warning, Code::RebuildNeeded, message, remedy));
     }
     for store in &facts.store.damaged {
         findings.add(describe_loss(store));
@@ -41,7 +41,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
             let remedy = "compare `vatra digest` with a third node; stop the node that differs from the others, \
                           and run `vatra node rebuild` there";
             findings.add(
-                finding(Warning, "diverged", message, remedy)
+                finding(Warning, Code::Diverged, message, remedy)
                     .about(name)
                     .since(node.diverged_since),
             );
@@ -69,7 +69,7 @@ fn describe_loss(store: &DamagedStore) -> Finding {
          publish again what had not been sent, then delete that directory, which otherwise expires with the grace period"
     );
     let severity = if store.loss.is_empty() { Note } else { Warning };
-    finding(severity, "entries-unrecovered", message, remedy)
+    finding(severity, Code::EntriesUnrecovered, message, remedy)
         .about(path)
         .since(Some(store.since))
 }

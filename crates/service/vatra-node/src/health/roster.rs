@@ -6,7 +6,7 @@ use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::Note;
 use vatra_protocol::{RecordId, WallMs};
 
-use super::{Facts, Findings, finding};
+use super::{Code, Facts, Findings, finding};
 
 /// Time after which a contact should be verified again, in milliseconds (six months).
 const VERIFICATION_INTERVAL_MS: u64 = 182 * 24 * 3_600_000;
@@ -41,7 +41,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     let all = || facts.contacts.iter();
     let renew = "renew them with `vatra contact update ID --valid-until TIME`, or remove them with `vatra contact remove`";
     report(
-        "contact-ended",
+        Code::ContactEnded,
         "have expired",
         renew,
         all().filter(has_expired).collect(),
@@ -51,7 +51,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     let replace = "add the new key with `vatra contact update ID --key`; other members may reject the expired key or be \
              unable to use it";
     report(
-        "contact-key-ended",
+        Code::ContactKeyEnded,
         "have an expired key",
         replace,
         all().filter(has_expired_key).collect(),
@@ -61,7 +61,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     let gaps = all().filter(|it| !has_expired(it) && it.has_gap);
     let add = "add shifts in the console's roster";
     report(
-        "contact-shift-gap",
+        Code::ContactShiftGap,
         "have shifts that leave a gap in the next three days",
         add,
         gaps.collect(),
@@ -70,7 +70,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
 
     let call = "call them, then run `vatra contact update ID --verified`";
     report(
-        "contact-unchecked",
+        Code::ContactUnchecked,
         "have not been verified for six months",
         call,
         all().filter(is_unverified).collect(),
@@ -79,7 +79,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
 }
 
 fn report(
-    code: &'static str,
+    code: Code,
     message: &str,
     remedy: &str,
     contacts: Vec<&RosterContact>,

@@ -1,11 +1,11 @@
 //! Diagnostic rules for a node's sealing keys.
 
-use vatra_api_types::IssueSeverity;
+use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_config::NodeConfig;
 use vatra_protocol::MemberCode;
 use vatra_protocol::charter::Charter;
 
-use super::{FindingExt, Findings, finding};
+use super::{Code, FindingExt, Findings, finding};
 
 /// Sealing state of a running node.
 #[derive(Clone, Debug, Default)]
@@ -40,24 +40,16 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
                  visible here",
             hex::encode(&key[..8])
         );
-        findings.add(finding(
-            IssueSeverity::Critical,
-            "sealing-key",
-            message,
-            "copy the key file to this host and install it with `vatra node key add`; if the node is meant only to \
-             relay, convert it with `vatra node rotate-key --relay-only`",
-        ));
+        let remedy = "copy the key file to this host and install it with `vatra node key add`; if the node is meant only to \
+             relay, convert it with `vatra node rotate-key --relay-only`";
+        findings.add(finding(Critical, Code::SealingKey, message, remedy));
     }
 
     if facts.is_relay {
         let message =
             "this node has no sealing key, so it relays sealed alerts but cannot show them";
-        findings.add(finding(
-            IssueSeverity::Note,
-            "relay-only",
-            message,
-            "let people and services that need sealed alerts use a reading node",
-        ));
+        let remedy = "let people and services that need sealed alerts use a reading node";
+        findings.add(finding(Note, Code::RelayOnly, message, remedy));
     }
 
     for member in &facts.hold {
@@ -66,6 +58,6 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
         );
         let remedy = "once it has a new sealing key, remove it from sealing.hold in node.toml and readdress the alerts \
                  that it missed";
-        findings.add(finding(IssueSeverity::Warning, "held-back", message, remedy).about(member));
+        findings.add(finding(Warning, Code::HeldBack, message, remedy).about(member));
     }
 }

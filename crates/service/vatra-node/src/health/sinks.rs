@@ -1,8 +1,9 @@
 //! Diagnostic rules for subscriptions, sinks and the rest of the site's state.
 
-use vatra_api_types::{Failure, Finding, IssueSeverity, NamedSubscription, SinkStatus};
+use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
+use vatra_api_types::{Failure, Finding, NamedSubscription, SinkStatus};
 
-use super::{Facts, FindingExt, Findings, finding};
+use super::{Code, Facts, FindingExt, Findings, finding};
 
 /// Time for which the loss of the site's state is a warning, in milliseconds.
 const LOSS_WARNING_MS: u64 = 24 * 3_600_000;
@@ -15,14 +16,10 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
         .filter(|at| facts.at.0.saturating_sub(at.0) < LOSS_NOTE_MS)
     {
         let is_recent = facts.at.0.saturating_sub(at.0) < LOSS_WARNING_MS;
-        let severity = if is_recent {
-            IssueSeverity::Warning
-        } else {
-            IssueSeverity::Note
-        };
+        let severity = if is_recent { Warning } else { Note };
         let message = "this site started on an empty disk; unless it is new, any sinks, subscriptions and claims that are no longer listed are gone, and revoked tokens may be valid again";
         let remedy = "compare `vatra sink list` with your records, and add the missing sinks with `vatra sink add`; review `vatra token list`";
-        findings.add(finding(severity, "site-state-lost", message, remedy).since(Some(at)));
+        findings.add(finding(severity, Code::SiteStateLost, message, remedy).since(Some(at)));
     }
 }
 
@@ -37,8 +34,8 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
         if let Some(mut stopped) = stopped {
             // Nothing else wakes anybody while a pager is stopped.
             if subscription.sink.as_ref().is_some_and(|sink| sink.pager) {
-                stopped.code = "pager-stopped".into();
-                stopped.severity = IssueSeverity::Critical;
+                stopped.code = Code::PagerStopped;
+                stopped.severity = Critical;
             }
             findings.add(stopped);
         }
@@ -48,15 +45,7 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
                 "subscription {name} is consumed on this node, which cannot decrypt sealed alerts"
             );
             let remedy = "connect its client to a node that has the sealing key; the sealed events are kept for it";
-            findings.add(
-                finding(
-                    IssueSeverity::Note,
-                    "subscription-incomplete",
-                    message,
-                    remedy,
-                )
-                .about(name),
-            );
+            findings.add(finding(Note, Code::SubscriptionIncomplete, message, remedy).about(name));
         }
 
         if subscription.paused.is_none()
@@ -66,7 +55,7 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
             let count = sink.dead_letters.len();
             let message = format!("the receiver of sink {name} has rejected {count} records");
             let remedy = "see the reasons with `vatra sink list`, fix the cause, and run";
-            findings.add(resumable_warning(name, "dead-letters", message, remedy));
+            findings.add(resumable_warning(name, Code::DeadLetters, message, remedy));
         }
     }
 }
@@ -83,11 +72,11 @@ fn paused_finding(subscription: &NamedSubscription, reason: &str) -> Finding {
             let remedy = format!(
                 "if you do not recognise it, run `vatra sink remove {name}`; otherwise approve it as an administrator with"
             );
-            resumable_warning(name, "sink-needs-approval", message, &remedy)
+            resumable_warning(name, Code::SinkNeedsApproval, message, &remedy)
         }
         _ => {
             let message = format!("subscription {name} is paused: {reason}");
-            resumable_warning(name, "paused", message, "remove it, or resume it with")
+            resumable_warning(name, Code::Paused, message, "remove it, or resume it with")
         }
     }
 }
@@ -97,7 +86,8 @@ fn failing_finding(name: &str, sink: &SinkStatus) -> Option<Finding> {
     if !sink.undeliverable {
         let message = format!("sink {name} cannot deliver to {}: {reason}", sink.receiver);
         let remedy = "fix the receiver; no events are lost. To retry immediately, run";
-        return Some(resumable_warning(name, "sink-failing", message, remedy).since(Some(*since)));
+        let warning = resumable_warning(name, Code::SinkFailing, message, remedy);
+        return Some(warning.since(Some(*since)));
     }
 
     let message = if sink.audit {
@@ -107,19 +97,11 @@ fn failing_finding(name: &str, sink: &SinkStatus) -> Option<Finding> {
     };
     let remedy = "start a node that can deliver it, correct the cause, or add the sink again with `vatra sink add \
          --replace`; no events are lost";
-    Some(
-        finding(
-            IssueSeverity::Warning,
-            "sink-undeliverable",
-            message,
-            remedy,
-        )
-        .about(name),
-    )
+    Some(finding(Warning, Code::SinkUndeliverable, message, remedy).about(name))
 }
 
 /// Creates a warning about the subscription `name`, whose remedy ends with the command that resumes it.
-fn resumable_warning(name: &str, code: &'static str, message: String, remedy: &str) -> Finding {
+fn resumable_warning(name: &str, code: Code, message: String, remedy: &str) -> Finding {
     let remedy = format!("{remedy} `vatra subscription resume {name}`");
-    finding(IssueSeverity::Warning, code, message, remedy).about(name)
+    finding(Warning, code, message, remedy).about(name)
 }

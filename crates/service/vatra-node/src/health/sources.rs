@@ -1,9 +1,10 @@
 //! Diagnostic rules for sources. The messages name no item, because every token can read them.
 
-use vatra_api_types::{IssueSeverity, NoticeKind, SourceKind, SourceStatus};
+use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
+use vatra_api_types::{NoticeKind, SourceKind, SourceStatus};
 use vatra_protocol::WallMs;
 
-use super::{FindingExt, Findings, finding};
+use super::{Code, FindingExt, Findings, finding};
 
 /// Time for which a feed of public warnings may fail before that is critical, in milliseconds. Public servers often fail
 /// for a few minutes, which must not wake anybody.
@@ -24,9 +25,9 @@ pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findin
         let mut warn = |code, message: String, remedy: String, since: Option<WallMs>| {
             let is_passing = since.is_some_and(|since| now < since.plus(FEED_FAILURE_GRACE_MS));
             let (severity, code) = match kind {
-                SourceKind::Cap if is_passing => (IssueSeverity::Warning, "feed-stopped"),
-                SourceKind::Cap => (IssueSeverity::Critical, "feed-stopped"),
-                _ => (IssueSeverity::Warning, code),
+                SourceKind::Cap if is_passing => (Warning, Code::FeedStopped),
+                SourceKind::Cap => (Critical, Code::FeedStopped),
+                _ => (Warning, code),
             };
             findings.add(
                 finding(severity, code, message, remedy)
@@ -36,7 +37,7 @@ pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findin
         };
         match (paused, failing) {
             (Some(reason), _) => warn(
-                "source-paused",
+                Code::SourcePaused,
                 format!("source {name}, which imports from {origin}, is paused: {reason}"),
                 format!(
                     "run `vatra source remove {name}`, or approve it with `vatra source run {name} --approve`"
@@ -44,7 +45,7 @@ pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findin
                 None,
             ),
             (None, Some(failure)) if *stalled => warn(
-                "source-stalled",
+                Code::SourceStalled,
                 format!(
                     "no reachable node can poll source {name}; on this node, {}",
                     failure.reason
@@ -54,7 +55,7 @@ pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findin
                 None,
             ),
             (None, Some(failure)) => warn(
-                "source-failing",
+                Code::SourceFailing,
                 format!("source {name} cannot import from {origin}"),
                 format!(
                     "see the cause with `vatra source list`; to retry immediately, run `vatra source run {name}`"
@@ -71,7 +72,7 @@ pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findin
             let message = format!("source {name} has items that were rejected or need a decision");
             let remedy = "see the items and the reasons with `vatra source list`";
             findings.add(
-                finding(IssueSeverity::Note, "source-items", message, remedy)
+                finding(Note, Code::SourceItems, message, remedy)
                     .about(name)
                     .since(Some(oldest.at)),
             );

@@ -12,17 +12,9 @@ use vatra_runtime::maintenance::{self, StoppedStore};
 use vatra_store::{OpenError, StoreLock};
 
 use super::{
-    ApiCertificate, Facts, NodePaths, SealingFacts, StoreFacts, TrafficCounters, diagnose, finding,
-    old_copies,
+    ApiCertificate, Code, Facts, NodePaths, SealingFacts, StoreFacts, TrafficCounters, diagnose,
+    finding, old_copies,
 };
-
-/// Finding code for a node that is running although an offline diagnosis was requested.
-pub const RUNNING: &str = "node-running";
-/// Finding code for a node that has its store open but does not respond.
-pub const SILENT: &str = "node-silent";
-
-/// Finding code for a node that is not running.
-const STOPPED: &str = "node-stopped";
 
 /// Time within which a stopping node releases its store after closing its API.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
@@ -122,12 +114,8 @@ fn stopped_finding(dir: &Path, is_expected: bool) -> Finding {
         dir.display()
     );
     let message = "the node is not running, so it is not receiving, storing or forwarding alerts";
-    finding(
-        if is_expected { Note } else { Critical },
-        STOPPED,
-        message,
-        remedy,
-    )
+    let severity = if is_expected { Note } else { Critical };
+    finding(severity, Code::NodeStopped, message, remedy)
 }
 
 fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool) -> Facts {
@@ -212,7 +200,7 @@ fn locked_store_finding(pid: Option<u32>, config: &NodeConfig, api_error: Option
             "omit --stopped: `vatra doctor --dir {}` queries the running node",
             config.dir.display()
         );
-        return finding(Warning, RUNNING, message, remedy);
+        return finding(Warning, Code::NodeRunning, message, remedy);
     };
 
     let message = format!(
@@ -220,7 +208,7 @@ fn locked_store_finding(pid: Option<u32>, config: &NodeConfig, api_error: Option
         config.api.listen
     );
     let remedy = "check the end of the node's log; if the node is stuck, stop it with SIGTERM and start it again";
-    finding(Critical, SILENT, message, remedy)
+    finding(Critical, Code::NodeSilent, message, remedy)
 }
 
 fn unreadable_store_finding(dir: &Path, reason: &str) -> Finding {
@@ -229,10 +217,6 @@ fn unreadable_store_finding(dir: &Path, reason: &str) -> Finding {
              the store and the fence file away and start with an empty store, which peers will refill",
         dir.display()
     );
-    finding(
-        Critical,
-        "store-unreadable",
-        format!("failed to open the store: {reason}"),
-        remedy,
-    )
+    let message = format!("failed to open the store: {reason}");
+    finding(Critical, Code::StoreUnreadable, message, remedy)
 }

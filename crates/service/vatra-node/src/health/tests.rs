@@ -152,12 +152,12 @@ fn api_certificate_expiry_is_reported_in_advance() {
     check(|facts| facts.api_certificate = certificate(30, 365), &[]);
     check(
         |facts| facts.api_certificate = certificate(9, 365),
-        &[(Warning, "api-certificate-expires")],
+        &[(Warning, Code::ApiCertificateExpires)],
     );
     check(|facts| facts.api_certificate = certificate(1, 2), &[]);
     check(
         |facts| facts.api_certificate = certificate(0, 365),
-        &[(Critical, "api-certificate-expires")],
+        &[(Critical, Code::ApiCertificateExpires)],
     );
 
     let lost = ApiCertificate {
@@ -167,7 +167,7 @@ fn api_certificate_expiry_is_reported_in_advance() {
     };
     check(
         |facts| facts.api_certificate = Some(lost.clone()),
-        &[(Critical, "api-certificate")],
+        &[(Critical, Code::ApiCertificate)],
     );
 }
 
@@ -201,7 +201,7 @@ fn entries_of_revoked_key_are_reported() {
 
     check(
         |facts| facts.revoked = vec![entries(Vec::new())],
-        &[(Note, "revoked-entries")],
+        &[(Note, Code::RevokedEntries)],
     );
     let mut facts = healthy();
     facts.revoked = vec![entries(vec![RecordId([7; 16])])];
@@ -274,15 +274,15 @@ fn incarnation(age: u64, reason: &str) -> IncarnationInfo {
 }
 
 /// Applies `change` to a healthy node and asserts the severities and codes of the findings.
-fn check(change: impl FnOnce(&mut Facts), expected: &[(IssueSeverity, &str)]) {
+fn check(change: impl FnOnce(&mut Facts), expected: &[(IssueSeverity, Code)]) {
     let mut facts = healthy();
     change(&mut facts);
 
     let diagnosis = diagnose(&facts);
-    let actual: Vec<(IssueSeverity, &str)> = diagnosis
+    let actual: Vec<(IssueSeverity, Code)> = diagnosis
         .findings
         .iter()
-        .map(|actual| (actual.severity, &*actual.code))
+        .map(|actual| (actual.severity, actual.code.clone()))
         .collect();
     assert_eq!(actual, expected, "{:#?}", diagnosis.findings);
     assert_eq!(
@@ -318,11 +318,11 @@ fn node_not_admitted_by_charter_is_critical() {
     };
     check(
         |facts| facts.not_admitted = not_admitted(AdmitError::Revoked(ME)),
-        &[(Critical, "key-revoked")],
+        &[(Critical, Code::KeyRevoked)],
     );
     check(
         |facts| facts.not_admitted = not_admitted(AdmitError::UnknownMember(code("UA"))),
-        &[(Critical, "not-admitted")],
+        &[(Critical, Code::NotAdmitted)],
     );
 
     let mut facts = healthy();
@@ -343,31 +343,34 @@ fn node_not_admitted_by_charter_is_critical() {
 
 #[test]
 fn store_and_disk_problems_are_reported() {
-    check(|facts| facts.store.exists = false, &[(Note, "store-new")]);
+    check(
+        |facts| facts.store.exists = false,
+        &[(Note, Code::StoreNew)],
+    );
     check(
         |facts| (facts.store.exists, facts.store.is_lost) = (false, true),
-        &[(Critical, "store-lost")],
+        &[(Critical, Code::StoreLost)],
     );
     check(
         |facts| facts.store.read_only_reason = Some(ReadOnlyReason::Full),
-        &[(Critical, "store-read-only")],
+        &[(Critical, Code::StoreReadOnly)],
     );
     check(
         |facts| facts.store.corrupt_rows = 1,
-        &[(Warning, "store-damaged")],
+        &[(Warning, Code::StoreDamaged)],
     );
     check(
         |facts| facts.store.free_bytes = Some((1 << 30) - 1),
-        &[(Warning, "disk-low")],
+        &[(Warning, Code::DiskLow)],
     );
     check(
         |facts| facts.store.free_bytes = Some(1),
-        &[(Critical, "disk-low")],
+        &[(Critical, Code::DiskLow)],
     );
     check(|facts| facts.store.free_bytes = None, &[]);
     check(
         |facts| facts.store.old_copies = vec![(PathBuf::from("DIR/store.x"), 1)],
-        &[(Note, "old-copy")],
+        &[(Note, Code::OldCopy)],
     );
 }
 
@@ -375,11 +378,11 @@ fn store_and_disk_problems_are_reported() {
 fn incarnations_and_duplicate_writers_are_reported() {
     check(
         |facts| facts.incarnations = vec![incarnation(5, "it was restored")],
-        &[(Note, "incarnation")],
+        &[(Note, Code::Incarnation)],
     );
     check(
         |facts| facts.next_incarnation = Some("it was restored".into()),
-        &[(Note, "next-incarnation")],
+        &[(Note, Code::NextIncarnation)],
     );
 
     let recent: Vec<IncarnationInfo> = (1..=4)
@@ -387,13 +390,16 @@ fn incarnations_and_duplicate_writers_are_reported() {
         .collect();
     check(
         |facts| facts.incarnations = recent,
-        &[(Warning, "incarnations-many"), (Note, "incarnation")],
+        &[(Warning, Code::IncarnationsMany), (Note, Code::Incarnation)],
     );
 
     let old: Vec<IncarnationInfo> = (1..=4)
         .map(|age| incarnation(age * 86_400_000, "peers showed more"))
         .collect();
-    check(|facts| facts.incarnations = old, &[(Note, "incarnation")]);
+    check(
+        |facts| facts.incarnations = old,
+        &[(Note, Code::Incarnation)],
+    );
 
     // The node started an hour ago, and its log is forked.
     let with_fork = |facts: &mut Facts, age: u64| {
@@ -402,21 +408,25 @@ fn incarnations_and_duplicate_writers_are_reported() {
     };
     check(
         |facts| with_fork(facts, 5_000),
-        &[(Critical, "twin"), (Warning, "fork"), (Note, "incarnation")],
+        &[
+            (Critical, Code::Twin),
+            (Warning, Code::Fork),
+            (Note, Code::Incarnation),
+        ],
     );
     check(
         |facts| with_fork(facts, 3_590_000),
-        &[(Warning, "fork"), (Note, "incarnation")],
+        &[(Warning, Code::Fork), (Note, Code::Incarnation)],
     );
     check(
         |facts| with_fork(facts, 3_610_000),
-        &[(Warning, "fork"), (Note, "incarnation")],
+        &[(Warning, Code::Fork), (Note, Code::Incarnation)],
     );
     check(
         |facts| {
             facts.incarnations = vec![incarnation(5_000, vatra_projection::incarnations::REVEALED)]
         },
-        &[(Note, "incarnation")],
+        &[(Note, Code::Incarnation)],
     );
 
     // A log that is both corrupt and forked does not indicate a second process.
@@ -424,13 +434,13 @@ fn incarnations_and_duplicate_writers_are_reported() {
         with_fork(facts, 5_000);
         facts.incarnations = vec![incarnation(5_000, "part of this node's log is corrupt")];
     };
-    check(corrupt, &[(Warning, "fork"), (Note, "incarnation")]);
+    check(corrupt, &[(Warning, Code::Fork), (Note, Code::Incarnation)]);
     check(
         |facts| {
             with_fork(facts, 5_000);
             facts.running_since = None;
         },
-        &[(Warning, "fork"), (Note, "incarnation")],
+        &[(Warning, Code::Fork), (Note, Code::Incarnation)],
     );
 }
 
@@ -443,7 +453,7 @@ fn duplicate_writer_in_foreign_incarnation_is_critical() {
     };
     check(elsewhere(3_700_000), &[]);
     check(elsewhere(3_590_000), &[]);
-    check(elsewhere(1_000), &[(Critical, "twin")]);
+    check(elsewhere(1_000), &[(Critical, Code::Twin)]);
     let mut facts = healthy();
     elsewhere(1_000)(&mut facts);
 
@@ -457,14 +467,17 @@ fn duplicate_writer_in_foreign_incarnation_is_critical() {
 
 #[test]
 fn traffic_counters_produce_findings() {
-    check(|facts| facts.traffic.panics = 1, &[(Critical, "faults")]);
+    check(
+        |facts| facts.traffic.panics = 1,
+        &[(Critical, Code::Faults)],
+    );
     check(
         |facts| facts.traffic.commits_failed = 1,
-        &[(Note, "commits-failed")],
+        &[(Note, Code::CommitsFailed)],
     );
     check(
         |facts| facts.traffic.queued = 10_000,
-        &[(Warning, "queue-long")],
+        &[(Warning, Code::QueueLong)],
     );
     check(|facts| facts.traffic.queued = 9_999, &[]);
     check(
@@ -474,14 +487,14 @@ fn traffic_counters_produce_findings() {
             facts.traffic.newer = 1;
         },
         &[
-            (Note, "pushes-shed"),
-            (Note, "pushes-throttled"),
-            (Note, "newer-changes"),
+            (Note, Code::PushesShed),
+            (Note, Code::PushesThrottled),
+            (Note, Code::NewerChanges),
         ],
     );
     check(
         |facts| facts.traffic.rejected = vec![("malformed", 2), ("full", 0)],
-        &[(Note, "refusals")],
+        &[(Note, Code::Refusals)],
     );
 }
 
@@ -490,7 +503,7 @@ fn unreachable_members_are_reported_with_start_time() {
     let gone = |facts: &mut Facts| {
         facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Unreachable))
     };
-    check(gone, &[(Warning, "member-unreachable")]);
+    check(gone, &[(Warning, Code::MemberUnreachable)]);
     let mut facts = healthy();
     gone(&mut facts);
     facts.members[0].reason = Some("silent for 2.2 s".to_owned());
@@ -520,7 +533,7 @@ fn unreachable_members_are_reported_with_start_time() {
             gone(facts);
             facts.running_since = Some(ago(1_000));
         },
-        &[(Warning, "member-unreachable")],
+        &[(Warning, Code::MemberUnreachable)],
     );
 
     let cut = CutStatus {
@@ -536,13 +549,13 @@ fn unreachable_members_are_reported_with_start_time() {
             gone(facts);
             facts.cuts = vec![cut];
         },
-        &[(Note, "drill")],
+        &[(Note, Code::Drill)],
     );
 
     check(|facts| facts.members[0].nodes.clear(), &[]);
     check(
         |facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Relayed)),
-        &[(Note, "link-down")],
+        &[(Note, Code::LinkDown)],
     );
     check(
         |facts| {
@@ -552,7 +565,7 @@ fn unreachable_members_are_reported_with_start_time() {
             facts.received_certificates[1] = certificate("UA", "ua-2", PEER);
             facts.certificates.truncate(1);
         },
-        &[(Warning, "link-down")],
+        &[(Warning, Code::LinkDown)],
     );
     check(
         |facts| {
@@ -575,7 +588,7 @@ fn node_that_reaches_no_member_is_critical_unless_drill_or_brief() {
         diagnose(&facts)
             .findings
             .iter()
-            .any(|found| (found.severity, &*found.code) == (Critical, "isolated"))
+            .any(|found| found.severity == Critical && found.code == Code::Isolated)
     };
 
     assert!(is_isolated(&|_| ()));
@@ -615,7 +628,10 @@ fn node_without_links_is_starting_during_grace_period() {
 
         change(&mut facts);
         let diagnosis = diagnose(&facts);
-        let others = diagnosis.findings.iter().filter(|it| it.code != "isolated");
+        let others = diagnosis
+            .findings
+            .iter()
+            .filter(|it| it.code != Code::Isolated);
         (diagnosis.state, diagnosis.healthy, others.count())
     };
 
@@ -674,7 +690,7 @@ fn shared_key_finding_names_both_addresses() {
     let theirs = shared(Some("PL/pl-1"));
     let ours = shared(None);
     assert_eq!(theirs.severity, Warning);
-    assert_eq!(&*theirs.code, "twin");
+    assert_eq!(theirs.code, Code::Twin);
     assert_eq!(theirs.subject.as_deref(), Some("PL/pl-1"));
 
     let location = "at 10.0.0.3:4100 and 10.0.0.7:4100";
@@ -722,10 +738,10 @@ fn expired_and_unverified_roster_contacts_are_notes() {
     check(
         |facts| facts.contacts = vec![expired.clone(), expired_key, unverified],
         &[
-            (Note, "contact-ended"),
-            (Note, "contact-key-ended"),
-            (Note, "contact-shift-gap"),
-            (Note, "contact-unchecked"),
+            (Note, Code::ContactEnded),
+            (Note, Code::ContactKeyEnded),
+            (Note, Code::ContactShiftGap),
+            (Note, Code::ContactUnchecked),
         ],
     );
 
@@ -748,7 +764,7 @@ fn lag_is_reported_after_one_minute() {
     check(|facts| facts.members[0].behind = behind(59), &[]);
     check(
         |facts| facts.members[0].behind = behind(60),
-        &[(Warning, "behind")],
+        &[(Warning, Code::Behind)],
     );
 }
 
@@ -756,22 +772,22 @@ fn lag_is_reported_after_one_minute() {
 fn fork_severity_depends_on_owner_and_age() {
     check(
         |facts| facts.forks = vec![fork(PEER, false)],
-        &[(Warning, "fork")],
+        &[(Warning, Code::Fork)],
     );
     check(
         |facts| facts.forks = vec![fork(PEER, true)],
-        &[(Note, "fork")],
+        &[(Note, Code::Fork)],
     );
     check(
         |facts| facts.forks = vec![fork(ME, false)],
-        &[(Warning, "fork")],
+        &[(Warning, Code::Fork)],
     );
     check(
         |facts| {
             facts.forks = vec![fork(ME, true)];
             facts.incarnations = vec![incarnation(1_000, "peers showed more")];
         },
-        &[(Warning, "fork"), (Note, "incarnation")],
+        &[(Warning, Code::Fork), (Note, Code::Incarnation)],
     );
 
     check(
@@ -779,7 +795,7 @@ fn fork_severity_depends_on_owner_and_age() {
             facts.forks = vec![fork(ME, true)];
             facts.incarnations = vec![incarnation(8 * 86_400_000, "peers showed more")];
         },
-        &[(Note, "incarnation"), (Note, "fork")],
+        &[(Note, Code::Incarnation), (Note, Code::Fork)],
     );
 }
 
@@ -801,7 +817,7 @@ fn own_fork_is_dated_by_incarnation_that_it_caused() {
         let findings = diagnose(&facts).findings;
         findings
             .into_iter()
-            .find(|finding| finding.code == "fork")
+            .find(|finding| finding.code == Code::Fork)
             .map(|fork| (fork.severity, fork.since))
     };
 
@@ -845,11 +861,14 @@ fn suppressed_changes_are_reported_per_member() {
                 change("PL", false, day),
             ]
         },
-        &[(Warning, "quarantined"), (Note, "quarantined")],
+        &[
+            (Warning, Code::InvalidChanges),
+            (Note, Code::InvalidChanges),
+        ],
     );
     check(
         |facts| facts.suppressions = vec![change("LT", true, day)],
-        &[(Critical, "held-back")],
+        &[(Critical, Code::HeldBack)],
     );
 }
 
@@ -862,19 +881,19 @@ fn clock_skew_is_attributed_to_outlier() {
     };
     check(
         |facts| ahead(facts, [400_000, 5]),
-        &[(Warning, "peer-clock")],
+        &[(Warning, Code::PeerClock)],
     );
     check(
         |facts| ahead(facts, [-400_000, 5]),
-        &[(Warning, "peer-clock")],
+        &[(Warning, Code::PeerClock)],
     );
     check(
         |facts| ahead(facts, [400_000, 300_001]),
-        &[(Warning, "clock")],
+        &[(Warning, Code::Clock)],
     );
     check(
         |facts| ahead(facts, [400_000, -400_000]),
-        &[(Warning, "peer-clock"), (Warning, "peer-clock")],
+        &[(Warning, Code::PeerClock), (Warning, Code::PeerClock)],
     );
     check(|facts| ahead(facts, [300_000, -300_000]), &[]);
 }
@@ -884,7 +903,7 @@ fn hlc_far_ahead_of_wall_clock_is_note() {
     check(|facts| facts.hlc_time = WallMs(NOW.0 + 300_000), &[]);
     check(
         |facts| facts.hlc_time = WallMs(NOW.0 + 300_001),
-        &[(Note, "stamp-ahead")],
+        &[(Note, Code::StampAhead)],
     );
     let mut facts = healthy();
     facts.hlc_time = WallMs(NOW.0 + 400 * 86_400_000);
@@ -905,15 +924,15 @@ fn superseded_and_not_yet_valid_certificates_are_reported() {
     };
     check(
         |facts| facts.received_certificates.push(newer(PEER)),
-        &[(Note, "certificate-superseded")],
+        &[(Note, Code::CertificateSuperseded)],
     );
     check(
         |facts| facts.received_certificates.push(newer(NodeKey([8; 32]))),
-        &[(Warning, "certificate-superseded")],
+        &[(Warning, Code::CertificateSuperseded)],
     );
     check(
         |facts| facts.certificates[1].not_before = WallMs(NOW.0 + 5_000),
-        &[(Warning, "certificate-early")],
+        &[(Warning, Code::CertificateEarly)],
     );
 
     let late = NodeCertificate {
@@ -927,7 +946,7 @@ fn superseded_and_not_yet_valid_certificates_are_reported() {
 fn configuration_and_charter_problems_are_reported() {
     check(
         |facts| facts.warnings = vec!["peer x is not admitted".into()],
-        &[(Warning, "configuration")],
+        &[(Warning, Code::Configuration)],
     );
 
     let change = |key, needs_restart| Change { key, needs_restart };
@@ -938,23 +957,23 @@ fn configuration_and_charter_problems_are_reported() {
     ];
     check(
         |facts| facts.unapplied = Ok(changes),
-        &[(Note, "configuration"), (Note, "configuration")],
+        &[(Note, Code::Configuration), (Note, Code::Configuration)],
     );
     check(
         |facts| facts.unapplied = Err("node.toml:3: no".into()),
-        &[(Note, "configuration")],
+        &[(Note, Code::Configuration)],
     );
-    check(|facts| facts.has_no_peers = true, &[(Note, "no-peers")]);
+    check(|facts| facts.has_no_peers = true, &[(Note, Code::NoPeers)]);
     check(
         |facts| facts.charter_epochs = (3, 2),
-        &[(Note, "charter-file-old")],
+        &[(Note, Code::CharterFileOld)],
     );
     check(|facts| facts.charter_epochs = (2, 3), &[]);
     check(
         |facts| facts.other_charters = vec!["PL/pl-1".to_owned()],
-        &[(Critical, "charter-split")],
+        &[(Critical, Code::CharterSplit)],
     );
-    check(|facts| facts.paths.is_lab = true, &[(Note, "lab-key")]);
+    check(|facts| facts.paths.is_lab = true, &[(Note, Code::LabKey)]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use anyhow::anyhow;
 use vatra_api_types::routes::{
     CreateAlert, Diagnose, ListAlerts, ListAudiences, ReadAlert, ReadCharter, ReadMe, ReadStatus,
 };
-use vatra_api_types::{CharterStatus, Filters, LinkState, ListParameters, Status};
+use vatra_api_types::{CharterStatus, Filters, FindingCode, LinkState, ListParameters, Status};
 use vatra_client::Error;
 use vatra_client::reqwest::Url;
 use vatra_node::records::probes;
@@ -139,11 +139,12 @@ pub(super) fn identify(url: &str, api: Api) -> anyhow::Result<Identified> {
         .members
         .iter()
         .find(|it| it.code == diagnosis.member);
+    let mut findings = diagnosis.findings.iter();
     let node = Node {
         name: host_name(url).unwrap_or(diagnosis.name),
         key: diagnosis.node,
         member: diagnosis.member,
-        is_relay_only: diagnosis.findings.iter().any(|it| it.code == "relay-only"),
+        is_relay_only: findings.any(|it| it.code == FindingCode::RelayOnly),
         is_observer: own.is_some_and(|member| member.role == "observer"),
         api,
     };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_api_types::{AttentionItem, AttentionKind, Finding, IssueSeverity};
+use vatra_api_types::{AttentionItem, AttentionKind, Finding, FindingCode, IssueSeverity};
 use vatra_protocol::WallMs;
 use vatra_schema::view::ContactView;
 
@@ -83,7 +83,7 @@ impl Desk {
         let findings = self.context.health().findings();
         findings
             .iter()
-            .find(|finding| finding.code == "isolated")?
+            .find(|finding| finding.code == FindingCode::Isolated)?
             .since
     }
 
@@ -146,13 +146,13 @@ impl Desk {
         since: WallMs,
     ) -> Option<AttentionItem> {
         let name = finding.subject.clone().unwrap_or_default();
-        let item = match &*finding.code {
-            "pager-stopped" => self.site_item(
+        let item = match finding.code {
+            FindingCode::PagerStopped => self.site_item(
                 AttentionKind::PageFailed,
                 &format!("page_failed:{name}"),
                 since,
             ),
-            "feed-stopped" => {
+            FindingCode::FeedStopped => {
                 let mut item = self.site_item(
                     AttentionKind::FeedFailed,
                     &format!("feed_failed:{name}"),
