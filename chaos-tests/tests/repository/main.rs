@@ -1,6 +1,7 @@
 //! Checks of the repository itself: documentation, dependency policy and the rules between crates.
 
 mod docs;
+mod findings;
 mod policy;
 mod workspace;
 
