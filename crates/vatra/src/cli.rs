@@ -148,7 +148,7 @@ enum Command {
     /// Run, partition and verify a test federation, or play the demo.
     #[command(subcommand)]
     Lab(lab::LabCommand),
-    /// Publish probes at the nodes of any federation, and check availability, delivery and convergence.
+    /// Publish verification probes at the nodes of any federation, and check availability, delivery and convergence.
     ///
     /// Exits with 0 if all checks pass, with 1 if one fails, and with 4 if no node responds.
     Verify(verify::VerifyArgs),

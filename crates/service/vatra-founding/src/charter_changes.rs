@@ -324,7 +324,7 @@ fn describe_cutoff(entries: &str, cutoff: &Cutoff) -> String {
     if !logs.is_empty() {
         let kept = abbreviate(logs.iter().map(|(log, end)| format!("{end} of log {log}")));
         text.push_str(&format!(
-            ", except entries {kept}; all erasures and checkpoints in them are void"
+            ", except entries {kept}; all erasures and pruning checkpoints in them are void"
         ));
     }
 

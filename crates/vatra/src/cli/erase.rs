@@ -200,7 +200,9 @@ fn confirm(api: &Api, is_dry_run: bool, out: &mut Printer) -> anyhow::Result<Exi
              records,
              ..
          }| {
-            format!("{records} active records of {member} that a checkpoint of {signer} has hidden")
+            format!(
+                "{records} active records of {member} hidden by a pruning checkpoint of {signer}"
+            )
         },
     );
 

@@ -43,7 +43,7 @@ pub(crate) enum LabCommand {
     Partition(PartitionArgs),
     /// End the partition, and any other link cut in the lab.
     Heal(DirArgs),
-    /// Publish probes, and check availability, the partition and convergence.
+    /// Publish verification probes, and check availability, the partition and convergence.
     ///
     /// Exits with 0 if all checks pass, with 1 if one fails, and with 4 if no node is running.
     Verify(VerifyArgs),

@@ -51,8 +51,8 @@ pub(crate) struct RotateArgs {
     after_help = "Use this command if a node's host or key was lost or stolen. --dir must be another node, which supplies the \
      charter and the log heights. Entries of the revoked node that it already stores remain valid, unless --keep \
      sets an earlier limit. Later entries are retracted on every node, regardless of when they arrived. \
-     Erasures and checkpoints that are still in their grace period are void, unless --keep-statement names them. The \
-     revocation is replicated like an alert, needs no other member's signature, and cannot be undone."
+     Erasures and pruning checkpoints that are still in their grace period are void, unless --keep-statement names \
+     them. The revocation is replicated like an alert, needs no other member's signature, and cannot be undone."
 )]
 pub(crate) struct RevokeArgs {
     #[command(flatten)]

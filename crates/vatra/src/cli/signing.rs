@@ -287,7 +287,7 @@ fn describe(
         let statements = revocation.cutoff.statements.len();
         effects.push(format!(
             "permanently revokes key {} of {node}; it keeps {kept} entries in {logs} logs and {statements} erasures or \
-             checkpoints, and retracts everything else",
+             pruning checkpoints, and retracts everything else",
             revocation.key ));
 
         let stored = request

@@ -49,7 +49,7 @@ pub(crate) struct TailArgs {
     /// Print only matching events, such as severity=severe or owner=LT. If repeated, all filters must match.
     #[arg(long = "filter", value_name = "NAME=VALUE", value_parser = input::filter)]
     filters: Vec<(String, String)>,
-    /// Also print heartbeat and checkpoint events.
+    /// Also print stream checkpoints (`vatra.checkpoint`), which are the heartbeats of the stream.
     #[arg(long)]
     checkpoints: bool,
     /// Exit after printing this many events.

@@ -65,8 +65,8 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
     } in &facts.open.suspended
     {
         let message = format!(
-            "a checkpoint signed by {signer} has hidden {records} active records of {member}; this node has suspended \
-             the deletion"
+            "a pruning checkpoint signed by {signer} has hidden {records} active records of {member}; this node has \
+             suspended the deletion"
         );
         let remedy = format!(
             "ask {member} whether they had ended; if not, {member} restores them with `vatra node revoke`; if so, for \

@@ -47,10 +47,10 @@ pub(in crate::cli) struct RevokedNode {
     /// Keep a log valid only up to and including sequence number SEQ. LOG:none invalidates the whole log.
     #[arg(long = "keep", value_name = "LOG:SEQ", value_parser = parse_keep)]
     keep: Vec<(LogId, Option<Seq>)>,
-    /// Keep an erasure or checkpoint valid although its grace period has not ended. `all` keeps all of them.
+    /// Keep an erasure or pruning checkpoint valid although its grace period has not ended. `all` keeps all of them.
     #[arg(long, value_name = "ID", value_parser = parse_statement)]
     keep_statement: Vec<StatementSelector>,
-    /// Void an erasure or checkpoint although its records are already deleted or an earlier revocation kept it.
+    /// Void an erasure or pruning checkpoint although its records are already deleted or an earlier revocation kept it.
     #[arg(long, value_name = "ID")]
     void_statement: Vec<ChangeId>,
 }
