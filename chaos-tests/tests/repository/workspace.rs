@@ -40,7 +40,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     (
         "vatra-runtime",
         "protocol schema seal replica bundle formats store stream projection core search transport \
-         site sinks api-types config",
+         site api-types config",
     ),
     (
         "vatra-node",
@@ -49,7 +49,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "vatra-founding",
-        "protocol seal store transport api-types config runtime",
+        "protocol seal store transport api-types config",
     ),
     ("vatra-site", "protocol"),
     ("vatra-search", "protocol schema formats"),

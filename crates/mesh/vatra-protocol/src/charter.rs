@@ -23,7 +23,7 @@ use self::own_revocation::Insertion;
 use crate::certificate::{CertificateError, SignedCertificate};
 use crate::ids::{MemberCode, NodeKey};
 use crate::{ChangeError, Sha256};
-pub use cutoff::{Cutoff, MemberCutoff};
+pub use cutoff::{Cutoff, MemberCutoff, StoredHead};
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
 pub use log_end::{LogEnd, PinnedRange};
 pub use merge::MergeOutcome;

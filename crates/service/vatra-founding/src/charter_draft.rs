@@ -16,11 +16,10 @@ use vatra_config::{FileKind, decode_certificate};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::{
     CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberCutoff, MemberRole, Quota,
-    Retention, Revocation, SignedEpoch,
+    Retention, Revocation, SignedEpoch, StoredHead,
 };
 use vatra_protocol::erasure::ChangeRef;
 use vatra_protocol::{Audience, MemberCode, NodeKey, RecordId, codec};
-use vatra_runtime::maintenance::StoredHead;
 
 use super::charter_changes::changes;
 use super::charter_file::encode_within_limit;

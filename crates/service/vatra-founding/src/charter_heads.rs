@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use vatra_config::decode_certificate;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{
-    Charter, CharterEpoch, Cutoff, LogEnd, MemberCutoff, PinnedRange, Revocation, Writer,
+    Charter, CharterEpoch, Cutoff, LogEnd, MemberCutoff, PinnedRange, Revocation, StoredHead,
+    Writer,
 };
 use vatra_protocol::{ChangeId, EntryHash, LogId, MemberCode, Seq};
-use vatra_runtime::maintenance::StoredHead;
 
 /// A node that the drafter's node knows, and what the drafter's node stores of its logs.
 #[derive(Clone, Debug)]

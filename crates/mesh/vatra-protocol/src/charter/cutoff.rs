@@ -9,7 +9,7 @@ use super::epoch::{decode_code, expect_array};
 use super::{CHARTER_BYTES_MAX, CharterError, LogEnd, PinnedRange, TRUSTED_NODES_MAX};
 use crate::cbor;
 use crate::certificate::SignedCertificate;
-use crate::ids::{ChangeId, EntryHash, LogId, MemberCode, Seq};
+use crate::ids::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, Seq};
 
 /// The entries and statements that remain valid when a right to write ends. The default keeps nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +18,17 @@ pub struct Cutoff {
     pub logs: BTreeMap<LogId, LogEnd>,
     /// Change ids of the erasures and checkpoints that remain valid. All others are void, even in a valid entry.
     pub statements: BTreeSet<ChangeId>,
+}
+
+/// What a node stores of one log, from which a cutoff is drafted.
+#[derive(Clone, Debug)]
+pub struct StoredHead {
+    /// Certificate of the log's writer.
+    pub certificate: SignedCertificate,
+    /// Incarnation in which the log was written.
+    pub incarnation: Incarnation,
+    /// A cutoff that keeps all stored entries of the log and all its valid statements.
+    pub cutoff: Cutoff,
 }
 
 /// The cutoff of a member that an epoch removes, demotes to observer or gives a new root key.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use vatra_sinks::Failure;
+use vatra_api_types::Failure;
 
 use super::event::request_address;
 use super::queue::{Now, Queue, Reads};

@@ -8,24 +8,13 @@ use vatra_config::NodeConfig;
 use vatra_core::boot::restore_logs;
 use vatra_core::cutoff::stored_ranges;
 use vatra_projection::rows::stored_erasure_ledger;
+use vatra_protocol::LogId;
 use vatra_protocol::certificate::SignedCertificate;
-use vatra_protocol::charter::Cutoff;
+use vatra_protocol::charter::{Cutoff, StoredHead};
 use vatra_protocol::erasure::{ChangeRef, HeldStatement, Statement};
-use vatra_protocol::{Incarnation, LogId};
 use vatra_store::{Reader, StoreLock};
 
 use crate::startup;
-
-/// What a node stores of one log.
-#[derive(Clone, Debug)]
-pub struct StoredHead {
-    /// Certificate of the log's writer.
-    pub certificate: SignedCertificate,
-    /// Incarnation in which the log was written.
-    pub incarnation: Incarnation,
-    /// A cutoff that keeps all stored entries of the log and all its valid statements.
-    pub cutoff: Cutoff,
-}
 
 /// Returns the head of every log in the store of a stopped node, or `None` if the node has no store.
 ///

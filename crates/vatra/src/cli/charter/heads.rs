@@ -6,9 +6,9 @@ use vatra_api_types::{LogEntry, LogHead};
 use vatra_config::{NodeConfig, decode_certificate};
 use vatra_founding::CharterDraft;
 use vatra_protocol::certificate::SignedCertificate;
-use vatra_protocol::charter::{Cutoff, LogEnd, MemberCutoff, Writer};
+use vatra_protocol::charter::{Cutoff, LogEnd, MemberCutoff, StoredHead, Writer};
 use vatra_protocol::{LogId, MemberCode, Seq};
-use vatra_runtime::maintenance::{StoredHead, stored_heads};
+use vatra_runtime::maintenance::stored_heads;
 
 use super::review::Witness;
 use crate::cli::api::Api;
