@@ -36,6 +36,7 @@ mod builder;
 pub mod cap;
 mod csaf;
 mod detect;
+mod headings;
 pub mod icalendar;
 mod json;
 mod kev;

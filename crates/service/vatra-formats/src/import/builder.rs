@@ -23,6 +23,7 @@ use vatra_schema::view::IMPORT_NOTES_HEADING;
 use super::cap::fit_areas;
 use super::count;
 use crate::identity::is_stix_indicator;
+use crate::import::headings::REMARKS;
 use crate::import::text::{self, push_paragraph};
 use crate::import::{ImportDefaults, ImportProblem, patterns};
 use crate::origin::Origin;
@@ -426,7 +427,7 @@ impl DraftBuilder {
         }
 
         if !listed.is_empty() {
-            push_paragraph(&mut self.body, &format!("Remarks on indicators:\n{listed}"));
+            push_paragraph(&mut self.body, &format!("{REMARKS}\n{listed}"));
         }
 
         self.add_count_note(

@@ -23,6 +23,7 @@ use vatra_schema::alert_elements::Reference;
 use vatra_schema::enums::{AlertKind, Severity};
 
 use crate::import::builder::DraftBuilder;
+use crate::import::headings::IMPORTED_FROM;
 use crate::import::json::{Fields, Items};
 use crate::import::label::{self, Label};
 use crate::import::text::{push_paragraph, single_line};
@@ -364,7 +365,9 @@ impl<'a> Advisory<'a> {
 
         let publisher = text(&self.document.object("publisher"), "name");
         let id = text(&self.tracking, "id");
-        builder.add_note(&format!("Imported from CSAF advisory {id} of {publisher}."));
+        builder.add_note(&format!(
+            "{IMPORTED_FROM}CSAF advisory {id} of {publisher}."
+        ));
     }
 }
 

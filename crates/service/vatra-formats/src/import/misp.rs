@@ -29,6 +29,7 @@ use vatra_schema::alert_elements::Reference;
 use vatra_schema::enums::{AlertKind, Severity, Tlp};
 
 use crate::import::builder::DraftBuilder;
+use crate::import::headings::{EXCERPT, IMPORTED_FROM};
 use crate::import::json::{Fields, Items, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 use crate::import::misp::attributes::EventTopic;
@@ -357,10 +358,8 @@ fn add_provenance(builder: &mut DraftBuilder, event: &Event<'_>, uuid: &str) {
         .map(|name| format!(" of {name}"))
         .unwrap_or_default();
     match event.is_selection {
-        true => builder.add_note(&format!(
-            "Excerpt of MISP event {uuid}{org}, which may contain more."
-        )),
-        false => builder.add_note(&format!("Imported from MISP event {uuid}{org}.")),
+        true => builder.add_note(&format!("{EXCERPT}{uuid}{org}, which may contain more.")),
+        false => builder.add_note(&format!("{IMPORTED_FROM}MISP event {uuid}{org}.")),
     }
 
     if let Some(extended) = event.fields.text("extends_uuid") {

@@ -9,20 +9,13 @@ use vatra_schema::change::{Op, Value};
 use vatra_schema::enums::Sector;
 use vatra_schema::view::AlertView;
 
+use crate::import::headings::{EXCERPT, HEADINGS, IMPORTED_FROM};
 use crate::import::text::{push_paragraph, truncate};
 
 /// Maximum size of a merged body including its closing notes, in bytes.
 const BODY_BYTES_MAX: usize = 60 * 1024;
 /// Maximum size of a merged instruction, in bytes.
 const INSTRUCTION_BYTES_MAX: usize = 60 * 1024;
-/// Headings of the lists that importers append to a body, in order.
-const HEADINGS: [&str; 3] = [
-    "Related objects:",
-    "Descriptions from the source:",
-    "Remarks on indicators:",
-];
-/// Start of the closing note of a MISP search result, whose text is a selection too.
-const EXCERPT: &str = "Excerpt of MISP event ";
 
 /// Rewrites the create operations of a partial draft, so that they keep what `alert` has and the draft does not
 /// mention.
@@ -108,7 +101,7 @@ impl<'a> Body<'a> {
 
         let is_imported = notes
             .lines()
-            .any(|line| line.starts_with("Imported from ") || line.starts_with(EXCERPT));
+            .any(|line| line.starts_with(IMPORTED_FROM) || line.starts_with(EXCERPT));
         is_imported.then_some(Body { text, lists, notes })
     }
 

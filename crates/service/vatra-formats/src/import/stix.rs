@@ -33,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_schema::enums::{AlertKind, Severity};
 
 use crate::import::builder::DraftBuilder;
+use crate::import::headings::IMPORTED_FROM;
 use crate::import::json::{Fields, Items, parse_object};
 use crate::import::stix::bundle::Bundle;
 use crate::import::stix::contents::PartCollector;
@@ -266,7 +267,7 @@ impl Reader<'_> {
                 builder.add_note(&format!("Its importer accepted the marking {marking}."));
             }
         }
-        builder.add_note(&format!("Imported from STIX {id}."));
+        builder.add_note(&format!("{IMPORTED_FROM}STIX {id}."));
         Ok(builder)
     }
 

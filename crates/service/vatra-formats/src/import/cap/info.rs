@@ -14,6 +14,7 @@ use super::warnings::{Warning, is_all_clear};
 use super::xml::{children, text, texts};
 use super::{CATEGORY_PREFIX, Message, areas};
 use crate::import::builder::DraftBuilder;
+use crate::import::headings::IMPORTED_FROM;
 use crate::import::label::{self, Decision, Label};
 use crate::import::text::push_paragraph;
 use crate::import::{ImportDefaults, count, timestamps};
@@ -102,7 +103,7 @@ pub(super) fn build(
     add_translations(&mut builder, warning);
     let sender = text(main, "senderName").unwrap_or_else(|| message.sender.clone());
     builder.add_note(&format!(
-        "Imported from CAP message {} of {sender}.",
+        "{IMPORTED_FROM}CAP message {} of {sender}.",
         message.identifier
     ));
     builder

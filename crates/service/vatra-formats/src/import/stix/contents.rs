@@ -8,6 +8,7 @@ use vatra_schema::alert_text::AlertText;
 
 use crate::export::stix::indicators::WITHDRAWN_SUFFIX;
 use crate::import::builder::{DraftBuilder, comment};
+use crate::import::headings::{DESCRIPTIONS, RELATED_OBJECTS};
 use crate::import::json::{Fields, parse_object};
 use crate::import::stix::bundle::{ANNOTATION_TYPES, Bundle, Object};
 use crate::import::stix::observables;
@@ -408,7 +409,10 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             }
         }
         if !text.is_empty() {
-            push_paragraph(&mut self.builder.body, &format!("Related objects:\n{text}"));
+            push_paragraph(
+                &mut self.builder.body,
+                &format!("{RELATED_OBJECTS}\n{text}"),
+            );
         }
 
         let mut kept = Vec::new();
@@ -424,7 +428,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         if !kept.is_empty() {
             push_paragraph(
                 &mut self.builder.body,
-                &format!("Descriptions from the source:\n{}", kept.concat()),
+                &format!("{DESCRIPTIONS}\n{}", kept.concat()),
             );
         }
 
