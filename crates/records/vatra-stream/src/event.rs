@@ -2,7 +2,6 @@
 
 mod local;
 
-use std::borrow::Cow;
 use std::fmt;
 use std::io::Write as _;
 use std::ops::Range;
@@ -10,15 +9,14 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use vatra_protocol::{ChangeId, Class, MemberCode, NodeKey, Position, RecordId, Sha256, WallMs};
+use vatra_schema::change::RecordKind;
+use vatra_schema::event::DeliveredType;
 pub use vatra_schema::event::EventType;
 use vatra_schema::view::Summary;
 
 pub use self::local::{LocalEvent, NodeChange, NodeChangeCounts};
 use crate::Doubt;
 use crate::cursor::{Cursor, StoreId};
-
-/// The prefix of the type of every event about a contact.
-const CONTACT_TYPE_PREFIX: &str = "vatra.contact.";
 
 /// The node that authored a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -107,7 +105,7 @@ pub struct EncodedEvent {
     view: Range<usize>,
     left_variants: Option<Box<LeftVariants>>,
     is_void: bool,
-    has_left: bool,
+    delivered_type: Option<DeliveredType>,
     is_precaution: bool,
 }
 
@@ -195,8 +193,14 @@ impl EncodedEvent {
             ..
         } = event;
 
+        let mut summaries = event.earlier.iter().chain([&event.summary]).flatten();
+        let delivered_type = DeliveredType {
+            record_kind: event.event_type.record_kind(),
+            change: (presentation == Presentation::Plain).then_some(event.event_type),
+            is_exercise: summaries.any(|summary| summary.is_exercise),
+        };
         let tag = state_tag(presentation, event, store, replay);
-        write_id_and_type(&mut frame, presentation, event, tag);
+        write_id_and_type(&mut frame, presentation, event, delivered_type, tag);
         write_infallible(
             &mut frame,
             format_args!(
@@ -208,7 +212,7 @@ impl EncodedEvent {
 
         let view_from = frame.len();
         if !presentation.has_view() {
-            let is_contact = event.event_type.as_str().starts_with(CONTACT_TYPE_PREFIX);
+            let is_contact = delivered_type.record_kind == RecordKind::Contact;
             let kind = if is_contact { "contact" } else { "alert" };
             write_infallible(
                 &mut frame,
@@ -234,13 +238,19 @@ impl EncodedEvent {
             view,
             left_variants: None,
             is_void: event.is_void,
-            has_left: presentation != Presentation::Plain,
+            delivered_type: Some(delivered_type),
         }
+    }
+
+    /// Returns the type of the event, or `None` for a control event.
+    #[must_use]
+    pub fn delivered_type(&self) -> Option<DeliveredType> {
+        self.delivered_type
     }
 
     /// Returns whether this is a `left` event.
     pub(crate) fn has_left(&self) -> bool {
-        self.has_left
+        self.delivered_type.is_some_and(|it| it.change.is_none())
     }
 
     /// Returns whether the change escalated the alert, changed its status or may have widened its readership.
@@ -380,6 +390,7 @@ fn write_id_and_type(
     frame: &mut Vec<u8>,
     presentation: Presentation,
     event: &StoredEvent,
+    delivered_type: DeliveredType,
     tag: u64,
 ) {
     let change = &event.change;
@@ -392,37 +403,18 @@ fn write_id_and_type(
         frame.extend_from_slice(b".retracted");
     }
 
-    // Exercises get distinct types, so that a consumer dispatching on the type cannot mistake one for a real alert.
-    let is_exercise = event
-        .earlier
-        .iter()
-        .chain([&event.summary])
-        .flatten()
-        .any(|summary| summary.is_exercise);
-    let type_name = |name: &'static str| {
-        if is_exercise {
-            Cow::Owned(EventType::in_exercise(name))
-        } else {
-            Cow::Borrowed(name)
-        }
-    };
-    let [alert_left, contact_left] = EventType::LEFT;
-    let is_contact = event.event_type.as_str().starts_with(CONTACT_TYPE_PREFIX);
-    let left = type_name(if is_contact { contact_left } else { alert_left });
-    let cause = type_name(event.event_type.as_str());
+    if presentation != Presentation::Plain {
+        frame.extend_from_slice(b".left");
+    }
+    write_infallible(frame, format_args!("\",\"type\":\"{delivered_type}\""));
 
-    match presentation {
-        Presentation::Plain => write_infallible(frame, format_args!("\",\"type\":\"{cause}\"")),
-        Presentation::Left => {
-            write_infallible(
-                frame,
-                format_args!(".left\",\"type\":\"{left}\",\"cause\":\"{cause}\""),
-            );
-        }
-        // Omit `cause`: the subscriber is no longer cleared to know what happened to the record.
-        Presentation::Hidden | Presentation::Precaution => {
-            write_infallible(frame, format_args!(".left\",\"type\":\"{left}\""))
-        }
+    // The other `left` events omit `cause`: their subscriber is no longer cleared to know what happened to the record.
+    if presentation == Presentation::Left {
+        let cause = DeliveredType {
+            change: Some(event.event_type),
+            ..delivered_type
+        };
+        write_infallible(frame, format_args!(",\"cause\":\"{cause}\""));
     }
 }
 
@@ -446,7 +438,6 @@ fn write_infallible(frame: &mut Vec<u8>, text: fmt::Arguments<'_>) {
 mod tests {
     use serde_json::{Value, json};
     use vatra_protocol::Class;
-    use vatra_schema::change::RecordKind;
     use vatra_schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 
     use super::*;

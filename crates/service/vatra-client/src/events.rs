@@ -63,7 +63,7 @@ impl Events {
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             let event = self.next_or_checkpoint().await?;
-            if event.r#type != "vatra.checkpoint" {
+            if !matches!(event.data, EventData::Checkpoint { .. }) {
                 return Ok(event);
             }
         }

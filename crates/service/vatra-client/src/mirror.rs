@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{Event, EventData, Filters, LastEventId, StreamParameters, StreamStart};
 use vatra_protocol::RecordId;
+use vatra_schema::event::DeliveredType;
 use vatra_schema::view::{AlertView, View};
 
 use crate::{Client, Error, Events};
@@ -155,7 +156,7 @@ impl Mirror {
         };
 
         unconfirmed.remove(&id);
-        let has_left = event.r#type.ends_with(".left");
+        let has_left = DeliveredType::parse(&event.r#type).is_some_and(|it| it.change.is_none());
         match event.data {
             EventData::Record(View::Alert(alert)) if !has_left => {
                 if alerts.get(&id) != Some(&alert) {

@@ -14,7 +14,9 @@ pub use vatra_api_types::Failure;
 use vatra_api_types::SinkPreset;
 use vatra_protocol::pacing::Backoff;
 use vatra_protocol::{Class, FieldError, Position, RecordId, WallMs};
+use vatra_schema::change::RecordKind;
 use vatra_schema::enums::Tlp;
+use vatra_schema::event::DeliveredType;
 use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 
 use crate::config::{SinkConfig, SinkKind};
@@ -316,26 +318,32 @@ impl Sink {
         subscription: &Subscription,
         progress: &watch::Sender<Progress>,
     ) -> Result<(), SinkStopReason> {
-        let message = match (subscription.redeliver(record).await?, &failure.withdrawal) {
+        let message = match (
+            subscription.redeliver(record).await?,
+            withdrawal_of(failure),
+        ) {
             (Some(event), _) => self.repeated_message(&event, failure),
             (None, _) if !subscription.is_removed(record) => None,
+            // A newer node has recorded a withdrawal that this version does not know.
+            (None, None) if failure.withdrawal.is_some() => None,
             (None, None) => {
                 progress.send_modify(|progress| drop(progress.report.dead_letters.remove(&record)));
                 None
             }
             // A cancelled record is not reported as erased: after a failover, this node may simply not have received it
             // yet.
-            (None, Some(kind)) if kind.ends_with(".cancelled") => None,
+            (None, Some(withdrawal)) if is_cancellation(withdrawal) => None,
             // The store has no event left for an erased record, so build one.
-            (None, Some(kind)) => {
-                let notice =
-                    subscription.erasure_notice(record, kind.contains("contact."), failure.since);
+            (None, Some(withdrawal)) => {
+                let is_contact = withdrawal.record_kind == RecordKind::Contact;
+                let notice = subscription.erasure_notice(record, is_contact, failure.since);
                 let mut message = self.message(&notice);
-                if kind.starts_with("exercise.")
-                    && let Some(message) = &mut message
-                {
-                    message.envelope.event["type"] =
-                        EventType::in_exercise(message.attribute("type")).into();
+                if let (Some(message), Some(erasure)) = (&mut message, notice.delivered_type()) {
+                    let is_exercise = withdrawal.is_exercise;
+                    message.envelope.set_type(DeliveredType {
+                        is_exercise,
+                        ..erasure
+                    });
                 }
 
                 message
@@ -354,11 +362,11 @@ impl Sink {
 
         // The latest event may be a response to the cancelled alert. The receiver must still get the cancellation,
         // under an ID that it does not discard as a duplicate.
-        if let Some(kind) = &failure.withdrawal
+        if let Some(cancellation) = withdrawal_of(failure)
             && follows_cancellation(&message, failure)
         {
             message.envelope.event["id"] = format!("{}.cancelled", message.attribute("id")).into();
-            message.envelope.event["type"] = format!("vatra.{kind}").into();
+            message.envelope.set_type(cancellation);
         }
         Some(message)
     }
@@ -535,12 +543,18 @@ fn trace_attempt(batch: &[Message], outcome: &str) {
 
 /// Returns whether `message` is some other event of an alert whose cancellation is the dead letter `failure`.
 fn follows_cancellation(message: &Message, failure: &Failure) -> bool {
-    failure
-        .withdrawal
-        .as_ref()
-        .is_some_and(|kind| kind.ends_with(".cancelled"))
+    withdrawal_of(failure).is_some_and(is_cancellation)
         && message.field("status") == Some("cancelled")
         && !message.is_withdrawal()
+}
+
+/// Returns the type of the rejected event, if the dead letter `failure` withdraws a record.
+fn withdrawal_of(failure: &Failure) -> Option<DeliveredType> {
+    DeliveredType::parse(failure.withdrawal.as_deref()?)
+}
+
+fn is_cancellation(delivered_type: DeliveredType) -> bool {
+    delivered_type.change == Some(EventType::AlertCancelled)
 }
 
 pub(crate) fn now() -> WallMs {

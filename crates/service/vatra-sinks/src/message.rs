@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 use vatra_protocol::RecordId;
+use vatra_schema::event::{DeliveredType, EventType};
 use vatra_stream::EncodedEvent;
 
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
@@ -83,15 +84,25 @@ impl Message {
         }
         event["partitionkey"] = event["subject"].clone();
 
-        let action = event["type"].as_str()?.rsplit('.').next();
-        let is_edit = matches!(action, Some("updated" | "responded"));
+        let delivered_type = encoded.delivered_type()?;
+        let is_edit = delivered_type.change.is_some_and(is_edit);
         Some(Message {
             encoded: encoded.clone(),
             record,
             is_notable: !is_edit || encoded.is_significant(),
-            envelope: Envelope { event },
+            envelope: Envelope {
+                event,
+                delivered_type: Some(delivered_type),
+            },
         })
     }
+}
+
+fn is_edit(change: EventType) -> bool {
+    matches!(
+        change,
+        EventType::AlertUpdated | EventType::ContactUpdated | EventType::AlertResponded
+    )
 }
 
 /// Adds the URL of an alert's indicators if `data` does not contain all of them.
@@ -169,9 +180,24 @@ impl Deref for Message {
 pub(crate) struct Envelope {
     /// The event in CloudEvents JSON format.
     pub(crate) event: Value,
+    /// The type of `event`, if that is about a record.
+    delivered_type: Option<DeliveredType>,
 }
 
 impl Envelope {
+    /// Wraps an event. If it is about a record, call [`Envelope::set_type`] too.
+    pub(crate) fn new(event: Value) -> Envelope {
+        Envelope {
+            event,
+            delivered_type: None,
+        }
+    }
+
+    pub(crate) fn set_type(&mut self, delivered_type: DeliveredType) {
+        self.event["type"] = delivered_type.to_string().into();
+        self.delivered_type = Some(delivered_type);
+    }
+
     pub(crate) fn attribute(&self, name: &str) -> &str {
         self.event[name].as_str().unwrap_or_default()
     }
@@ -181,22 +207,13 @@ impl Envelope {
         self.attribute("type").trim_start_matches("vatra.")
     }
 
-    /// Returns whether the event tells the receiver to stop using the record, because the record was cancelled, removed
-    /// or erased, or is no longer meant for this sink.
     pub(crate) fn is_withdrawal(&self) -> bool {
-        matches!(
-            self.action(),
-            "cancelled" | "removed" | "retracted" | "left"
-        )
-    }
-
-    /// Returns the last part of the event type, such as `created`.
-    fn action(&self) -> &str {
-        self.kind().rsplit('.').next().unwrap_or_default()
+        self.delivered_type
+            .is_some_and(DeliveredType::is_withdrawal)
     }
 
     pub(crate) fn is_exercise(&self) -> bool {
-        self.kind().starts_with("exercise.")
+        self.delivered_type.is_some_and(|it| it.is_exercise)
     }
 
     /// Returns the label, state, owner and code of the record, such as `TLP:GREEN SEVERE UA 108M-SBXH`. It has no free
@@ -207,12 +224,20 @@ impl Envelope {
         }
 
         let field = |name| self.field(name).unwrap_or_default();
-        let mut state = match (self.action(), self.field("status")) {
+        let change = self.delivered_type.map(|it| it.change);
+        let mut state = match (change, self.field("status")) {
             (_, Some(status)) if status != "active" => status.to_owned(),
-            ("created", _) => field("severity").to_owned(),
-            ("updated" | "responded", _) => format!("now {}", field("severity")),
-            ("left", _) => "no longer matches filter".to_owned(),
-            (other, _) => other.to_owned(),
+            (Some(Some(EventType::AlertCreated | EventType::ContactCreated)), _) => {
+                field("severity").to_owned()
+            }
+            (Some(Some(change)), _) if is_edit(change) => format!("now {}", field("severity")),
+            (Some(None), _) => "no longer matches filter".to_owned(),
+            _ => self
+                .kind()
+                .rsplit('.')
+                .next()
+                .unwrap_or_default()
+                .to_owned(),
         };
         if self.is_exercise() {
             state.insert_str(0, "exercise ");

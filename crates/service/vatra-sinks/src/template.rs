@@ -8,6 +8,8 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use vatra_api_types::{SinkConfig, SinkPreset};
 use vatra_protocol::{FieldError, WallMs};
+use vatra_schema::change::RecordKind;
+use vatra_schema::event::{DeliveredType, EventType};
 
 use crate::defang::{chat, defang};
 use crate::message::Envelope;
@@ -111,8 +113,8 @@ impl Template {
             node: node.to_owned(),
         };
 
-        let event = json!({"type": "vatra.alert.created", "data": {"title": "Sample"}});
-        template.render(&Envelope { event }).map_err(invalid)?;
+        let sample = created(json!({"data": {"title": "Sample"}}));
+        template.render(&sample).map_err(invalid)?;
         Ok(Some(template))
     }
 
@@ -139,6 +141,17 @@ impl Template {
     }
 }
 
+/// Wraps a sample of an event that creates an alert.
+fn created(event: serde_json::Value) -> Envelope {
+    let mut envelope = Envelope::new(event);
+    envelope.set_type(DeliveredType {
+        record_kind: RecordKind::Alert,
+        change: Some(EventType::AlertCreated),
+        is_exercise: false,
+    });
+    envelope
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::Value;
@@ -152,11 +165,11 @@ mod tests {
         let template = Template::new(&serde_json::from_value(config).unwrap(), "ua-1")
             .map_err(|it| it.problem)?;
         let event = json!({
-            "type": "vatra.alert.created", "subject": "ab", "recordedtime": "1970-01-01T00:01:00.000Z",
+            "subject": "ab", "recordedtime": "1970-01-01T00:01:00.000Z",
             "dataclassification": "TLP:GREEN",
             "data": {"title": TITLE, "body": "@all", "severity": "severe", "owner": "UA", "code": "108M"},
         });
-        Ok(serde_json::from_str(&template.unwrap().render(&Envelope { event })?).unwrap())
+        Ok(serde_json::from_str(&template.unwrap().render(&created(event))?).unwrap())
     }
 
     #[test]

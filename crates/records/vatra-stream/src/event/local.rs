@@ -149,7 +149,7 @@ impl LocalEvent {
             view,
             left_variants: None,
             is_void: false,
-            has_left: false,
+            delivered_type: None,
             is_precaution: false,
         }
     }

@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use vatra_protocol::{Position, RecordId, WallMs};
-use vatra_schema::event::EventType;
+use vatra_schema::change::RecordKind;
+use vatra_schema::event::{DeliveredType, EventType};
 use vatra_schema::view::View;
 
 use crate::CursorText;
@@ -101,35 +102,32 @@ pub(crate) fn split_event_schema(components: &mut Map<String, Value>) {
         }
     }
 
-    let of_records = |kind: &str, names: &[&str]| {
-        let names = names
-            .iter()
-            .filter(|name| name.starts_with(&format!("vatra.{kind}.")));
-        Vec::from_iter(names.flat_map(|name| [(*name).to_owned(), EventType::in_exercise(name)]))
+    let of_records = |kind: RecordKind, change: fn(&Option<EventType>) -> bool| {
+        let types = DeliveredType::all().filter(|it| it.record_kind == kind && change(&it.change));
+        Vec::from_iter(types.map(|it| it.to_string()))
     };
     let of_stream =
         |names: &[&str]| Vec::from_iter(names.iter().map(|name| format!("vatra.{name}")));
-    let changes = EventType::ALL.map(EventType::as_str);
 
     let variants: [(&str, Vec<String>, &[&str]); 9] = [
         (
             "AlertEvent",
-            of_records("alert", &changes),
+            of_records(RecordKind::Alert, Option::is_some),
             &["AlertView", "RemovedRecord"],
         ),
         (
             "AlertLeftEvent",
-            of_records("alert", &EventType::LEFT),
+            of_records(RecordKind::Alert, Option::is_none),
             &["AlertView", "HiddenRecord"],
         ),
         (
             "ContactEvent",
-            of_records("contact", &changes),
+            of_records(RecordKind::Contact, Option::is_some),
             &["ContactView", "RemovedRecord"],
         ),
         (
             "ContactLeftEvent",
-            of_records("contact", &EventType::LEFT),
+            of_records(RecordKind::Contact, Option::is_none),
             &["ContactView", "HiddenRecord"],
         ),
         (

@@ -49,5 +49,5 @@ fn envelope(origin: Origin, node: &str, line: &Value) -> Envelope {
         "datacontenttype": "application/json",
         "data": line,
     });
-    Envelope { event }
+    Envelope::new(event)
 }

@@ -105,7 +105,7 @@ impl Composer {
                 "address": recipient.address,
             },
         });
-        Envelope { event }
+        Envelope::new(event)
     }
 
     /// Returns the address at which to act on `item`. The board lists the items that have no page of their own.
