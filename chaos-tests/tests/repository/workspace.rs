@@ -558,33 +558,6 @@ fn modules_use_only_lower_layers() {
     }
 }
 
-/// A feature that held the driver's state could load a record without applying the caller's scope.
-#[test]
-fn node_features_reach_records_only_through_the_reader() {
-    let src = root().join("crates/service/vatra-node/src");
-    let driver_state = ["DriverHandle", "NodeRuntime"];
-    let banned: [(&str, &[&str]); 6] = [
-        ("mesh", &driver_state),
-        ("records", &driver_state),
-        ("desk", &driver_state),
-        ("delivery", &driver_state),
-        ("import", &driver_state),
-        ("admin", &[".listing", ".view(", "_view(", "_item("]),
-    ];
-
-    for (feature, names) in banned {
-        let mut files = rust_files(&src.join(feature));
-        files.push(src.join(format!("{feature}.rs")));
-
-        for path in files {
-            let text = fs::read_to_string(&path).unwrap();
-            for name in names {
-                assert!(!text.contains(name), "{} uses {name}", path.display());
-            }
-        }
-    }
-}
-
 /// The layers of a crate: the groups of `mod` declarations in its `lib.rs`, lowest first.
 struct Layers {
     src: PathBuf,

@@ -35,13 +35,14 @@ use crate::context::Context;
 use crate::delivery::Subscriptions;
 use crate::import::{Imports, Sources};
 use crate::mesh::MeshView;
-use crate::read::Catalog;
+use crate::read::{Catalog, StoredLogs};
 
 /// Administration of a running node.
 pub struct Admin {
     pub(crate) context: Arc<Context>,
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) driver: Arc<DriverHandle>,
+    pub(crate) logs: StoredLogs,
     pub(crate) transport: Mesh,
     pub(crate) mesh: MeshView,
     pub(crate) drills: Arc<Drills>,
@@ -75,7 +76,7 @@ impl Admin {
         self.catalog.audit_snapshot(caller);
 
         let config = self.context.config();
-        let store = self.driver.views.reader.clone();
+        let store = self.logs.reader.clone();
         let written =
             read_store(move || Ok(vatra_runtime::maintenance::write_snapshot(&config, &store)))
                 .await?;

@@ -122,7 +122,7 @@ impl Context {
     }
 
     pub(crate) fn origins(&self) -> &Arc<Origins> {
-        &self.driver.views.origins
+        &self.driver.origins
     }
 
     pub(crate) fn links(&self) -> &Links {
@@ -249,7 +249,7 @@ impl Context {
         }
 
         let results = response.await.map_err(|_| shutdown_error())?;
-        trace::published(&self.driver.listing, &results);
+        trace::published(&self.driver, &results);
         Ok(results)
     }
 

@@ -18,6 +18,7 @@ use vatra_runtime::bundles::Bundles;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::crash_marker;
 use vatra_runtime::startup::crash_marker_path;
+use vatra_runtime::threads::driver::UnscopedRecords;
 use vatra_runtime::threads::node_runtime::{NodeRuntime, start_mesh};
 use vatra_store::{Health, ReadOnlyReason};
 use vatra_stream::{HubStats, StoreId};
@@ -28,7 +29,7 @@ use crate::delivery::{Connectors, Subscriptions};
 use crate::desk::Desk;
 use crate::import::{Imports, Inbox, Sources};
 use crate::mesh::MeshView;
-use crate::read::{Catalog, RecordReader};
+use crate::read::{Catalog, RecordReader, StoredLogs};
 use crate::records::Records;
 
 /// Maximum time since the driver's last round for which the node counts as responsive.
@@ -69,7 +70,7 @@ impl Node {
         registry: &mut Registry,
     ) -> Result<Node, StartError> {
         let (mesh, events) = start_mesh(&config).await.map_err(StartError::Transport)?;
-        let runtime = NodeRuntime::start(&config, mesh, events, version, registry)
+        let (runtime, unscoped) = NodeRuntime::start(&config, mesh, events, version, registry)
             .map_err(StartError::Store)?;
         let driver = runtime.shared.clone();
 
@@ -90,7 +91,7 @@ impl Node {
         let (reloads, reload_requests) = mpsc::channel(RELOADS_QUEUED_MAX);
         let handle = {
             let _entered = clients.enter();
-            NodeHandle::new(&runtime, &config, reloads, version)
+            NodeHandle::new(&runtime, unscoped, &config, reloads, version)
         };
         driver.audit.record(AuditEvent::done(
             "node".into(),
@@ -153,7 +154,7 @@ impl Node {
     /// Returns whether data other than entries is corrupt or has another schema, so that the store must be rebuilt.
     #[must_use]
     pub fn needs_rebuild(&self) -> bool {
-        let store = &self.runtime.shared.views.reader;
+        let store = &self.handle.0.admin.logs.reader;
 
         // An engine that finds corruption in its own structures stays read-only until the store is rebuilt.
         let is_engine_corrupt = matches!(
@@ -226,13 +227,15 @@ struct Features {
 impl NodeHandle {
     fn new(
         runtime: &NodeRuntime,
+        unscoped: UnscopedRecords,
         config: &watch::Sender<Arc<NodeConfig>>,
         reloads: mpsc::Sender<ReloadReply>,
         version: &'static str,
     ) -> NodeHandle {
         let driver = &runtime.shared;
         let context = Arc::new(Context::new(runtime, config.subscribe()));
-        let catalog = Arc::new(Catalog::start(context.clone(), driver.clone()));
+        let logs = StoredLogs::new(&unscoped.views);
+        let catalog = Arc::new(Catalog::start(context.clone(), driver, unscoped));
         let mesh = MeshView::new(context.clone(), runtime.mesh.clone());
 
         let records = Arc::new(Records::new(context.clone(), catalog.clone(), mesh.clone()));
@@ -275,6 +278,7 @@ impl NodeHandle {
             context: context.clone(),
             catalog: catalog.clone(),
             driver: driver.clone(),
+            logs,
             transport: runtime.mesh.clone(),
             mesh,
             drills: driver.drills.clone(),

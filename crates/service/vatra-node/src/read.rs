@@ -4,7 +4,7 @@
 //! site's quarantine, and writes the restricted records that it returns to the audit log. The rules themselves are in
 //! `read/visibility.rs`.
 //!
-//! The other features of the node have no access to the store, the listing, the search index or the event hub, so a
+//! This module owns the node's only [`UnscopedRecords`](vatra_runtime::threads::driver::UnscopedRecords), so elsewhere a
 //! read that omits a check does not compile. The few internal tasks that must ignore a caller's scope use methods of
 //! `Catalog` whose names say so.
 
@@ -24,6 +24,7 @@ mod query;
 mod reader;
 mod search;
 mod statistics;
+mod stored_logs;
 mod visibility;
 mod visible_records;
 
@@ -38,5 +39,6 @@ pub use self::query::{
 };
 pub(crate) use self::reader::Disclosed;
 pub use self::reader::RecordReader;
+pub(crate) use self::stored_logs::StoredLogs;
 pub use self::visibility::Realm;
 pub(crate) use self::visible_records::VisibleRecords;

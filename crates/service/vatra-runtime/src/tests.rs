@@ -31,8 +31,8 @@ async fn start_with(config: NodeConfig) -> NodeRuntime {
     .await;
 
     let (mesh, events) = start_mesh(&config).await.expect("transport starts");
-    NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default())
-        .expect("node starts")
+    let started = NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default());
+    started.expect("node starts").0
 }
 
 /// Creates a temporary directory with a two-member lab, and installs the TLS crypto provider.

@@ -7,7 +7,6 @@ use vatra_config::keys::Purpose;
 use vatra_config::{NodeConfig, NotAdmitted};
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations;
-use vatra_projection::views::Views;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::{Incarnation, LogId, NodeKey, Seq, WallMs};
 use vatra_replica::{ReplicaStatus, Trust};
@@ -26,6 +25,7 @@ use crate::health::{
     self, ApiCertificate, Facts, SealingFacts, SharedKey, StoreFacts, TrafficCounters,
 };
 use crate::mesh::wall_ms;
+use crate::read::StoredLogs;
 
 impl Admin {
     /// Runs all health checks. They name only records that the caller sees.
@@ -50,16 +50,15 @@ impl Admin {
 
         reader
             .read_unaudited(move |records| {
-                let views = &admin.driver.views;
                 let member = admin.context.member;
                 let config = admin.context.config();
 
-                let incarnations = Incarnations::of(views, &replica)?;
+                let incarnations = Incarnations::of(&admin.logs, &replica)?;
                 let mut facts = admin.facts(&replica, health, incarnations);
                 facts.revoked = admin.revoked(&replica)?;
                 facts.contacts = own_contacts(records, member)?;
                 facts.records_near_limit = records.near_limit(member)?;
-                facts.store.has_erased_pages = vatra_projection::rows::garbage(&views.reader)
+                facts.store.has_erased_pages = vatra_projection::rows::garbage(&admin.logs.reader)
                     .is_ok_and(|count| count == u64::MAX);
                 facts.store.old_copies = health::old_copies(&config.store.path);
 
@@ -155,10 +154,15 @@ impl Admin {
             unapplied: Ok(Vec::new()),
             hlc_time: self.driver.state.borrow().hlc.wall(),
             contacts: Vec::new(),
-            limits: health::LimitUsage::collect(replica, trust.charter(), &self.driver.views),
+            limits: health::LimitUsage::collect(
+                replica,
+                trust.charter(),
+                &self.logs.origins,
+                self.logs.lineage().ok(),
+            ),
             quota,
             records_near_limit: Vec::new(),
-            search_problem: self.driver.search.problem(),
+            search_problem: self.catalog.search_problem(),
             subscriptions: self.subscriptions.list(),
             sources: self.sources.list(),
             webhook_refusals,
@@ -175,7 +179,7 @@ impl Admin {
             Health::ReadOnly { reason, since } => (Some(reason), Some(since)),
         };
 
-        let reader = &self.driver.views.reader;
+        let reader = &self.logs.reader;
         let mut damaged = damaged::list(&self.context.config().store.path);
         for store in &mut damaged {
             store.subtract_stored(reader);
@@ -184,7 +188,7 @@ impl Admin {
         StoreFacts {
             read_only_reason,
             read_only_since,
-            corrupt_rows: self.driver.views.reader.corrupt_count(),
+            corrupt_rows: reader.corrupt_count(),
             free_bytes: disk::free_space(&self.context.config().store.path),
             exists: true,
             is_lost: false,
@@ -221,12 +225,12 @@ impl Admin {
     }
 
     fn revoked(&self, replica: &ReplicaStatus) -> anyhow::Result<Vec<RevokedEntries>> {
-        let views = &self.driver.views;
+        let store = &self.logs;
         let logs = replica
             .logs
             .iter()
-            .filter_map(|log| Some((log.log, views.origins.descriptor(&log.log)?)));
-        revoked::scan(&views.reader, self.context.trust().charter(), logs)
+            .filter_map(|log| Some((log.log, store.origins.descriptor(&log.log)?)));
+        revoked::scan(&store.reader, self.context.trust().charter(), logs)
     }
 
     fn shared_keys(&self) -> Vec<SharedKey> {
@@ -292,19 +296,19 @@ pub(super) struct Incarnations {
 }
 
 impl Incarnations {
-    pub(super) fn of(views: &Views, replica: &ReplicaStatus) -> anyhow::Result<Incarnations> {
-        Incarnations::read(views, &own_logs(replica))
+    pub(super) fn of(store: &StoredLogs, replica: &ReplicaStatus) -> anyhow::Result<Incarnations> {
+        Incarnations::read(store, &own_logs(replica))
     }
 
-    fn read(views: &Views, own_logs: &[(LogId, u64)]) -> anyhow::Result<Incarnations> {
-        let local = incarnations::read(&views.reader)?;
+    fn read(store: &StoredLogs, own_logs: &[(LogId, u64)]) -> anyhow::Result<Incarnations> {
+        let local = incarnations::read(&store.reader)?;
         let written = |(log, height): &(LogId, u64)| {
-            let incarnation = views.origins.descriptor(log)?.incarnation;
+            let incarnation = store.origins.descriptor(log)?.incarnation;
             if local.iter().any(|known| known.number == incarnation) {
                 return None;
             }
             // Skip unreadable entries. The store rules report corruption.
-            let bytes = views
+            let bytes = store
                 .reader
                 .entry(*log, Seq(height.checked_sub(1)?))
                 .ok()??;
@@ -335,7 +339,8 @@ mod tests {
         fixture.ingest(entries);
 
         let read = |fixture: &ProjectorFixture| {
-            Incarnations::read(&fixture.projector.views, &[(log, 2), (LogId([9; 16]), 0)])
+            let store = StoredLogs::new(&fixture.projector.views);
+            Incarnations::read(&store, &[(log, 2), (LogId([9; 16]), 0)])
                 .expect("in-memory store is readable")
         };
         assert_eq!(read(&fixture).foreign, [(Incarnation(1), written_at)]);

@@ -1,39 +1,23 @@
 //! API queries for the height, last entry and statements of each stored log.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use vatra_api_types::{
-    LogContents, LogEntry, LogHead, ServiceError, ServiceErrorKind, UnconfirmedMembers,
-};
+use vatra_api_types::{LogEntry, LogHead, ServiceError, ServiceErrorKind, UnconfirmedMembers};
 use vatra_core::cutoff::stored_ranges;
 use vatra_projection::entry_codec::unpack_header;
-use vatra_projection::strays;
-use vatra_projection::views::Views;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::PinnedRange;
-use vatra_protocol::fork::stray_log;
 use vatra_protocol::{EntryHash, Head, LogId, NodeKey, Seq};
 use vatra_replica::LogStatus;
 use vatra_runtime::errors::read_store;
 use vatra_runtime::maintenance::heads::statements_by_log;
-use vatra_schema::{Change, RecordKind, SectionId, record_id};
-use vatra_store::{PageLimits, ReadError};
+use vatra_store::ReadError;
 
 use super::Admin;
-
-/// Maximum number of entries whose changes one request counts, excluding strays.
-const COUNTED_ENTRIES_MAX: usize = 65_536;
-/// Maximum number of records that a count lists.
-const LISTED_IDS_MAX: usize = 100;
-/// Row and byte limits of each read.
-const PAGE: PageLimits = PageLimits {
-    rows_max: 512,
-    bytes_max: 16 << 20,
-};
+use crate::read::StoredLogs;
 
 /// Query for log heads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,9 +78,9 @@ impl Admin {
             }
         }
 
-        let views = self.driver.views.clone();
+        let store = self.logs.clone();
         read_store(move || {
-            let ledger = views.origins.erasure_ledger();
+            let ledger = store.origins.erasure_ledger();
             let members = BTreeSet::from_iter(requested.iter().map(|status| status.member));
             let mut valid =
                 statements_by_log(members.iter().flat_map(|member| ledger.statements(*member)));
@@ -108,7 +92,7 @@ impl Admin {
 
             let mut heads = Vec::new();
             for status in &requested {
-                let Some(mut head) = head(&views, status, query)? else {
+                let Some(mut head) = head(&store, status, query)? else {
                     continue;
                 };
                 head.statements = valid.remove(&status.log).unwrap_or_default();
@@ -125,8 +109,12 @@ impl Admin {
 /// Describes one log and its last entry, or the requested entry, without its statements.
 ///
 /// Returns `None` if nothing of the log is on disk yet.
-fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<Option<LogHead>> {
-    let Some(descriptor) = views.origins.descriptor(&status.log) else {
+fn head(
+    store: &StoredLogs,
+    status: &LogStatus,
+    query: LogsQuery,
+) -> anyhow::Result<Option<LogHead>> {
+    let Some(descriptor) = store.origins.descriptor(&status.log) else {
         return Ok(None);
     };
     let signed = SignedCertificate::decode(&descriptor.certificate)?;
@@ -134,19 +122,17 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
     let last = match query.entry {
         Some((_, seq)) => Some(LogEntry {
             seq,
-            hash: stored_hash(views, status.log, seq)?,
+            hash: stored_hash(store, status.log, seq)?,
         }),
-        None => last_entry(views, status)?,
+        None => last_entry(store, status)?,
     };
 
-    let ended = views.origins.end_of(&status.log).map(|end| end.height());
-    let ranges = ranges(views, status)?;
+    let ended = store.origins.end_of(&status.log).map(|end| end.height());
+    let ranges = ranges(store, status)?;
     let contents = match query.count_from {
-        Some((log, from)) => Some(count_contents(
-            views,
-            log,
-            from..query.count_to.unwrap_or(Seq(u64::MAX)),
-        )?),
+        Some((log, from)) => {
+            Some(store.count_contents(log, from..query.count_to.unwrap_or(Seq(u64::MAX)))?)
+        }
         None => None,
     };
 
@@ -168,32 +154,32 @@ fn head(views: &Views, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
 }
 
 /// Returns all stored ranges of a log. A member cutoff needs void entries too, because it can make them valid again.
-fn ranges(views: &Views, status: &LogStatus) -> anyhow::Result<Vec<PinnedRange>> {
-    let end = views.origins.end_of(&status.log).unwrap_or_default();
+fn ranges(store: &StoredLogs, status: &LogStatus) -> anyhow::Result<Vec<PinnedRange>> {
+    let end = store.origins.end_of(&status.log).unwrap_or_default();
     let last = if end.gaps().any(|gap| gap.from < status.head.height) {
         end.prefix().map(|prefix| (prefix.last, prefix.hash))
     } else {
-        last_entry(views, status)?.map(|last| (last.seq, last.hash))
+        last_entry(store, status)?.map(|last| (last.seq, last.hash))
     };
     let head = last.map_or(Head::EMPTY, |(seq, head)| Head {
         height: seq.0 + 1,
         head,
     });
 
-    let ledger = views.origins.erasure_ledger();
+    let ledger = store.origins.erasure_ledger();
     let pruned = &ledger.for_member(status.member).pruned;
-    let stored = stored_ranges(&views.reader, status.log, head, pruned)?;
+    let stored = stored_ranges(&store.reader, status.log, head, pruned)?;
     Ok(stored.ranges().to_vec())
 }
 
 /// Returns the last entry of a log, or `None` if the log is empty.
-fn last_entry(views: &Views, status: &LogStatus) -> anyhow::Result<Option<LogEntry>> {
+fn last_entry(store: &StoredLogs, status: &LogStatus) -> anyhow::Result<Option<LogEntry>> {
     let Some(seq) = status.head.height.checked_sub(1).map(Seq) else {
         return Ok(None);
     };
 
     // Read the hash from the store, because the core may still be resolving the log's last entry.
-    let hash = match stored_hash(views, status.log, seq) {
+    let hash = match stored_hash(store, status.log, seq) {
         Ok(hash) => hash,
         Err(error) => {
             let is_disk_error = matches!(
@@ -213,65 +199,10 @@ fn last_entry(views: &Views, status: &LogStatus) -> anyhow::Result<Option<LogEnt
 }
 
 /// Reads the hash of an entry from the store.
-fn stored_hash(views: &Views, log: LogId, seq: Seq) -> anyhow::Result<EntryHash> {
-    let bytes = views
+fn stored_hash(store: &StoredLogs, log: LogId, seq: Seq) -> anyhow::Result<EntryHash> {
+    let bytes = store
         .reader
         .entry(log, seq)?
         .with_context(|| format!("entry {seq} of log {log} is missing"))?;
     Ok(unpack_header(&bytes)?.1)
-}
-
-/// Counts the changes in the valid entries of `log` in `range`, including strays.
-fn count_contents(views: &Views, log: LogId, range: Range<Seq>) -> anyhow::Result<LogContents> {
-    let snapshot = views.reader.snapshot()?;
-    let mut contents = LogContents::default();
-    let mut entries = Vec::new();
-    let mut next = Some(range.start);
-    while let Some(from) = next
-        && entries.len() < COUNTED_ENTRIES_MAX
-    {
-        let page = snapshot.entries(log, from, range.end, PAGE)?;
-        entries.extend(page.rows.iter().map(|row| (log, row.seq)));
-        next = match page.last {
-            Some(last) if page.has_more => last.next(),
-            _ => None,
-        };
-    }
-
-    contents.truncated = next.is_some();
-    let strays = strays::listed(&views.reader, log)?.into_iter();
-    entries.extend(strays.map(|stray| (stray_log(log, stray.hash), Seq(stray.seq))));
-
-    entries.retain(|(_, seq)| range.contains(seq));
-
-    let mut ids = BTreeSet::new();
-    for (stored, seq) in entries {
-        let entry = views.entry(&snapshot, stored, seq)?;
-        if entry.entry.header.is_announcement() {
-            continue;
-        }
-
-        for index in 0..entry.entry.header.change_count {
-            if views.is_past_end(&entry) || entry.is_dropped(index) {
-                continue;
-            }
-
-            match entry.change(index) {
-                Ok(Change::Create(create)) if create.kind != RecordKind::Part => {
-                    contents.records += 1;
-                    ids.insert(record_id(entry.origin.member, &create));
-                }
-                Ok(Change::Edit(edit)) if edit.section == SectionId::Core => {
-                    contents.edits += 1;
-                    ids.insert(edit.record);
-                }
-                Ok(Change::Edit(_)) => contents.responses += 1,
-                Ok(_) => {}
-                Err(_) => contents.unreadable += 1,
-            }
-        }
-    }
-
-    contents.ids = ids.into_iter().take(LISTED_IDS_MAX).collect();
-    Ok(contents)
 }

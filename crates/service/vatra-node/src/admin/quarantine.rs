@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use vatra_api_types::{QuarantinedOrigin as OriginStatus, ServiceError, ServiceErrorKind};
-use vatra_core::quarantine::heights_at;
 use vatra_protocol::WallMs;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::quarantine::KeptEntries;
@@ -30,9 +29,9 @@ impl Admin {
         let mut statuses = Vec::new();
         for (origin, rule) in self.context.site().read(|state| state.quarantined()) {
             let status = status_of(self.rule_name(&trust, origin), &rule);
-            let views = self.driver.views.clone();
+            let logs = self.logs.clone();
             let count =
-                move || Ok(views.count_withheld(origin, &rule.kept, OriginStatus::WITHHELD_MAX)?);
+                move || Ok(logs.count_withheld(origin, &rule.kept, OriginStatus::WITHHELD_MAX)?);
             statuses.push(OriginStatus {
                 withheld: read_store(count).await?,
                 ..status
@@ -100,8 +99,8 @@ impl Admin {
             None => self.stored_entries(origin).await?,
         };
         if let Some(since) = since {
-            let views = self.driver.views.clone();
-            kept = kept.below(&read_store(move || Ok(heights_at(&views, origin, since)?)).await?);
+            let logs = self.logs.clone();
+            kept = kept.below(&read_store(move || Ok(logs.heights_at(origin, since)?)).await?);
         }
 
         let reason = reason.or_else(|| Some(earlier?.reason.clone()));
@@ -159,7 +158,7 @@ impl Admin {
 
     /// Returns the name of a quarantined origin. The certificate of a revoked node remains only in its logs.
     fn rule_name(&self, trust: &Trust, origin: QuarantinedOrigin) -> String {
-        let origins = &self.driver.views.origins;
+        let origins = self.context.origins();
         if let QuarantinedOrigin::Node(_) = origin
             && let Some(writer) = origins
                 .logs_of(origin)

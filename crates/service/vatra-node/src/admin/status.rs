@@ -62,7 +62,7 @@ impl Admin {
         let state = *self.driver.state.borrow();
 
         // The store's own findings report a failure to read.
-        let incarnations = Incarnations::of(&self.driver.views, replica).unwrap_or_default();
+        let incarnations = Incarnations::of(&self.logs, replica).unwrap_or_default();
         let local_incarnations = incarnations
             .local
             .iter()
@@ -113,7 +113,7 @@ impl Admin {
     }
 
     fn store_status(&self, health: &Health) -> StoreStatus {
-        let reader = &self.driver.views.reader;
+        let reader = &self.logs.reader;
         StoreStatus {
             state: if matches!(health, Health::Writable) {
                 StoreState::Ok

@@ -206,7 +206,7 @@ impl Archive {
         let served = listing.served();
         drop(listing);
 
-        self.reader.catalog.driver.served.raise(served);
+        self.reader.catalog.unscoped.served.raise(served);
         entries
     }
 
@@ -225,7 +225,7 @@ impl Archive {
     /// Returns whether `entry`, which was listed by [`Dating::LastRevision`], is still the record's latest revision.
     #[must_use]
     pub fn is_current(&self, entry: &ArchiveEntry) -> bool {
-        let listing = self.reader.catalog.driver.listing.read();
+        let listing = self.reader.catalog.unscoped.listing.read();
         let Some(row) = listing.get_any(entry.record) else {
             return false;
         };

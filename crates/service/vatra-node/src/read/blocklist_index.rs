@@ -17,7 +17,7 @@ use vatra_projection::listing::ListRow;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
-use vatra_runtime::threads::driver::DriverHandle;
+use vatra_runtime::threads::driver::UnscopedRecords;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::{Observable, ValueType};
@@ -43,7 +43,7 @@ const CLOCK_STEP_MS: u64 = 60_000;
 
 pub(crate) struct BlocklistIndex {
     context: Arc<Context>,
-    driver: Arc<DriverHandle>,
+    unscoped: Arc<UnscopedRecords>,
     warninglists: Mutex<Warninglists>,
     state: Mutex<State>,
     is_updating_in_background: AtomicBool,
@@ -66,7 +66,7 @@ struct State {
 }
 
 impl BlocklistIndex {
-    pub(super) fn new(context: Arc<Context>, driver: Arc<DriverHandle>) -> BlocklistIndex {
+    pub(super) fn new(context: Arc<Context>, unscoped: Arc<UnscopedRecords>) -> BlocklistIndex {
         let warninglists = Warninglists::load(&context.config().dir);
         for warning in &warninglists.warnings {
             tracing::warn!(warning, "failed to load a warninglist");
@@ -74,7 +74,7 @@ impl BlocklistIndex {
 
         BlocklistIndex {
             context,
-            driver,
+            unscoped,
             warninglists: Mutex::new(warninglists),
             state: Mutex::default(),
             is_updating_in_background: AtomicBool::new(false),
@@ -196,7 +196,7 @@ impl BlocklistIndex {
             let index = self.clone();
             let step = tokio::task::spawn_blocking(move || {
                 let node = Caller::unrestricted("node");
-                let records = VisibleRecords::new(&index.driver, &node);
+                let records = VisibleRecords::new(&index.unscoped, &node);
                 index.select(&records, Realm::Operations, INTERACTIVE_WAIT)
             });
 
@@ -227,7 +227,7 @@ impl BlocklistIndex {
 
         let node = Caller::unrestricted("node");
         if !state.update(
-            &VisibleRecords::new(&self.driver, &node),
+            &VisibleRecords::new(&self.unscoped, &node),
             self.policy(),
             deadline,
         )? {

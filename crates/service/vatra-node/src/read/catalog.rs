@@ -10,7 +10,7 @@ use vatra_protocol::{Audience, LogId, Position, RecordId, WallMs};
 use vatra_runtime::audit::{Disclosure, Reads, is_restricted};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::errors::read_store;
-use vatra_runtime::threads::driver::DriverHandle;
+use vatra_runtime::threads::driver::{DriverHandle, UnscopedRecords};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
 use vatra_store::PAGE_ROWS_MAX;
@@ -25,7 +25,7 @@ use crate::context::Context;
 /// The records of this node. Only `read` can reach them through its fields.
 pub(crate) struct Catalog {
     pub(super) context: Arc<Context>,
-    pub(super) driver: Arc<DriverHandle>,
+    pub(super) unscoped: Arc<UnscopedRecords>,
     pub(super) hub: Hub,
     pub(crate) blocklists: Arc<BlocklistIndex>,
     pub(super) imports: ImportIndex,
@@ -33,8 +33,13 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     /// Starts the event hub on the current Tokio runtime.
-    pub(crate) fn start(context: Arc<Context>, driver: Arc<DriverHandle>) -> Catalog {
-        let events = NodeEvents::new(&context, &driver);
+    pub(crate) fn start(
+        context: Arc<Context>,
+        driver: &DriverHandle,
+        unscoped: UnscopedRecords,
+    ) -> Catalog {
+        let unscoped = Arc::new(unscoped);
+        let events = NodeEvents::new(&context, driver, &unscoped);
         let origin = Origin {
             member: context.member,
             node: context.key,
@@ -46,9 +51,9 @@ impl Catalog {
         let hub = Hub::start(Arc::new(events), origin, limits);
 
         Catalog {
-            blocklists: Arc::new(BlocklistIndex::new(context.clone(), driver.clone())),
+            blocklists: Arc::new(BlocklistIndex::new(context.clone(), unscoped.clone())),
             context,
-            driver,
+            unscoped,
             hub,
             imports: ImportIndex::default(),
         }
@@ -70,7 +75,7 @@ impl Catalog {
 
     /// Returns the summary of a record regardless of clearance, to authorise a write or audit a refusal.
     pub(crate) fn unchecked_summary(&self, record: RecordId) -> Option<Summary> {
-        self.driver
+        self.unscoped
             .listing
             .read()
             .get(record)
@@ -79,7 +84,7 @@ impl Catalog {
 
     /// Returns whether a record once had a less restrictive label, regardless of clearance.
     pub(crate) fn unchecked_was_raised(&self, record: RecordId) -> bool {
-        let listing = self.driver.listing.read();
+        let listing = self.unscoped.listing.read();
         listing
             .get(record)
             .is_some_and(|row| row.lowest_tlp < row.summary.tlp)
@@ -91,13 +96,18 @@ impl Catalog {
         &self,
         record: RecordId,
     ) -> Result<Option<(Tlp, Option<Audience>)>, ServiceError> {
-        let views = self.driver.views.clone();
+        let views = self.unscoped.views.clone();
 
         read_store(move || {
             let view = views.view(&views.reader.snapshot()?, record)?;
             Ok(view.map(|view| (view.summary().tlp, view.audience().cloned())))
         })
         .await
+    }
+
+    /// Returns why the search index is unusable, if it is.
+    pub(crate) fn search_problem(&self) -> Option<String> {
+        self.unscoped.search.problem()
     }
 
     pub(crate) fn stream_stats(&self) -> HubStats {
@@ -123,7 +133,7 @@ impl Catalog {
         point: StreamPoint,
         since: WallMs,
     ) -> Result<StreamPoint, ServiceError> {
-        let store = self.driver.views.reader.clone();
+        let store = self.unscoped.views.reader.clone();
 
         read_store(move || {
             let snapshot = store.snapshot()?;
@@ -175,7 +185,7 @@ impl Catalog {
     }
 
     fn restricted_records(&self) -> Vec<RecordId> {
-        let listing = self.driver.listing.read();
+        let listing = self.unscoped.listing.read();
         listing
             .all()
             .filter(|row| is_restricted(row.summary.tlp))
@@ -188,7 +198,7 @@ impl Catalog {
         ranges: &BTreeMap<LogId, Range<u64>>,
     ) -> anyhow::Result<Vec<RecordId>> {
         let mut remaining = BTreeSet::from_iter(self.restricted_records());
-        let snapshot = self.driver.views.reader.snapshot()?;
+        let snapshot = self.unscoped.views.reader.snapshot()?;
         let mut records = Vec::new();
         let mut after = Position(0);
 

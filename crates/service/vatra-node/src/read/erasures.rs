@@ -41,7 +41,7 @@ impl Catalog {
         record: RecordId,
     ) -> Result<Option<EraseStatements>, ServiceError> {
         let context = self.context.clone();
-        let views = self.driver.views.clone();
+        let views = self.unscoped.views.clone();
         read_store(move || read(&context, &views, record)).await
     }
 }

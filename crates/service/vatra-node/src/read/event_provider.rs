@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::{Views, event_type, is_restoration};
 use vatra_protocol::{Class, Position, RecordId, WallMs};
-use vatra_runtime::threads::driver::DriverHandle;
+use vatra_runtime::threads::driver::{DriverHandle, UnscopedRecords};
 use vatra_runtime::threads::recent_events::RecentEvents;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::{ItemTag, Summary};
@@ -162,13 +162,17 @@ pub(super) struct NodeEvents {
 }
 
 impl NodeEvents {
-    pub(super) fn new(context: &Context, driver: &DriverHandle) -> NodeEvents {
+    pub(super) fn new(
+        context: &Context,
+        driver: &DriverHandle,
+        unscoped: &UnscopedRecords,
+    ) -> NodeEvents {
         NodeEvents {
             store_id: context.store_id,
-            views: driver.views.clone(),
-            recent: driver.recent.clone(),
+            views: unscoped.views.clone(),
+            recent: unscoped.recent.clone(),
             durable: driver.durable.subscribe(),
-            listing: driver.listing.clone(),
+            listing: unscoped.listing.clone(),
 
             node_changes: driver.node_changes.subscribe(),
             health: context.health().clone(),
@@ -323,7 +327,8 @@ impl EventProvider for NodeEvents {
         let snapshot = self.views.reader.snapshot()?;
         let lineage = vatra_projection::lineage::Lineage::load(&self.views, &snapshot, None);
         let expand = |part: &CursorPart| CursorPart {
-            heights: lineage.expand(&part.heights),
+            heights: lineage.expand(part),
+            checksum: None,
             keys: part.keys.clone(),
         };
         let frontier = Vec::from_iter(frontier.iter().map(expand));

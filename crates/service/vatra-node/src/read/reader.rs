@@ -263,7 +263,7 @@ impl RecordReader {
     }
 
     pub(super) fn records(&self) -> VisibleRecords<'_> {
-        VisibleRecords::new(&self.catalog.driver, &self.caller)
+        VisibleRecords::new(&self.catalog.unscoped, &self.caller)
     }
 
     /// Audits the restricted records among `records`, which the caller is about to receive.

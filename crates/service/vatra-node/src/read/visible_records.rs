@@ -14,7 +14,7 @@ use vatra_protocol::erasure::ChangeRef;
 use vatra_protocol::{KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
-use vatra_runtime::threads::driver::DriverHandle;
+use vatra_runtime::threads::driver::UnscopedRecords;
 use vatra_runtime::threads::search_index::SearchIndex;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
@@ -51,13 +51,13 @@ pub(crate) struct RecordEntries {
 }
 
 impl<'a> VisibleRecords<'a> {
-    pub(super) fn new(driver: &'a DriverHandle, caller: &'a Caller) -> VisibleRecords<'a> {
+    pub(super) fn new(unscoped: &'a UnscopedRecords, caller: &'a Caller) -> VisibleRecords<'a> {
         VisibleRecords {
             scope: Scope::new(caller),
-            views: &driver.views,
-            listing: &driver.listing,
-            listing_changes: &driver.listing_changes,
-            search: &driver.search,
+            views: &unscoped.views,
+            listing: &unscoped.listing,
+            listing_changes: &unscoped.listing_changes,
+            search: &unscoped.search,
             snapshot: RefCell::default(),
         }
     }

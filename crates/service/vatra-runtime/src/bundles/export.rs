@@ -195,7 +195,7 @@ impl Bundles {
     fn limit_logs(&self, logs: &mut Vec<PlannedLog>) {
         logs.retain(|log| log.from < log.to || log.fork.is_some());
 
-        let origins = &self.shared.views.origins;
+        let origins = &self.shared.origins;
         let mut turns: BTreeMap<_, usize> = BTreeMap::new();
         logs.sort_by_cached_key(|log| {
             let member = origins.get(&log.id).map(|origin| origin.member);

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_core::{CoreInput, ImportResult, NodeCore, ReaderUpdate, SealingConfig};
 use vatra_projection::listing::{ClockBounds, Listing};
+use vatra_projection::origins::Origins;
 use vatra_projection::rows::StateRow;
 use vatra_projection::suppression::Suppressions;
 use vatra_projection::views::Views;
@@ -97,6 +98,26 @@ pub enum DriverInput {
     EndRecovery(oneshot::Sender<bool>),
 }
 
+/// Access to all records, regardless of any caller's clearance (ADR 0091).
+///
+/// A node has only one such value, which cannot be cloned or obtained from a [`DriverHandle`]. Its owner must apply the
+/// scope of each caller.
+#[non_exhaustive]
+pub struct UnscopedRecords {
+    /// Read access to the records in the store.
+    pub views: Arc<Views>,
+    /// The summaries of all records, from which lists are served.
+    pub listing: Arc<RwLock<Listing>>,
+    /// Incremented after every change to the listing.
+    pub listing_changes: Arc<AtomicU64>,
+    /// The full-text index.
+    pub search: Arc<SearchIndex>,
+    /// The file that records what this node has served to clients.
+    pub served: Arc<ServedFile>,
+    /// The latest events, which subscribers read without the store.
+    pub recent: Arc<RecentEvents>,
+}
+
 /// State that the driver shares with the other threads and with the API service.
 pub struct DriverHandle {
     /// The driver's queue of inputs.
@@ -110,19 +131,17 @@ pub struct DriverHandle {
     pub drills: Arc<Drills>,
     /// Signalled when the current charter changes.
     pub charter_changed: Notify,
-    /// Read access to the records in the store.
-    pub views: Arc<Views>,
-    /// The summaries of all records, from which lists are served.
-    pub listing: Arc<RwLock<Listing>>,
-    /// Incremented after every change to the listing.
-    pub listing_changes: AtomicU64,
+    /// The writers of all stored logs.
+    pub origins: Arc<Origins>,
 
-    /// The full-text index.
-    pub search: SearchIndex,
-    /// The file that records what this node has served to clients.
-    pub served: ServedFile,
-    /// The latest events, which subscribers read without the store.
-    pub recent: Arc<RecentEvents>,
+    // Other crates reach these only through `UnscopedRecords`, which describes them.
+    pub(crate) views: Arc<Views>,
+    pub(crate) listing: Arc<RwLock<Listing>>,
+    pub(crate) listing_changes: Arc<AtomicU64>,
+    pub(crate) search: Arc<SearchIndex>,
+    pub(crate) served: Arc<ServedFile>,
+    pub(crate) recent: Arc<RecentEvents>,
+
     /// The node's Prometheus metrics.
     pub metrics: Arc<Metrics>,
     /// The changes that are stored but not applied.

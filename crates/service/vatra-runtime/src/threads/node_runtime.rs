@@ -19,14 +19,13 @@ use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 
 use super::address_book::AddressBook;
 use super::drill::Drills;
-use super::driver::{Driver, DriverHandle, DriverInput};
+use super::driver::{Driver, DriverHandle, DriverInput, UnscopedRecords};
 use super::links::Links;
 use super::mailbox::Mailbox;
 use super::peer_policy::PeerPolicy;
 use super::rate_limit::OriginRate;
 use super::recent_events::RecentEvents;
 use super::scrub::Scrub;
-use super::search_index::SearchIndex;
 use super::serve_queue::ServeQueue;
 use super::served::ServedFile;
 use super::supervisor::start_threads;
@@ -93,7 +92,7 @@ impl NodeRuntime {
         events: MeshEvents,
         version: &str,
         registry: &mut Registry,
-    ) -> anyhow::Result<NodeRuntime> {
+    ) -> anyhow::Result<(NodeRuntime, UnscopedRecords)> {
         let (driver, store_id) = NodeRuntime::assemble(config, &mesh, version, registry)?;
         let shared = driver.shared.clone();
         let clock = driver.clock;
@@ -109,7 +108,15 @@ impl NodeRuntime {
             config,
         )?;
 
-        Ok(NodeRuntime {
+        let records = UnscopedRecords {
+            views: shared.views.clone(),
+            listing: shared.listing.clone(),
+            listing_changes: shared.listing_changes.clone(),
+            search: shared.search.clone(),
+            served: shared.served.clone(),
+            recent: shared.recent.clone(),
+        };
+        let runtime = NodeRuntime {
             shared,
             mesh,
             clock,
@@ -119,7 +126,8 @@ impl NodeRuntime {
             threads,
             tasks,
             faults: faults_rx,
-        })
+        };
+        Ok((runtime, records))
     }
 
     /// Opens the store and builds the driver and its shared state, without starting the driver thread.
@@ -195,12 +203,13 @@ impl NodeRuntime {
             trust,
             charter_changed: Notify::new(),
             listing: Arc::new(RwLock::new(Listing::load_with(core.views(), bounds)?)),
-            listing_changes: 0.into(),
+            listing_changes: Arc::default(),
 
-            search: SearchIndex::default(),
-            served,
+            search: Arc::default(),
+            served: Arc::new(served),
             recent: Arc::new(RecentEvents::starting_at(end)),
             views: core.views().clone(),
+            origins: core.views().origins.clone(),
             metrics,
             suppressions: core.suppressions().clone(),
 

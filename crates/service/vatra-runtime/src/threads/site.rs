@@ -53,8 +53,8 @@ pub(crate) async fn erase_claims(node: Arc<DriverHandle>) {
             continue;
         }
 
-        let origins = &node.views.origins;
-        let ledger = node.views.origins.erasure_ledger();
+        let origins = &node.origins;
+        let ledger = node.origins.erasure_ledger();
         let erased = ledger.iter().flat_map(|(_, hidden)| &hidden.erased);
         let erased = BTreeSet::from_iter(
             erased.map(|(change, erased)| origins.masked_record(change, erased.record)),

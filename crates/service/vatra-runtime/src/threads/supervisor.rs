@@ -69,7 +69,7 @@ pub(super) fn start_threads(
     let egress = || Egress {
         mesh: mesh.clone(),
         links: shared.links.clone(),
-        origins: shared.views.origins.clone(),
+        origins: shared.origins.clone(),
         metrics: shared.metrics.clone(),
         trust: shared.trust.clone(),
     };

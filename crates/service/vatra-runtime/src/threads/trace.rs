@@ -7,10 +7,8 @@
 
 use std::sync::Arc;
 
-use parking_lot::RwLock;
 use tracing::{Level, Span, field};
 use vatra_core::local::LocalResult;
-use vatra_projection::listing::Listing;
 use vatra_projection::origins::Origins;
 use vatra_protocol::{CheckedEntry, Entry, MemberCode, NodeKey, RecordId};
 use vatra_replica::Input;
@@ -18,6 +16,7 @@ use vatra_schema::Change;
 use vatra_schema::change::record_id;
 use vatra_transport::Lane;
 
+use crate::threads::driver::DriverHandle;
 use crate::threads::ingest::SharedTrust;
 use crate::threads::names::current_name_of;
 
@@ -27,13 +26,14 @@ pub(crate) fn link_span(trust: &SharedTrust, peer: &NodeKey, lane: Lane) -> Span
 }
 
 /// Logs the changes that a local call has written. Call this in the span of its request or poll.
-pub fn published(listing: &RwLock<Listing>, results: &[LocalResult]) {
+pub fn published(driver: &DriverHandle, results: &[LocalResult]) {
     if !tracing::enabled!(Level::DEBUG) {
         return;
     }
 
     for written in results.iter().flatten().filter(|written| written.changed) {
-        let is_unsealed = listing
+        let is_unsealed = driver
+            .listing
             .read()
             .get(written.record)
             .is_some_and(|row| !row.summary.is_sealed);

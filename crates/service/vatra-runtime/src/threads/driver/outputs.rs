@@ -62,7 +62,7 @@ impl Driver {
     fn handle_output(&mut self, output: Output) {
         match output {
             Output::Stored(batch) => {
-                trace::committed(&self.shared.views.origins, &batch.entries);
+                trace::committed(&self.shared.origins, &batch.entries);
                 self.audit_statements(&batch);
             }
             Output::Readers(update) => {
@@ -139,7 +139,7 @@ impl Driver {
             .iter()
             .filter(|entry| batch.removals.is_some() && entry.header().key.is_none())
         {
-            let Some(origin) = self.shared.views.origins.get(&entry.header().log) else {
+            let Some(origin) = self.shared.origins.get(&entry.header().log) else {
                 continue;
             };
 
@@ -157,7 +157,6 @@ impl Driver {
                             .take(1)
                             .map(|(change, record)| {
                                 self.shared
-                                    .views
                                     .origins
                                     .masked_record(change, *record)
                                     .to_string()
@@ -246,7 +245,7 @@ impl Driver {
             for peer in peers {
                 let _link = trace::link_span(&shared.trust, peer, Lane::from(class)).entered();
                 let mesh = &self.mesh;
-                let origins = &*shared.views.origins;
+                let origins = &*shared.origins;
                 let sender = &mut Sender {
                     mesh,
                     packer: &mut self.packer,
@@ -296,7 +295,6 @@ impl Driver {
                 self.shared.metrics.count_invalid_statement(reason);
                 let signer = self
                     .shared
-                    .views
                     .origins
                     .get(&log)
                     .map(|origin| self.display_name(&origin.node));
@@ -306,7 +304,6 @@ impl Driver {
                 self.shared.metrics.forks.inc();
                 let origin_name = self
                     .shared
-                    .views
                     .origins
                     .get(&log)
                     .map(|origin| self.display_name(&origin.node));

@@ -261,7 +261,7 @@ impl Indexer {
             let records = page
                 .rows
                 .iter()
-                .map(|row| shared.views.origins.unmasked(*row).record);
+                .map(|row| shared.origins.unmasked(*row).record);
             keys.extend(records.filter_map(|record| Some(listing.get(record)?.created.0)));
             read_to = match page.last {
                 Some(last) if page.has_more => last.min(end),
