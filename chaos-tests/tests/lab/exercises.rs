@@ -22,6 +22,21 @@ pub(crate) fn lab_with_exercise() -> Result<Lab> {
 }
 
 #[test]
+fn exercise_alert_fetched_at_startup_is_confirmed() -> Result<()> {
+    let mut lab = lab_with_exercise()?;
+    lab.node_mut(LT).stop()?;
+    let mut draft = alert("Blackout");
+    draft["exercise"] = "lantern".into();
+    let id = lab.client(UA).publish(&draft)?.id;
+
+    lab.start(LT)?;
+    lab.wait_until(60, "arrival", || {
+        Ok(lab.client(UA).alert(&id)?["responses"]["LT"]["received_at"].is_string())
+    })?;
+    Ok(())
+}
+
+#[test]
 fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
     let mut lab = lab_with_exercise()?;
     let mut draft = alert("Blackout");

@@ -17,7 +17,7 @@ use vatra_replica::{Now, Replica, ReplicaStatus, Trust};
 use vatra_runtime::audit::AuditWriter;
 use vatra_runtime::clock::Clock;
 use vatra_runtime::errors::{service_error, shutdown_error, store_read_error};
-use vatra_runtime::threads::driver::{DriverHandle, DriverInput};
+use vatra_runtime::threads::driver::{DriverHandle, DriverInput, ROUND_CHANGES_MAX};
 use vatra_runtime::threads::links::Links;
 use vatra_runtime::threads::mailbox::{Producer, Urgency, Weight};
 use vatra_runtime::threads::node_runtime::NodeRuntime;
@@ -149,6 +149,10 @@ impl Context {
         *self.driver.durable.borrow()
     }
 
+    pub(crate) fn position_changes(&self) -> watch::Receiver<Position> {
+        self.driver.durable.subscribe()
+    }
+
     /// Returns the findings of the latest health check.
     pub(crate) fn health(&self) -> &Arc<NodeHealth> {
         &self.health
@@ -251,6 +255,21 @@ impl Context {
         let results = response.await.map_err(|_| shutdown_error())?;
         trace::published(&self.driver, &results);
         Ok(results)
+    }
+
+    /// Queues an operation with the lowest urgency, so that a round runs at most `per_round` of its kind. Does not wait
+    /// for the result, and drops the operation if the node is overloaded.
+    pub(crate) fn submit_in_background(&self, op: LocalOp, options: CallOptions, per_round: usize) {
+        let weight = Weight {
+            changes: ROUND_CHANGES_MAX / per_round,
+            ..Weight::SMALL
+        };
+        let call = DriverInput::Call {
+            ops: vec![op],
+            options,
+            reply: oneshot::channel().0,
+        };
+        let _ = self.driver.mailbox.try_post(Urgency::Bulk, weight, call);
     }
 
     /// Commits a command in the site's Raft group. Fails with `Unavailable` if the site has no quorum.

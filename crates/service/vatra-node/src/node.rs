@@ -30,7 +30,7 @@ use crate::desk::Desk;
 use crate::import::{Imports, Inbox, Sources};
 use crate::mesh::MeshView;
 use crate::read::{Catalog, RecordReader, StoredLogs};
-use crate::records::Records;
+use crate::records::{Arrivals, Records};
 
 /// Maximum time since the driver's last round for which the node counts as responsive.
 const DRIVER_STALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,7 +40,8 @@ pub struct Node {
     runtime: NodeRuntime,
     handle: NodeHandle,
     reloader: Arc<Reloader>,
-    /// The reloader, the health monitor, and the scheduler of sinks and sources.
+    arrivals: Arc<Arrivals>,
+    /// The background tasks of the features, such as the health monitor and the scheduler of sinks and sources.
     tasks: JoinSet<()>,
 }
 
@@ -111,6 +112,12 @@ impl Node {
             sources.clone().poll(key, generation, config, turn)
         };
 
+        // The driver is already running, and may have stored alerts since it opened the store.
+        let arrivals = Arc::new(Arrivals {
+            records: handle.0.records.clone(),
+            cursor: Mutex::new(runtime.opened_at),
+        });
+
         // Without findings, the node would claim to be ready and connected.
         handle.0.admin.publish_findings().await;
 
@@ -122,11 +129,13 @@ impl Node {
             clients,
         );
         tasks.spawn_on(handle.0.inbox.clone().follow_erasures(), clients);
+        tasks.spawn_on(arrivals.clone().follow(), clients);
 
         Ok(Node {
             runtime,
             handle,
             reloader,
+            arrivals,
             tasks,
         })
     }
@@ -184,6 +193,8 @@ impl Node {
     /// Commits what was already accepted, completes the audit log, and closes the links and the store.
     pub async fn stop(mut self) {
         self.begin_shutdown();
+        // Alerts have kept arriving while the API drained its connections.
+        self.arrivals.confirm();
 
         let audit = &self.runtime.shared.audit;
         audit.summarise();

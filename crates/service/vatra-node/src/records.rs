@@ -3,6 +3,7 @@
 //! A write returns once it is durable on this node. It never waits for another node.
 
 mod alerts;
+mod arrivals;
 mod attachments;
 mod audiences;
 mod contacts;
@@ -26,6 +27,7 @@ use vatra_runtime::threads::mailbox::{Producer, Urgency};
 use vatra_schema::enums::Tlp;
 
 pub use self::alerts::CloseAction;
+pub(crate) use self::arrivals::Arrivals;
 pub use self::attachments::File;
 pub use self::contacts::NewContact;
 pub(crate) use self::exercises::announced_exercises;

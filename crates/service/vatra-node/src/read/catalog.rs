@@ -90,6 +90,30 @@ impl Catalog {
             .is_some_and(|row| row.lowest_tlp < row.summary.tlp)
     }
 
+    /// Returns the time of arrival of each wanted record that was created after `cursor`, regardless of clearance, and
+    /// advances `cursor`. Does not read from the disk.
+    pub(crate) fn unchecked_arrivals(
+        &self,
+        cursor: &mut Position,
+        is_wanted: impl Fn(&Summary) -> bool,
+    ) -> Vec<(RecordId, WallMs)> {
+        let mut arrivals = Vec::new();
+        for row in self.unscoped.listing.read().oldest_first(Some(*cursor)) {
+            *cursor = row.created;
+            if !is_wanted(&row.summary) {
+                continue;
+            }
+
+            // The row has only the time of the latest change, so prefer the creation event while it is cached.
+            let cached = self.unscoped.recent.after(Position(row.created.0 - 1), 1);
+            let creation = cached.iter().flatten().next();
+            let at = creation.map_or(row.latest_at, |event| event.received_at);
+            arrivals.push((row.record, at));
+        }
+
+        arrivals
+    }
+
     /// Returns the label and the audience of a record regardless of clearance, to authorise and audit a
     /// readdress.
     pub(crate) async fn unchecked_addressing(

@@ -43,7 +43,7 @@ use crate::threads::serve_queue::ServeQueue;
 use crate::threads::served::ServedFile;
 
 /// Maximum number of changes per round. Larger rounds would make the next alert wait for a longer commit.
-const ROUND_CHANGES_MAX: usize = 1024;
+pub const ROUND_CHANGES_MAX: usize = 1024;
 /// Interval for housekeeping outside the core: links, bans and reachability.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of extra rounds at shutdown for completing deferred calls.

@@ -13,6 +13,7 @@ use vatra_config::{FallbackSettings, NodeConfig, ledger_file};
 use vatra_core::boot::FirstStart;
 use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::listing::{ClockBounds, Listing};
+use vatra_protocol::Position;
 use vatra_site::{SavedLedger, Site, StoreHistory};
 use vatra_stream::StoreId;
 use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
@@ -75,6 +76,8 @@ pub struct NodeRuntime {
     pub clock: Clock,
     /// The identity of the store, to which stream cursors belong.
     pub store_id: StoreId,
+    /// The end of the stream before the driver ran its first round.
+    pub opened_at: Position,
     /// The limit on the rate at which each origin may push entries.
     pub origin_rate: OriginRate,
 
@@ -96,6 +99,7 @@ impl NodeRuntime {
         let (driver, store_id) = NodeRuntime::assemble(config, &mesh, version, registry)?;
         let shared = driver.shared.clone();
         let clock = driver.clock;
+        let opened_at = *shared.durable.borrow();
         let (faults, faults_rx) = watch::channel(None);
         let origin_rate = OriginRate::new(config.limits.origin_entries_per_second.into());
         let (threads, tasks) = start_threads(
@@ -121,6 +125,7 @@ impl NodeRuntime {
             mesh,
             clock,
             store_id,
+            opened_at,
             origin_rate,
 
             threads,

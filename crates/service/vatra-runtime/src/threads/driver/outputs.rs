@@ -3,20 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::oneshot;
-use vatra_core::local::{CallOptions, LocalOp};
 use vatra_core::{CoreInput, Output, Request};
 use vatra_projection::incarnations;
 use vatra_protocol::erasure::Statement;
 use vatra_protocol::wire::{Message, REJECT_REASON_BYTES_MAX};
 use vatra_protocol::{CheckedEntry, Class, NodeKey};
 use vatra_replica::{Batch, Event, Input};
-use vatra_schema::draft::ResponseDraft;
-use vatra_schema::enums::Tlp;
-use vatra_stream::{EventType, StoredEvent};
 use vatra_transport::{Lane, SendError};
 
-use super::{Driver, DriverInput, ROUND_CHANGES_MAX, Urgency, Weight};
+use super::Driver;
 use crate::audit::AuditEvent;
 use crate::clock::wall;
 use crate::threads::egress::frames_of;
@@ -30,11 +25,6 @@ const RECONNECT_BAN: Duration = Duration::from_millis(500);
 const INCOMPATIBLE_BAN: Duration = Duration::from_secs(30);
 /// Time for which a link stays open so that the peer can receive the rejection reason.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
-
-/// Maximum number of exercise alerts per commit whose arrival is confirmed.
-const ARRIVALS_MAX: usize = 128;
-/// Number of such confirmations that one round writes.
-const ARRIVALS_PER_ROUND: usize = 8;
 
 impl Driver {
     /// Carries out a round's outputs. Replies go first, then pushes in order of urgency, and subscribers are woken
@@ -66,7 +56,6 @@ impl Driver {
                 self.audit_statements(&batch);
             }
             Output::Readers(update) => {
-                self.confirm_injects(&update.events);
                 self.published_to = self
                     .shared
                     .publish_update(update, wall())
@@ -173,43 +162,6 @@ impl Driver {
                     subjects,
                 ));
             }
-        }
-    }
-
-    /// Publishes the arrival time of new exercise alerts to the exercise's members, for the exercise report.
-    fn confirm_injects(&self, events: &[StoredEvent]) {
-        let is_inject = |event: &&StoredEvent| {
-            event.event_type == EventType::AlertCreated
-                && event.summary.is_some_and(|summary| {
-                    summary.is_exercise
-                        && !summary.is_probe()
-                        && !summary.is_expired
-                        && summary.owner != self.core.member()
-                })
-        };
-        for event in events.iter().filter(is_inject).take(ARRIVALS_MAX) {
-            let draft = Box::new(ResponseDraft {
-                received_at: Some(event.received_at),
-                ..ResponseDraft::default()
-            });
-            let call = DriverInput::Call {
-                ops: vec![LocalOp::Respond {
-                    record: event.record,
-                    draft,
-                }],
-                options: CallOptions::with_clearance(Tlp::Red),
-                reply: oneshot::channel().0,
-            };
-
-            // If the node is overloaded, the report has no arrival time for this alert.
-            let _ = self.shared.mailbox.try_post(
-                Urgency::Bulk,
-                Weight {
-                    changes: ROUND_CHANGES_MAX / ARRIVALS_PER_ROUND,
-                    ..Weight::SMALL
-                },
-                call,
-            );
         }
     }
 
