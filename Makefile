@@ -50,7 +50,7 @@ check: ## Check formatting, lints, types and rustdoc without modifying files.
 fix: ## Apply clippy's automatic fixes and format the code.
 	@$(SCRIPTS)/check.sh fix
 
-reference: ## Regenerate the CLI and configuration reference, the crate dependency table and the Python client's types.
+reference: ## Regenerate the CLI and configuration reference and the Python client's types.
 	@$(ENVIRONMENT) VATRA_UPDATE_REFERENCE=1 $(CARGO) test "$${workspace[@]}" --tests --quiet generated_reference_is_up_to_date
 	python3 clients/python/generate_types.py
 
