@@ -6,14 +6,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use vatra_protocol::Lane;
 use vatra_protocol::wire::Message;
 
 use crate::rng::SimRng;
 
-/// Number of lanes per connection: one for control messages, one per class and one for missed flash entries.
-pub const LANES: usize = 6;
-/// The lane for hellos, frontiers, beacons, digests and requests.
-pub const CONTROL: usize = 0;
 /// Maximum number of frames queued in one lane.
 pub const LANE_FRAMES_MAX: usize = 1024;
 /// Maximum bytes queued in one lane.
@@ -143,7 +140,7 @@ impl Frame {
 #[derive(Clone, Debug)]
 pub struct InFlight {
     /// The lane that carries the frame.
-    pub lane: usize,
+    pub lane: Lane,
     /// The frame.
     pub frame: Frame,
     /// Whether the frame is corrupted in transit, which the decoder must detect.
@@ -198,7 +195,7 @@ pub struct Pipe {
     is_cut: bool,
     /// Incremented by each cut, so that an idle timeout scheduled for an earlier cut can be ignored.
     pub cut_number: u64,
-    lanes: [Lane; LANES],
+    lanes: [LaneQueue; Lane::COUNT],
     is_sending: bool,
     /// Frames that arrived during a cut. They are retransmitted if the link heals before the connection times out.
     stalled: Vec<InFlight>,
@@ -211,7 +208,7 @@ pub struct Pipe {
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct LaneQueue {
     frames: VecDeque<Frame>,
     bytes: usize,
     /// Bytes of the first frame that have already been transmitted.
@@ -279,8 +276,8 @@ impl Pipe {
 
     /// Returns whether `lane` can queue another frame of `bytes`. An empty lane accepts a frame of any size.
     #[must_use]
-    pub fn has_capacity(&self, lane: usize, bytes: usize) -> bool {
-        let lane = &self.lanes[lane];
+    pub fn has_capacity(&self, lane: Lane, bytes: usize) -> bool {
+        let lane = &self.lanes[lane.index()];
         lane.frames.is_empty()
             || (lane.frames.len() < LANE_FRAMES_MAX
                 && lane.bytes + bytes <= self.shape.queue_bytes.min(LANE_BYTES_MAX))
@@ -288,14 +285,14 @@ impl Pipe {
 
     /// Returns the number of frames queued in `lane`.
     #[must_use]
-    pub fn queued(&self, lane: usize) -> usize {
-        self.lanes[lane].frames.len()
+    pub fn queued(&self, lane: Lane) -> usize {
+        self.lanes[lane.index()].frames.len()
     }
 
     /// Queues a frame. The caller must check [`Pipe::has_capacity`] first.
-    pub fn queue(&mut self, lane: usize, frame: Frame) {
-        self.lanes[lane].bytes += frame.bytes();
-        self.lanes[lane].frames.push_back(frame);
+    pub fn queue(&mut self, lane: Lane, frame: Frame) {
+        self.lanes[lane.index()].bytes += frame.bytes();
+        self.lanes[lane.index()].frames.push_back(frame);
     }
 
     /// Returns the number of frames and of bytes queued in all lanes.
@@ -354,7 +351,7 @@ impl Pipe {
             self.counts.corrupt_deep += u64::from(is_corrupt);
             completed = Some((
                 InFlight {
-                    lane: lane_index,
+                    lane: Lane::ALL[lane_index],
                     frame,
                     is_corrupt,
                 },

@@ -13,7 +13,8 @@ use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::quarantine::QuarantineRules;
 use vatra_protocol::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse};
 use vatra_protocol::{
-    CheckedEntry, EntryHash, Hlc, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs, codec,
+    CheckedEntry, EntryHash, Hlc, Lane, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs,
+    codec,
 };
 use vatra_replica::{Batch, Now, ReceivedDescriptors, Replica, SentDescriptors};
 use vatra_store::{Commit, Store};
@@ -24,7 +25,6 @@ use crate::checks::p2_durability::HelloRound;
 use crate::disk::{Disk, Image, IncarnationRow};
 use crate::federation::Site;
 use crate::injected_bugs::Bug;
-use crate::network::LANES;
 use crate::oracle::ViewOracle;
 use crate::rng::{self, SimRng};
 use crate::world::{Event, Setup};
@@ -87,11 +87,11 @@ pub struct Node {
     /// Virtual time of the next tick, in microseconds.
     pub tick_at: Option<u64>,
     /// Log descriptors sent, by peer and lane.
-    pub sent_descriptors: BTreeMap<(usize, usize), SentDescriptors>,
+    pub sent_descriptors: BTreeMap<(usize, Lane), SentDescriptors>,
     /// Log descriptors received, by peer and lane.
-    pub received_descriptors: BTreeMap<(usize, usize), ReceivedDescriptors>,
+    pub received_descriptors: BTreeMap<(usize, Lane), ReceivedDescriptors>,
     /// Queued response frames, by peer and lane.
-    pub serving: BTreeMap<(usize, usize), VecDeque<ResponseFrame>>,
+    pub serving: BTreeMap<(usize, Lane), VecDeque<ResponseFrame>>,
     /// Recent pushes to each peer, which may be duplicated after a reconnection.
     pub pushed: BTreeMap<usize, VecDeque<Arc<CheckedEntry>>>,
 }
@@ -318,7 +318,7 @@ impl Node {
 
     /// Discards the state of the connection to `peer`.
     pub fn reset_connection(&mut self, peer: usize) {
-        for lane in 0..LANES {
+        for lane in Lane::ALL {
             self.sent_descriptors.remove(&(peer, lane));
             self.received_descriptors.remove(&(peer, lane));
             self.serving.remove(&(peer, lane));

@@ -1,8 +1,9 @@
 //! R3: link queues and queued responses stay bounded.
 
+use vatra_protocol::Lane;
 use vatra_protocol::limits::FRAME_BYTES_MAX;
 
-use crate::network::{LANE_BYTES_MAX, LANE_FRAMES_MAX, LANES};
+use crate::network::{LANE_BYTES_MAX, LANE_FRAMES_MAX};
 use crate::world::World;
 
 /// Maximum number of response chunks that one node may have queued.
@@ -18,8 +19,10 @@ pub fn check(world: &mut World) -> Vec<String> {
         for (pipe, from, to) in [(&link.pipes[0], a, b), (&link.pipes[1], b, a)] {
             let (frames, bytes) = pipe.backlog();
             world.monitor.queued_max = world.monitor.queued_max.max(frames);
-            let over = (0..LANES).any(|lane| pipe.queued(lane) > LANE_FRAMES_MAX);
-            if over || bytes > LANES * (LANE_BYTES_MAX + FRAME_BYTES_MAX) {
+            let over = Lane::ALL
+                .into_iter()
+                .any(|lane| pipe.queued(lane) > LANE_FRAMES_MAX);
+            if over || bytes > Lane::COUNT * (LANE_BYTES_MAX + FRAME_BYTES_MAX) {
                 violations.push(format!(
                     "{frames} frames ({bytes} bytes) are queued from node {from} to node {to} (R3)"
                 ));

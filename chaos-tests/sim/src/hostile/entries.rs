@@ -8,17 +8,15 @@ use vatra_protocol::entry::Slot;
 use vatra_protocol::keys::LABEL_ENTRY;
 use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
 use vatra_protocol::{
-    ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, LogId, Realm, RecordId,
+    ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Lane, LogId, Realm, RecordId,
     Secret, Seq,
 };
 use vatra_schema::change::{Initiator, Seen};
 use vatra_schema::{Change, Edit, SectionId};
 
 use super::{Act, FLOOD_ENTRIES, HostileNode};
-use crate::network::CONTROL;
 use crate::workload;
 use crate::world::World;
-use crate::world::driver::lane_of;
 
 /// Header fields of the next crafted entry.
 struct NextEntry {
@@ -108,7 +106,7 @@ impl World {
     }
 
     /// Sends `message` directly, bypassing the replica and the durability check.
-    pub(super) fn send_raw(&mut self, node: usize, to: usize, lane: usize, message: Message) {
+    pub(super) fn send_raw(&mut self, node: usize, to: usize, lane: Lane, message: Message) {
         let frame = self.encode(message);
         self.send_frame(node, to, lane, frame);
     }
@@ -120,7 +118,7 @@ impl World {
             logs: vec![self.own_descriptor(node)],
             runs,
         });
-        self.send_raw(node, to, lane_of(Class::Routine), message);
+        self.send_raw(node, to, Lane::Routine, message);
     }
 
     fn send_to_all(&mut self, node: usize, entries: &[Arc<CheckedEntry>]) {
@@ -278,7 +276,7 @@ impl World {
                 logs: vec![descriptor.clone()],
                 runs: Vec::clone(&runs),
             };
-            self.send_raw(node, peer, lane_of(Class::Routine), Message::Entries(frame));
+            self.send_raw(node, peer, Lane::Routine, Message::Entries(frame));
         }
     }
 
@@ -311,7 +309,7 @@ impl World {
                     node,
                     peer,
                     None,
-                    lane_of(entry.header().class),
+                    Lane::from(entry.header().class),
                     &[entry.entry()],
                 );
             }
@@ -378,12 +376,7 @@ impl World {
             runs,
         };
         for peer in self.peers_of(node) {
-            self.send_raw(
-                node,
-                peer,
-                lane_of(Class::Routine),
-                Message::Entries(frame.clone()),
-            );
+            self.send_raw(node, peer, Lane::Routine, Message::Entries(frame.clone()));
         }
     }
 
@@ -398,12 +391,7 @@ impl World {
         self.claim(node, &mut frame);
 
         for peer in self.peers_of(node) {
-            self.send_raw(
-                node,
-                peer,
-                lane_of(Class::Bulk),
-                Message::Entries(frame.clone()),
-            );
+            self.send_raw(node, peer, Lane::Bulk, Message::Entries(frame.clone()));
         }
     }
 
@@ -491,12 +479,7 @@ impl World {
             runs: vec![run],
         };
         for peer in self.peers_of(node) {
-            self.send_raw(
-                node,
-                peer,
-                lane_of(Class::Routine),
-                Message::Entries(frame.clone()),
-            );
+            self.send_raw(node, peer, Lane::Routine, Message::Entries(frame.clone()));
         }
     }
 
@@ -536,11 +519,11 @@ impl World {
                 logs: vec![descriptor.clone()],
                 runs: runs.clone(),
             };
-            self.send_raw(node, peer, lane_of(Class::Bulk), Message::Entries(frame));
+            self.send_raw(node, peer, Lane::Bulk, Message::Entries(frame));
             self.send_raw(
                 node,
                 peer,
-                CONTROL,
+                Lane::Control,
                 Message::Charter {
                     bytes: forged.clone(),
                 },

@@ -3,10 +3,10 @@
 use vatra_protocol::wire::{
     EntriesFrame, FrontierDigest, Message, Run, RunEntry, Want, WantClasses,
 };
-use vatra_protocol::{EntryHash, LogId};
+use vatra_protocol::{EntryHash, Lane, LogId};
 
 use super::HostileNode;
-use crate::network::{CONTROL, Frame, LANES};
+use crate::network::Frame;
 use crate::world::World;
 
 impl World {
@@ -58,7 +58,7 @@ impl World {
         };
 
         for peer in self.peers_of(node) {
-            let lane = hostile.rng.below(LANES as u64) as usize;
+            let lane = Lane::ALL[hostile.rng.below(Lane::COUNT as u64) as usize];
             for bytes in [noise.clone(), truncated.clone()] {
                 self.send_frame(node, peer, lane, Frame::Packed(bytes.into()));
             }
@@ -74,7 +74,7 @@ impl World {
             self.send_raw(
                 node,
                 peer,
-                CONTROL,
+                Lane::Control,
                 Message::Done {
                     request: 77,
                     more: true,
@@ -106,7 +106,7 @@ impl World {
             self.send_raw(
                 node,
                 peer,
-                CONTROL,
+                Lane::Control,
                 Message::Have {
                     heights: heights.clone(),
                 },
@@ -130,7 +130,7 @@ impl World {
                 complete: true,
                 heads: invented.clone(),
             };
-            self.send_raw(node, peer, CONTROL, Message::Frontier(digest));
+            self.send_raw(node, peer, Lane::Control, Message::Frontier(digest));
         }
     }
 
@@ -147,7 +147,7 @@ impl World {
                     classes: WantClasses::All,
                     budget: u32::MAX,
                 };
-                self.send_raw(node, peer, CONTROL, Message::Want(want));
+                self.send_raw(node, peer, Lane::Control, Message::Want(want));
             }
         }
     }

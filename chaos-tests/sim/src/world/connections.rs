@@ -1,5 +1,6 @@
 //! Connection life cycle: dialling, handshake, frame delivery, idle timeout and redialling.
 
+use vatra_protocol::Lane;
 use vatra_replica::{Cost, Input};
 
 use crate::injected_bugs::Bug;
@@ -217,7 +218,7 @@ impl World {
         if !before.is_empty() && self.network_rng.permille(duplicate_permille * 10) {
             for entry in before.into_iter().rev().take(REPEATED_MAX) {
                 self.tally.duplicates += 1;
-                let lane = crate::world::driver::lane_of(entry.header().class);
+                let lane = Lane::from(entry.header().class);
                 self.send_entries(node, peer, None, lane, &[entry.entry()]);
             }
         }
@@ -392,7 +393,7 @@ impl World {
     }
 
     /// Queues a frame. Returns `false` if the lane is full or the connection is down.
-    pub(crate) fn send_frame(&mut self, from: usize, to: usize, lane: usize, frame: Frame) -> bool {
+    pub(crate) fn send_frame(&mut self, from: usize, to: usize, lane: Lane, frame: Frame) -> bool {
         if !self.is_up(from, to) {
             return false;
         }

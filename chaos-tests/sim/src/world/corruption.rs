@@ -8,14 +8,13 @@ use vatra_core::error_chain;
 use vatra_core::rebuild::StoreOwner;
 use vatra_core::serve::{ResponseFrame, serve};
 use vatra_formats::Formats;
-use vatra_protocol::{LogId, Seq};
+use vatra_protocol::{Lane, LogId, Seq};
 use vatra_replica::Input;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, Space};
 
 use crate::checks::o1_corruption;
 use crate::disk::{Backup, Keep};
 use crate::injected_bugs::Bug;
-use crate::world::driver::response_lane_of;
 use crate::world::{Event, World};
 
 /// Delay before a node repairs corrupt rows other than entries, in microseconds.
@@ -173,7 +172,7 @@ impl World {
 
         let views = core.views().clone();
         let reader = &views.reader;
-        let lane = response_lane_of(request.class());
+        let lane = Lane::of_response(request.class());
         let corrupt_before = reader.corrupt_count();
         let mut frames = Vec::new();
         let mut rest = Some(request);

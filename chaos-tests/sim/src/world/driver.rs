@@ -7,14 +7,14 @@ use vatra_core::local::LocalResult;
 use vatra_core::serve::ResponseFrame;
 use vatra_core::{CoreInput, NodeCore, Output};
 use vatra_protocol::wire::Message;
-use vatra_protocol::{CheckedEntry, Class, Entry, codec};
+use vatra_protocol::{CheckedEntry, Class, Entry, Lane, codec};
 use vatra_replica::{Batch, Input, Now};
 use vatra_store::ReadOnlyReason;
 
 use crate::checks::{o4_no_panic, p2_durability, s5_forks};
 use crate::disk::Keep;
 use crate::injected_bugs::Bug;
-use crate::network::{CONTROL, Frame};
+use crate::network::Frame;
 use crate::node::{entry_bytes, frames_of};
 use crate::signatures::Fidelity;
 use crate::sizes::packed_bytes;
@@ -24,24 +24,6 @@ use crate::world::{Event, World};
 const REOPEN_US: u64 = 1_000_000;
 /// Maximum number of recent pushes remembered per peer.
 const PUSHED_MAX: usize = 20;
-
-/// Returns the transport's number for the lane that carries pushed entries of `class`.
-pub(crate) fn lane_of(class: Class) -> usize {
-    match class {
-        Class::Flash => 1,
-        Class::Priority => 3,
-        Class::Routine => 4,
-        Class::Bulk => 5,
-    }
-}
-
-/// Returns the transport's number for the lane that carries the response to a request for `class`.
-pub(crate) fn response_lane_of(class: Class) -> usize {
-    match class {
-        Class::Flash => 2,
-        class => lane_of(class),
-    }
-}
 
 impl World {
     /// Runs one round of the node's core with all its pending inputs.
@@ -412,7 +394,7 @@ impl World {
 
         let frame = self.encode(message);
         self.tally.control_bytes += frame.bytes() as u64;
-        if !self.send_frame(index, to, CONTROL, frame) && self.is_up(index, to) {
+        if !self.send_frame(index, to, Lane::Control, frame) && self.is_up(index, to) {
             // The control lane must not lose messages, so close the connection and let it be redialled.
             self.close_connection(index, to);
         }
@@ -432,7 +414,8 @@ impl World {
             }
 
             let group: Vec<&Entry> = group.iter().map(|entry| entry.entry()).collect();
-            if !self.send_entries(index, to, None, lane_of(class), &group) && self.is_up(index, to)
+            if !self.send_entries(index, to, None, Lane::from(class), &group)
+                && self.is_up(index, to)
             {
                 self.tally.shed += 1;
                 let peer = self.nodes[to].key();
@@ -447,7 +430,7 @@ impl World {
         index: usize,
         to: usize,
         request: Option<u32>,
-        lane: usize,
+        lane: Lane,
         entries: &[&Entry],
     ) -> bool {
         if let Some(early) = p2_durability::in_entries(&self.nodes[index], entries) {
@@ -488,7 +471,7 @@ impl World {
             return;
         }
 
-        for lane in 1..crate::network::LANES {
+        for lane in Lane::ALL {
             while self.is_up(index, to) {
                 let waiting = self.nodes[index]
                     .serving

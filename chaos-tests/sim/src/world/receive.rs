@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_protocol::wire::{EntriesFrame, Message};
-use vatra_protocol::{Class, codec};
+use vatra_protocol::{Class, Lane, codec};
 use vatra_replica::{Input, Reject, UNSOLICITED};
 
 use crate::checks::o4_no_panic;
@@ -49,7 +49,8 @@ impl World {
         };
         self.history
             .record(self.now_us, to, kind(&message).as_bytes());
-        self.history.record(bytes as u64, in_flight.lane, &[]);
+        self.history
+            .record(bytes as u64, in_flight.lane.index(), &[]);
 
         let peer = self.nodes[from].key();
         let Some(replica) = self.nodes[to].replica() else {
@@ -77,7 +78,7 @@ impl World {
         &mut self,
         from: usize,
         to: usize,
-        lane: usize,
+        lane: Lane,
         frame: EntriesFrame,
     ) -> Result<Option<Input>, Reject> {
         let peer = self.nodes[from].key();
@@ -172,7 +173,7 @@ impl World {
         &mut self,
         from: usize,
         to: usize,
-        lane: usize,
+        lane: Lane,
         bytes: &[u8],
     ) -> Result<Vec<String>, Reject> {
         let message = self.unpack(bytes)?;

@@ -22,6 +22,7 @@ pub mod sha256;
 pub mod ids;
 
 pub mod class;
+pub mod lane;
 pub mod pacing;
 pub mod range;
 pub mod time;
@@ -61,6 +62,7 @@ pub use ids::{
     RecordPrefix, RootKey, Seq,
 };
 pub use keys::{InjectedScheme, Public, Scheme, Secret, SignatureBytes, VerifyError};
+pub use lane::Lane;
 pub use range::SeqRange;
 pub use sha256::Sha256;
 pub use time::{Hlc, MonoMs, WallMs};

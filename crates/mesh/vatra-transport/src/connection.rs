@@ -11,9 +11,7 @@ use std::{fmt, io};
 use futures::future::BoxFuture;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
-use vatra_protocol::NodeKey;
-
-use crate::lane::Lane;
+use vatra_protocol::{Lane, NodeKey};
 
 /// The protocol that carries a link, in order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

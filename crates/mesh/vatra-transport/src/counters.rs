@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::lane::Lane;
+use vatra_protocol::Lane;
 
 /// Traffic counters of one lane. Byte counts include frame headers, but exclude transport overhead and retransmissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,11 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use vatra_protocol::NodeKey;
+use vatra_protocol::{Lane, NodeKey};
 
 use crate::config::MeshLimits;
 use crate::connection::Transport;
-use crate::lane::Lane;
 use crate::link::Link;
 
 /// Capacity of the [`LinkEvents`] channel.

@@ -8,9 +8,9 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use bytes::Bytes;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use vatra_protocol::Lane;
 
 use crate::connection::ProcessId;
-use crate::lane::Lane;
 use crate::takeovers::Holders;
 
 /// Size of the length prefix, in bytes.

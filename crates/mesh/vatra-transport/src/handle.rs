@@ -10,14 +10,13 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
-use vatra_protocol::NodeKey;
+use vatra_protocol::{Lane, NodeKey};
 
 use crate::address::{DialAddress, Host};
 use crate::config::{Admission, PeerAddress};
 use crate::connection::Transport;
 use crate::counters::{Counters, MeshTotals};
 use crate::dialer::Destination;
-use crate::lane::Lane;
 use crate::link::{Link, LinkInfo, QueueDepth, SendError};
 use crate::race::{Network, interface_addresses};
 use crate::resolver::{ResolvedNames, Resolver};

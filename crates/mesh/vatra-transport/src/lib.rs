@@ -12,7 +12,7 @@
 //!
 //! - [`Mesh`] is the handle that configures peers and sends frames.
 //! - [`MeshEvents`] receives each [`LinkEvent`] and [`Frame`].
-//! - [`Lane`] selects one of a link's six prioritised streams. Frames are ordered within a lane.
+//! - [`Lane`](vatra_protocol::Lane) selects one of a link's six prioritised streams. Frames are ordered within a lane.
 //! - [`Identity`] is the node's key pair, and [`Admission`] decides which keys may link.
 //!
 //! # Usage
@@ -31,7 +31,8 @@
 //!
 //! ```
 //! use bytes::Bytes;
-//! use vatra_transport::{FallbackConfig, Identity, Lane, LinkEvent, MeshConfig, MeshEvent, MeshLimits, PeerAddress, start};
+//! use vatra_protocol::Lane;
+//! use vatra_transport::{FallbackConfig, Identity, LinkEvent, MeshConfig, MeshEvent, MeshLimits, PeerAddress, start};
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -89,7 +90,6 @@ mod takeovers;
 
 mod counters;
 mod frame;
-mod lane;
 
 pub use address::{DialAddress, ParseAddressError};
 pub use config::{
@@ -104,7 +104,6 @@ pub use events::{
 };
 pub use handle::{Mesh, PeerSet, SharedKey};
 pub use identity::Identity;
-pub use lane::Lane;
 pub use link::{LinkInfo, QueueDepth, SendError};
 pub use liveness::LOW_BANDWIDTH_RTT;
 pub use resolver::ResolvedNames;

@@ -9,14 +9,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
-use vatra_protocol::NodeKey;
+use vatra_protocol::{Lane, NodeKey};
 
 use crate::config::MeshLimits;
 use crate::connection::{ProcessId, Transport};
 use crate::counters::{Counters, LaneCounters};
 use crate::events::LinkId;
 use crate::frame::FRAME_HEADER_BYTES;
-use crate::lane::Lane;
 use crate::race::LocalEnd;
 use crate::takeovers::Holders;
 

@@ -13,7 +13,7 @@ use quinn::{
     ClientConfig, ConnectionError, EndpointConfig, Incoming, RecvStream, Runtime as _, SendStream,
     ServerConfig, TokioRuntime, TransportConfig, VarInt,
 };
-use vatra_protocol::NodeKey;
+use vatra_protocol::{Lane, NodeKey};
 
 use crate::connection::{
     Authenticated, CloseCause, CloseCode, Connection, DialError, Introduction, Opener, PathStats,
@@ -21,7 +21,6 @@ use crate::connection::{
 };
 use crate::counters::Counters;
 use crate::identity::Identity;
-use crate::lane::Lane;
 
 mod congestion;
 mod socket;

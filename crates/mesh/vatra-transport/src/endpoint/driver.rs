@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::future::Either;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use vatra_protocol::NodeKey;
+use vatra_protocol::{Lane, NodeKey};
 
 use super::handshakes::Handshakes;
 use super::rejections::RejectionLimiter;
@@ -23,7 +23,6 @@ use crate::dialer::{Destination, Dialer};
 use crate::events::{DownReason, EventSenders, LinkEvent, LinkId, PendingEvent};
 use crate::handle::{DesiredState, MeshState};
 use crate::history::PathHistory;
-use crate::lane::Lane;
 use crate::link::tasks::{
     PeerStream, Report, ReportSender, TaskEvent, accept_streams, run_inbound, run_outbound,
 };

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
+use vatra_protocol::Lane;
 
 use super::Link;
 use crate::connection::{Connection, ProcessId, Stream};
@@ -18,7 +19,6 @@ use crate::frame::{
     FRAME_HEADER_BYTES, FrameError, FrameReader, HelloError, HelloResponse, check_accept,
     decode_hello, decode_process, encode_accept, encode_hello_from, write_frames,
 };
-use crate::lane::Lane;
 use crate::takeovers::Holders;
 
 /// Maximum number of frames written per flush.

@@ -17,11 +17,11 @@ use futures::stream::{BoxStream, unfold};
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::sleep;
+use vatra_protocol::Lane;
 
 use super::congestion;
 use crate::connection::{Opener, Stream};
 use crate::counters::{Counters, increment};
-use crate::lane::Lane;
 
 /// Size up to which a write is copied, in bytes.
 const COPIED_BYTES_MAX: usize = 4 << 10;

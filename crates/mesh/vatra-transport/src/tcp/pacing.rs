@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::lane::Lane;
+use vatra_protocol::Lane;
 
 /// Queueing delay at which the window stops growing. An urgent frame waits about this long behind bulk data.
 const QUEUE_DELAY: Duration = Duration::from_millis(400);

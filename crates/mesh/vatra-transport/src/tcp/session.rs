@@ -19,13 +19,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _};
+use vatra_protocol::Lane;
 
 use super::pacing::{ACK_BYTES, LaneTotals, Pacer};
 use crate::connection::{
     CloseCause, CloseCode, Connection, Introduction, Opener, PathStats, Stream,
 };
 use crate::frame::{FrameReader, write_frames};
-use crate::lane::Lane;
 
 /// Message types. Each message is one frame that starts with its type.
 const INTRODUCTION: u8 = 0;

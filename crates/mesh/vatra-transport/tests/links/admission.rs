@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use vatra_protocol::Lane;
 use vatra_transport::{
-    Admission, Lane, LinkEvent, PeerAddress, PeerSet, RejectReason, SendError, StartError, start,
+    Admission, LinkEvent, PeerAddress, PeerSet, RejectReason, SendError, StartError, start,
 };
 
 use crate::harness::{Node, config, eventually, ordered, pair, text_from};

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
+use vatra_protocol::Lane;
 use vatra_transport::{
-    DialAddress, FallbackConfig, Lane, LinkEvent, MeshConfig, RejectReason, TlsListener, Transport,
+    DialAddress, FallbackConfig, LinkEvent, MeshConfig, RejectReason, TlsListener, Transport,
 };
 
 use crate::harness::{Node, config, ephemeral_address, eventually, identity, text_from};

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use vatra_transport::{Lane, LinkEvent, MeshEvent, MeshLimits, SendError};
+use vatra_protocol::Lane;
+use vatra_transport::{LinkEvent, MeshEvent, MeshLimits, SendError};
 
 use crate::harness::{Node, config, ephemeral_address, eventually, ordered, pair, text_from};
 

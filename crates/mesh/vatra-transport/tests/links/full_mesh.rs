@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use vatra_protocol::NodeKey;
-use vatra_transport::{Lane, PeerAddress};
+use vatra_protocol::{Lane, NodeKey};
+use vatra_transport::PeerAddress;
 
 use crate::harness::{Node, TEST_TIMEOUT, eventually};
 

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use vatra_protocol::NodeKey;
+use vatra_protocol::{Lane, NodeKey};
 use vatra_transport::{
-    DialAddress, FallbackConfig, Frame, Frames, Identity, Lane, LinkEvent, Mesh, MeshConfig,
-    MeshEvents, MeshLimits, PeerAddress, SendError, start,
+    DialAddress, FallbackConfig, Frame, Frames, Identity, LinkEvent, Mesh, MeshConfig, MeshEvents,
+    MeshLimits, PeerAddress, SendError, start,
 };
 
 /// Timeout for any expected event. Generous, because tests run in parallel and compete for CPU.

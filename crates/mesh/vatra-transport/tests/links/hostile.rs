@@ -12,8 +12,7 @@ use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use tokio::time::timeout;
-use vatra_protocol::NodeKey;
-use vatra_transport::Lane;
+use vatra_protocol::{Lane, NodeKey};
 
 use crate::harness::{Node, TEST_TIMEOUT, ephemeral_address, identity, ordered, pair, text_from};
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use vatra_transport::Lane;
+use vatra_protocol::Lane;
 
 use crate::harness::{Node, Relay, eventually, ordered, pair, text_from};
 

@@ -7,7 +7,8 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use vatra_transport::{Lane, LaneCounters, Mesh};
+use vatra_protocol::Lane;
+use vatra_transport::{LaneCounters, Mesh};
 
 /// Registers the transport's totals as metrics with the prefix `vatra_mesh_`.
 pub(crate) fn register(registry: &mut Registry, mesh: Mesh) {

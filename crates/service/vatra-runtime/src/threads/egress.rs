@@ -8,8 +8,8 @@ use vatra_projection::origins::Origins;
 use vatra_projection::views::Views;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::{FRAME_ENTRIES_BYTES, Message};
-use vatra_protocol::{CheckedEntry, NodeKey};
-use vatra_transport::{Lane, Mesh, SendError};
+use vatra_protocol::{CheckedEntry, Lane, NodeKey};
+use vatra_transport::{Mesh, SendError};
 
 use crate::metrics::Metrics;
 use crate::threads::ingest::SharedTrust;

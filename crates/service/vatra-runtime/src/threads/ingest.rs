@@ -17,11 +17,11 @@ use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::{EntriesFrame, Message, SignedBeacon};
-use vatra_protocol::{CheckedEntry, NodeKey, codec};
+use vatra_protocol::{CheckedEntry, Lane, NodeKey, codec};
 use vatra_replica::{CheckedBeacon, Input, ReceivedDescriptors, Reject, Trust, UNSOLICITED};
 use vatra_schema::Change;
 use vatra_site::Site;
-use vatra_transport::{Frame, Frames, Lane, LinkId};
+use vatra_transport::{Frame, Frames, LinkId};
 
 use crate::metrics::Metrics;
 use crate::threads::driver::DriverInput;

@@ -10,9 +10,9 @@ use vatra_projection::origins::Origins;
 use vatra_protocol::entry::CompressedChanges;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::{EntriesFrame, Message};
-use vatra_protocol::{Entry, NodeKey, WallMs, codec};
+use vatra_protocol::{Entry, Lane, NodeKey, WallMs, codec};
 use vatra_replica::SentDescriptors;
-use vatra_transport::{Lane, LinkId, Mesh, SendError};
+use vatra_transport::{LinkId, Mesh, SendError};
 
 use crate::threads::trace;
 

@@ -10,11 +10,10 @@ use std::sync::Arc;
 use tracing::{Level, Span, field};
 use vatra_core::local::LocalResult;
 use vatra_projection::origins::Origins;
-use vatra_protocol::{CheckedEntry, Entry, MemberCode, NodeKey, RecordId};
+use vatra_protocol::{CheckedEntry, Entry, Lane, MemberCode, NodeKey, RecordId};
 use vatra_replica::Input;
 use vatra_schema::Change;
 use vatra_schema::change::record_id;
-use vatra_transport::Lane;
 
 use crate::threads::driver::DriverHandle;
 use crate::threads::ingest::SharedTrust;

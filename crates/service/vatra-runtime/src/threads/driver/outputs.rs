@@ -7,9 +7,9 @@ use vatra_core::{CoreInput, Output, Request};
 use vatra_projection::incarnations;
 use vatra_protocol::erasure::Statement;
 use vatra_protocol::wire::{Message, REJECT_REASON_BYTES_MAX};
-use vatra_protocol::{CheckedEntry, Class, NodeKey};
+use vatra_protocol::{CheckedEntry, Class, Lane, NodeKey};
 use vatra_replica::{Batch, Event, Input};
-use vatra_transport::{Lane, SendError};
+use vatra_transport::SendError;
 
 use super::Driver;
 use crate::audit::AuditEvent;

@@ -11,11 +11,11 @@ use vatra_config::{is_sibling, ledger_file};
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::Message;
-use vatra_protocol::{NodeKey, WallMs};
+use vatra_protocol::{Lane, NodeKey, WallMs};
 use vatra_replica::Trust;
 use vatra_site::{Host, Row, RowChange, Sibling};
 use vatra_store::Reader;
-use vatra_transport::{Lane, Mesh};
+use vatra_transport::Mesh;
 
 use crate::clock::wall;
 use crate::threads::driver::DriverInput;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use vatra_protocol::Class;
+use crate::class::Class;
 
 /// A prioritised channel within a link. Each lane uses its own streams, so a lane that the application does not
 /// read does not block another.
@@ -54,7 +54,9 @@ impl Lane {
         self as usize
     }
 
-    pub(crate) fn from_number(number: u8) -> Option<Lane> {
+    /// Returns the lane with this wire number, or `None` if this version does not know it.
+    #[must_use]
+    pub fn from_number(number: u8) -> Option<Lane> {
         Lane::ALL.get(usize::from(number)).copied()
     }
 
