@@ -35,6 +35,7 @@ fn cursor_that_lists_one_log_covers_its_predecessors_and_nothing_else() -> Resul
     .into();
     let cursor = ResumePoint::Portable(vec![CursorPart {
         heights,
+        checksum: None,
         keys: None,
     }]);
     let follower = lab.client(1).follow(Start::After(cursor.to_string()))?;

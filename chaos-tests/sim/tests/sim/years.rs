@@ -133,7 +133,7 @@ fn check_cursor(world: &World, issuer: usize, resolver: usize) -> usize {
         .map(|(log, head)| (*log, head.height))
         .collect();
     assert!(
-        lineage.expand(&parts[0].heights) == heights,
+        lineage.expand(&parts[0]) == heights,
         "the cursor skips or repeats events"
     );
     assert!(text.len() <= 4_096, "{} bytes", text.len());

@@ -35,10 +35,10 @@ impl StreamPoint {
         };
 
         let remainder = |part: CursorPart| {
-            let keys = &part.keys? - &self.keys;
+            let keys = part.keys.as_ref()? - &self.keys;
             (!keys.is_empty()).then_some(CursorPart {
-                heights: part.heights,
                 keys: Some(keys),
+                ..part
             })
         };
 
@@ -57,8 +57,8 @@ impl StreamPoint {
         // The encoded size also depends on the heights, so try fewer logs until the cursor fits.
         for logs_max in (0..=CURSOR_LOGS_MAX).rev().step_by(16) {
             let mut parts = vec![CursorPart {
-                heights: self.lineage.compress(&self.heights, logs_max),
                 keys: Some(self.keys.clone()),
+                ..self.lineage.compress(&self.heights, logs_max)
             }];
             parts.extend_from_slice(&self.carried);
 
@@ -120,6 +120,7 @@ mod tests {
             |keys: &[u8]| BTreeSet::from_iter(keys.iter().map(|key| KeyTag::of(&[*key; 32])));
         let part = |height, keys: &[u8]| CursorPart {
             heights: BTreeMap::from([(LogId([1; 16]), height)]),
+            checksum: None,
             keys: Some(tags(keys)),
         };
 

@@ -12,6 +12,7 @@ use vatra_protocol::limits::PREDECESSORS_MAX;
 use vatra_protocol::{LogId, MemberCode, NodeKey, Seq, Sha256};
 use vatra_schema::Change;
 use vatra_store::Snapshot;
+use vatra_stream::CursorPart;
 
 use crate::origins::OriginInfo;
 use crate::views::Views;
@@ -19,8 +20,6 @@ use crate::views::Views;
 /// The number of contiguous entries of each log.
 pub type Heights = BTreeMap<LogId, u64>;
 
-/// The height that marks the checksum in a compressed vector. Its key is the checksum, not a log ID.
-const CHECKSUM: u64 = u64::MAX;
 /// Number of items up to which a compressed vector also lists implied logs, for nodes that lack the newest entry 0.
 const REDUNDANT_ITEMS_MAX: usize = 64;
 /// Maximum number of logs of a member's other keys that one entry 0 names.
@@ -62,7 +61,7 @@ enum Follow {
 struct Closure {
     heights: Heights,
     /// The checksum of the references between keys, if any were followed.
-    checksum: Option<LogId>,
+    checksum: Option<[u8; 16]>,
 }
 
 impl Lineage {
@@ -148,12 +147,12 @@ impl Lineage {
         limits.values().map(BTreeMap::len).sum::<usize>() + tips.len()
     }
 
-    /// Compresses `heights` to at most `items_max` items and a checksum.
+    /// Compresses `heights` to a cursor part of at most `items_max` items, which covers all sealing keys.
     ///
     /// If they do not suffice, the shortest logs of the keys with the most items are omitted, so that the result
     /// expands to less.
     #[must_use]
-    pub fn compress(&self, heights: &Heights, items_max: usize) -> Heights {
+    pub fn compress(&self, heights: &Heights, items_max: usize) -> CursorPart {
         let heights = self.readable(heights);
         let named = self.named(&heights);
         let (mut limits, mut tips) = self.split(&heights, &named);
@@ -205,10 +204,11 @@ impl Lineage {
             }
         }
 
-        if let Some(checksum) = self.closure(&listed, Follow::AllKeys).checksum {
-            listed.insert(checksum, CHECKSUM);
+        CursorPart {
+            checksum: self.closure(&listed, Follow::AllKeys).checksum,
+            heights: listed,
+            keys: None,
         }
-        listed
     }
 
     /// Expands the result of [`Lineage::compress`], which may come from another node.
@@ -216,21 +216,14 @@ impl Lineage {
     /// A stolen key can show each node a different entry 0. Logs of other keys are therefore implied only if the
     /// checksum proves that both nodes followed the same references to them.
     #[must_use]
-    pub fn expand(&self, compressed: &Heights) -> Heights {
-        let (checksums, listed): (Heights, Heights) = compressed
-            .iter()
-            .partition(|(_, height)| **height == CHECKSUM);
-
-        let implied = self.closure(&listed, Follow::AllKeys);
-        if implied
-            .checksum
-            .is_none_or(|checksum| checksums.contains_key(&checksum))
-        {
+    pub fn expand(&self, compressed: &CursorPart) -> Heights {
+        let implied = self.closure(&compressed.heights, Follow::AllKeys);
+        if implied.checksum.is_none() || implied.checksum == compressed.checksum {
             return implied.heights;
         }
 
         // The two nodes followed different references, so trust only those within one key.
-        self.closure(&listed, Follow::SameKey).heights
+        self.closure(&compressed.heights, Follow::SameKey).heights
     }
 
     /// Returns the logs and heights that entry 0 of `log` names, except known logs of other members.
@@ -368,7 +361,7 @@ impl Lineage {
         let checksum = if crossings.is_empty() {
             None
         } else {
-            LogId::from_slice(&hash.finalize()[..LogId::LEN])
+            hash.finalize().first_chunk().copied()
         };
         Closure { heights, checksum }
     }
@@ -508,7 +501,7 @@ mod tests {
             }
 
             let compressed = nodes[0].compress(&heights, items_max);
-            prop_assert!(compressed.len() <= items_max + 1);
+            prop_assert!(compressed.heights.len() <= items_max);
 
             for lineage in &nodes {
                 prop_assert!(

@@ -79,6 +79,8 @@ pub struct CursorPart {
     /// The number of contiguous entries of each log that the part covers. The event provider adds the logs that these
     /// imply.
     pub heights: BTreeMap<LogId, u64>,
+    /// The checksum of the references between node keys by which `heights` imply other logs, if there are any.
+    pub checksum: Option<[u8; 16]>,
     /// The sealing keys whose events the part covers, or `None` for all. It always covers unsealed events.
     pub keys: Option<BTreeSet<KeyTag>>,
 }
@@ -90,6 +92,7 @@ impl fmt::Display for CursorPart {
             bytes.extend_from_slice(&log.0);
             write_height(&mut bytes, *height);
         }
+        bytes.extend(self.checksum.iter().flatten());
 
         write!(
             f,
@@ -223,10 +226,7 @@ fn parse_cursor(text: &str) -> Option<Cursor> {
 fn parse_part(text: &str) -> Option<CursorPart> {
     let text = text.strip_prefix(PORTABLE_PREFIX)?;
     let Some((heights, keys)) = text.split_once('.') else {
-        return Some(CursorPart {
-            heights: parse_portable(text)?,
-            keys: None,
-        });
+        return parse_heights(text, None);
     };
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(keys).ok()?;
     let (tags, rest) = bytes.as_chunks();
@@ -235,10 +235,7 @@ fn parse_part(text: &str) -> Option<CursorPart> {
     }
 
     let keys = tags.iter().copied().map(KeyTag).collect();
-    Some(CursorPart {
-        heights: parse_portable(heights)?,
-        keys: Some(keys),
-    })
+    parse_heights(heights, Some(keys))
 }
 
 /// Appends `height` in unsigned LEB128.
@@ -250,11 +247,18 @@ fn write_height(bytes: &mut Vec<u8>, mut height: u64) {
     bytes.push(height.to_le_bytes()[0]);
 }
 
-fn parse_portable(text: &str) -> Option<BTreeMap<LogId, u64>> {
+fn parse_heights(text: &str, keys: Option<BTreeSet<KeyTag>>) -> Option<CursorPart> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
     let mut heights = BTreeMap::new();
     let mut rest = &bytes[..];
+    let mut checksum = None;
     while !rest.is_empty() {
+        // A log ID is followed by its height, so 16 bytes at the end can only be the checksum.
+        if let Ok(last) = rest.try_into() {
+            checksum = Some(last);
+            break;
+        }
+
         let (log, tail) = rest.split_first_chunk()?;
         let digits;
         (digits, rest) = tail.split_at(tail.iter().position(|byte| *byte < 0x80)? + 1);
@@ -278,7 +282,11 @@ fn parse_portable(text: &str) -> Option<BTreeMap<LogId, u64>> {
         heights.insert(LogId(*log), height);
     }
 
-    Some(heights)
+    Some(CursorPart {
+        heights,
+        checksum,
+        keys,
+    })
 }
 
 #[cfg(test)]
@@ -364,11 +372,13 @@ mod tests {
             any::<[u8; 4]>().prop_map(KeyTag),
             0..4,
         ));
-        let part = (heights, keys).prop_map(|(heights, keys)| CursorPart {
+        let checksum = any::<Option<[u8; 16]>>();
+        let part = (heights, checksum, keys).prop_map(|(heights, checksum, keys)| CursorPart {
             heights: heights
                 .into_iter()
                 .map(|(log, height)| (LogId(log), height))
                 .collect(),
+            checksum,
             keys,
         });
 
