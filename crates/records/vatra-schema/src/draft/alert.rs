@@ -222,45 +222,108 @@ impl AlertDraft {
     /// Creates a draft from the core section of an alert, including the indicators present in the view.
     #[must_use]
     pub fn from_view(alert: AlertView) -> AlertDraft {
+        // The conversions in this module name every field, so that a new one cannot be forgotten.
+        let AlertView {
+            writers,
+            audience,
+            exercise,
+            kind,
+            class,
+            title,
+            event,
+            body,
+            instruction,
+            lang,
+            translations,
+            severity,
+            urgency,
+            certainty,
+            confidence,
+            tlp,
+            effective,
+            onset,
+            expires,
+            sectors,
+            countries,
+            areas,
+            classification,
+            handling,
+            references,
+            vulnerabilities,
+            indicators,
+            attachments,
+            timeline,
+            supersedes,
+            related,
+            actions,
+            id: _,
+            code: _,
+            owner: _,
+            external_id: _,
+            status: _,
+            cancel_disputed: _,
+            indicators_total: _,
+            parts: _,
+            needs_recount: _,
+            files: _,
+            source_states: _,
+            revision: _,
+            correction: _,
+            issued_at: _,
+            modified_at: _,
+            version: _,
+            conflicts: _,
+            merged: _,
+            responses: _,
+            newer_than_node: _,
+            forked: _,
+            owner_status: _,
+            end_reason: _,
+            was_disputed: _,
+        } = alert;
+
         AlertDraft {
-            audience: alert.audience.as_ref().map(Audience::codes),
-            class: Some(alert.class).filter(|class| *class != alert.severity.class()),
-            event: alert.event,
-            body: alert.body,
-            exercise: alert.exercise.map(|exercise| exercise.name),
-            instruction: alert.instruction,
-            lang: alert.lang,
-            translations: alert.translations,
-            urgency: alert.urgency,
-            certainty: alert.certainty,
-            confidence: alert.confidence.map(i64::from),
-            effective: alert.effective,
-            onset: alert.onset,
-            expires: alert.expires,
-            countries: alert.countries,
-            areas: alert.areas,
-            classification: alert.classification,
-            handling: alert.handling,
-            references: alert.references,
-            vulnerabilities: alert.vulnerabilities,
-            indicators: alert.indicators,
-            attachments: alert.attachments,
-            timeline: alert
-                .timeline
+            audience: audience.as_ref().map(Audience::codes),
+            class: Some(class).filter(|class| *class != severity.class()),
+            event,
+            body,
+            exercise: exercise.map(|exercise| exercise.name),
+            instruction,
+            lang,
+            translations,
+            urgency,
+            certainty,
+            confidence: confidence.map(i64::from),
+            effective,
+            onset,
+            expires,
+            countries,
+            areas,
+            classification,
+            handling,
+            references,
+            vulnerabilities,
+            indicators,
+            attachments,
+            timeline: timeline
                 .iter()
                 .map(|entry| TimelineEntry::clone(entry))
                 .collect(),
-            supersedes: alert.supersedes,
-            related: alert.related,
-            actions: alert.actions,
-            writers: alert.writers,
-            ..AlertDraft::new(
-                alert.kind,
-                alert.title,
-                alert.severity,
-                alert.sectors,
-                alert.tlp,
-            )
+            supersedes,
+            related,
+            actions,
+            writers,
+            kind,
+            title,
+            severity,
+            sectors,
+            tlp,
+            external_id: None,
+            source_modified: None,
+            source_partial: false,
+            source_status: None,
+            source: None,
+            source_document: None,
         }
     }
 
@@ -308,42 +371,81 @@ impl AlertDraft {
 
     /// Returns the patch that sets every mutable field to its value in this draft.
     fn to_patch(&self) -> AlertPatch {
-        let draft = self.clone();
+        let AlertDraft {
+            title,
+            severity,
+            sectors,
+            tlp,
+            class,
+            event,
+            body,
+            instruction,
+            lang,
+            translations,
+            urgency,
+            certainty,
+            confidence,
+            effective,
+            onset,
+            expires,
+            countries,
+            areas,
+            classification,
+            handling,
+            references,
+            vulnerabilities,
+            indicators,
+            attachments,
+            timeline,
+            supersedes,
+            related,
+            actions,
+            kind: _,
+            audience: _,
+            exercise: _,
+            writers: _,
+            external_id: _,
+            source_modified: _,
+            source_partial: _,
+            source_status: _,
+            source: _,
+            source_document: _,
+        } = self.clone();
+
         AlertPatch {
-            title: Patched::To(draft.title),
-            severity: Patched::To(draft.severity),
-            tlp: Patched::To(draft.tlp),
+            title: Patched::To(title),
+            severity: Patched::To(severity),
+            tlp: Patched::To(tlp),
             status: Patched::Keep,
             minor: false,
-            class: set_if_some(draft.class),
-            event: set_if_some(draft.event),
-            body: set_if_some(draft.body),
-            instruction: set_if_some(draft.instruction),
-            lang: set_if_some(draft.lang),
-            translations: draft
-                .translations
+            class: set_if_some(class),
+            event: set_if_some(event),
+            body: set_if_some(body),
+            instruction: set_if_some(instruction),
+            lang: set_if_some(lang),
+            translations: translations
                 .into_iter()
                 .map(|(lang, text)| (lang, Some(text)))
                 .collect(),
-            urgency: set_if_some(draft.urgency),
-            certainty: set_if_some(draft.certainty),
-            confidence: set_if_some(draft.confidence),
-            effective: set_if_some(draft.effective),
-            onset: set_if_some(draft.onset),
-            expires: set_if_some(draft.expires),
-            sectors: SetPatch::Exactly(draft.sectors),
-            countries: SetPatch::Exactly(draft.countries),
-            areas: SetPatch::Exactly(draft.areas),
-            classification: SetPatch::Exactly(draft.classification),
-            handling: SetPatch::Exactly(draft.handling),
-            references: SetPatch::Exactly(draft.references),
-            vulnerabilities: SetPatch::Exactly(draft.vulnerabilities),
-            indicators: SetPatch::Exactly(draft.indicators),
-            attachments: SetPatch::Exactly(draft.attachments),
-            timeline: SetPatch::Exactly(draft.timeline),
-            supersedes: SetPatch::Exactly(draft.supersedes),
-            related: SetPatch::Exactly(draft.related),
-            actions: SetPatch::Exactly(draft.actions),
+            urgency: set_if_some(urgency),
+            certainty: set_if_some(certainty),
+            confidence: set_if_some(confidence),
+            effective: set_if_some(effective),
+            onset: set_if_some(onset),
+            expires: set_if_some(expires),
+            sectors: SetPatch::Exactly(sectors),
+            countries: SetPatch::Exactly(countries),
+            areas: SetPatch::Exactly(areas),
+            classification: SetPatch::Exactly(classification),
+            handling: SetPatch::Exactly(handling),
+            references: SetPatch::Exactly(references),
+            vulnerabilities: SetPatch::Exactly(vulnerabilities),
+            indicators: SetPatch::Exactly(indicators),
+            attachments: SetPatch::Exactly(attachments),
+            timeline: SetPatch::Exactly(timeline),
+            supersedes: SetPatch::Exactly(supersedes),
+            related: SetPatch::Exactly(related),
+            actions: SetPatch::Exactly(actions),
         }
     }
 
@@ -430,13 +532,50 @@ impl AlertDraft {
         nonce: [u8; 16],
     ) -> Result<AlertCreates, FieldError> {
         let state = self.external_id.is_some().then(|| self.source_state());
-        let writers = writers_with(owner, self.writers)?;
-        let exercise = self
-            .exercise
-            .as_deref()
-            .map(Exercise::from_name)
-            .transpose()?;
-        if exercise.is_some() && self.audience.is_none() {
+        let AlertDraft {
+            kind,
+            title,
+            severity,
+            sectors,
+            tlp,
+            audience,
+            class,
+            event,
+            body,
+            instruction,
+            lang,
+            translations,
+            urgency,
+            certainty,
+            confidence,
+            effective,
+            onset,
+            expires,
+            countries,
+            areas,
+            classification,
+            handling,
+            references,
+            vulnerabilities,
+            indicators,
+            attachments,
+            timeline,
+            supersedes,
+            related,
+            actions,
+            exercise,
+            writers,
+            external_id,
+            source_status,
+            source_modified: _,
+            source_partial: _,
+            source: _,
+            source_document: _,
+        } = self;
+
+        let writers = writers_with(owner, writers)?;
+        let exercise = exercise.as_deref().map(Exercise::from_name).transpose()?;
+        if exercise.is_some() && audience.is_none() {
             return Err(FieldError::new(
                 "exercise",
                 "has no members",
@@ -444,22 +583,22 @@ impl AlertDraft {
             ));
         }
 
-        let audience = audience::from_draft(self.audience, &writers)?
+        let audience = audience::from_draft(audience, &writers)?
             .map(|audience| audience.with_exercise(exercise));
         let mut ops = Ops::with_capacity(16);
-        ops.enum_value("kind", Some(self.kind.as_str()));
-        ops.text("title", Some(self.title));
-        ops.enum_value("severity", Some(self.severity.as_str()));
-        ops.enum_value("tlp", Some(self.tlp.as_str()));
-        ops.keys("sectors", self.sectors.iter().map(ToString::to_string));
-        ops.enum_value("class", self.class.map(Class::as_str));
-        ops.enum_value("status", self.source_status.map(AlertStatus::as_str));
-        ops.text("event", self.event);
-        ops.text("body", self.body);
-        ops.text("instruction", self.instruction);
-        ops.text("lang", self.lang);
+        ops.enum_value("kind", Some(kind.as_str()));
+        ops.text("title", Some(title));
+        ops.enum_value("severity", Some(severity.as_str()));
+        ops.enum_value("tlp", Some(tlp.as_str()));
+        ops.keys("sectors", sectors.iter().map(ToString::to_string));
+        ops.enum_value("class", class.map(Class::as_str));
+        ops.enum_value("status", source_status.map(AlertStatus::as_str));
+        ops.text("event", event);
+        ops.text("body", body);
+        ops.text("instruction", instruction);
+        ops.text("lang", lang);
 
-        for (lang, translation) in self.translations {
+        for (lang, translation) in translations {
             let translation = Translation {
                 outdated: false,
                 ..translation
@@ -467,39 +606,34 @@ impl AlertDraft {
             ops.element("translations", lang, &translation);
         }
 
-        ops.enum_value("urgency", self.urgency.map(Urgency::as_str));
-        ops.enum_value("certainty", self.certainty.map(Certainty::as_str));
-        if let Some(confidence) = self.confidence {
+        ops.enum_value("urgency", urgency.map(Urgency::as_str));
+        ops.enum_value("certainty", certainty.map(Certainty::as_str));
+        if let Some(confidence) = confidence {
             ops.set("confidence", Value::Int(confidence));
         }
 
-        ops.time("effective", self.effective);
-        ops.time("onset", self.onset);
-        ops.time("expires", self.expires);
-        ops.keys("countries", self.countries);
-        ops.elements("areas", &self.areas)?;
-        ops.keys("classification", self.classification);
-        ops.keys("handling", self.handling.iter().map(ToString::to_string));
-        ops.elements("references", &self.references)?;
-        ops.keys("vulnerabilities", self.vulnerabilities);
+        ops.time("effective", effective);
+        ops.time("onset", onset);
+        ops.time("expires", expires);
+        ops.keys("countries", countries);
+        ops.elements("areas", &areas)?;
+        ops.keys("classification", classification);
+        ops.keys("handling", handling.iter().map(ToString::to_string));
+        ops.elements("references", &references)?;
+        ops.keys("vulnerabilities", vulnerabilities);
 
-        ops.elements("indicators", &self.indicators)?;
-        ops.elements("attachments", &self.attachments)?;
-        ops.elements("timeline", &self.timeline)?;
-        ops.keys(
-            "supersedes",
-            self.supersedes.iter().map(ToString::to_string),
-        );
-        ops.keys("related", self.related.iter().map(ToString::to_string));
-        ops.keys("actions", self.actions.iter().map(ToString::to_string));
+        ops.elements("indicators", &indicators)?;
+        ops.elements("attachments", &attachments)?;
+        ops.elements("timeline", &timeline)?;
+        ops.keys("supersedes", supersedes.iter().map(ToString::to_string));
+        ops.keys("related", related.iter().map(ToString::to_string));
+        ops.keys("actions", actions.iter().map(ToString::to_string));
 
         if let Some(state) = state {
             ops.element("source_states", state.hash.clone(), &state);
         }
 
-        let id_seed = self
-            .external_id
-            .map_or(IdSeed::Nonce(nonce), IdSeed::External);
+        let id_seed = external_id.map_or(IdSeed::Nonce(nonce), IdSeed::External);
         let initiator = id_seed.initiator();
         let create = Create {
             kind: RecordKind::Alert,

@@ -16,7 +16,7 @@ use crate::alert_text::AlertText;
 use crate::area::Area;
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};
-use crate::draft::ops::{OPS_MAX, Ops, check_fit, split_batches, time_value};
+use crate::draft::ops::{OPS_MAX, Ops, check_fit, enum_value, split_batches, time_value};
 use crate::draft::parts::{AlertChanges, StoredPart, patch_indicators};
 use crate::draft::{Patched, SetPatch, json, rules};
 use crate::enums::{Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
@@ -413,30 +413,60 @@ impl AlertPatch {
         let translated = text.fingerprint();
 
         let mut ops = self.revision_ops(member, view, &text)?;
-        ops.patched("title", self.title, Value::Text);
-        ops.patched("severity", self.severity.clone(), enum_value);
-        ops.patched("tlp", self.tlp, enum_value);
-        ops.patched("status", self.status, enum_value);
+        let AlertPatch {
+            title,
+            severity,
+            tlp,
+            status,
+            class,
+            event,
+            body,
+            instruction,
+            lang,
+            translations,
+            urgency,
+            certainty,
+            confidence,
+            effective,
+            onset,
+            expires,
+            sectors,
+            countries,
+            areas,
+            classification,
+            handling,
+            references,
+            vulnerabilities,
+            indicators,
+            attachments,
+            timeline,
+            supersedes,
+            related,
+            actions,
+            minor: _,
+        } = self;
+
+        ops.patched("title", title, Value::Text);
+        ops.patched("severity", severity.clone(), enum_value);
+        ops.patched("tlp", tlp, enum_value);
+        ops.patched("status", status, enum_value);
 
         // When a person raises the severity of an imported alert, it must reach the desks like any other.
-        let is_escalated = view.class == Class::Bulk
-            && self
-                .severity
-                .as_new()
-                .is_some_and(|new| *new > view.severity);
-        let class = if is_escalated && self.class.is_keep() {
+        let is_escalated =
+            view.class == Class::Bulk && severity.as_new().is_some_and(|new| *new > view.severity);
+        let class = if is_escalated && class.is_keep() {
             Patched::Clear
         } else {
-            self.class
+            class
         };
         ops.patched("class", class, enum_value);
 
-        ops.patched("event", self.event, Value::Text);
-        ops.patched("body", self.body, Value::Text);
-        ops.patched("instruction", self.instruction, Value::Text);
-        ops.patched("lang", self.lang, Value::Text);
+        ops.patched("event", event, Value::Text);
+        ops.patched("body", body, Value::Text);
+        ops.patched("instruction", instruction, Value::Text);
+        ops.patched("lang", lang, Value::Text);
 
-        for (lang, translation) in self.translations {
+        for (lang, translation) in translations {
             match translation {
                 Some(translation) => {
                     ops.element("translations", lang, &translation.bound_to(&translated))
@@ -446,41 +476,37 @@ impl AlertPatch {
         }
 
         ops.check_resize("translations", view.translations.keys().cloned())?;
-        ops.patched("urgency", self.urgency, enum_value);
-        ops.patched("certainty", self.certainty, enum_value);
-        ops.patched("confidence", self.confidence, Value::Int);
-        ops.patched("effective", self.effective, time_value);
-        ops.patched("onset", self.onset, time_value);
-        ops.patched("expires", self.expires, time_value);
+        ops.patched("urgency", urgency, enum_value);
+        ops.patched("certainty", certainty, enum_value);
+        ops.patched("confidence", confidence, Value::Int);
+        ops.patched("effective", effective, time_value);
+        ops.patched("onset", onset, time_value);
+        ops.patched("expires", expires, time_value);
 
-        ops.patched_keys("sectors", texts_of(&self.sectors), &texts(&view.sectors))?;
-        ops.patched_keys("countries", self.countries, &view.countries)?;
-        ops.patched_elements("areas", &self.areas, &view.areas)?;
-        ops.patched_keys("classification", self.classification, &view.classification)?;
-        ops.patched_keys("handling", texts_of(&self.handling), &texts(&view.handling))?;
-        ops.patched_elements("references", &self.references, &view.references)?;
-        ops.patched_keys(
-            "vulnerabilities",
-            self.vulnerabilities,
-            &view.vulnerabilities,
-        )?;
-        ops.patched_elements("attachments", &self.attachments, &view.attachments)?;
+        ops.patched_keys("sectors", texts_of(&sectors), &texts(&view.sectors))?;
+        ops.patched_keys("countries", countries, &view.countries)?;
+        ops.patched_elements("areas", &areas, &view.areas)?;
+        ops.patched_keys("classification", classification, &view.classification)?;
+        ops.patched_keys("handling", texts_of(&handling), &texts(&view.handling))?;
+        ops.patched_elements("references", &references, &view.references)?;
+        ops.patched_keys("vulnerabilities", vulnerabilities, &view.vulnerabilities)?;
+        ops.patched_elements("attachments", &attachments, &view.attachments)?;
 
         // The timeline has no total limit: it cannot be shortened, and cancelling an alert appends to it.
-        ops.elements("timeline", self.timeline.added())?;
+        ops.elements("timeline", timeline.added())?;
         ops.patched_keys(
             "supersedes",
-            texts_of(&self.supersedes),
+            texts_of(&supersedes),
             &texts(&view.supersedes),
         )?;
-        ops.patched_keys("related", texts_of(&self.related), &texts(&view.related))?;
-        ops.patched_keys("actions", texts_of(&self.actions), &texts(&view.actions))?;
+        ops.patched_keys("related", texts_of(&related), &texts(&view.related))?;
+        ops.patched_keys("actions", texts_of(&actions), &texts(&view.actions))?;
         let mut core = ops.into_all();
         check_fit(&core)?;
 
-        let mut indicators = Vec::new();
-        let parts = patch_indicators(member, view, parts, &self.indicators, &mut indicators)?;
-        core.extend(indicators);
+        let mut indicator_ops = Vec::new();
+        let parts = patch_indicators(member, view, parts, &indicators, &mut indicator_ops)?;
+        core.extend(indicator_ops);
         Ok(AlertChanges {
             core: split_batches(core, OPS_MAX),
             parts,
@@ -501,10 +527,6 @@ fn texts_of<T: ToString>(patch: &SetPatch<T>) -> SetPatch<String> {
             remove: remove.clone(),
         },
     }
-}
-
-fn enum_value(value: impl ToString) -> Value {
-    Value::Text(value.to_string())
 }
 
 fn patched_text<'a>(patch: &'a Patched<String>, current: Option<&'a str>) -> Option<&'a str> {

@@ -13,7 +13,7 @@ use crate::alert_elements::{Element, write_element};
 use crate::change::{Create, IdSeed, Op, RecordKind, Value};
 use crate::check::{self, CheckResult};
 use crate::contact_elements::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
-use crate::draft::ops::{Ops, time_value};
+use crate::draft::ops::{Ops, enum_value, time_value};
 use crate::draft::patched::set_if_some;
 use crate::draft::{Patched, SetPatch, json, rules};
 use crate::enums::{ContactRole, ContactStatus, Party, Tlp};
@@ -166,34 +166,65 @@ impl ContactDraft {
     }
 
     fn into_patch(self) -> ContactPatch {
+        let ContactDraft {
+            name,
+            party,
+            role,
+            agency,
+            team,
+            team_type,
+            ti_status,
+            constituency,
+            languages,
+            phones,
+            emails,
+            chat,
+            keys,
+            hours,
+            tz,
+            holidays,
+            shifts,
+            tlp,
+            tlp_clearance,
+            groups,
+            valid_from,
+            valid_until,
+            last_verified,
+            rfc2350,
+            security_txt,
+            note,
+            audience: _,
+            external_id: _,
+        } = self;
+
         ContactPatch {
-            name: Patched::To(self.name),
+            name: Patched::To(name),
             status: Patched::Keep,
-            party: set_if_some(self.party),
-            role: set_if_some(self.role),
-            agency: set_if_some(self.agency),
-            team: set_if_some(self.team),
-            team_type: set_if_some(self.team_type),
-            ti_status: set_if_some(self.ti_status),
-            constituency: set_if_some(self.constituency),
-            languages: set_if_not_empty(self.languages),
-            phones: set_if_not_empty(self.phones),
-            emails: set_if_not_empty(self.emails),
-            chat: set_if_not_empty(self.chat),
-            keys: set_if_not_empty(self.keys),
-            hours: set_if_some(self.hours),
-            tz: set_if_some(self.tz),
-            holidays: set_if_some(self.holidays),
-            shifts: set_if_not_empty(self.shifts),
-            tlp: set_if_some(self.tlp),
-            tlp_clearance: set_if_some(self.tlp_clearance),
-            groups: set_if_not_empty(self.groups),
-            valid_from: set_if_some(self.valid_from),
-            valid_until: set_if_some(self.valid_until),
-            last_verified: set_if_some(self.last_verified),
-            rfc2350: set_if_some(self.rfc2350),
-            security_txt: set_if_some(self.security_txt),
-            note: set_if_some(self.note),
+            party: set_if_some(party),
+            role: set_if_some(role),
+            agency: set_if_some(agency),
+            team: set_if_some(team),
+            team_type: set_if_some(team_type),
+            ti_status: set_if_some(ti_status),
+            constituency: set_if_some(constituency),
+            languages: set_if_not_empty(languages),
+            phones: set_if_not_empty(phones),
+            emails: set_if_not_empty(emails),
+            chat: set_if_not_empty(chat),
+            keys: set_if_not_empty(keys),
+            hours: set_if_some(hours),
+            tz: set_if_some(tz),
+            holidays: set_if_some(holidays),
+            shifts: set_if_not_empty(shifts),
+            tlp: set_if_some(tlp),
+            tlp_clearance: set_if_some(tlp_clearance),
+            groups: set_if_not_empty(groups),
+            valid_from: set_if_some(valid_from),
+            valid_until: set_if_some(valid_until),
+            last_verified: set_if_some(last_verified),
+            rfc2350: set_if_some(rfc2350),
+            security_txt: set_if_some(security_txt),
+            note: set_if_some(note),
         }
     }
 }
@@ -466,59 +497,71 @@ impl ContactPatch {
     }
 
     fn into_ops_on(self, view: Option<&ContactView>) -> Result<Vec<Op>, FieldError> {
+        let ContactPatch {
+            name,
+            status,
+            party,
+            role,
+            agency,
+            team,
+            team_type,
+            ti_status,
+            constituency,
+            languages,
+            phones,
+            emails,
+            chat,
+            keys,
+            hours,
+            tz,
+            holidays,
+            shifts,
+            tlp,
+            tlp_clearance,
+            groups,
+            valid_from,
+            valid_until,
+            last_verified,
+            rfc2350,
+            security_txt,
+            note,
+        } = self;
+
         let mut ops = Ops::default();
-        ops.patched("name", self.name, Value::Text);
-        ops.patched("status", self.status, |value| {
-            Value::Text(value.to_string())
-        });
-        ops.patched("party", self.party, |value| Value::Text(value.to_string()));
-        ops.patched("role", self.role, |value| Value::Text(value.to_string()));
-        ops.patched("agency", self.agency, Value::Text);
-        ops.patched("team", self.team, Value::Text);
-        ops.patched("team_type", self.team_type, Value::Text);
-        ops.patched("ti_status", self.ti_status, Value::Text);
-        ops.patched("constituency", self.constituency, Value::Text);
+        ops.patched("name", name, Value::Text);
+        ops.patched("status", status, enum_value);
+        ops.patched("party", party, enum_value);
+        ops.patched("role", role, enum_value);
+        ops.patched("agency", agency, Value::Text);
+        ops.patched("team", team, Value::Text);
+        ops.patched("team_type", team_type, Value::Text);
+        ops.patched("ti_status", ti_status, Value::Text);
+        ops.patched("constituency", constituency, Value::Text);
         ops.patched_keys(
             "languages",
-            self.languages,
+            languages,
             view.map_or(&[], |view| &view.languages),
         )?;
 
-        ops.patched_elements(
-            "phones",
-            &self.phones,
-            view.map_or(&[], |view| &view.phones),
-        )?;
-        ops.patched_elements(
-            "emails",
-            &self.emails,
-            view.map_or(&[], |view| &view.emails),
-        )?;
+        ops.patched_elements("phones", &phones, view.map_or(&[], |view| &view.phones))?;
+        ops.patched_elements("emails", &emails, view.map_or(&[], |view| &view.emails))?;
 
-        ops.patched_elements("chat", &self.chat, view.map_or(&[], |view| &view.chat))?;
-        ops.patched_elements("keys", &self.keys, view.map_or(&[], |view| &view.keys))?;
-        ops.patched("hours", self.hours, |hours| {
-            Value::Text(write_element(&hours))
-        });
-        ops.patched("tz", self.tz, Value::Text);
-        ops.patched("holidays", self.holidays, Value::Text);
-        ops.patched_elements(
-            "shifts",
-            &self.shifts,
-            view.map_or(&[], |view| &view.shifts),
-        )?;
+        ops.patched_elements("chat", &chat, view.map_or(&[], |view| &view.chat))?;
+        ops.patched_elements("keys", &keys, view.map_or(&[], |view| &view.keys))?;
+        ops.patched("hours", hours, |hours| Value::Text(write_element(&hours)));
+        ops.patched("tz", tz, Value::Text);
+        ops.patched("holidays", holidays, Value::Text);
+        ops.patched_elements("shifts", &shifts, view.map_or(&[], |view| &view.shifts))?;
 
-        ops.patched("tlp", self.tlp, |value| Value::Text(value.to_string()));
-        ops.patched("tlp_clearance", self.tlp_clearance, |value| {
-            Value::Text(value.to_string())
-        });
-        ops.patched_keys("groups", self.groups, view.map_or(&[], |view| &view.groups))?;
-        ops.patched("valid_from", self.valid_from, time_value);
-        ops.patched("valid_until", self.valid_until, time_value);
-        ops.patched("last_verified", self.last_verified, time_value);
-        ops.patched("rfc2350", self.rfc2350, Value::Text);
-        ops.patched("security_txt", self.security_txt, Value::Text);
-        ops.patched("note", self.note, Value::Text);
+        ops.patched("tlp", tlp, enum_value);
+        ops.patched("tlp_clearance", tlp_clearance, enum_value);
+        ops.patched_keys("groups", groups, view.map_or(&[], |view| &view.groups))?;
+        ops.patched("valid_from", valid_from, time_value);
+        ops.patched("valid_until", valid_until, time_value);
+        ops.patched("last_verified", last_verified, time_value);
+        ops.patched("rfc2350", rfc2350, Value::Text);
+        ops.patched("security_txt", security_txt, Value::Text);
+        ops.patched("note", note, Value::Text);
         ops.finish()
     }
 }

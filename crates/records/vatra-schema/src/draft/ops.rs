@@ -283,6 +283,10 @@ pub fn split_edits(ops: Vec<Op>) -> Vec<Vec<Op>> {
     split_batches(ops, OPS_MAX)
 }
 
+pub(super) fn enum_value(value: impl ToString) -> Value {
+    Value::Text(value.to_string())
+}
+
 pub(super) fn time_value(at: WallMs) -> Value {
     Value::Int(i64::try_from(at.0).unwrap_or(i64::MAX))
 }

@@ -10,7 +10,7 @@ use vatra_protocol::{FieldError, Sha256};
 use crate::alert_elements::{Element, write_element};
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};
-use crate::draft::ops::Ops;
+use crate::draft::ops::{Ops, enum_value};
 use crate::draft::{Patched, SetPatch, json};
 use crate::enums::{Agreement, Assessment, Assistance, Tlp};
 use crate::fields::{COMMENTS_MAX, ELEMENTS_MAX, NOTE_BYTES_MAX, SIGHTINGS_MAX};
@@ -328,51 +328,61 @@ impl ResponseDraft {
     /// Returns an error if a set has duplicate elements, there are too many sightings, one of them replaces a report
     /// that was made with a higher clearance, or the draft does not fit in one change.
     pub fn into_ops(self, now: WallMs, view: Option<&ResponseView>) -> Result<Vec<Op>, FieldError> {
+        let ResponseDraft {
+            received_at,
+            credential,
+            clearance,
+            acknowledged,
+            assessment,
+            impact,
+            advisories,
+            assistance,
+            assistance_text,
+            agreement,
+            note,
+            contact,
+            sightings,
+            comment: _,
+            cleared: _,
+        } = self;
+
         let mut ops = Ops::default();
         ops.time(
             "received_at",
-            self.received_at
-                .filter(|_| view.is_none_or(|view| view.received_at.is_none())),
+            received_at.filter(|_| view.is_none_or(|view| view.received_at.is_none())),
         );
 
-        ops.patched("acknowledged", self.acknowledged, |draft| {
+        ops.patched("acknowledged", acknowledged, |draft| {
             let acknowledged = Acknowledgement {
-                credential: self.credential.filter(|name| *name != draft.by),
+                credential: credential.filter(|name| *name != draft.by),
                 by: draft.by,
                 at: draft.at.unwrap_or(now),
             };
             Value::Text(write_element(&acknowledged))
         });
-        ops.patched("assessment", self.assessment, |value| {
-            Value::Text(value.to_string())
-        });
-        ops.patched("impact", self.impact, |impact| {
+        ops.patched("assessment", assessment, enum_value);
+        ops.patched("impact", impact, |impact| {
             Value::Text(write_element(&impact))
         });
         ops.patched_elements(
             "advisories",
-            &self.advisories,
+            &advisories,
             view.map_or(&[], |view| &view.advisories),
         )?;
 
-        ops.patched("assistance", self.assistance, |value| {
-            Value::Text(value.to_string())
-        });
-        ops.patched("assistance_text", self.assistance_text, Value::Text);
-        ops.patched("agreement", self.agreement, |value| {
-            Value::Text(value.to_string())
-        });
-        ops.patched("note", self.note, Value::Text);
-        ops.patched("contact", self.contact, Value::Text);
+        ops.patched("assistance", assistance, enum_value);
+        ops.patched("assistance_text", assistance_text, Value::Text);
+        ops.patched("agreement", agreement, enum_value);
+        ops.patched("note", note, Value::Text);
+        ops.patched("contact", contact, Value::Text);
 
         let existing = view.map_or(&[][..], |view| &view.sightings);
-        let new: Vec<Sighting> = self
-            .sightings
+        let new: Vec<Sighting> = sightings
             .into_iter()
             .filter(|sighting| !existing.iter().any(|known| sighting.repeats(known)))
             .collect();
         check::count("sightings", existing.len() + new.len(), SIGHTINGS_MAX)?;
-        if let Some(clearance) = self.clearance {
+        if let Some(clearance) = clearance {
             check_replaced_reports(&new, existing, clearance)?;
         }
 
