@@ -1,11 +1,12 @@
 //! Checks of the documentation: links, the book's table of contents, references from source files, and the
 //! console's message catalogue.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+use vatra_schema::fields::SectionSchema;
 
 use crate::root;
 
@@ -52,6 +53,29 @@ fn summary_lists_every_page() {
         missing.is_empty(),
         "pages that are missing from docs/SUMMARY.md: {missing:#?}"
     );
+}
+
+#[test]
+fn specification_gives_every_field_the_rule_of_the_schema() {
+    let page = read(&root().join("docs/reference/protocol.md"));
+
+    for (schema, text) in SectionSchema::ALL
+        .into_iter()
+        .zip(page.split("\n### 11.").skip(1))
+    {
+        let (_, table) = text.split_once("|---|---|---|\n").unwrap();
+        let mut specified = BTreeMap::new();
+        for row in table.lines().take_while(|line| line.starts_with('|')) {
+            let cells = Vec::from_iter(row.split('|').map(str::trim));
+            specified.extend(cells[1].split(", ").map(|field| (field, cells[2])));
+        }
+
+        for (field, rule) in schema.rules() {
+            let text = specified.remove(field).unwrap_or_default();
+            assert!(text.contains(rule.as_str()), "{schema:?} {field}: {text:?}");
+        }
+        assert!(specified.is_empty(), "not in {schema:?}: {specified:?}");
+    }
 }
 
 #[test]

@@ -133,9 +133,10 @@ pub(crate) fn effect_of<'a>(
     }
 }
 
-/// Returns the last status that `ops` assign to an alert, if any. Clearing the status makes the alert active.
+/// Returns the last status that `ops` assign under the rule [`Join::Ending`], if any. Clearing the status makes the
+/// record active.
 pub(crate) fn assigned_status(schema: Option<SectionSchema>, ops: &[Op]) -> Option<AlertStatus> {
-    if schema != Some(SectionSchema::Alert) {
+    if schema?.rule("status") != Some(Rule::Register(Join::Ending)) {
         return None;
     }
 

@@ -8,6 +8,8 @@ mod contact;
 mod merger;
 mod part;
 mod response;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use vatra_protocol::{ChangeId, Hlc, RecordId, Sha256};
 use vatra_schema::SectionId;
 use vatra_schema::change::{ISSUED_AT, IdSeed, MODIFIED_AT, RecordKind, Value, wall_time};
 use vatra_schema::enums::{AlertStatus, Tlp};
-use vatra_schema::fields::SectionSchema;
+use vatra_schema::fields::{Rules, SectionSchema};
 use vatra_schema::view::{MergedFields, View, WallUs};
 
 use crate::authority::Identity;
@@ -137,7 +139,9 @@ fn project_core(id: RecordId, identity: &Identity, core: &Section) -> ProjectedS
         is_linear: core.graph.is_linear(),
         merged,
     };
-    assemble(id, identity, &cells, meta).map_or(ProjectedSection::Empty, ProjectedSection::Core)
+
+    let view = schema.and_then(|schema| assemble(id, identity, schema.rules(), &cells, meta));
+    view.map_or(ProjectedSection::Empty, ProjectedSection::Core)
 }
 
 fn project_response(section: &Section) -> ProjectedSection {
@@ -147,7 +151,8 @@ fn project_response(section: &Section) -> ProjectedSection {
 
     let cells = cells(section);
     let meta = section_meta(section, &cells);
-    ProjectedSection::Response(Box::new(response::view(&cells, meta)))
+    let response = response::view(SectionSchema::Response.rules(), &cells, meta);
+    ProjectedSection::Response(Box::new(response))
 }
 
 fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
@@ -219,12 +224,14 @@ pub(crate) fn cells(section: &Section) -> Vec<Cell<'_>> {
 pub(crate) fn assemble(
     id: RecordId,
     identity: &Identity,
+    rules: &'static Rules,
     cells: &[Cell<'_>],
     core: CoreMeta,
 ) -> Option<View> {
     let header = ViewHeader {
         id,
         identity,
+        rules,
         issued_at: authored_at(core.created, cells),
         modified_at: modified_at(id, &core.section),
         core,
@@ -240,6 +247,7 @@ pub(crate) fn assemble(
 struct ViewHeader<'a> {
     id: RecordId,
     identity: &'a Identity,
+    rules: &'static Rules,
     issued_at: WallMs,
     modified_at: WallUs,
     core: CoreMeta,

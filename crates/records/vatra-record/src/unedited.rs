@@ -75,5 +75,5 @@ pub fn view_of_create(
         is_linear: true,
         merged: BTreeMap::new(),
     };
-    project::assemble(record, &identity, &cells, core)
+    project::assemble(record, &identity, schema?.rules(), &cells, core)
 }

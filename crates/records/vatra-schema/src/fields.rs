@@ -1,8 +1,8 @@
 //! Record schemas: field names, CRDT merge rules and limits (`docs/reference/protocol.md`, section 11).
 //!
 //! Drafts reject an invalid value with an error, whereas views ignore it. Both use the checks in [`crate::check`], so any
-//! value that a node can publish is shown by every node of the same version. JSON parsing is in [`crate::draft`], and
-//! the merge rules are implemented in `vatra-record`.
+//! value that a node can publish is shown by every node of the same version. JSON parsing is in [`crate::draft`].
+//! `vatra-record` implements each kind of rule, and looks up the rule of a field in the tables here.
 
 use crate::change::{RecordKind, SectionId};
 use crate::fingerprint::is_omitted;
@@ -51,14 +51,12 @@ pub enum Join {
     Newest,
     /// Concurrent edits of different paragraphs are merged. Any others are treated as in [`Join::Newest`].
     Paragraphs,
-    /// The maximum in the order of the field's enum wins. All concurrent values are listed as a conflict.
+    /// The maximum wins, which for times is the latest. All concurrent values are listed as a conflict.
     Highest,
     /// The maximum of all values ever assigned wins, concurrent or not (a max-register). There are no conflicts.
     Monotonic,
     /// The minimum wins. All concurrent values are listed as a conflict.
     Lowest,
-    /// The value with the latest time wins.
-    Latest,
     /// The create fixes the value, and edits have no effect.
     Immutable,
     /// A terminal status ends the record only if it is not concurrent with another change of the section.
@@ -85,6 +83,40 @@ pub enum Rule {
     Set(SetJoin),
 }
 
+impl Rule {
+    /// Returns the rule of the field `name` in `rules`, or `None` if this version does not know the field.
+    #[must_use]
+    pub fn find(rules: &Rules, name: &str) -> Option<Rule> {
+        if is_omitted(name) {
+            return None;
+        }
+
+        // Most names differ in length, so a scan compares fewer strings than a binary search would.
+        let (_, rule) = rules.iter().find(|(known, _)| *known == name)?;
+        Some(*rule)
+    }
+
+    /// Returns the name of the rule in the specification (`docs/reference/protocol.md`, section 3.1).
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            NEWEST => "newest",
+            PARAGRAPHS => "paragraphs",
+            HIGHEST => "highest",
+            MONOTONIC => "monotonic",
+            LOWEST => "lowest",
+            IMMUTABLE => "immutable",
+            ENDING => "ending",
+            ADD_WINS => "add wins",
+            REMOVE_WINS => "remove wins",
+            GROW_ONLY => "grow only",
+        }
+    }
+}
+
+/// The fields of a section with their rules, sorted by name.
+pub type Rules = [(&'static str, Rule)];
+
 /// The schema of a section: its table of fields and merge rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SectionSchema {
@@ -99,6 +131,14 @@ pub enum SectionSchema {
 }
 
 impl SectionSchema {
+    /// All schemas.
+    pub const ALL: [SectionSchema; 4] = [
+        SectionSchema::Alert,
+        SectionSchema::Response,
+        SectionSchema::Contact,
+        SectionSchema::Part,
+    ];
+
     /// Returns the schema of a section, or `None` if this version defines none.
     #[must_use]
     pub fn of(kind: RecordKind, section: SectionId) -> Option<SectionSchema> {
@@ -113,7 +153,7 @@ impl SectionSchema {
 
     /// Returns the fields and their rules, sorted by name.
     #[must_use]
-    pub fn rules(self) -> &'static [(&'static str, Rule)] {
+    pub fn rules(self) -> &'static Rules {
         match self {
             SectionSchema::Alert => ALERT,
             SectionSchema::Response => RESPONSE,
@@ -125,15 +165,7 @@ impl SectionSchema {
     /// Returns the rule of a field, or `None` if this version does not know the field.
     #[must_use]
     pub fn rule(self, name: &str) -> Option<Rule> {
-        if is_omitted(name) {
-            return None;
-        }
-
-        // Most names differ in length, so a scan compares fewer strings than a binary search would.
-        self.rules()
-            .iter()
-            .find(|(known, _)| *known == name)
-            .map(|(_, rule)| *rule)
+        Rule::find(self.rules(), name)
     }
 }
 
@@ -142,27 +174,27 @@ const PARAGRAPHS: Rule = Rule::Register(Join::Paragraphs);
 const HIGHEST: Rule = Rule::Register(Join::Highest);
 const MONOTONIC: Rule = Rule::Register(Join::Monotonic);
 const LOWEST: Rule = Rule::Register(Join::Lowest);
-const LATEST: Rule = Rule::Register(Join::Latest);
 const IMMUTABLE: Rule = Rule::Register(Join::Immutable);
 const ENDING: Rule = Rule::Register(Join::Ending);
 const ADD_WINS: Rule = Rule::Set(SetJoin::AddWins);
 const REMOVE_WINS: Rule = Rule::Set(SetJoin::RemoveWins);
 const GROW_ONLY: Rule = Rule::Set(SetJoin::GrowOnly);
 
-pub(crate) const ALERT: &[(&str, Rule)] = &[
+const ALERT: &Rules = &[
     ("actions", ADD_WINS),
     ("areas", ADD_WINS),
     ("attachments", ADD_WINS),
     ("body", PARAGRAPHS),
     ("certainty", NEWEST),
-    ("class", HIGHEST),
+    // Classes are ordered from the most urgent to the least urgent.
+    ("class", LOWEST),
     ("classification", ADD_WINS),
     ("confidence", LOWEST),
     ("correction", NEWEST),
     ("countries", ADD_WINS),
     ("effective", NEWEST),
     ("event", NEWEST),
-    ("expires", LATEST),
+    ("expires", HIGHEST),
     ("files", GROW_ONLY),
     ("handling", ADD_WINS),
     ("indicators", ADD_WINS),
@@ -189,7 +221,7 @@ pub(crate) const ALERT: &[(&str, Rule)] = &[
     ("vulnerabilities", ADD_WINS),
 ];
 
-pub(crate) const PART: &[(&str, Rule)] = &[
+const PART: &Rules = &[
     ("content", IMMUTABLE),
     ("indicators", ADD_WINS),
     ("issued_at", IMMUTABLE),
@@ -197,8 +229,8 @@ pub(crate) const PART: &[(&str, Rule)] = &[
     ("source_states", ADD_WINS),
 ];
 
-pub(crate) const RESPONSE: &[(&str, Rule)] = &[
-    ("acknowledged", LATEST),
+const RESPONSE: &Rules = &[
+    ("acknowledged", HIGHEST),
     ("advisories", ADD_WINS),
     ("agreement", NEWEST),
     ("answered", HIGHEST),
@@ -215,7 +247,7 @@ pub(crate) const RESPONSE: &[(&str, Rule)] = &[
     ("sightings", GROW_ONLY),
 ];
 
-pub(crate) const CONTACT: &[(&str, Rule)] = &[
+const CONTACT: &Rules = &[
     ("agency", NEWEST),
     ("chat", REMOVE_WINS),
     ("constituency", PARAGRAPHS),
@@ -226,7 +258,7 @@ pub(crate) const CONTACT: &[(&str, Rule)] = &[
     ("issued_at", IMMUTABLE),
     ("keys", REMOVE_WINS),
     ("languages", ADD_WINS),
-    ("last_verified", LATEST),
+    ("last_verified", HIGHEST),
     ("modified_at", NEWEST),
     ("name", NEWEST),
     ("note", PARAGRAPHS),
@@ -244,7 +276,7 @@ pub(crate) const CONTACT: &[(&str, Rule)] = &[
     ("tlp_clearance", LOWEST),
     ("tz", NEWEST),
     ("valid_from", NEWEST),
-    ("valid_until", LATEST),
+    ("valid_until", HIGHEST),
 ];
 
 #[cfg(test)]
@@ -253,12 +285,7 @@ mod tests {
 
     #[test]
     fn rules_are_sorted_and_found_by_name() {
-        for schema in [
-            SectionSchema::Alert,
-            SectionSchema::Response,
-            SectionSchema::Contact,
-            SectionSchema::Part,
-        ] {
+        for schema in SectionSchema::ALL {
             let rules = schema.rules();
             assert!(
                 rules.is_sorted_by(|a, b| a.0 < b.0),
@@ -268,6 +295,18 @@ mod tests {
                 assert_eq!(schema.rule(name), Some(*rule));
             }
             assert_eq!(schema.rule("no_such_field"), None);
+        }
+    }
+
+    /// The causal graph stores one label and one status for each change, so it can apply these rules to no other field.
+    #[test]
+    fn causal_rules_are_used_only_for_label_and_status() {
+        for (name, rule) in SectionSchema::ALL
+            .into_iter()
+            .flat_map(SectionSchema::rules)
+        {
+            assert_eq!(*rule == MONOTONIC, *name == "tlp", "{name}");
+            assert!(*rule != ENDING || *name == "status", "{name}");
         }
     }
 }

@@ -5,10 +5,10 @@ use std::sync::{LazyLock, OnceLock};
 use vatra_protocol::Sha256;
 
 use crate::enums;
-use crate::fields::{ALERT, CONTACT, PART, RESPONSE};
+use crate::fields::{Rules, SectionSchema};
 
-/// Version of the projection. Increase it with every change to views or derived rows, other than a new field or a new
-/// value of a vocabulary.
+/// Version of the projection. Increase it with every change to views or derived rows, other than to the tables of
+/// fields and to the vocabularies.
 const PROJECTION_VERSION: u32 = 2;
 
 static OMITTED: OnceLock<Vec<String>> = OnceLock::new();
@@ -17,23 +17,28 @@ static OMITTED: OnceLock<Vec<String>> = OnceLock::new();
 ///
 /// A store that was derived under another fingerprint must be rebuilt, and its digest is not comparable.
 pub fn fingerprint() -> [u8; 32] {
-    static FINGERPRINT: LazyLock<[u8; 32]> = LazyLock::new(|| {
-        let mut hash = Sha256::new().chain_update(PROJECTION_VERSION.to_be_bytes());
-        for (section, rules) in [ALERT, RESPONSE, CONTACT, PART].iter().enumerate() {
-            for (field, rule) in rules.iter().filter(|(field, _)| !is_omitted(field)) {
-                hash.update(format!("{section} {field} {rule:?}\n"));
-            }
-        }
-        for (vocabulary, values) in enums::VOCABULARIES.iter().enumerate() {
-            for value in values.iter().filter(|value| !is_omitted(value)) {
-                hash.update(format!("{vocabulary} {value}\n"));
-            }
-        }
-
-        hash.finalize()
-    });
+    static FINGERPRINT: LazyLock<[u8; 32]> =
+        LazyLock::new(|| fingerprint_of(SectionSchema::ALL.map(SectionSchema::rules)));
 
     *FINGERPRINT
+}
+
+/// Returns the fingerprint that this version would have with these tables, in the order of [`SectionSchema::ALL`].
+pub fn fingerprint_of(tables: [&Rules; 4]) -> [u8; 32] {
+    let mut hash = Sha256::new().chain_update(PROJECTION_VERSION.to_be_bytes());
+    for (section, rules) in tables.iter().enumerate() {
+        for (field, rule) in rules.iter().filter(|(field, _)| !is_omitted(field)) {
+            hash.update(format!("{section} {field} {}\n", rule.as_str()));
+        }
+    }
+
+    for (vocabulary, values) in enums::VOCABULARIES.iter().enumerate() {
+        for value in values.iter().filter(|value| !is_omitted(value)) {
+            hash.update(format!("{vocabulary} {value}\n"));
+        }
+    }
+
+    hash.finalize()
 }
 
 /// Makes this process behave like an earlier version that lacks the fields and values in the comma-separated `names`.

@@ -68,6 +68,6 @@ pub mod foreign;
 pub mod view;
 
 pub use change::{Change, Create, Edit, IdSeed, Op, RecordKind, SectionId, Value, record_id};
-pub use fingerprint::fingerprint;
 #[cfg(debug_assertions)]
 pub use fingerprint::omit_for_test;
+pub use fingerprint::{fingerprint, fingerprint_of};

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use vatra_protocol::{Class, MemberCode, RecordId};
-use vatra_schema::alert_elements::{Translation, write_element};
+use vatra_schema::alert_elements::Translation;
 use vatra_schema::change::Value;
 use vatra_schema::check;
 use vatra_schema::enums::{
-    Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Urgency,
+    Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency,
 };
 use vatra_schema::exercise::TITLE_PREFIX;
 use vatra_schema::fields::{BODY_BYTES_MAX, CONFIDENCE_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX};
@@ -16,7 +16,7 @@ use vatra_schema::view::{AlertView, Scalar};
 
 use crate::effect::FieldKey;
 use crate::project::merger::{
-    Merger, RemoveWins, as_text, enum_value, language, line, long_text, structured, time,
+    Merger, as_json, as_text, enum_value, language, line, long_text, structured, time,
 };
 use crate::project::response::ProjectedResponse;
 use crate::project::{Cell, ViewHeader};
@@ -24,7 +24,7 @@ use crate::project::{Cell, ViewHeader};
 /// Builds the view of an alert from sorted cells.
 pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> AlertView {
     let mut view = default_view(&header);
-    let mut merger = Merger::default();
+    let mut merger = Merger::new(header.rules);
     let mut class = None;
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group {
@@ -32,10 +32,8 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> AlertView {
                 read_element(&mut view, &mut merger, group)
             }
             [cell, ..] if cell.field.name == "class" => {
-                let lane = |text: &str| text.parse::<Class>().ok();
-                class = merger.highest(group, enum_value(lane), as_text, |class| {
-                    std::cmp::Reverse(*class)
-                });
+                let find = |text: &str| text.parse::<Class>().ok();
+                class = merger.register(group, enum_value(find), as_text);
             }
             _ => read_register(&mut view, &mut merger, group),
         }
@@ -197,42 +195,44 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
     let Some(cell) = group.first() else { return };
     match cell.field.name {
         "kind" => {
-            let kind = merger.oldest(group, enum_value(AlertKind::find), as_text);
+            let kind = merger.register(group, enum_value(AlertKind::find), as_text);
             merger.is_newer |= kind.is_none();
             view.kind = kind.unwrap_or(view.kind);
         }
-        "title" => view.title = merger.newest(group, line, as_text).unwrap_or_default(),
-        "event" => view.event = merger.newest(group, line, as_text),
-        "body" => view.body = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text),
+        "title" => view.title = merger.register(group, line, as_text).unwrap_or_default(),
+        "event" => view.event = merger.register(group, line, as_text),
+        "body" => view.body = merger.register(group, long_text::<BODY_BYTES_MAX>, as_text),
         "instruction" => {
-            view.instruction = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text)
+            view.instruction = merger.register(group, long_text::<BODY_BYTES_MAX>, as_text)
         }
-        "lang" => view.lang = merger.newest(group, language, as_text),
+        "lang" => view.lang = merger.register(group, language, as_text),
         "severity" => {
-            let severity = merger.highest(group, enum_value(Severity::find), as_text, |severity| {
-                *severity
-            });
+            let severity = merger.register(group, enum_value(Severity::find), as_text);
             view.severity = severity.unwrap_or(view.severity);
         }
-        "urgency" => view.urgency = merger.newest(group, enum_value(Urgency::find), as_text),
-        "certainty" => view.certainty = merger.newest(group, enum_value(Certainty::find), as_text),
+        "urgency" => view.urgency = merger.register(group, enum_value(Urgency::find), as_text),
+        "certainty" => {
+            view.certainty = merger.register(group, enum_value(Certainty::find), as_text)
+        }
         "confidence" => {
             let show = |percent: &u8| Scalar::Int(i64::from(*percent));
-            view.confidence =
-                merger.highest(group, percent, show, |percent| std::cmp::Reverse(*percent));
+            view.confidence = merger.register(group, percent, show);
         }
-        "tlp" => merger.check_label(group),
-        "effective" => view.effective = merger.newest(group, time, as_text),
-        "onset" => view.onset = merger.newest(group, time, as_text),
-        "expires" => view.expires = merger.highest(group, time, as_text, |at| *at),
-        // The status is merged in the causal graph. Only check here that this version knows the values.
-        "status" => merger.is_newer |= !group.iter().all(|cell| is_status(cell.value)),
-        // Nobody can resolve a conflict in these two, so none is reported.
-        "correction" => view.correction = Merger::default().newest(group, line, as_text),
+        "tlp" => {
+            let label = merger.register(group, enum_value(Tlp::find), as_text);
+            view.tlp = label.unwrap_or(view.tlp);
+        }
+        "effective" => view.effective = merger.register(group, time, as_text),
+        "onset" => view.onset = merger.register(group, time, as_text),
+        "expires" => view.expires = merger.register(group, time, as_text),
+        "status" => {
+            let status = merger.register(group, enum_value(AlertStatus::find), as_text);
+            view.status = status.unwrap_or(view.status);
+        }
+        "correction" => view.correction = merger.unreported().register(group, line, as_text),
         "revision" => {
-            view.revision = Merger::default()
-                .highest(group, counter, as_text, |count| *count)
-                .unwrap_or(0)
+            let revision = merger.unreported().register(group, counter, as_text);
+            view.revision = revision.unwrap_or(0);
         }
         "issued_at" | "modified_at" => {}
         _ => merger.is_newer = true,
@@ -254,19 +254,19 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
         "countries" => view.countries.extend(owned(
             merger.key(group, |key| check::country("", key).is_ok()),
         )),
-        "areas" => view.areas.extend(merger.keyed(group, RemoveWins::No)),
+        "areas" => view.areas.extend(merger.keyed(group)),
         "classification" => {
             view.classification.extend(owned(
                 merger.key(group, |key| check::classification("", key).is_ok()),
             ));
         }
         "handling" => read_handling(view, merger, group),
-        "references" => view.references.extend(merger.keyed(group, RemoveWins::No)),
+        "references" => view.references.extend(merger.keyed(group)),
         "vulnerabilities" => view
             .vulnerabilities
             .extend(owned(merger.key(group, |key| check::id("", key).is_ok()))),
-        "indicators" => view.indicators.extend(merger.keyed(group, RemoveWins::No)),
-        "attachments" => view.attachments.extend(merger.keyed(group, RemoveWins::No)),
+        "indicators" => view.indicators.extend(merger.keyed(group)),
+        "attachments" => view.attachments.extend(merger.keyed(group)),
         FILES => {
             let is_listed = |file: &StoredFile| {
                 let earlier = view
@@ -290,19 +290,14 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
         "supersedes" => view.supersedes.extend(merger.parsed_key(group, id)),
         "related" => view.related.extend(merger.parsed_key(group, id)),
         "actions" => view.actions.extend(merger.parsed_key(group, Action::find)),
-        "source_states" => view
-            .source_states
-            .extend(merger.keyed(group, RemoveWins::No)),
-        "translations" => {
-            let show = |translation: &Translation| Scalar::Text(write_element(translation));
-            match merger.element(group, RemoveWins::No, structured::<Translation>, show) {
-                Some(translation) if check::language("", key).is_ok() => {
-                    view.translations.insert(key.to_owned(), translation);
-                }
-                Some(_) => merger.is_newer = true,
-                None => {}
+        "source_states" => view.source_states.extend(merger.keyed(group)),
+        "translations" => match merger.element(group, structured::<Translation>, as_json) {
+            Some(translation) if check::language("", key).is_ok() => {
+                view.translations.insert(key.to_owned(), translation);
             }
-        }
+            Some(_) => merger.is_newer = true,
+            None => {}
+        },
         _ => merger.is_newer = true,
     }
 }
@@ -369,14 +364,6 @@ fn percent(_: &mut Merger, value: &Value) -> Option<u8> {
     match value {
         Value::Int(number @ 0..=CONFIDENCE_MAX) => u8::try_from(*number).ok(),
         _ => None,
-    }
-}
-
-fn is_status(value: &Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Text(text) => AlertStatus::find(text).is_some(),
-        Value::Bool(_) | Value::Int(_) => false,
     }
 }
 

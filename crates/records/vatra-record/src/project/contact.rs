@@ -2,21 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use vatra_schema::alert_elements::write_element;
 use vatra_schema::change::Value;
 use vatra_schema::check;
 use vatra_schema::contact_elements::WeekHours;
 use vatra_schema::enums::{ContactRole, ContactStatus, Party, Tlp};
 use vatra_schema::fields::NOTE_BYTES_MAX;
-use vatra_schema::view::{ContactView, Scalar};
+use vatra_schema::view::ContactView;
 
-use crate::project::merger::{Merger, RemoveWins, as_text, enum_value, line, long_text, time, url};
+use crate::project::merger::{
+    Merger, as_json, as_text, by_json, enum_value, line, long_text, time, url,
+};
 use crate::project::{Cell, ViewHeader};
 
 /// Builds the view of a contact from sorted cells.
 pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> ContactView {
     let mut view = default_view(&header);
-    let mut merger = Merger::default();
+    let mut merger = Merger::new(header.rules);
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group {
             [cell, ..] if cell.field.element.is_some() => {
@@ -84,39 +85,35 @@ fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]
     let Some(cell) = group.first() else { return };
     match cell.field.name {
         "status" => {
-            let status =
-                merger.highest(group, enum_value(ContactStatus::find), as_text, |status| {
-                    *status
-                });
+            let status = merger.register(group, enum_value(ContactStatus::find), as_text);
             view.status = status.unwrap_or(view.status);
         }
-        "party" => view.party = merger.newest(group, enum_value(Party::find), as_text),
-        "name" => view.name = merger.newest(group, line, as_text).unwrap_or_default(),
-        "role" => view.role = merger.newest(group, enum_value(ContactRole::find), as_text),
-        "agency" => view.agency = merger.newest(group, line, as_text),
-        "team" => view.team = merger.newest(group, line, as_text),
-        "team_type" => view.team_type = merger.newest(group, line, as_text),
-        "ti_status" => view.ti_status = merger.newest(group, line, as_text),
+        "party" => view.party = merger.register(group, enum_value(Party::find), as_text),
+        "name" => view.name = merger.register(group, line, as_text).unwrap_or_default(),
+        "role" => view.role = merger.register(group, enum_value(ContactRole::find), as_text),
+        "agency" => view.agency = merger.register(group, line, as_text),
+        "team" => view.team = merger.register(group, line, as_text),
+        "team_type" => view.team_type = merger.register(group, line, as_text),
+        "ti_status" => view.ti_status = merger.register(group, line, as_text),
         "constituency" => {
-            view.constituency = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text)
+            view.constituency = merger.register(group, long_text::<NOTE_BYTES_MAX>, as_text)
         }
-        "hours" => {
-            view.hours = merger.newest(group, hours, |hours| Scalar::Text(write_element(hours)))
+        "hours" => view.hours = merger.register_by(group, hours, as_json, by_json),
+        "tz" => view.tz = merger.register(group, line, as_text),
+        "holidays" => view.holidays = merger.register(group, long_text::<NOTE_BYTES_MAX>, as_text),
+        "tlp" => {
+            let label = merger.register(group, enum_value(Tlp::find), as_text);
+            view.tlp = label.unwrap_or(view.tlp);
         }
-        "tz" => view.tz = merger.newest(group, line, as_text),
-        "holidays" => view.holidays = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
-        "tlp" => merger.check_label(group),
         "tlp_clearance" => {
-            view.tlp_clearance = merger.highest(group, enum_value(Tlp::find), as_text, |tlp| {
-                std::cmp::Reverse(*tlp)
-            });
+            view.tlp_clearance = merger.register(group, enum_value(Tlp::find), as_text)
         }
-        "valid_from" => view.valid_from = merger.newest(group, time, as_text),
-        "valid_until" => view.valid_until = merger.highest(group, time, as_text, |at| *at),
-        "last_verified" => view.last_verified = merger.highest(group, time, as_text, |at| *at),
-        "rfc2350" => view.rfc2350 = merger.newest(group, url, as_text),
-        "security_txt" => view.security_txt = merger.newest(group, url, as_text),
-        "note" => view.note = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
+        "valid_from" => view.valid_from = merger.register(group, time, as_text),
+        "valid_until" => view.valid_until = merger.register(group, time, as_text),
+        "last_verified" => view.last_verified = merger.register(group, time, as_text),
+        "rfc2350" => view.rfc2350 = merger.register(group, url, as_text),
+        "security_txt" => view.security_txt = merger.register(group, url, as_text),
+        "note" => view.note = merger.register(group, long_text::<NOTE_BYTES_MAX>, as_text),
         "issued_at" | "modified_at" => {}
         _ => merger.is_newer = true,
     }
@@ -129,11 +126,11 @@ fn read_element(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>])
         "languages" => view.languages.extend(key(
             merger.key(group, |key| check::language("", key).is_ok())
         )),
-        "phones" => view.phones.extend(merger.keyed(group, RemoveWins::Yes)),
-        "emails" => view.emails.extend(merger.keyed(group, RemoveWins::Yes)),
-        "chat" => view.chat.extend(merger.keyed(group, RemoveWins::Yes)),
-        "keys" => view.keys.extend(merger.keyed(group, RemoveWins::Yes)),
-        "shifts" => view.shifts.extend(merger.keyed(group, RemoveWins::No)),
+        "phones" => view.phones.extend(merger.keyed(group)),
+        "emails" => view.emails.extend(merger.keyed(group)),
+        "chat" => view.chat.extend(merger.keyed(group)),
+        "keys" => view.keys.extend(merger.keyed(group)),
+        "shifts" => view.shifts.extend(merger.keyed(group)),
         "groups" => view
             .groups
             .extend(key(merger.key(group, |key| check::line("", key).is_ok()))),

@@ -1,61 +1,88 @@
 //! Merge rules for the concurrent values of a field: last-writer-wins, maximum, and add-wins or remove-wins sets.
 //!
-//! Each field is a multi-value register. The merger selects the value to display, and records conflicts and
-//! unrecognised data.
+//! Each field is a multi-value register. The merger selects the value to display by the field's rule in
+//! [`vatra_schema::fields`], and records conflicts and unrecognised data.
 
+use std::cmp::Ordering;
 use std::fmt::Display;
 
+use serde::Serialize;
 use vatra_protocol::time::{WALL_MS_MAX, WallMs};
 use vatra_schema::alert_elements::{Element, IsNewer, Keyed, read_element, write_element};
 use vatra_schema::change::Value;
 use vatra_schema::check;
 use vatra_schema::check::CheckResult;
-use vatra_schema::enums::Tlp;
-use vatra_schema::fields::CONFLICT_VALUES_MAX;
+use vatra_schema::fields::{CONFLICT_VALUES_MAX, Join, Rule, Rules, SetJoin};
 use vatra_schema::view::{Conflicts, Scalar, Shared};
 
 use crate::effect::FieldKey;
 use crate::project::Cell;
 
 /// Merges the fields of one section, collecting conflicts and noting data from newer versions.
-#[derive(Default)]
 pub(super) struct Merger {
+    rules: &'static Rules,
     pub(super) conflicts: Conflicts,
     pub(super) is_newer: bool,
 }
 
 impl Merger {
-    /// Returns the newest concurrent value (last-writer-wins).
-    pub(super) fn newest<T: PartialEq>(
-        &mut self,
-        group: &[Cell<'_>],
-        parse: impl Fn(&mut Merger, &Value) -> Option<T>,
-        show: impl Fn(&T) -> Scalar,
-    ) -> Option<T> {
-        self.select(group, parse, show, |_| Some(0))
+    pub(super) fn new(rules: &'static Rules) -> Merger {
+        Merger {
+            rules,
+            conflicts: Conflicts::new(),
+            is_newer: false,
+        }
     }
 
-    /// Returns the oldest concurrent value (first-writer-wins).
-    pub(super) fn oldest<T: PartialEq>(
-        &mut self,
-        group: &[Cell<'_>],
-        parse: impl Fn(&mut Merger, &Value) -> Option<T>,
-        show: impl Fn(&T) -> Scalar,
-    ) -> Option<T> {
-        self.select(group, parse, show, |values| values.len().checked_sub(1))
+    /// Returns a temporary merger for a field whose conflicts nobody could resolve, so that none is reported.
+    pub(super) fn unreported(&self) -> Merger {
+        Merger::new(self.rules)
     }
 
-    /// Returns the maximum concurrent value by `key`. Any value wins over a concurrent clear.
-    pub(super) fn highest<T: PartialEq, K: Ord>(
+    /// Returns the value of a register that the rule of its field selects.
+    ///
+    /// Returns `None` if the register is cleared, or if the causal graph applies its rule.
+    pub(super) fn register<T: Ord>(
         &mut self,
         group: &[Cell<'_>],
         parse: impl Fn(&mut Merger, &Value) -> Option<T>,
         show: impl Fn(&T) -> Scalar,
-        key: impl Fn(&T) -> K,
     ) -> Option<T> {
-        self.select(group, parse, show, |values| {
-            (0..values.len()).max_by_key(|index| values[*index].as_ref().map(&key))
-        })
+        self.register_by(group, parse, show, T::cmp)
+    }
+
+    /// Like [`Merger::register`], for values that `compare` orders. Any value wins over a concurrent clear under the
+    /// rules that use the order.
+    pub(super) fn register_by<T: PartialEq>(
+        &mut self,
+        group: &[Cell<'_>],
+        parse: impl Fn(&mut Merger, &Value) -> Option<T>,
+        show: impl Fn(&T) -> Scalar,
+        compare: impl Fn(&T, &T) -> Ordering,
+    ) -> Option<T> {
+        let Rule::Register(join) = Rule::find(self.rules, group.first()?.field.name)? else {
+            return None;
+        };
+
+        match join {
+            // Texts that could be merged are equal by now.
+            Join::Newest | Join::Paragraphs => self.select(group, parse, show, |_| Some(0)),
+            Join::Immutable => {
+                self.select(group, parse, show, |values| values.len().checked_sub(1))
+            }
+            Join::Highest => self.select(group, parse, show, |values| maximum(values, &compare)),
+            Join::Lowest => self.select(group, parse, show, |values| {
+                maximum(values, |a, b| compare(b, a))
+            }),
+            // These rules depend on replaced values too. Only check here that this version knows the values.
+            Join::Monotonic | Join::Ending => {
+                for cell in group.iter().filter(|cell| *cell.value != Value::Null) {
+                    let is_known = parse(self, cell.value).is_some();
+                    self.is_newer |= !is_known;
+                }
+                None
+            }
+        }
     }
 
     /// Returns the newest payload of a set element, or `None` if the element is absent.
@@ -64,13 +91,20 @@ impl Merger {
     pub(super) fn element<T: PartialEq>(
         &mut self,
         group: &[Cell<'_>],
-        remove_wins: RemoveWins,
         parse: impl Fn(&mut Merger, &Value) -> Option<T>,
         show: impl Fn(&T) -> Scalar,
     ) -> Option<T> {
-        self.select(group, parse, show, |values| match remove_wins {
-            RemoveWins::Yes => values.iter().position(Option::is_none).or(Some(0)),
-            RemoveWins::No => Some(0),
+        let rules = self.rules;
+        let name = group.first()?.field.name;
+
+        self.select(group, parse, show, |values| {
+            match Rule::find(rules, name)? {
+                Rule::Set(SetJoin::RemoveWins) => {
+                    values.iter().position(Option::is_none).or(Some(0))
+                }
+                Rule::Set(SetJoin::AddWins | SetJoin::GrowOnly) => Some(0),
+                Rule::Register(_) => None,
+            }
         })
     }
 
@@ -112,13 +146,6 @@ impl Merger {
         candidates.into_iter().next().flatten()
     }
 
-    /// Notes a TLP label that this version does not know. The label itself is merged in the causal graph.
-    pub(super) fn check_label(&mut self, group: &[Cell<'_>]) {
-        for cell in group.iter().filter(|cell| *cell.value != Value::Null) {
-            self.is_newer |= !matches!(cell.value, Value::Text(text) if Tlp::find(text).is_some());
-        }
-    }
-
     pub(super) fn record_conflict(&mut self, field: FieldKey<'_>, mut values: Vec<Scalar>) {
         values.truncate(CONFLICT_VALUES_MAX);
         self.conflicts.insert(field.to_key(), values);
@@ -132,12 +159,7 @@ impl Merger {
     ) -> Option<&'a str> {
         let key = group.first()?.field.element?;
         let present = self
-            .element(
-                group,
-                RemoveWins::No,
-                |_, _| Some(()),
-                |()| Scalar::Bool(true),
-            )
+            .element(group, |_, _| Some(()), |()| Scalar::Bool(true))
             .is_some();
 
         if !check(key) {
@@ -159,18 +181,12 @@ impl Merger {
     }
 
     /// Returns a structured element. Values whose own key differs from the key they are stored under are ignored.
-    pub(super) fn keyed<T: Keyed + PartialEq>(
-        &mut self,
-        group: &[Cell<'_>],
-        remove_wins: RemoveWins,
-    ) -> Option<T> {
+    pub(super) fn keyed<T: Keyed + PartialEq>(&mut self, group: &[Cell<'_>]) -> Option<T> {
         let key = group.first()?.field.element?;
         let parse = |merger: &mut Merger, value: &Value| {
             structured::<T>(merger, value).filter(|item| item.key() == key)
         };
-        self.element(group, remove_wins, parse, |item| {
-            Scalar::Text(write_element(item))
-        })
+        self.element(group, parse, as_json)
     }
 
     /// Returns an element of a grow-only set like [`Merger::keyed`], but parses each value only once.
@@ -185,12 +201,12 @@ impl Merger {
             },
         ] = group
         else {
-            return self.keyed::<T>(group, RemoveWins::No).map(Shared::from);
+            return self.keyed::<T>(group).map(Shared::from);
         };
 
         let parsed = cache.get_or_init(|| {
-            let mut merger = Merger::default();
-            let element = merger.keyed::<T>(group, RemoveWins::No).map(Shared::from);
+            let mut merger = self.unreported();
+            let element = merger.keyed::<T>(group).map(Shared::from);
             Box::new((element, merger.is_newer))
         });
         let (element, is_newer) = parsed
@@ -202,13 +218,25 @@ impl Merger {
     }
 }
 
-/// Whether a set is remove-wins, so that a removal overrides a concurrent add.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RemoveWins {
-    /// The removal wins.
-    Yes,
-    /// The add wins.
-    No,
+/// Returns the index of the last maximum among the values that are not cleared.
+fn maximum<T>(values: &[Option<T>], compare: impl Fn(&T, &T) -> Ordering) -> Option<usize> {
+    let assigned = values
+        .iter()
+        .enumerate()
+        .filter_map(|(index, value)| Some((index, value.as_ref()?)));
+
+    let (index, _) = assigned.max_by(|(_, a), (_, b)| compare(a, b))?;
+    Some(index)
+}
+
+/// Converts a structured value to a text scalar with its JSON.
+pub(super) fn as_json<T: Serialize>(value: &T) -> Scalar {
+    Scalar::Text(write_element(value))
+}
+
+/// Orders structured values that have no order of their own.
+pub(super) fn by_json<T: Serialize>(a: &T, b: &T) -> Ordering {
+    write_element(a).cmp(&write_element(b))
 }
 
 /// Converts a value to a text scalar.

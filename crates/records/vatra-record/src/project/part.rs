@@ -7,7 +7,7 @@ use vatra_schema::file::CONTENT;
 use vatra_schema::part::PartName;
 use vatra_schema::view::PartView;
 
-use crate::project::merger::{Merger, RemoveWins, as_text, long_text};
+use crate::project::merger::{Merger, as_text, long_text};
 use crate::project::{Cell, ViewHeader};
 
 /// Builds the view of a part. Returns `None` if its create does not identify an alert, which authorisation rejects.
@@ -29,16 +29,18 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartVie
         forked: false,
     };
 
-    let mut merger = Merger::default();
+    let mut merger = Merger::new(header.rules);
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group.first().map(|cell| cell.field) {
             Some(field) if field.name == "indicators" && field.element.is_some() => {
-                view.indicators.extend(merger.keyed(group, RemoveWins::No));
+                view.indicators.extend(merger.keyed(group));
             }
             // Two nodes of a member may upload the same file. The hash of the file detects any other difference.
             Some(field) if field.name == CONTENT && field.element.is_none() => {
                 view.content =
-                    Merger::default().oldest(group, long_text::<CHANGE_BYTES_MAX>, as_text);
+                    merger
+                        .unreported()
+                        .register(group, long_text::<CHANGE_BYTES_MAX>, as_text);
             }
             // These fields are metadata and do not appear in the view.
             Some(field) if matches!(field.name, "issued_at" | "modified_at" | "source_states") => {}

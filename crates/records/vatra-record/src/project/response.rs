@@ -1,14 +1,13 @@
 //! Projection of a response's cells to its view.
 
-use vatra_schema::alert_elements::write_element;
 use vatra_schema::change::Value;
 use vatra_schema::enums::{Agreement, Assessment, Assistance};
-use vatra_schema::fields::NOTE_BYTES_MAX;
-use vatra_schema::response_elements::{Acknowledgement, Answered, Impact};
-use vatra_schema::view::{ResponseView, Scalar};
+use vatra_schema::fields::{NOTE_BYTES_MAX, Rules};
+use vatra_schema::response_elements::{Acknowledgement, Answered};
+use vatra_schema::view::ResponseView;
 
 use crate::project::merger::{
-    Merger, RemoveWins, as_text, enum_value, line, long_text, structured, time,
+    Merger, as_json, as_text, by_json, enum_value, line, long_text, structured, time,
 };
 use crate::project::{Cell, SectionMeta};
 
@@ -19,9 +18,13 @@ pub(crate) struct ProjectedResponse {
 }
 
 /// Builds the view of a response from sorted cells.
-pub(super) fn view(cells: &[Cell<'_>], meta: SectionMeta) -> ProjectedResponse {
+pub(super) fn view(
+    rules: &'static Rules,
+    cells: &[Cell<'_>],
+    meta: SectionMeta,
+) -> ProjectedResponse {
     let mut view = ResponseView::default();
-    let mut merger = Merger::default();
+    let mut merger = Merger::new(rules);
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         read(&mut view, &mut merger, group);
     }
@@ -38,43 +41,38 @@ pub(super) fn view(cells: &[Cell<'_>], meta: SectionMeta) -> ProjectedResponse {
 fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
     match (cell.field.name, cell.field.element) {
-        // Several nodes of a site may record the arrival. Use a temporary merger so that this is not reported as a
-        // conflict.
+        // Several nodes of a site may record the arrival, which is not a conflict.
         ("received_at", None) => {
-            view.received_at =
-                Merger::default().highest(group, time, as_text, |at| std::cmp::Reverse(*at))
+            view.received_at = merger.unreported().register(group, time, as_text)
         }
         ("acknowledged", None) => {
-            let show = |value: &Acknowledgement| Scalar::Text(write_element(value));
-            let key = |value: &Acknowledgement| (value.at, value.by.clone());
-            view.acknowledged = merger.highest(group, structured::<Acknowledgement>, show, key);
+            let compare =
+                |a: &Acknowledgement, b: &Acknowledgement| (a.at, &a.by).cmp(&(b.at, &b.by));
+            view.acknowledged = merger.register_by(group, structured, as_json, compare);
         }
         ("answered", None) => {
-            let show = |value: &Answered| Scalar::Text(write_element(value));
-            // Of two concurrent responses by one member, keep the one that was given to the later version.
+            // Responses are ordered by the version of the alert that they were given to.
             let key = |value: &Answered| (value.revision, value.severity, value.urgent);
-            view.answered = merger.highest(group, structured::<Answered>, show, key);
+            view.answered =
+                merger.register_by(group, structured, as_json, |a, b| key(a).cmp(&key(b)));
         }
         ("modified_at", None) => {}
         ("assessment", None) => {
-            view.assessment = merger.newest(group, enum_value(Assessment::find), as_text)
+            view.assessment = merger.register(group, enum_value(Assessment::find), as_text)
         }
-        ("impact", None) => {
-            let show = |value: &Impact| Scalar::Text(write_element(value));
-            view.impact = merger.newest(group, structured::<Impact>, show);
-        }
+        ("impact", None) => view.impact = merger.register_by(group, structured, as_json, by_json),
         ("assistance", None) => {
-            view.assistance = merger.newest(group, enum_value(Assistance::find), as_text)
+            view.assistance = merger.register(group, enum_value(Assistance::find), as_text)
         }
         ("assistance_text", None) => {
-            view.assistance_text = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text)
+            view.assistance_text = merger.register(group, long_text::<NOTE_BYTES_MAX>, as_text)
         }
         ("agreement", None) => {
-            view.agreement = merger.newest(group, enum_value(Agreement::find), as_text)
+            view.agreement = merger.register(group, enum_value(Agreement::find), as_text)
         }
-        ("note", None) => view.note = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
-        ("contact", None) => view.contact = merger.newest(group, line, as_text),
-        ("advisories", Some(_)) => view.advisories.extend(merger.keyed(group, RemoveWins::No)),
+        ("note", None) => view.note = merger.register(group, long_text::<NOTE_BYTES_MAX>, as_text),
+        ("contact", None) => view.contact = merger.register(group, line, as_text),
+        ("advisories", Some(_)) => view.advisories.extend(merger.keyed(group)),
         ("sightings", Some(_)) => view.sightings.extend(merger.shared(group)),
         ("comments", Some(_)) => view.comments.extend(merger.shared(group)),
         // Two desks may clear a topic concurrently, which is not a conflict for anyone to resolve.
@@ -83,7 +81,7 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
                 Value::Text(json) => serde_json::from_str::<String>(json).ok(),
                 _ => None,
             };
-            let value = Merger::default().element(group, RemoveWins::No, parse, as_text);
+            let value = merger.unreported().element(group, parse, as_text);
             view.cleared
                 .extend(value.map(|value| (topic.to_owned(), value)));
         }
