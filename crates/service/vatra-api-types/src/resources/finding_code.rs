@@ -109,6 +109,7 @@ finding_codes! {
     RelayOnly = "relay-only",
     RevokedEntries = "revoked-entries",
     RootKeyExposed = "root-key-exposed",
+    SealingHold = "sealing-hold",
     SealingKey = "sealing-key",
     SearchIndex = "search-index",
     SinkFailing = "sink-failing",

@@ -58,6 +58,6 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
         );
         let remedy = "once it has a new sealing key, remove it from sealing.hold in node.toml and readdress the alerts \
                  that it missed";
-        findings.add(finding(Warning, Code::HeldBack, message, remedy).about(member));
+        findings.add(finding(Warning, Code::SealingHold, message, remedy).about(member));
     }
 }
