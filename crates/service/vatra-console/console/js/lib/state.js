@@ -267,7 +267,7 @@ export const byUrgency = (a, b) =>
 /** Returns the node's issues that concern sinks, subscriptions and sources. */
 export const integrationIssues = () =>
   state.status.issues.filter(({ code }) =>
-    /^(sink-|source-|dead-letters$|paused$)/.test(code),
+    /^(sink-|source-|pager-|feed-|alarms-|dead-letters$|paused$)/.test(code),
   );
 
 export const exercises = () => state.exercises ?? [];
