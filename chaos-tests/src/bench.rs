@@ -1,7 +1,7 @@
 //! End-to-end benchmarks against real node processes.
 //!
-//! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements and their
-//! targets. `mesh-scale` uses the simulator instead. It prints its own results, as does `links`.
+//! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements.
+//! `mesh-scale` uses the simulator instead. It prints its own results, as does `links`.
 
 mod figure;
 mod heal;

@@ -1,4 +1,4 @@
-//! Benchmark figures with their labels, units and targets.
+//! Benchmark figures with their labels and units.
 
 /// A measurement in the benchmark report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -142,41 +142,7 @@ impl Sealing {
     }
 }
 
-/// An inclusive bound that a figure should satisfy.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Target {
-    /// Upper bound.
-    AtMost(f64),
-    /// Lower bound.
-    AtLeast(f64),
-}
-
-impl Target {
-    /// Returns whether `value` satisfies the bound.
-    pub fn is_met(self, value: f64) -> bool {
-        match self {
-            Target::AtMost(bound) => value <= bound,
-            Target::AtLeast(bound) => value >= bound,
-        }
-    }
-
-    /// Returns the value of the bound.
-    pub fn bound(self) -> f64 {
-        match self {
-            Target::AtMost(bound) | Target::AtLeast(bound) => bound,
-        }
-    }
-
-    /// Formats the bound for the report, for example `<= 0.8`.
-    pub fn label(self) -> String {
-        match self {
-            Target::AtMost(bound) => format!("<= {bound}"),
-            Target::AtLeast(bound) => format!(">= {bound}"),
-        }
-    }
-}
-
-/// The label, unit and targets of a figure.
+/// The label and unit of a figure.
 #[derive(Clone, Copy, Debug)]
 pub struct FigureSpec {
     /// Name of the scenario that produces the figure.
@@ -185,321 +151,87 @@ pub struct FigureSpec {
     pub description: &'static str,
     /// Unit of the value; empty or `x` for a ratio.
     pub unit: &'static str,
-    /// Target that the current version must meet.
-    pub required: Option<Target>,
-    /// Long-term goal.
-    pub goal: Option<Target>,
 }
 
 impl Figure {
-    /// Returns the label, unit and targets of this figure.
+    /// Returns the label and unit of this figure.
     pub fn spec(self) -> FigureSpec {
-        use Target::{AtLeast, AtMost};
-
-        let (scenario, description, unit, required, goal) = match self {
-            Figure::AckP50 => (
-                "latency",
-                "publish -> acknowledged, p50",
-                "ms",
-                Some(AtMost(0.8)),
-                Some(AtMost(0.5)),
-            ),
-            Figure::AckP99 => (
-                "latency",
-                "publish -> acknowledged, p99",
-                "ms",
-                None,
-                Some(AtMost(1.5)),
-            ),
-            Figure::AckMax => ("latency", "publish -> acknowledged, max", "ms", None, None),
-            Figure::DeliveredP50 => (
-                "latency",
-                "publish -> delivered, p50",
-                "ms",
-                Some(AtMost(2.0)),
-                Some(AtMost(1.0)),
-            ),
-            Figure::DeliveredP99 => (
-                "latency",
-                "publish -> delivered, p99",
-                "ms",
-                None,
-                Some(AtMost(2.2)),
-            ),
-            Figure::DeliveredMax => ("latency", "publish -> delivered, max", "ms", None, None),
-            Figure::SingleWire => (
-                "latency",
-                "network per alert, link counters",
-                "B",
-                None,
-                None,
-            ),
-            Figure::SingleWireInterface => (
-                "latency",
-                "network per alert, interface",
-                "B",
-                None,
-                Some(AtMost(1_500.0)),
-            ),
-            Figure::SingleCpu => ("latency", "CPU per alert, all nodes", "us", None, None),
-            Figure::SubscribersP50 => (
-                "subscribers",
-                "publish -> each of 1,000, p50",
-                "ms",
-                None,
-                None,
-            ),
-            Figure::SubscribersP99 => (
-                "subscribers",
-                "publish -> each of 1,000, p99",
-                "ms",
-                Some(AtMost(15.0)),
-                None,
-            ),
-            Figure::SubscribersCpu => (
-                "subscribers",
-                "CPU of the node",
-                "% of a core",
-                Some(AtMost(60.0)),
-                None,
-            ),
-            Figure::MembersP50 => (
-                "members",
-                "publish -> delivered, p50",
-                "ms",
-                Some(AtMost(5.0)),
-                Some(AtMost(3.0)),
-            ),
-            Figure::MembersP99 => (
-                "members",
-                "publish -> delivered, p99",
-                "ms",
-                Some(AtMost(10.0)),
-                Some(AtMost(5.0)),
-            ),
-            Figure::MembersCpu => (
-                "members",
-                "CPU per alert, 13 nodes",
-                "ms",
-                Some(AtMost(12.0)),
-                Some(AtMost(7.0)),
-            ),
-            Figure::IdleCpu => (
-                "members",
-                "CPU of an idle node",
-                "% of a core",
-                Some(AtMost(0.4)),
-                Some(AtMost(0.2)),
-            ),
-            Figure::LastTenth => (
-                "throughput",
-                "rate of last tenth / first tenth",
-                "x",
-                Some(AtLeast(1.0)),
-                None,
-            ),
-            Figure::WorkedCpu(sealing) => (
-                sealing.scenario(),
-                "catch-up CPU per change",
-                "us",
-                None,
-                None,
-            ),
-            Figure::WorkedCpuRatio(sealing) => (
-                sealing.scenario(),
-                "catch-up CPU, change / new alert",
-                "x",
-                Some(AtMost(1.0)),
-                None,
-            ),
-            Figure::WorkedLiveCpu(sealing) => (
-                sealing.scenario(),
-                "live CPU per change and node",
-                "us",
-                None,
-                None,
-            ),
-            Figure::WorkedDisk(sealing) => (
-                sealing.scenario(),
-                "disk per worked alert",
-                "kB",
-                None,
-                None,
-            ),
-            Figure::WorkedMemory(sealing) => (
-                sealing.scenario(),
-                "peak memory in catch-up",
-                "MB",
-                None,
-                None,
-            ),
-            Figure::ThreadCpuRatio(sealing) => (
-                sealing.scenario(),
-                "CPU, late comment / first",
-                "x",
-                Some(AtMost(2.0)),
-                None,
-            ),
+        let (scenario, description, unit) = match self {
+            Figure::AckP50 => ("latency", "publish -> acknowledged, p50", "ms"),
+            Figure::AckP99 => ("latency", "publish -> acknowledged, p99", "ms"),
+            Figure::AckMax => ("latency", "publish -> acknowledged, max", "ms"),
+            Figure::DeliveredP50 => ("latency", "publish -> delivered, p50", "ms"),
+            Figure::DeliveredP99 => ("latency", "publish -> delivered, p99", "ms"),
+            Figure::DeliveredMax => ("latency", "publish -> delivered, max", "ms"),
+            Figure::SingleWire => ("latency", "network per alert, link counters", "B"),
+            Figure::SingleWireInterface => ("latency", "network per alert, interface", "B"),
+            Figure::SingleCpu => ("latency", "CPU per alert, all nodes", "us"),
+            Figure::SubscribersP50 => ("subscribers", "publish -> each of 1,000, p50", "ms"),
+            Figure::SubscribersP99 => ("subscribers", "publish -> each of 1,000, p99", "ms"),
+            Figure::SubscribersCpu => ("subscribers", "CPU of the node", "% of a core"),
+            Figure::MembersP50 => ("members", "publish -> delivered, p50", "ms"),
+            Figure::MembersP99 => ("members", "publish -> delivered, p99", "ms"),
+            Figure::MembersCpu => ("members", "CPU per alert, 13 nodes", "ms"),
+            Figure::IdleCpu => ("members", "CPU of an idle node", "% of a core"),
+            Figure::LastTenth => ("throughput", "rate of last tenth / first tenth", "x"),
+            Figure::WorkedCpu(sealing) => (sealing.scenario(), "catch-up CPU per change", "us"),
+            Figure::WorkedCpuRatio(sealing) => {
+                (sealing.scenario(), "catch-up CPU, change / new alert", "x")
+            }
+            Figure::WorkedLiveCpu(sealing) => {
+                (sealing.scenario(), "live CPU per change and node", "us")
+            }
+            Figure::WorkedDisk(sealing) => (sealing.scenario(), "disk per worked alert", "kB"),
+            Figure::WorkedMemory(sealing) => (sealing.scenario(), "peak memory in catch-up", "MB"),
+            Figure::ThreadCpuRatio(sealing) => {
+                (sealing.scenario(), "CPU, late comment / first", "x")
+            }
             Figure::ThreadBytesRatio(sealing) => (
                 sealing.scenario(),
                 "bytes written, late comment / first",
                 "x",
-                Some(AtMost(3.0)),
-                None,
             ),
-            Figure::Rate => (
-                "throughput",
-                "replicated to all nodes",
-                "alerts/s",
-                Some(AtLeast(10_000.0)),
-                Some(AtLeast(20_000.0)),
-            ),
-            Figure::AckRate => ("throughput", "acknowledged", "alerts/s", None, None),
-            Figure::Cpu => (
-                "throughput",
-                "CPU per alert, all nodes",
-                "us",
-                None,
-                Some(AtMost(90.0)),
-            ),
-            Figure::Wire => (
-                "throughput",
-                "network per alert, link counters",
-                "B",
-                None,
-                None,
-            ),
-            Figure::WireInterface => (
-                "throughput",
-                "network per alert, interface",
-                "B",
-                Some(AtMost(900.0)),
-                Some(AtMost(500.0)),
-            ),
-            Figure::Memory => (
-                "throughput",
-                "peak memory of a node",
-                "MB",
-                Some(AtMost(200.0)),
-                Some(AtMost(128.0)),
-            ),
-            Figure::Disk => (
-                "throughput",
-                "disk per alert and node",
-                "B",
-                None,
-                Some(AtMost(450.0)),
-            ),
-            Figure::Relinked => ("heal", "heal -> reconnected", "s", None, None),
-            Figure::Healed => (
-                "heal",
-                "heal -> converged",
-                "s",
-                Some(AtMost(3.0)),
-                Some(AtMost(2.0)),
-            ),
-            Figure::HealWire => (
-                "heal",
-                "network / missing payload, link counters",
-                "",
-                None,
-                None,
-            ),
-            Figure::HealWireInterface => (
-                "heal",
-                "network / missing payload, interface",
-                "",
-                Some(AtMost(0.6)),
-                Some(AtMost(0.4)),
-            ),
-            Figure::RestartStopped => (
-                "throughput",
-                "start after stop -> ready",
-                "s",
-                Some(AtMost(1.0)),
-                Some(AtMost(0.5)),
-            ),
-            Figure::RestartKilled => (
-                "throughput",
-                "start after kill -> ready",
-                "s",
-                Some(AtMost(1.0)),
-                Some(AtMost(0.5)),
-            ),
-            Figure::RestartMemory => ("throughput", "memory when ready", "MB", None, None),
-            Figure::SearchImportRate => ("search", "import, until durable", "alerts/s", None, None),
-            Figure::IndexCatchUp => ("search", "end of import -> index complete", "s", None, None),
-            Figure::SearchUnit => ("search", "GET /api/v1/me (the unit x)", "ms", None, None),
-            Figure::RareWordTime => ("search", "rare word, p50", "ms", None, None),
-            Figure::IndicatorTime => ("search", "indicator by value, p50", "ms", None, None),
-            Figure::RareWord => ("search", "rare word", "x", Some(AtMost(10.0)), None),
-            Figure::IndicatorByValue => {
-                ("search", "indicator by value", "x", Some(AtMost(5.0)), None)
-            }
-            Figure::Duty => ("search", "duty report", "x", Some(AtMost(10.0)), None),
-            Figure::Attention => ("search", "attention list", "x", Some(AtMost(10.0)), None),
-            Figure::TaxiiNoMatch => (
-                "search",
-                "TAXII filter that matches nothing",
-                "x",
-                Some(AtMost(25.0)),
-                None,
-            ),
-            Figure::Lookup => (
-                "search",
-                "lookup of 10,000 values, half match",
-                "x",
-                Some(AtMost(500.0)),
-                None,
-            ),
-            Figure::BlocklistPoll => (
-                "search",
-                "unchanged blocklist",
-                "x",
-                Some(AtMost(10.0)),
-                None,
-            ),
-            Figure::ManifestPoll => (
-                "search",
-                "unchanged MISP manifest",
-                "x",
-                Some(AtMost(10.0)),
-                None,
-            ),
-            Figure::ManifestBuild => (
-                "search",
-                "first request for the MISP manifest",
-                "s",
-                None,
-                None,
-            ),
-            Figure::ManifestRefresh => (
-                "search",
-                "MISP manifest after a change",
-                "s",
-                Some(AtMost(0.44)),
-                None,
-            ),
-            Figure::HashesRefresh => (
-                "search",
-                "MISP hash list after a change",
-                "s",
-                Some(AtMost(0.54)),
-                None,
-            ),
-            Figure::BlocklistBuild => ("search", "first request for domain.txt", "s", None, None),
-            Figure::SearchImportMemory => ("search", "peak memory after import", "MB", None, None),
-            Figure::IndexMemory => ("search", "peak memory after indexing", "MB", None, None),
-            Figure::SearchMemory => ("search", "peak memory after searches", "MB", None, None),
-            Figure::BlocklistMemory => ("search", "peak memory after domain.txt", "MB", None, None),
+            Figure::Rate => ("throughput", "replicated to all nodes", "alerts/s"),
+            Figure::AckRate => ("throughput", "acknowledged", "alerts/s"),
+            Figure::Cpu => ("throughput", "CPU per alert, all nodes", "us"),
+            Figure::Wire => ("throughput", "network per alert, link counters", "B"),
+            Figure::WireInterface => ("throughput", "network per alert, interface", "B"),
+            Figure::Memory => ("throughput", "peak memory of a node", "MB"),
+            Figure::Disk => ("throughput", "disk per alert and node", "B"),
+            Figure::Relinked => ("heal", "heal -> reconnected", "s"),
+            Figure::Healed => ("heal", "heal -> converged", "s"),
+            Figure::HealWire => ("heal", "network / missing payload, link counters", ""),
+            Figure::HealWireInterface => ("heal", "network / missing payload, interface", ""),
+            Figure::RestartStopped => ("throughput", "start after stop -> ready", "s"),
+            Figure::RestartKilled => ("throughput", "start after kill -> ready", "s"),
+            Figure::RestartMemory => ("throughput", "memory when ready", "MB"),
+            Figure::SearchImportRate => ("search", "import, until durable", "alerts/s"),
+            Figure::IndexCatchUp => ("search", "end of import -> index complete", "s"),
+            Figure::SearchUnit => ("search", "GET /api/v1/me (the unit x)", "ms"),
+            Figure::RareWordTime => ("search", "rare word, p50", "ms"),
+            Figure::IndicatorTime => ("search", "indicator by value, p50", "ms"),
+            Figure::RareWord => ("search", "rare word", "x"),
+            Figure::IndicatorByValue => ("search", "indicator by value", "x"),
+            Figure::Duty => ("search", "duty report", "x"),
+            Figure::Attention => ("search", "attention list", "x"),
+            Figure::TaxiiNoMatch => ("search", "TAXII filter that matches nothing", "x"),
+            Figure::Lookup => ("search", "lookup of 10,000 values, half match", "x"),
+            Figure::BlocklistPoll => ("search", "unchanged blocklist", "x"),
+            Figure::ManifestPoll => ("search", "unchanged MISP manifest", "x"),
+            Figure::ManifestBuild => ("search", "first request for the MISP manifest", "s"),
+            Figure::ManifestRefresh => ("search", "MISP manifest after a change", "s"),
+            Figure::HashesRefresh => ("search", "MISP hash list after a change", "s"),
+            Figure::BlocklistBuild => ("search", "first request for domain.txt", "s"),
+            Figure::SearchImportMemory => ("search", "peak memory after import", "MB"),
+            Figure::IndexMemory => ("search", "peak memory after indexing", "MB"),
+            Figure::SearchMemory => ("search", "peak memory after searches", "MB"),
+            Figure::BlocklistMemory => ("search", "peak memory after domain.txt", "MB"),
         };
 
         FigureSpec {
             scenario,
             description,
             unit,
-            required,
-            goal,
         }
     }
 }

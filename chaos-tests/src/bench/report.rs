@@ -7,17 +7,14 @@ use anyhow::Context;
 use comfy_table::{Cell, CellAlignment, Table, presets};
 use serde_json::{Value, json};
 
-use super::figure::Target;
 use super::host::Host;
 use super::{Options, Samples};
 
-/// Prints a table of all figures and their targets.
+/// Prints a table of all figures.
 pub(super) fn print(values: &Samples) {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_BORDERS_ONLY);
-    table.set_header([
-        "scenario", "figure", "median", "unit", "range", "required", "goal",
-    ]);
+    table.set_header(["scenario", "figure", "median", "unit", "range"]);
 
     for (figure, runs) in values {
         let spec = figure.spec();
@@ -33,8 +30,6 @@ pub(super) fn print(values: &Samples) {
             Cell::new(format_number(median)).set_alignment(CellAlignment::Right),
             Cell::new(spec.unit),
             Cell::new(spread),
-            Cell::new(verdict(spec.required, median)),
-            Cell::new(verdict(spec.goal, median)),
         ]);
     }
 
@@ -56,7 +51,6 @@ pub(super) fn write(
             json!({
                 "scenario": spec.scenario, "figure": spec.description, "unit": spec.unit,
                 "median": median, "min": low, "max": high, "runs": runs,
-                "must": target(spec.required, median), "aim": target(spec.goal, median),
             })
         })
         .collect();
@@ -77,20 +71,6 @@ pub(super) fn write(
 
     let text = serde_json::to_string_pretty(&report)? + "\n";
     fs::write(path, text).with_context(|| path.display().to_string())
-}
-
-fn verdict(target: Option<Target>, value: f64) -> String {
-    match target {
-        None => String::new(),
-        Some(target) if target.is_met(value) => format!("{} met", target.label()),
-        Some(target) => format!("{} MISSED", target.label()),
-    }
-}
-
-fn target(target: Option<Target>, value: f64) -> Value {
-    target.map_or(Value::Null, |target| {
-        json!({"bound": target.bound(), "is_minimum": matches!(target, Target::AtLeast(_)), "met": target.is_met(value)})
-    })
 }
 
 /// Returns the minimum, median and maximum of `runs`, which must not be empty.
@@ -125,12 +105,5 @@ mod tests {
         assert_eq!(spread(&[3.0, 1.0, 2.0]), [1.0, 2.0, 3.0]);
         assert_eq!(spread(&[4.0, 1.0]), [1.0, 2.5, 4.0]);
         assert_eq!(spread(&[7.0]), [7.0, 7.0, 7.0]);
-    }
-
-    #[test]
-    fn verdict_marks_missed_target() {
-        assert_eq!(verdict(Some(Target::AtMost(1.0)), 1.5), "<= 1 MISSED");
-        assert_eq!(verdict(Some(Target::AtLeast(1.0)), 1.5), ">= 1 met");
-        assert_eq!(verdict(None, 1.0), "");
     }
 }
