@@ -2,6 +2,9 @@
 //!
 //! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements.
 //! `mesh-scale` uses the simulator instead. It prints its own results, as does `links`.
+//!
+//! A comparison alternates between a baseline, which is another build or NATS, and this build, so that a change in the
+//! load of the host affects both.
 
 mod figure;
 mod heal;
@@ -10,6 +13,8 @@ mod latency;
 mod links;
 mod members;
 mod mesh_scale;
+mod nats;
+mod nats_client;
 mod report;
 mod restart;
 mod search;
@@ -18,7 +23,7 @@ mod throughput;
 mod worked;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use clap::ValueEnum;
@@ -61,29 +66,66 @@ pub enum Scenario {
     Links,
 }
 
-impl Scenario {
-    fn includes(self, other: Scenario) -> bool {
-        self == Scenario::All || self == other
-    }
-}
-
 /// Options of a benchmark invocation.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Benchmark to run.
-    pub scenario: Scenario,
-    /// Number of runs.
-    pub runs: u32,
+    #[arg(long, value_enum, default_value_t = Scenario::All)]
+    scenario: Scenario,
+    /// Number of runs; the report shows the median. The last value counts.
+    #[arg(long, default_value_t = 1, overrides_with = "runs", value_parser = clap::value_parser!(u32).range(1..=20))]
+    runs: u32,
     /// Number of alerts for the throughput benchmark.
-    pub alerts: u64,
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
+    alerts: u64,
     /// Number of alerts for the search benchmark. Each has five indicators.
-    pub search_alerts: u64,
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
+    search_alerts: u64,
     /// Numbers of nodes for the mesh-scale benchmark.
-    pub mesh_sizes: Vec<usize>,
-    /// Path of the JSON report, if one is wanted.
-    pub json: Option<PathBuf>,
-    /// Parent directory of the labs; `None` uses the system temporary directory.
-    pub dir: Option<PathBuf>,
+    #[arg(
+        long,
+        value_name = "N,...",
+        value_delimiter = ',',
+        default_value = "3,12,36,60"
+    )]
+    mesh_sizes: Vec<usize>,
+    /// Also write the results to this file as JSON.
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+    /// Directory for the nodes' stores (default: the system temporary directory). Its disk affects the results.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Compare with another `vatra` binary, in alternating runs.
+    #[arg(long, value_name = "BINARY")]
+    base: Option<PathBuf>,
+    /// Compare latency and throughput with NATS JetStream on loopback, in alternating runs. Needs `nats-server`.
+    #[arg(long, conflicts_with = "base")]
+    nats: bool,
+}
+
+impl Options {
+    /// Returns whether `scenario` is selected, and the baseline supports it.
+    fn includes(&self, scenario: Scenario) -> bool {
+        let is_selected = self.scenario == Scenario::All || self.scenario == scenario;
+        let runs_on_nats = matches!(
+            scenario,
+            Scenario::All | Scenario::Latency | Scenario::Throughput
+        );
+        is_selected && (runs_on_nats || !self.nats)
+    }
+
+    /// Returns the name of the baseline, or `None` if this is not a comparison.
+    fn baseline_name(&self) -> Option<&'static str> {
+        if self.nats {
+            return Some("NATS");
+        }
+        self.base.is_some().then_some("base")
+    }
+
+    /// Returns the directory in which the stores are created.
+    fn parent_dir(&self) -> PathBuf {
+        self.dir.clone().unwrap_or_else(std::env::temp_dir)
+    }
 }
 
 /// Samples of each figure, one per run.
@@ -91,44 +133,41 @@ type Samples = BTreeMap<Figure, Vec<f64>>;
 
 /// Runs the selected benchmarks, prints a table of results and optionally writes a JSON report.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    if options.scenario == Scenario::Links {
-        ensure!(
-            options.json.is_none(),
-            "this benchmark prints its own results, and does not support --json"
-        );
-        return links::run(options.runs);
-    }
-
-    let corpus = Corpus::load()?;
-    let bench = Bench {
-        options,
-        corpus: &corpus,
-    };
-
-    if options.scenario != Scenario::MeshScale {
-        return report_figures(&bench);
+    ensure!(
+        options.includes(options.scenario),
+        "--nats supports only the latency and throughput benchmarks"
+    );
+    if !matches!(options.scenario, Scenario::Links | Scenario::MeshScale) {
+        return report_figures(options);
     }
 
     ensure!(
-        options.runs == 1 && options.json.is_none(),
-        "this benchmark prints its own results, and supports neither --runs nor --json"
+        options.json.is_none() && options.base.is_none(),
+        "this benchmark prints its own results, and supports neither --json nor --base"
     );
+    if options.scenario == Scenario::Links {
+        return links::run(options.runs);
+    }
+
+    ensure!(options.runs == 1, "this benchmark does not support --runs");
     mesh_scale::print_table(&options.mesh_sizes);
     Ok(())
 }
 
 /// Measures the figures of the selected benchmarks in each run, and reports their medians.
-fn report_figures(bench: &Bench<'_>) -> anyhow::Result<()> {
-    let options = bench.options;
-    let binary = binary::find()?;
-    if !binary::is_release(&binary) {
-        println!(
-            "warning: {} is not a release build; the results are not representative",
-            binary.display()
-        );
+fn report_figures(options: &Options) -> anyhow::Result<()> {
+    let current = binary::find()?;
+    for binary in options.base.iter().chain([&current]) {
+        ensure!(binary.is_file(), "{}: no such file", binary.display());
+        if !binary::is_release(binary) {
+            println!(
+                "warning: {} is not a release build; the results are not representative",
+                binary.display()
+            );
+        }
     }
 
-    let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
+    let parent = options.parent_dir();
     ensure!(
         parent.is_dir(),
         "--dir {}: no such directory",
@@ -137,34 +176,61 @@ fn report_figures(bench: &Bench<'_>) -> anyhow::Result<()> {
 
     let host = host::Host::inspect(&parent)?;
     println!("{host}");
+
+    let bench = Bench {
+        options,
+        corpus: &Corpus::load()?,
+        binary: &current,
+    };
+    let mut baseline = Samples::new();
     let mut values = Samples::new();
     for run in 1..=options.runs {
-        if options.runs > 1 {
-            println!("run {run} of {}", options.runs);
+        if let Some(name) = options.baseline_name() {
+            println!("run {run} of {}: {name}", options.runs);
+            record(&mut baseline, bench.run_baseline()?);
         }
-        for (figure, value) in bench.run_once()? {
-            values.entry(figure).or_default().push(value);
-        }
+
+        println!("run {run} of {}: this build", options.runs);
+        record(&mut values, bench.run_once()?);
     }
 
-    report::print(&values);
+    match options.baseline_name() {
+        Some(name) => report::print_comparison(name, &baseline, &values),
+        None => report::print(&values),
+    }
     if let Some(path) = &options.json {
-        report::write(path, options, &host, &values)?;
+        report::write(path, options, &host, &baseline, &values)?;
         println!("results written to {}", path.display());
     }
     Ok(())
 }
 
+/// Adds the figures of one run to `samples`.
+fn record(samples: &mut Samples, figures: Vec<(Figure, f64)>) {
+    for (figure, value) in figures {
+        samples.entry(figure).or_default().push(value);
+    }
+}
+
 struct Bench<'a> {
     options: &'a Options,
     corpus: &'a Corpus,
+    /// The `vatra` binary to measure.
+    binary: &'a Path,
 }
 
 impl Bench<'_> {
+    /// Runs the selected benchmarks once on the other build, or else on NATS.
+    fn run_baseline(&self) -> anyhow::Result<Vec<(Figure, f64)>> {
+        match &self.options.base {
+            Some(binary) => Bench { binary, ..*self }.run_once(),
+            None => nats::measure(self),
+        }
+    }
+
     fn run_once(&self) -> anyhow::Result<Vec<(Figure, f64)>> {
         let mut figures = Vec::new();
-        let scenario = self.options.scenario;
-        if scenario.includes(Scenario::Latency) {
+        if self.options.includes(Scenario::Latency) {
             println!(
                 "latency: {} alerts at {} per second",
                 latency::PACE.alerts,
@@ -173,14 +239,14 @@ impl Bench<'_> {
             figures.extend(self.with_lab(&MEMBERS, |lab| latency::measure(lab, self.corpus))?);
         }
 
-        if scenario.includes(Scenario::Subscribers) {
+        if self.options.includes(Scenario::Subscribers) {
             println!("subscribers: {} on one node", subscribers::SUBSCRIBERS);
             figures.extend(
                 self.with_lab(&MEMBERS[..1], |lab| subscribers::measure(lab, self.corpus))?,
             );
         }
 
-        if scenario.includes(Scenario::Members) {
+        if self.options.includes(Scenario::Members) {
             println!(
                 "members: {} nodes, idle and at {} alerts per second",
                 ALL_MEMBERS.len(),
@@ -189,7 +255,7 @@ impl Bench<'_> {
             figures.extend(self.with_lab(&ALL_MEMBERS, |lab| members::measure(lab, self.corpus))?);
         }
 
-        if scenario.includes(Scenario::Worked) {
+        if self.options.includes(Scenario::Worked) {
             println!(
                 "worked: {} alerts on which {} members work, and a thread of {} comments",
                 worked::ALERTS,
@@ -199,15 +265,15 @@ impl Bench<'_> {
             figures.extend(worked::measure(self)?);
         }
 
-        if scenario.includes(Scenario::Search) {
+        if self.options.includes(Scenario::Search) {
             println!(
                 "search: {} alerts with five indicators each",
                 self.options.search_alerts
             );
-            figures.extend(search::measure(self.options)?);
+            figures.extend(search::measure(self)?);
         }
 
-        if scenario.includes(Scenario::Heal) {
+        if self.options.includes(Scenario::Heal) {
             println!(
                 "heal: {} s partition, {} alerts on each side",
                 heal::PARTITION_DURATION.as_secs(),
@@ -216,7 +282,7 @@ impl Bench<'_> {
             figures.extend(self.with_lab(&MEMBERS, |lab| heal::measure(lab, self.corpus))?);
         }
 
-        if scenario.includes(Scenario::Throughput) {
+        if self.options.includes(Scenario::Throughput) {
             println!(
                 "throughput: {} alerts through the bulk endpoints of all nodes",
                 self.options.alerts
@@ -233,15 +299,21 @@ impl Bench<'_> {
         Ok(figures)
     }
 
+    fn lab_config(&self, members: &[&str]) -> LabConfig {
+        LabConfig {
+            parent: self.options.dir.clone(),
+            binary: Some(self.binary.to_owned()),
+            ..LabConfig::of(members)
+        }
+    }
+
     /// Runs `measure` in a fresh lab, and prints node diagnostics if it fails.
     fn with_lab<T>(
         &self,
         members: &[&str],
         measure: impl FnOnce(&mut Lab) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let mut plan = LabConfig::of(members);
-        plan.parent = self.options.dir.clone();
-        let mut lab = Lab::running(&plan)?;
+        let mut lab = Lab::running(&self.lab_config(members))?;
         measure(&mut lab).inspect_err(|_| eprintln!("node diagnostics:\n{}", lab.diagnostics()))
     }
 }

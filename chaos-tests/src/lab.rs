@@ -47,7 +47,7 @@ const PROBE_SECONDS_MAX: u64 = 5;
 /// Maximum time for the nodes to establish their links, in seconds.
 pub const LINKED_SECONDS_MAX: u64 = 20;
 /// Interval at which a condition is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The link topology of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +87,8 @@ pub struct LabConfig {
     pub parent: Option<PathBuf>,
     /// The storage engine of all nodes.
     pub engine: &'static str,
+    /// The `vatra` binary; `None` uses [`binary::find`].
+    pub binary: Option<PathBuf>,
 }
 
 impl LabConfig {
@@ -98,6 +100,7 @@ impl LabConfig {
             topology: Topology::Full,
             parent: None,
             engine: "redb",
+            binary: None,
         }
     }
 
@@ -178,6 +181,9 @@ impl Lab {
             config.members.len() * config.nodes_per_site,
             config.parent.as_deref(),
         )?;
+        if let Some(binary) = &config.binary {
+            lab.binary.clone_from(binary);
+        }
 
         let federation = lab.dir().join("lab");
         let count = config.nodes_per_site.to_string();

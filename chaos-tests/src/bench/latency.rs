@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use serde_json::Value;
 
 use super::{Figure, WireBytes, WireMeter, cpu_microseconds, wire_figures};
 use crate::corpus::Corpus;
-use crate::lab::{Lab, Start, StreamSubscriber};
+use crate::lab::{Event, Lab, Start, StreamSubscriber};
 
 /// Number and rate of the measured alerts.
 pub(super) const PACE: Pace = Pace {
@@ -15,7 +16,7 @@ pub(super) const PACE: Pace = Pace {
     per_second: 50,
 };
 /// Number of warm-up alerts, which are not measured.
-const WARM_UP: u64 = 100;
+pub(super) const WARM_UP: u64 = 100;
 /// Maximum time to wait for the remaining deliveries, in seconds.
 const DELIVERY_SECONDS_MAX: u64 = 10;
 
@@ -41,33 +42,67 @@ pub(super) struct LatencySamples {
     pub(super) delivered: Vec<f64>,
     /// CPU time of all nodes per alert, in microseconds.
     pub(super) cpu: f64,
-    /// Total network bytes, from the link counters and from the interface.
-    wire: WireBytes,
 }
 
-struct Publication {
+impl LatencySamples {
+    /// Matches `arrivals` with the publications in `sent`. `cpu` is the total CPU time in microseconds.
+    pub(super) fn new(
+        sent: &BTreeMap<String, Publication>,
+        arrivals: &[Arrival],
+        cpu: f64,
+    ) -> anyhow::Result<LatencySamples> {
+        let mut acknowledged =
+            Vec::from_iter(sent.values().map(|sent| milliseconds(sent.acknowledged)));
+        let mut delivered = Vec::new();
+        for arrival in arrivals {
+            let sent = sent
+                .get(&arrival.id)
+                .context("received an alert that was never published")?;
+            if sent.node != arrival.node {
+                delivered.push(milliseconds(arrival.at.saturating_duration_since(sent.at)));
+            }
+        }
+
+        acknowledged.sort_by(f64::total_cmp);
+        delivered.sort_by(f64::total_cmp);
+        Ok(LatencySamples {
+            acknowledged,
+            delivered,
+            cpu: cpu / sent.len() as f64,
+        })
+    }
+
+    /// Returns the latency and CPU figures of the `latency` benchmark.
+    pub(super) fn figures(&self) -> Vec<(Figure, f64)> {
+        vec![
+            (Figure::AckP50, quantile(&self.acknowledged, 0.5)),
+            (Figure::AckP99, quantile(&self.acknowledged, 0.99)),
+            (Figure::AckMax, quantile(&self.acknowledged, 1.0)),
+            (Figure::DeliveredP50, quantile(&self.delivered, 0.5)),
+            (Figure::DeliveredP99, quantile(&self.delivered, 0.99)),
+            (Figure::DeliveredMax, quantile(&self.delivered, 1.0)),
+            (Figure::SingleCpu, self.cpu),
+        ]
+    }
+}
+
+/// The publication of an alert at a node.
+pub(super) struct Publication {
     node: usize,
     at: Instant,
     acknowledged: Duration,
 }
 
-pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let LatencySamples {
-        acknowledged,
-        delivered,
-        cpu,
-        wire,
-    } = publish_and_follow(lab, corpus, PACE)?;
-    let mut figures = vec![
-        (Figure::AckP50, quantile(&acknowledged, 0.5)),
-        (Figure::AckP99, quantile(&acknowledged, 0.99)),
-        (Figure::AckMax, quantile(&acknowledged, 1.0)),
-        (Figure::DeliveredP50, quantile(&delivered, 0.5)),
-        (Figure::DeliveredP99, quantile(&delivered, 0.99)),
-        (Figure::DeliveredMax, quantile(&delivered, 1.0)),
-        (Figure::SingleCpu, cpu),
-    ];
+/// The arrival of an alert at the subscriber of a node.
+pub(super) struct Arrival {
+    pub(super) id: String,
+    pub(super) node: usize,
+    pub(super) at: Instant,
+}
 
+pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
+    let (samples, wire) = publish_and_follow(lab, corpus, PACE)?;
+    let mut figures = samples.figures();
     figures.extend(wire_figures(
         Figure::SingleWire,
         Figure::SingleWireInterface,
@@ -82,8 +117,9 @@ pub(super) fn publish_and_follow(
     lab: &Lab,
     corpus: &Corpus,
     pace: Pace,
-) -> anyhow::Result<LatencySamples> {
-    publish(lab, corpus, 0..WARM_UP, pace)?;
+) -> anyhow::Result<(LatencySamples, WireBytes)> {
+    let send = |node: usize, alert: &Value| Ok(lab.client(node).publish(alert)?.id);
+    publish(lab.len(), corpus, 0..WARM_UP, pace, send)?;
     lab.wait_alert_count(WARM_UP, DELIVERY_SECONDS_MAX)?;
     let followers: Vec<StreamSubscriber> = lab
         .nodes()
@@ -93,7 +129,8 @@ pub(super) fn publish_and_follow(
     let meter = WireMeter::start(lab)?;
     let cpu = cpu_microseconds(lab)?;
 
-    let sent = publish(lab, corpus, WARM_UP..WARM_UP + pace.alerts, pace)?;
+    let numbers = WARM_UP..WARM_UP + pace.alerts;
+    let sent = publish(lab.len(), corpus, numbers, pace, send)?;
     for follower in &followers {
         follower.wait(DELIVERY_SECONDS_MAX, "delivery of all alerts", |events| {
             events.iter().filter(|event| event.is_new_alert()).count() >= sent.len()
@@ -102,42 +139,30 @@ pub(super) fn publish_and_follow(
 
     let cpu = cpu_microseconds(lab)? - cpu;
     let wire = meter.read()?;
-    let mut acknowledged: Vec<f64> = sent
-        .values()
-        .map(|sent| milliseconds(sent.acknowledged))
-        .collect();
-    let mut delivered = Vec::new();
-    for (index, follower) in followers.iter().enumerate() {
-        for event in follower
-            .events()
-            .iter()
-            .filter(|event| event.is_new_alert())
-        {
-            let sent = sent
-                .get(&event.subject)
-                .context("received an alert that was never published")?;
-            if sent.node != index {
-                delivered.push(milliseconds(event.at.saturating_duration_since(sent.at)));
-            }
+
+    let mut arrivals = Vec::new();
+    for (node, follower) in followers.iter().enumerate() {
+        for event in follower.events().into_iter().filter(Event::is_new_alert) {
+            arrivals.push(Arrival {
+                id: event.subject,
+                node,
+                at: event.at,
+            });
         }
     }
 
-    acknowledged.sort_by(f64::total_cmp);
-    delivered.sort_by(f64::total_cmp);
-    Ok(LatencySamples {
-        acknowledged,
-        delivered,
-        cpu: cpu / sent.len() as f64,
-        wire,
-    })
+    Ok((LatencySamples::new(&sent, &arrivals, cpu)?, wire))
 }
 
-/// Publishes alerts round-robin on all nodes at the rate of `pace`. Returns the publications by alert ID.
-fn publish(
-    lab: &Lab,
+/// Publishes alerts round-robin on `nodes` nodes at the rate of `pace`. Returns the publications by alert ID.
+///
+/// `send` publishes one alert at one node, waits for the acknowledgement and returns the ID.
+pub(super) fn publish(
+    nodes: usize,
     corpus: &Corpus,
     numbers: std::ops::Range<u64>,
     pace: Pace,
+    send: impl Fn(usize, &Value) -> anyhow::Result<String>,
 ) -> anyhow::Result<BTreeMap<String, Publication>> {
     let begin = Instant::now();
     let mut sent = BTreeMap::new();
@@ -146,11 +171,11 @@ fn publish(
         let due = begin + pace.due(u32::try_from(index)?);
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
 
-        let node = index % lab.len();
+        let node = index % nodes;
         let at = Instant::now();
-        let published = lab.client(node).publish(&draft)?;
+        let id = send(node, &draft)?;
         sent.insert(
-            published.id,
+            id,
             Publication {
                 node,
                 at,

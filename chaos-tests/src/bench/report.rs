@@ -36,11 +36,50 @@ pub(super) fn print(values: &Samples) {
     println!("{table}");
 }
 
+/// Prints the figures that both this build and the baseline called `name` have, with the ratio of this build to it.
+pub(super) fn print_comparison(name: &str, baseline: &Samples, values: &Samples) {
+    let mut table = Table::new();
+    table.load_preset(presets::UTF8_BORDERS_ONLY);
+    table.set_header([
+        "scenario",
+        "figure",
+        name,
+        "this build",
+        "unit",
+        "ratio",
+        "range of ratios",
+    ]);
+
+    for (figure, runs) in values {
+        let Some(baseline_runs) = baseline.get(figure) else {
+            continue;
+        };
+
+        let spec = figure.spec();
+        let [_, theirs, _] = spread(baseline_runs);
+        let [_, ours, _] = spread(runs);
+        let pairs = runs.iter().zip(baseline_runs);
+        let [low, _, high] = spread(&Vec::from_iter(pairs.map(|(ours, theirs)| ours / theirs)));
+        table.add_row(vec![
+            Cell::new(spec.scenario),
+            Cell::new(spec.description),
+            Cell::new(format_number(theirs)).set_alignment(CellAlignment::Right),
+            Cell::new(format_number(ours)).set_alignment(CellAlignment::Right),
+            Cell::new(spec.unit),
+            Cell::new(format!("{:.2}", ours / theirs)),
+            Cell::new(format!("{low:.2} .. {high:.2}")),
+        ]);
+    }
+
+    println!("{table}");
+}
+
 /// Writes the figures, the options and the host description to `path` as JSON.
 pub(super) fn write(
     path: &Path,
     options: &Options,
     host: &Host,
+    baseline: &Samples,
     values: &Samples,
 ) -> anyhow::Result<()> {
     let figures: Vec<Value> = values
@@ -50,7 +89,7 @@ pub(super) fn write(
             let [low, median, high] = spread(runs);
             json!({
                 "scenario": spec.scenario, "figure": spec.description, "unit": spec.unit,
-                "median": median, "min": low, "max": high, "runs": runs,
+                "median": median, "min": low, "max": high, "runs": runs, "baseline_runs": baseline.get(figure),
             })
         })
         .collect();
@@ -59,6 +98,7 @@ pub(super) fn write(
         "alerts": options.alerts,
         "search_alerts": options.search_alerts,
         "runs": options.runs,
+        "baseline": options.baseline_name(),
         "figures": figures,
     });
 

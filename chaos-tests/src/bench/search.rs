@@ -12,8 +12,8 @@ use vatra_client::types::limits::LOOKUP_VALUES_MAX;
 use vatra_schema::enums::Sector;
 
 use super::latency::{milliseconds, quantile};
-use super::{Figure, Options, throughput};
-use crate::lab::{HttpResponse, Lab, LabConfig, text};
+use super::{Bench, Figure, throughput};
+use crate::lab::{HttpResponse, Lab, text};
 
 const ALERTS_PER_REQUEST: usize = 10_000;
 const VOCABULARY_WORDS: usize = 20_000;
@@ -38,8 +38,9 @@ struct Loaded {
     catch_up: Duration,
 }
 
-pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let loaded = load(options)?;
+pub(super) fn measure(bench: &Bench<'_>) -> anyhow::Result<Vec<(Figure, f64)>> {
+    let options = bench.options;
+    let loaded = load(bench)?;
     let mut figures = vec![
         (Figure::SearchImportRate, loaded.alerts_per_second),
         (Figure::SearchImportMemory, loaded.import_peak_mb),
@@ -104,7 +105,8 @@ fn measure_misp(lab: &Lab, alerts: u64) -> anyhow::Result<[f64; 3]> {
 }
 
 /// Starts a node and imports the alerts.
-fn load(options: &Options) -> anyhow::Result<Loaded> {
+fn load(bench: &Bench<'_>) -> anyhow::Result<Loaded> {
+    let options = bench.options;
     let word = |_| {
         String::from_iter((0..rand::random_range(4..12)).map(|_| rand::random_range('a'..='z')))
     };
@@ -115,11 +117,7 @@ fn load(options: &Options) -> anyhow::Result<Loaded> {
     };
     let requests = Vec::from_iter(numbers.chunks(ALERTS_PER_REQUEST).map(request));
 
-    let parent = options.dir.clone();
-    let mut lab = Lab::new(&LabConfig {
-        parent,
-        ..LabConfig::of(&["UA", "LT"])
-    })?;
+    let mut lab = Lab::new(&bench.lab_config(&["UA", "LT"]))?;
     lab.start(0)?;
     let began = Instant::now();
     throughput::send(lab.client(0), requests)?;

@@ -11,7 +11,7 @@ use crate::lab::{Client, Lab};
 /// Number of NDJSON lines per bulk request.
 const LINES_PER_REQUEST: u64 = 5_000;
 /// Maximum time for all nodes to store all alerts, in seconds.
-const CONVERGE_SECONDS_MAX: u64 = 300;
+pub(super) const CONVERGE_SECONDS_MAX: u64 = 300;
 
 /// Minimum number of alerts for the last-tenth figure. Below it, a tenth spans too few requests to give a rate.
 const LAST_TENTH_ALERTS_MIN: u64 = 500_000;
@@ -31,28 +31,16 @@ pub(super) fn measure(
 ) -> anyhow::Result<Vec<(Figure, f64)>> {
     let shares = shares(alerts, lab.len() as u64);
     // Build the requests before starting the clock, so that only the nodes' work is measured.
-    let requests: Vec<Vec<Vec<u8>>> = shares
-        .iter()
-        .map(|share| requests(corpus, share.clone()))
-        .collect();
+    let mut imports = Vec::new();
+    for (share, node) in shares.into_iter().zip(lab.nodes()) {
+        let requests = requests(corpus, share);
+        imports.push(move || send(node.client(), requests));
+    }
+
     let meter = WireMeter::start(lab)?;
     let cpu = cpu_microseconds(lab)?;
     let begin = Instant::now();
-    let timings: Vec<Vec<RequestTiming>> = std::thread::scope(|scope| {
-        let senders: Vec<_> = requests
-            .into_iter()
-            .zip(lab.nodes())
-            .map(|(requests, node)| scope.spawn(move || send(node.client(), requests)))
-            .collect();
-        senders
-            .into_iter()
-            .map(|sender| {
-                sender
-                    .join()
-                    .map_err(|_| anyhow!("sender thread panicked"))?
-            })
-            .collect::<anyhow::Result<_>>()
-    })?;
+    let timings = run_concurrently(imports)?;
     let acknowledged = begin.elapsed().as_secs_f64();
     lab.wait_alert_count(alerts, CONVERGE_SECONDS_MAX)?;
     let replicated = begin.elapsed().as_secs_f64();
@@ -84,6 +72,23 @@ pub(super) fn measure(
     Ok(figures)
 }
 
+/// Runs each import on its own thread, and returns their results.
+pub(super) fn run_concurrently<T: Send>(
+    imports: Vec<impl FnOnce() -> anyhow::Result<T> + Send>,
+) -> anyhow::Result<Vec<T>> {
+    std::thread::scope(|scope| {
+        let senders = Vec::from_iter(imports.into_iter().map(|import| scope.spawn(import)));
+        senders
+            .into_iter()
+            .map(|sender| {
+                sender
+                    .join()
+                    .map_err(|_| anyhow!("sender thread panicked"))?
+            })
+            .collect()
+    })
+}
+
 /// Returns the acknowledgement rate of the last tenth of the alerts divided by that of the first tenth.
 ///
 /// The alerts of a request are spread evenly over the time between the request and its response.
@@ -111,7 +116,7 @@ fn last_tenth_over_first(begin: Instant, timings: &[RequestTiming]) -> f64 {
 }
 
 /// Splits `0..alerts` into one contiguous range per node.
-fn shares(alerts: u64, nodes: u64) -> Vec<std::ops::Range<u64>> {
+pub(super) fn shares(alerts: u64, nodes: u64) -> Vec<std::ops::Range<u64>> {
     (0..nodes)
         .map(|node| alerts * node / nodes..alerts * (node + 1) / nodes)
         .collect()

@@ -3,27 +3,25 @@
 //! They are joined as leaf nodes, with TLS, compression and a ping every 2 seconds. Urgent alerts have their own stream,
 //! and the second site sources both streams. NATS runs without fsync, which favours it.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::process::Stdio;
-use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use anyhow::{Context, ensure};
-use serde_json::{Value, json};
+use anyhow::Context;
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{ADDRESSES, System};
+use crate::bench::nats_client::Client;
 use crate::lab::hosts::Host;
-use crate::lab::system::{command, execute, poll_until};
+use crate::lab::system::{command, execute};
 use crate::lab::text;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// The address at which each server listens for clients, on its own host.
+const CLIENT_ADDRESS: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 4222));
 /// Time that the leaf nodes get to connect. A source that is created earlier waits for its retry timer.
 const LINK_TIME: Duration = Duration::from_secs(6);
-/// Number of messages that are sent before their acknowledgements are read.
-const WINDOW: usize = 200;
 
 pub(super) struct Nats {
     publisher: Client,
@@ -51,7 +49,7 @@ impl Nats {
         for (host, (site, leaf)) in hosts.iter().zip([("UA", listener), ("LT", &remote)]) {
             let config = format!(
                 "server_name: {site}
-                 listen: '127.0.0.1:4222'
+                 listen: '{CLIENT_ADDRESS}'
                  ping_interval: '2s'
                  ping_max: 5
                  leafnodes {{ {leaf} }}
@@ -66,25 +64,13 @@ impl Nats {
         }
         thread::sleep(LINK_TIME);
 
-        let mut publisher = Client::connect(&hosts[0], "publisher")?;
-        let mut admin = Client::connect(&hosts[1], "admin")?;
-        let subscriber = Client::connect(&hosts[1], "arrivals")?;
+        let publisher = connect(&hosts[0])?;
+        let subscriber = connect(&hosts[1])?;
+        let admin = connect(&hosts[1])?;
         for stream in ["routine", "urgent"] {
-            let create = format!("$JS.API.STREAM.CREATE.{stream}");
-            publisher.request(
-                &create,
-                &json!({"name": stream, "subjects": [stream], "storage": "file"}),
-            )?;
-
-            let source = json!({"name": stream, "external": {"api": "$JS.UA.API", "deliver": ""}});
-            admin.request(
-                &create,
-                &json!({"name": stream, "sources": [source], "storage": "file"}),
-            )?;
-
-            let consumer = json!({"deliver_subject": "arrivals", "deliver_policy": "all", "ack_policy": "none"});
-            let create = format!("$JS.API.CONSUMER.CREATE.{stream}");
-            admin.request(&create, &json!({"stream_name": stream, "config": consumer}))?;
+            publisher.create_stream(stream)?;
+            admin.source_stream(stream, "UA")?;
+            admin.create_consumer(stream, &subscriber)?;
         }
 
         Ok(Nats {
@@ -97,19 +83,12 @@ impl Nats {
 
 impl System for Nats {
     fn publish(&mut self, alert: &Value) -> anyhow::Result<()> {
-        self.publisher.request("urgent", alert)
+        self.publisher.request("urgent", alert).map(drop)
     }
 
     fn import(&mut self, alerts: &[Value]) -> anyhow::Result<()> {
-        for window in alerts.chunks(WINDOW) {
-            for alert in window {
-                self.publisher.send("routine", alert)?;
-            }
-            for _ in window {
-                self.publisher.await_response()?;
-            }
-        }
-        Ok(())
+        let lines = Vec::from_iter(alerts.iter().map(Value::to_string));
+        self.publisher.import("routine", &lines.join("\n"))
     }
 
     fn take_arrivals(&mut self) -> Vec<(String, Instant)> {
@@ -120,83 +99,8 @@ impl System for Nats {
     }
 }
 
-/// A minimal client that subscribes to one subject, which is also the subject of its responses.
-struct Client {
-    socket: TcpStream,
-    inbox: &'static str,
-    messages: Receiver<(Value, Instant)>,
-}
-
-impl Client {
-    fn connect(host: &Host, inbox: &'static str) -> anyhow::Result<Client> {
-        let connecting = host.spawn(|| {
-            let mut socket = None;
-            poll_until(TIMEOUT, || {
-                socket = TcpStream::connect("127.0.0.1:4222").ok();
-                socket.is_some()
-            });
-            socket
-        })?;
-        let socket = connecting.join().ok().flatten();
-        let mut socket = socket.context("nats-server does not listen; is it installed?")?;
-        socket.set_nodelay(true)?;
-
-        let options = json!({"verbose": false});
-        write!(socket, "CONNECT {options}\r\nSUB {inbox} 1\r\n")?;
-
-        let (sender, messages) = mpsc::channel();
-        let reader = socket.try_clone()?;
-        thread::spawn(move || read_messages(&reader, &sender));
-        Ok(Client {
-            socket,
-            inbox,
-            messages,
-        })
-    }
-
-    fn send(&mut self, subject: &str, value: &Value) -> anyhow::Result<()> {
-        let payload = value.to_string();
-        let message = format!(
-            "PUB {subject} {} {}\r\n{payload}\r\n",
-            self.inbox,
-            payload.len()
-        );
-        Ok(self.socket.write_all(message.as_bytes())?)
-    }
-
-    fn await_response(&self) -> anyhow::Result<()> {
-        let (response, _) = self
-            .messages
-            .recv_timeout(TIMEOUT)
-            .context("NATS does not respond")?;
-        ensure!(response["error"].is_null(), "NATS: {response}");
-        Ok(())
-    }
-
-    fn request(&mut self, subject: &str, value: &Value) -> anyhow::Result<()> {
-        self.send(subject, value)?;
-        self.await_response()
-    }
-}
-
-/// Forwards the messages on `socket` with their arrival times, and responds to pings, until the connection ends.
-fn read_messages(
-    mut socket: &TcpStream,
-    messages: &Sender<(Value, Instant)>,
-) -> anyhow::Result<()> {
-    let mut reader = BufReader::new(socket);
-    loop {
-        let mut line = String::new();
-        ensure!(reader.read_line(&mut line)? > 0, "the connection has ended");
-
-        match Vec::from_iter(line.split_whitespace())[..] {
-            ["PING"] => socket.write_all(b"PONG\r\n")?,
-            ["MSG", .., length] => {
-                let mut payload = vec![0; length.parse()?];
-                reader.read_exact(&mut payload)?;
-                messages.send((serde_json::from_slice(&payload)?, Instant::now()))?;
-            }
-            _ => {}
-        }
-    }
+/// Connects to the server on `host`, from within its network namespace.
+fn connect(host: &Host) -> anyhow::Result<Client> {
+    let connecting = host.spawn(|| Client::connect(CLIENT_ADDRESS))?;
+    connecting.join().ok().context("a NATS client panicked")?
 }
