@@ -1,6 +1,6 @@
-"""Draws the comparisons with NATS JetStream from the tables of the benchmark page. Run by `make bench-chart`.
+"""Draws the comparison with NATS JetStream on bad links from the table on the benchmark page. Run by `make bench-chart`.
 
-Usage: bench_chart.py PAGE IMAGE_DIRECTORY
+Usage: bench_chart.py PAGE IMAGE
 """
 
 import pathlib
@@ -9,11 +9,8 @@ import textwrap
 
 from matplotlib.figure import Figure
 
-# The name of each image, and the start of the tables that it shows.
-CHARTS = {
-    "bad-links.png": "| Time until an urgent alert is delivered | NATS |",
-    "benchmarks.png": "| Measurement | NATS |",
-}
+# The start of the table that the chart shows.
+HEADER = "| Time until an urgent alert is delivered | NATS |"
 COLUMNS = 3
 
 
@@ -29,17 +26,13 @@ def read_rows(page, header):
 
 
 def draw(axes, row):
-    name, nats, vatra, ratio, *spread = row
+    name, nats, vatra, ratio = row
     values = [float(cell.split()[0].replace(",", "")) for cell in (nats, vatra)]
     bars = axes.barh(["NATS", "Vatra"], values, color=["#9aa3ad", "#c8501e"])
     axes.bar_label(bars, [nats, vatra], padding=4)
 
-    better = "Higher" if "per second" in name else "Lower"
     axes.set_title(textwrap.fill(name, 30), loc="left", fontsize=10, weight="bold")
-    caption = f"{better} is better. Ratio {ratio}"
-    if spread:
-        caption += f" ({spread[0]})"
-    axes.set_xlabel(caption, loc="left", fontsize=9)
+    axes.set_xlabel(f"Lower is better. Ratio {ratio}", loc="left", fontsize=9)
     axes.set_xlim(0, 1.3 * max(values))
     axes.set_xticks([])
     axes.spines[["top", "right", "bottom"]].set_visible(False)
@@ -57,11 +50,10 @@ def save_chart(rows, path):
 
 def main():
     page = pathlib.Path(sys.argv[1])
-    for name, header in CHARTS.items():
-        rows = read_rows(page.read_text(encoding="utf-8"), header)
-        if not rows:
-            sys.exit(f"{page} has no table that starts with {header}")
-        save_chart(rows, pathlib.Path(sys.argv[2], name))
+    rows = read_rows(page.read_text(encoding="utf-8"), HEADER)
+    if not rows:
+        sys.exit(f"{page} has no table that starts with {HEADER}")
+    save_chart(rows, sys.argv[2])
 
 
 if __name__ == "__main__":

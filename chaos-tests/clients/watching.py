@@ -10,20 +10,103 @@ import json
 import pathlib
 import re
 import shutil
+import socket
 import subprocess
 import tempfile
+import time
 import urllib.error
 import urllib.parse
 import urllib.request
 
-from beside_nats import SITES, Vatra, alert, kill, free_ports, run, until
-
+SITES = ["UA", "LT", "PL"]
+WAIT_SECONDS = 30
 DEPLOY = pathlib.Path(__file__).parents[2] / "deploy"
 RULES = DEPLOY / "vatra.rules.yml"
 # Values to substitute for Grafana's template variables.
 VARIABLES = {"$node": ".*", "$__rate_interval": "1m"}
 # The first rules that a member outage triggers.
 EXPECTED = {"VatraNodeDown", "VatraMemberUnreachable"}
+
+
+def free_ports(count):
+    """Returns the first of `count` consecutive free ports."""
+    for first in range(21_000, 32_000, 100):
+        try:
+            for port in range(first, first + count):
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port))
+            return first
+        except OSError:
+            continue
+
+    raise SystemExit("no free port range found")
+
+
+def until(description, condition):
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            raise SystemExit(f"timed out waiting for: {description}")
+        time.sleep(0.02)
+
+
+def run(*command):
+    process = subprocess.Popen(
+        command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
+    atexit.register(kill, process)
+    return process
+
+
+def kill(process):
+    process.kill()
+    process.wait()
+
+
+class Lab:
+    """One running node for each of `SITES`."""
+
+    def __init__(self, vatra, home):
+        self.port = free_ports(2 * len(SITES))
+        create = [vatra, "lab", "new", "--members", ",".join(SITES)]
+        create += ["--dir", f"{home}/lab", "--base-port", str(self.port)]
+        subprocess.run(create, check=True, capture_output=True)
+
+        self.nodes = [f"{home}/lab/{site.lower()}-1" for site in SITES]
+        self.processes = [
+            run(vatra, "node", "run", "--dir", node) for node in self.nodes
+        ]
+        until("all nodes are linked", self.is_linked)
+
+    def request(self, path, body=None):
+        """Sends a request to the first node, and returns the response."""
+        token = pathlib.Path(self.nodes[0], "admin.token").read_text().strip()
+        request = urllib.request.Request(
+            f"http://127.0.0.1:{self.port + 1}/api/v1/{path}",
+            body and json.dumps(body).encode(),
+            {"Authorization": f"Bearer {token}", "Content-Type": "application/json"},
+        )
+        with urllib.request.urlopen(request, timeout=WAIT_SECONDS) as response:
+            return json.load(response)
+
+    def is_linked(self):
+        try:
+            members = self.request("status")["members"]
+        except OSError:
+            return False
+
+        states = [member["reachability"] for member in members]
+        return states.count("linked") == len(SITES) - 1
+
+    def publish(self, number):
+        alert = {
+            "title": f"Abnormal traffic at substation {number}",
+            "severity": "severe",
+            "kind": "outage",
+            "sectors": ["energy"],
+            "tlp": "green",
+        }
+        self.request("alerts", alert)
 
 
 class Prometheus:
@@ -140,7 +223,7 @@ def watch(prometheus, lab):
     )
 
     # rate() needs a sample of the counter from before the increase.
-    lab.publish(alert(0))
+    lab.publish(0)
     until(
         "the first alert is counted",
         lambda: prometheus.query(
@@ -149,7 +232,7 @@ def watch(prometheus, lab):
     )
 
     for number in range(1, 20):
-        lab.publish(alert(number))
+        lab.publish(number)
 
     kill(lab.processes[-1])
 
@@ -206,7 +289,7 @@ def main():
     # atexit handlers run in reverse order, so the directory is removed after all processes have exited.
     home = tempfile.mkdtemp()
     atexit.register(shutil.rmtree, home)
-    lab = Vatra(args.vatra, home)
+    lab = Lab(args.vatra, home)
     watch(Prometheus(home, args.vatra, lab), lab)
 
 
