@@ -1,10 +1,13 @@
 """Custom schemathesis checks, loaded by schemathesis.toml."""
 
+import generation
 import schemathesis
 from schemathesis.specs.openapi.checks import (
     negative_data_rejection,
     positive_data_acceptance,
 )
+
+generation.install()
 
 # Messages of validation rules that JSON Schema cannot express. These rejections do not indicate an error in the OpenAPI document.
 BEYOND_SCHEMAS = (

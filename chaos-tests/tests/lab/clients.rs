@@ -47,6 +47,8 @@ fn api_conforms_to_openapi_document() -> anyhow::Result<()> {
         ])
         .arg("--header")
         .arg(format!("Authorization: Bearer {}", client.token()))
+        // Otherwise the client searches the whole environment for a proxy before each request.
+        .env("no_proxy", "127.0.0.1")
         .env("PYTHONPATH", scripts_dir())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(scratch.path()))?;
