@@ -393,20 +393,13 @@ fn production_code_signs_only_with_ed25519() {
 
 #[test]
 fn sans_io_crates_share_clippy_bans() {
-    let texts: BTreeSet<String> = SANS_IO
-        .iter()
-        .map(|name| {
-            let path = crate_dir(name).join("clippy.toml");
-            fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-        })
-        .collect();
-    assert_eq!(
-        texts.len(),
-        1,
-        "the clippy.toml files of the sans-IO crates differ"
-    );
+    let shared = root().join("crates/clippy-sans-io.toml");
+    for name in SANS_IO {
+        let link = crate_dir(name).join("clippy.toml");
+        assert_eq!(link.canonicalize().ok().as_ref(), Some(&shared), "{name}");
+    }
 
-    let text = texts.first().unwrap();
+    let text = fs::read_to_string(shared).unwrap();
     for banned in [
         "std::time::Instant::now",
         "std::time::SystemTime::now",
