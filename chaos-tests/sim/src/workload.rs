@@ -15,7 +15,7 @@ use crate::rng::SimRng;
 pub fn alert(rng: &mut SimRng, member: MemberCode, class: Class, number: u64) -> LocalOp {
     let severity = match class {
         Class::Flash => Severity::Extreme,
-        Class::Priority => Severity::Moderate,
+        Class::FollowUp | Class::Priority => Severity::Moderate,
         Class::Routine | Class::Bulk => Severity::Minor,
     };
 

@@ -7,7 +7,7 @@ use vatra_core::local::LocalResult;
 use vatra_core::serve::ResponseFrame;
 use vatra_core::{CoreInput, NodeCore, Output};
 use vatra_protocol::wire::Message;
-use vatra_protocol::{CheckedEntry, Class, Entry, Lane, codec};
+use vatra_protocol::{CheckedEntry, Entry, Lane, codec};
 use vatra_replica::{Batch, Input, Now};
 use vatra_store::ReadOnlyReason;
 
@@ -265,7 +265,7 @@ impl World {
                 }
                 Output::Push {
                     peers,
-                    class,
+                    lane,
                     entries,
                 } => {
                     let entries = self.filter_push(index, entries);
@@ -273,7 +273,7 @@ impl World {
                         let Some(to) = self.index_of(index, &peer) else {
                             continue;
                         };
-                        self.push(index, to, class, &entries);
+                        self.push(index, to, lane, &entries);
                     }
                 }
                 Output::Serve { peer, request } => {
@@ -400,11 +400,11 @@ impl World {
         }
     }
 
-    fn push(&mut self, index: usize, to: usize, class: Class, entries: &[Arc<CheckedEntry>]) {
-        let class = if self.has_bug(Bug::FlashBehindBulk) {
-            Class::Bulk
+    fn push(&mut self, index: usize, to: usize, lane: Lane, entries: &[Arc<CheckedEntry>]) {
+        let lane = if self.has_bug(Bug::FlashBehindBulk) {
+            Lane::Bulk
         } else {
-            class
+            lane
         };
         for group in frames_of(entries) {
             let pushed = self.nodes[index].pushed.entry(to).or_default();
@@ -414,9 +414,7 @@ impl World {
             }
 
             let group: Vec<&Entry> = group.iter().map(|entry| entry.entry()).collect();
-            if !self.send_entries(index, to, None, Lane::from(class), &group)
-                && self.is_up(index, to)
-            {
+            if !self.send_entries(index, to, None, lane, &group) && self.is_up(index, to) {
                 self.tally.shed += 1;
                 let peer = self.nodes[to].key();
                 self.inbox.push_back((index, Input::Shed { peer }));

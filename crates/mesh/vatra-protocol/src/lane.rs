@@ -11,27 +11,33 @@ use crate::class::Class;
 pub enum Lane {
     /// Control messages: hellos, frontiers, beacons, and digests of stored and wanted entries.
     Control = 0,
-    /// Pushed entries of the `flash` class.
+    /// New entries of the `flash` class.
     Flash = 1,
-    /// Entries of the `flash` class that the peer has missed and requested.
-    FlashCatchUp = 2,
+    /// New entries of the `follow-up` class.
+    FollowUp = 2,
+    /// Urgent entries that the peer has missed and requested, and the entries that they depend on.
+    FlashCatchUp = 3,
+    /// Urgent entries that are pushed in quantity: those of an import, and those that the sender had missed.
+    FlashBacklog = 4,
     /// Entries of the `priority` class.
-    Priority = 3,
+    Priority = 5,
     /// Entries of the `routine` class.
-    Routine = 4,
+    Routine = 6,
     /// Entries of the `bulk` class, and the remaining catch-up (anti-entropy) traffic.
-    Bulk = 5,
+    Bulk = 7,
 }
 
 impl Lane {
     /// Number of lanes per link.
-    pub const COUNT: usize = 6;
+    pub const COUNT: usize = 8;
 
     /// All lanes in numerical order, from most to least urgent.
     pub const ALL: [Lane; Lane::COUNT] = [
         Lane::Control,
         Lane::Flash,
+        Lane::FollowUp,
         Lane::FlashCatchUp,
+        Lane::FlashBacklog,
         Lane::Priority,
         Lane::Routine,
         Lane::Bulk,
@@ -39,11 +45,11 @@ impl Lane {
 
     /// Returns the lane that carries the response to a catch-up request for `class`.
     ///
-    /// Missed flash entries have their own lane, so that they neither delay a new one nor wait for an import.
+    /// Missed urgent entries have their own lane, so that they neither delay a new one nor wait for an import.
     #[must_use]
     pub fn of_response(class: Class) -> Lane {
         match class {
-            Class::Flash => Lane::FlashCatchUp,
+            Class::Flash | Class::FollowUp => Lane::FlashCatchUp,
             class => Lane::from(class),
         }
     }
@@ -66,7 +72,9 @@ impl Lane {
         match self {
             Lane::Control => "control",
             Lane::Flash => "flash",
+            Lane::FollowUp => "follow-up",
             Lane::FlashCatchUp => "flash-catch-up",
+            Lane::FlashBacklog => "flash-backlog",
             Lane::Priority => "priority",
             Lane::Routine => "routine",
             Lane::Bulk => "bulk",
@@ -78,6 +86,7 @@ impl From<Class> for Lane {
     fn from(class: Class) -> Lane {
         match class {
             Class::Flash => Lane::Flash,
+            Class::FollowUp => Lane::FollowUp,
             Class::Priority => Lane::Priority,
             Class::Routine => Lane::Routine,
             Class::Bulk => Lane::Bulk,
@@ -103,21 +112,27 @@ mod tests {
                 (index, Some(lane))
             );
         }
-        assert_eq!(Lane::from_number(6), None);
+        assert_eq!(Lane::from_number(8), None);
     }
 
     #[test]
     fn each_class_maps_to_its_lane() {
         assert_eq!(
-            Class::ALL.map(Lane::from),
-            [Lane::Flash, Lane::Priority, Lane::Routine, Lane::Bulk]
+            Class::OF_ENTRIES.map(Lane::from),
+            [
+                Lane::Flash,
+                Lane::FollowUp,
+                Lane::Priority,
+                Lane::Routine,
+                Lane::Bulk
+            ]
         );
     }
 
     #[test]
     fn missed_flash_entries_rank_between_new_flash_and_priority_entries() {
         let missed = Lane::of_response(Class::Flash);
-        assert!(Lane::from(Class::Flash) < missed);
+        assert!(Lane::from(Class::FollowUp) < missed);
         assert!(missed < Lane::from(Class::Priority));
     }
 }

@@ -48,7 +48,7 @@ pub const MESSAGE_STRAYS_MAX: usize = 4096;
 pub const WANT_STRAYS_MAX: usize = 256;
 /// Maximum number of entries stored beyond a gap, per log.
 pub const AHEAD_ENTRIES_MAX: usize = 16_384;
-/// Number of further entries beyond a gap, per log and per member, if they are flash entries, key announcements or
+/// Number of further entries beyond a gap, per log and per member, if they are urgent entries, key announcements or
 /// statements.
 pub const AHEAD_RESERVE: usize = 1024;
 /// Maximum number of entries stored beyond gaps per member, not counting the first [`AHEAD_FREE_MAX`] of each log.

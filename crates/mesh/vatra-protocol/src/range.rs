@@ -38,6 +38,12 @@ impl SeqRange {
         SeqRange::new(self.from.max(other.from), self.to.min(other.to))
     }
 
+    /// Returns the shortest range that reaches from the lower start to the higher end of the two.
+    #[must_use]
+    pub fn hull(self, other: SeqRange) -> SeqRange {
+        SeqRange::new(self.from.min(other.from), self.to.max(other.to))
+    }
+
     /// Returns the first `count_max` entries.
     #[must_use]
     pub fn truncated(self, count_max: u64) -> SeqRange {

@@ -235,6 +235,12 @@ pub enum WantClasses {
     Priority,
     /// Routine entries only.
     Routine,
+    /// Flash and follow-up entries.
+    Urgent,
+    /// Follow-up entries only.
+    FollowUp,
+    /// Bulk entries only.
+    Bulk,
 }
 
 impl WantClasses {
@@ -243,27 +249,45 @@ impl WantClasses {
     pub fn include(self, class: Class) -> bool {
         match self {
             WantClasses::All | WantClasses::Expedited => true,
-            WantClasses::Routine => class == Class::Routine,
-            WantClasses::Rest => !class.is_urgent(),
-            WantClasses::Flash => class == Class::Flash,
-            WantClasses::Priority => class == Class::Priority,
+            WantClasses::Urgent => class.is_urgent(),
+            WantClasses::Rest => !class.is_prioritised(),
+            single => single == WantClasses::from(class),
         }
     }
 
-    /// Returns whether the response is sent ahead of any backlog.
+    /// Returns whether the response is sent ahead of the bulk lane.
     #[must_use]
-    pub fn is_urgent(self) -> bool {
+    pub fn is_prioritised(self) -> bool {
         self.response_class() != Class::Bulk
+    }
+
+    /// Returns whether the response starts at the end of the range, so that its budget is spent on the newest entries.
+    #[must_use]
+    pub fn is_newest_first(self) -> bool {
+        self.is_prioritised() && self != WantClasses::Expedited
     }
 
     /// Returns the class that determines the urgency of the response.
     #[must_use]
     pub fn response_class(self) -> Class {
         match self {
-            WantClasses::Flash => Class::Flash,
+            WantClasses::Expedited | WantClasses::Urgent | WantClasses::Flash => Class::Flash,
+            WantClasses::FollowUp => Class::FollowUp,
+            WantClasses::Priority => Class::Priority,
             WantClasses::Routine => Class::Routine,
-            WantClasses::Expedited | WantClasses::Priority => Class::Priority,
-            WantClasses::All | WantClasses::Rest => Class::Bulk,
+            WantClasses::All | WantClasses::Rest | WantClasses::Bulk => Class::Bulk,
+        }
+    }
+}
+
+impl From<Class> for WantClasses {
+    fn from(class: Class) -> WantClasses {
+        match class {
+            Class::Flash => WantClasses::Flash,
+            Class::FollowUp => WantClasses::FollowUp,
+            Class::Priority => WantClasses::Priority,
+            Class::Routine => WantClasses::Routine,
+            Class::Bulk => WantClasses::Bulk,
         }
     }
 }

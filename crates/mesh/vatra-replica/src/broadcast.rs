@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_protocol::wire::Message;
-use vatra_protocol::{CheckedEntry, Class, LogId, MonoMs, NodeKey};
+use vatra_protocol::{CheckedEntry, Class, Lane, LogId, MonoMs, NodeKey};
 
 use crate::gossip::{Cost, Topology};
 use crate::input::{Effect, Now};
 use crate::log::Logs;
 use crate::peer::{Peer, Peers};
+use crate::publish::is_full_batch;
 use crate::replica::Replica;
 use crate::writes::Ingress;
 pub(crate) use flash::{RecentFlash, SecondRouteBudget};
@@ -29,7 +30,7 @@ const ANNOUNCE_URGENT_MS: u64 = 50;
 /// Minimum interval between announcements to a peer, in milliseconds. Without it, each entry in a steady stream would
 /// cost three announcements in addition to its push.
 const ANNOUNCE_GAP_MS: u64 = 1_000;
-/// Minimum interval between announcements of flash entries to a peer, in milliseconds.
+/// Minimum interval between announcements of urgent entries to a peer, in milliseconds.
 const ANNOUNCE_FLASH_GAP_MS: u64 = 250;
 /// Maximum number of heights in one announcement.
 const ANNOUNCE_LOGS_MAX: usize = 1024;
@@ -42,9 +43,9 @@ struct Broadcaster<'r> {
     second_route_budget: &'r mut SecondRouteBudget,
 }
 
-/// Consecutive entries of one class that go to the same peers.
+/// Consecutive entries that go to the same peers on the same lane.
 struct Push {
-    class: Class,
+    lane: Lane,
     peers: Vec<NodeKey>,
     entries: Vec<Arc<CheckedEntry>>,
 }
@@ -146,25 +147,25 @@ impl Broadcaster<'_> {
                 continue;
             }
 
-            let class = entry.header().class;
+            let lane = lane_of(entry, *ingress);
             match pushes.last_mut() {
-                Some(last) if last.class == class && last.peers == targets => {
+                Some(last) if last.lane == lane && last.peers == targets => {
                     last.entries.push(entry.clone());
                 }
                 _ => pushes.push(Push {
-                    class,
+                    lane,
                     peers: targets,
                     entries: vec![entry.clone()],
                 }),
             }
         }
 
-        // The driver performs effects in order, so the most urgent class goes first.
-        pushes.sort_by_key(|push| push.class);
+        // The driver performs effects in order, so the most urgent lane goes first.
+        pushes.sort_by_key(|push| push.lane);
         for push in pushes {
             effects.push(Effect::Push {
                 peers: push.peers,
-                class: push.class,
+                lane: push.lane,
                 entries: push.entries,
             });
         }
@@ -175,11 +176,11 @@ impl Broadcaster<'_> {
     /// Returns our children in the origin's tree that are not known to have `entry`. For a flash entry, these include
     /// the nodes whose second route leads through this node.
     ///
-    /// An entry that was fetched or imported from a file is pushed only if it is urgent.
+    /// An entry that was fetched or imported from a file is pushed only if its class is prioritised.
     fn push_targets(&mut self, now: Now, entry: &CheckedEntry, ingress: Ingress) -> Vec<NodeKey> {
         let header = entry.header();
         let is_pushed = ingress.is_along_tree()
-            || header.class.is_urgent()
+            || header.class.is_prioritised()
             || matches!(ingress, Ingress::Expedited(_));
         let Some(state) = self.logs.get(&header.log).filter(|_| is_pushed) else {
             return Vec::new();
@@ -195,11 +196,11 @@ impl Broadcaster<'_> {
 
         let children = self.topology.children(&state.origin());
         let mut targets = Vec::from_iter(children.first.iter().copied().filter(is_missing));
-        if header.class != Class::Flash {
+        if !header.class.is_urgent() {
             return targets;
         }
 
-        // After a partition, a flash entry can arrive before the beacons that put this node in its origin's tree. Behind
+        // After a partition, an urgent entry can arrive before the beacons that put this node in its origin's tree. Behind
         // a backlog, no height covers the entry, so the nodes beyond this one would not ask for it.
         if !children.is_in_tree
             && let Some(sender) = ingress.peer()
@@ -211,7 +212,8 @@ impl Broadcaster<'_> {
 
         // The budget is checked last, so that it is charged only for an entry that takes a second route.
         let second = Vec::from_iter(children.second.iter().copied().filter(is_missing));
-        if ingress.is_along_tree()
+        if header.class == Class::Flash
+            && ingress.is_along_tree()
             && !second.is_empty()
             && self.second_route_budget.spend(now, state.origin(), entry)
         {
@@ -291,15 +293,27 @@ impl Broadcaster<'_> {
     }
 }
 
+/// Returns the lane on which an entry is pushed.
+///
+/// A lane is a FIFO queue, so a new urgent entry overtakes a backlog of urgent entries only if that has its own lane.
+fn lane_of(entry: &CheckedEntry, ingress: Ingress) -> Lane {
+    let header = entry.header();
+    if header.class.is_urgent() && (!ingress.is_along_tree() || is_full_batch(header)) {
+        return Lane::FlashBacklog;
+    }
+
+    Lane::from(header.class)
+}
+
 /// Returns the deadline for announcing an entry of `class` to `peer`.
 fn announcement_due(now: Now, class: Class, peer: &Peer) -> MonoMs {
-    let collect_ms = match (class.is_urgent(), peer.path.cost()) {
+    let collect_ms = match (class.is_prioritised(), peer.path.cost()) {
         (true, _) => ANNOUNCE_URGENT_MS,
         (false, Cost::Metered) => ANNOUNCE_METERED_MS,
         (false, _) => ANNOUNCE_MS,
     };
 
-    let gap_ms = if class == Class::Flash {
+    let gap_ms = if class.is_urgent() {
         ANNOUNCE_FLASH_GAP_MS
     } else {
         ANNOUNCE_GAP_MS

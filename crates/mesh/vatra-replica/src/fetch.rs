@@ -7,6 +7,7 @@
 mod dependencies;
 mod lag;
 mod planner;
+mod prioritised;
 mod ranges;
 mod rate;
 mod refetch;
@@ -14,7 +15,6 @@ mod rejected_logs;
 mod repair;
 mod responses;
 mod unsaved;
-mod urgent;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

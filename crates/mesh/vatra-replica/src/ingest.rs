@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::wire::{Want, WantClasses};
-use vatra_protocol::{CheckedEntry, Class, LogId, NodeKey};
+use vatra_protocol::{CheckedEntry, Class, LogId, NodeKey, SeqRange};
 
 use crate::fetch::accepted_height;
 use crate::input::{Effect, Event, IncarnationReason, Now, Reject};
 use crate::log::InsertOutcome;
-use crate::peer::AHEAD_OF_REQUEST;
+use crate::peer::{AHEAD_OF_REQUEST, FrameProgress};
 use crate::replica::Replica;
 use crate::trust::CheckedLog;
 use crate::writes::{Ingress, Placement};
@@ -25,14 +25,17 @@ struct Tally {
     new: u64,
     /// Number of entries that count as delivered by the file or the request.
     counted: u64,
-    /// The sequence number after the highest counted entry.
-    next: u64,
+    /// The shortest range that contains the counted entries.
+    span: Option<SeqRange>,
 }
 
 impl Tally {
     fn count(&mut self, entry: &CheckedEntry) {
+        let seq = entry.header().seq.0;
+        let own = SeqRange::new(seq, seq.saturating_add(1));
+
         self.counted += 1;
-        self.next = self.next.max(entry.header().seq.0.saturating_add(1));
+        self.span = Some(self.span.map_or(own, |span| span.hull(own)));
     }
 }
 
@@ -420,7 +423,7 @@ impl Replica {
         }
     }
 
-    /// Requests the missing entries that the urgent ones among `entries` depend on.
+    /// Requests the missing entries that the prioritised ones among `entries` depend on.
     fn fetch_dependencies(
         &mut self,
         now: Now,
@@ -449,25 +452,15 @@ impl Replica {
             return;
         };
 
-        // An urgent response is filtered or very short, so it does not show what the backlog consists of.
-        let is_backlog = peer
-            .requests
-            .get(request)
-            .is_some_and(|open| !open.want.classes.is_urgent());
-        if is_backlog {
-            peer.is_serving_bulk = entries
-                .iter()
-                .any(|entry| entry.header().class == Class::Bulk);
-        }
-
-        peer.requests.record_progress(
-            now.mono,
-            request,
-            tally.counted,
-            tally.next,
-            size.entries,
-            size.bytes,
-        );
+        let is_bulk = |entry: &Arc<CheckedEntry>| entry.header().class == Class::Bulk;
+        let frame = FrameProgress {
+            entries: size.entries,
+            bytes: size.bytes,
+            accepted: tally.counted,
+            span: tally.span,
+            has_bulk: entries.iter().any(is_bulk),
+        };
+        peer.requests.record_progress(now.mono, request, frame);
     }
 
     /// Trusts the certificate of a log's origin once the log has a contiguous entry. Returns whether the trust state

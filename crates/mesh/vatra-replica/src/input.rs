@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use vatra_protocol::wire::{Message, Want};
 use vatra_protocol::{
-    CheckedEntry, Class, EntryHash, ForkProof, LogId, MonoMs, NodeKey, Seq, SignedHeader, WallMs,
+    CheckedEntry, Class, EntryHash, ForkProof, Lane, LogId, MonoMs, NodeKey, Seq, SignedHeader,
+    WallMs,
 };
 use vatra_seal::Readers;
 
@@ -142,10 +143,10 @@ pub enum Effect {
     Persist(Arc<Batch>),
     /// Send a message to a peer on the control lane.
     Send { peer: NodeKey, message: Message },
-    /// Push entries to peers on the lane of their class.
+    /// Push entries to peers.
     Push {
         peers: Vec<NodeKey>,
-        class: Class,
+        lane: Lane,
         /// The entries, in order. All of them are durable.
         entries: Vec<Arc<CheckedEntry>>,
     },

@@ -65,7 +65,7 @@ struct Ahead {
     prev: EntryHash,
     durable: bool,
     /// Whether the entry is known to be flash or priority. The class of an entry that was loaded from disk is unknown.
-    is_urgent: bool,
+    is_prioritised: bool,
 }
 
 /// The in-memory state of one log.
@@ -304,7 +304,7 @@ impl Logs {
                     hash: row.hash,
                     prev: row.prev,
                     durable: true,
-                    is_urgent: false,
+                    is_prioritised: false,
                 },
             );
         }

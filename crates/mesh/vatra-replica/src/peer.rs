@@ -26,13 +26,13 @@ pub(crate) use outgoing::METERED_MS;
 use outgoing::Outgoing;
 use path::Path;
 use requests::Requests;
-pub(crate) use requests::{BUDGET_MAX, BUDGET_MIN, OpenRequest};
+pub(crate) use requests::{BUDGET_MAX, BUDGET_MIN, FrameProgress, OpenRequest};
 pub(crate) use responder::AHEAD_OF_REQUEST;
 
 /// Maximum duration of a request that keeps making progress, in milliseconds. Four link timeouts are added to it.
 const REQUEST_MS_MAX: u64 = 60_000;
-/// The equivalent of `REQUEST_MS_MAX` for urgent requests.
-const URGENT_REQUEST_MS_MAX: u64 = 10_000;
+/// The equivalent of `REQUEST_MS_MAX` for prioritised requests.
+const PRIORITISED_REQUEST_MS_MAX: u64 = 10_000;
 
 /// The state of one live link.
 #[derive(Clone, Debug)]
@@ -42,8 +42,6 @@ pub(crate) struct Peer {
     pub(crate) greeted: bool,
     /// The peer's clock minus ours at the time of its hello, in milliseconds.
     pub(crate) clock_ahead_ms: i64,
-    /// Whether the peer's latest response to a request for the backlog had bulk entries.
-    pub(crate) is_serving_bulk: bool,
     pub(crate) path: Path,
     pub(crate) heights: ReportedHeights,
     pub(crate) requests: Requests,
@@ -69,7 +67,6 @@ impl Peer {
             since,
             greeted: false,
             clock_ahead_ms: 0,
-            is_serving_bulk: false,
             path: Path::new(cost),
             heights: ReportedHeights::default(),
             requests: Requests::new(cost, since),
@@ -93,8 +90,8 @@ impl Peer {
     /// Returns the time at which `request` times out, either for lack of progress or for exceeding its maximum
     /// duration.
     fn request_deadline(&self, request: &OpenRequest) -> MonoMs {
-        let duration_max = if request.want.classes.is_urgent() {
-            URGENT_REQUEST_MS_MAX
+        let duration_max = if request.want.classes.is_prioritised() {
+            PRIORITISED_REQUEST_MS_MAX
         } else {
             REQUEST_MS_MAX
         };

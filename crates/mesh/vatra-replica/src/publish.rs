@@ -6,7 +6,7 @@ use vatra_protocol::charter::{MemberRole, charged_bytes};
 use vatra_protocol::control::LogOpen;
 use vatra_protocol::erasure::Statement;
 use vatra_protocol::limits::{CHANGE_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_protocol::{Class, KeyRef, LogId, MonoMs, Seq};
+use vatra_protocol::{Class, EntryHeader, KeyRef, LogId, MonoMs, Seq};
 use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
 
 use crate::Workers;
@@ -15,19 +15,28 @@ use crate::log::InsertOutcome;
 use crate::replica::Replica;
 use crate::writes::{Ingress, Placement};
 
-/// Maximum number of changes in one `flash` entry (ADR 0112).
+/// Maximum number of changes in one urgent entry (ADR 0112).
 ///
 /// The limit is low so that an urgent change does not wait for many others to be signed, verified and transferred. It
 /// is above one so that a burst does not need a signature per change.
 pub const FLASH_ENTRY_CHANGES_MAX: usize = 8;
-/// Maximum total size of the changes in a `flash` entry, in bytes. A single change may be larger.
+/// Maximum total size of the changes in an urgent entry, in bytes. A single change may be larger.
 pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
 /// Maximum total size of the changes that are batched into one entry of another class, in bytes. It bounds the time for
 /// which one entry occupies a slow link.
 pub const BATCH_ENTRY_BYTES_MAX: usize = 128 * 1024;
 
+/// Returns whether an urgent entry holds about as many changes as it can, as those of an import do.
+pub(crate) fn is_full_batch(header: &EntryHeader) -> bool {
+    let count = usize::from(header.change_count);
+    let is_large = header.changes_len as usize > FLASH_ENTRY_BYTES_MAX / 2;
+
+    // The changes of a key announcement are the parts of one item, which the next sealed entry needs.
+    !header.is_announcement() && (count >= FLASH_ENTRY_CHANGES_MAX || (count > 1 && is_large))
+}
+
 /// Returns the class to send with. Exercise traffic is always `Bulk`, so that it never delays real traffic.
-fn lane(class: Class, readers: &Readers) -> Class {
+fn class_for(class: Class, readers: &Readers) -> Class {
     if readers.audience().exercise().is_some() {
         Class::Bulk
     } else {
@@ -105,7 +114,7 @@ impl Group {
 
     fn can_add(&self, class: Class, key: Option<KeyRef>, bytes: usize) -> bool {
         let (changes_max, bytes_max) = match class {
-            Class::Flash => (FLASH_ENTRY_CHANGES_MAX, FLASH_ENTRY_BYTES_MAX),
+            Class::Flash | Class::FollowUp => (FLASH_ENTRY_CHANGES_MAX, FLASH_ENTRY_BYTES_MAX),
             _ => (ENTRY_CHANGES_MAX, BATCH_ENTRY_BYTES_MAX),
         };
         (self.class, self.key.as_deref().map(ContentKey::reference)) == (class, key)
@@ -143,7 +152,7 @@ impl Replica {
 
         let class = readers
             .as_ref()
-            .map_or(class, |readers| lane(class, readers));
+            .map_or(class, |readers| class_for(class, readers));
         let bytes = self.publication_bytes(&changes, readers.as_deref());
         self.writes.outbox.charged_bytes = self.writes.outbox.charged_bytes() + bytes;
         self.writes.outbox.waiting.push(PendingPublication {
@@ -315,7 +324,7 @@ impl Replica {
             // A later entry of any class may need the announcement, so it must be as urgent as the most urgent of them.
             self.sign_entry(
                 now,
-                lane(Class::Flash, readers),
+                class_for(Class::Flash, readers),
                 Some(&key),
                 key.announcement().to_changes(),
             );

@@ -18,7 +18,7 @@ pub(crate) enum Ingress {
     Local,
     Pushed(NodeKey),
     Fetched(NodeKey),
-    /// Requested ahead of files, or because an urgent entry needs it. No height covers the entry yet, so it is pushed on.
+    /// Requested ahead of bulk entries, or because an urgent entry needs it. No height covers the entry yet, so it is pushed on.
     Expedited(NodeKey),
     File,
 }

@@ -213,7 +213,7 @@ pub struct MeshEvents {
     pub links: LinkEvents,
     /// Frames of the `control` lane.
     pub control: Frames,
-    /// Frames of the `flash`, `flash-catch-up` and `priority` lanes.
+    /// Frames of the lanes from `flash` to `priority`.
     pub urgent: Frames,
     /// Frames of the `routine` and `bulk` lanes.
     pub bulk: Frames,
@@ -350,7 +350,11 @@ impl EventSenders {
         let [control, urgent, bulk] = &self.inlets;
         match lane {
             Lane::Control => control.clone(),
-            Lane::Flash | Lane::FlashCatchUp | Lane::Priority => urgent.clone(),
+            Lane::Flash
+            | Lane::FollowUp
+            | Lane::FlashCatchUp
+            | Lane::FlashBacklog
+            | Lane::Priority => urgent.clone(),
             Lane::Routine | Lane::Bulk => bulk.clone(),
         }
     }

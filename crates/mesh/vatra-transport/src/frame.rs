@@ -336,7 +336,7 @@ mod tests {
         );
 
         let hello = encode_hello_from(ProcessId(7), Lane::Bulk);
-        assert_eq!(&hello[..], &[1, 0, 5, 0, 7, 0, 0, 0, 0, 0, 0, 0][..]);
+        assert_eq!(&hello[..], &[1, 0, 7, 0, 7, 0, 0, 0, 0, 0, 0, 0][..]);
         assert_eq!(decode_process(&hello), Some(ProcessId(7)));
         assert_eq!(encode_accept(Lane::Control, None), [1, 0, 0, 1]);
 

@@ -12,7 +12,7 @@
 //!
 //! - [`Mesh`] is the handle that configures peers and sends frames.
 //! - [`MeshEvents`] receives each [`LinkEvent`] and [`Frame`].
-//! - [`Lane`](vatra_protocol::Lane) selects one of a link's six prioritised streams. Frames are ordered within a lane.
+//! - [`Lane`](vatra_protocol::Lane) selects one of a link's prioritised streams. Frames are ordered within a lane.
 //! - [`Identity`] is the node's key pair, and [`Admission`] decides which keys may link.
 //!
 //! # Usage

@@ -383,8 +383,14 @@ mod tests {
         let info = link.info();
         assert_eq!(info.lanes[Lane::Bulk.index()].shed, 1);
         assert_eq!(info.lanes[Lane::Flash.index()].shed, 1);
-        assert_eq!(info.queued.map(|queued| queued.frames), [0, 2, 0, 0, 0, 3]);
-        assert_eq!(info.queued.map(|queued| queued.bytes), [0, 98, 0, 0, 0, 15]);
+        assert_eq!(
+            info.queued.map(|queued| queued.frames),
+            [0, 2, 0, 0, 0, 0, 0, 3]
+        );
+        assert_eq!(
+            info.queued.map(|queued| queued.bytes),
+            [0, 98, 0, 0, 0, 0, 0, 15]
+        );
         assert!(!link.is_drained());
 
         let outlet = outlets[Lane::Bulk.index()]

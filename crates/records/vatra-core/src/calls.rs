@@ -360,7 +360,7 @@ impl NodeCore {
             Outcome::Writes(mut writes) => {
                 self.rebase_part_edits(snapshot, &mut writes.parts)?;
                 let class = writes.class;
-                let needed = self.slower_dependencies(snapshot, &writes);
+                let needed = self.delayed_dependencies(snapshot, &writes);
                 self.submit_writes(now, id, record, writes, effects)?;
                 self.calls
                     .expedited
@@ -376,7 +376,12 @@ impl NodeCore {
             }
             Outcome::Statements(written, statements) => {
                 self.calls.touched.insert(record);
-                self.submit_statements(now, id, written, statements, effects);
+                let class = if is_erasure {
+                    Class::FollowUp
+                } else {
+                    Class::Priority
+                };
+                self.submit_statements(now, id, class, written, statements, effects);
                 if is_erasure {
                     self.publish_erasure_remains(now, snapshot, record, effects);
                 }
@@ -391,6 +396,7 @@ impl NodeCore {
         &mut self,
         now: Now,
         op: OpId,
+        class: Class,
         written: WriteResult,
         statements: Vec<Vec<u8>>,
         effects: &mut Vec<Effect>,
@@ -404,7 +410,7 @@ impl NodeCore {
         let input = Input::Publish {
             token,
             readers: None,
-            class: Class::Priority,
+            class,
             changes: statements,
         };
         self.replica.handle(now, input, effects);
@@ -640,7 +646,7 @@ impl NodeCore {
                 match op.into_writes(self.editor(), &loaded, &view, parts, now.wall)? {
                     Some(mut writes) => {
                         self.overrule_withheld_edits(&view, &mut writes.own);
-                        Ok(Outcome::Writes(writes))
+                        Ok(Outcome::Writes(writes.classified(&view)))
                     }
                     None => Ok(Outcome::Unchanged(self.latest_receipt(snapshot, record)?)),
                 }

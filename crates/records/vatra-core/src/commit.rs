@@ -313,11 +313,11 @@ impl NodeCore {
             Effect::Send { peer, message } => Output::Send { peer, message },
             Effect::Push {
                 peers,
-                class,
+                lane,
                 entries,
             } => Output::Push {
                 peers,
-                class,
+                lane,
                 entries,
             },
             Effect::Serve { peer, want } => Output::Serve {

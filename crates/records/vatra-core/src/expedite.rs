@@ -1,4 +1,4 @@
-//! Priority inheritance: an urgent edit names the less urgent entries that it depends on (ADR 0112).
+//! Priority inheritance: an urgent edit names the entries that it depends on and could overtake (ADR 0112).
 
 use std::collections::BTreeSet;
 
@@ -13,15 +13,20 @@ use crate::calls::UNTRACKED_TOKEN;
 use crate::local::Writes;
 use crate::{CoreError, NodeCore};
 
+/// Number of entries before an edit that arrive with it or earlier, unless their class is less urgent.
+const NEAR_ENTRIES: u64 = 8;
+/// Maximum number of equally urgent entries that one edit names. While a node is away, it would name its whole history.
+const EQUAL_DEPENDENCIES_MAX: usize = 16;
+
 impl NodeCore {
-    /// Returns the less urgent entries that the edits in `writes` need, and that some node may not have.
-    pub(crate) fn slower_dependencies(
+    /// Returns the entries that the edits in `writes` need, that could arrive later, and that some node may not have.
+    pub(crate) fn delayed_dependencies(
         &self,
         snapshot: &Snapshot,
         writes: &Writes,
     ) -> BTreeSet<(LogId, u64)> {
         let mut needed = BTreeSet::new();
-        if !writes.class.is_urgent() {
+        if !writes.class.is_prioritised() {
             return needed;
         }
 
@@ -30,7 +35,7 @@ impl NodeCore {
                 .audience()
                 .is_some_and(|audience| audience.exercise().is_some());
             if let Change::Edit(edit) = change
-                && edit.section == SectionId::Core
+                && (edit.section == SectionId::Core || writes.class.is_urgent())
                 && !is_exercise
             {
                 // The edit is valid without the hint, so a read error must not fail it.
@@ -71,6 +76,7 @@ impl NodeCore {
         let positions = all_positions(snapshot, edit.record)?;
         let mut unvisited = BTreeSet::from_iter(edit.deps.iter().copied());
         let mut needed = Vec::new();
+        let mut equal_count = 0;
 
         // Go from the newest change to the oldest, because each change reveals further dependencies among the earlier
         // ones.
@@ -81,6 +87,11 @@ impl NodeCore {
                 continue;
             }
 
+            // A follow-up means nothing to a node that does not have the record yet.
+            if is_create && class == Class::FollowUp {
+                continue;
+            }
+
             let Some(row) = snapshot.stream_row(position)? else {
                 continue;
             };
@@ -88,9 +99,21 @@ impl NodeCore {
             let header = &entry.entry.header;
             let is_listed = unvisited.remove(&entry.change_id(row.change_index));
             let is_dependency = is_listed || (is_create && entry.origin.member != self.me.member);
-            // A change that is at least as urgent has named its own dependencies.
-            if !is_dependency || header.class <= class {
+            if !is_dependency {
                 continue;
+            }
+
+            // Catch-up fetches the newest entries first, so an earlier edit can be far behind although it is as urgent.
+            // Meanwhile, a node would show the record without this edit.
+            if header.class <= class {
+                let is_behind = class.is_urgent()
+                    && !is_create
+                    && !self.is_near(header)
+                    && !self.is_everywhere(header);
+                if !is_behind || equal_count == EQUAL_DEPENDENCIES_MAX {
+                    continue;
+                }
+                equal_count += 1;
             }
 
             if let Change::Edit(earlier) = entry.change(row.change_index)? {
@@ -102,6 +125,12 @@ impl NodeCore {
         }
 
         Ok(needed)
+    }
+
+    /// Returns whether an entry is among the last [`NEAR_ENTRIES`] of this node's log.
+    fn is_near(&self, header: &EntryHeader) -> bool {
+        let log = self.replica.own_log();
+        header.log == log && header.seq.0 + NEAR_ENTRIES >= self.replica.head(&log).height
     }
 
     /// Returns whether all known nodes have an entry, and every member has such a node.

@@ -94,7 +94,7 @@ use vatra_projection::views::Views;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::wire::{Message, Want};
 use vatra_protocol::{
-    CheckedEntry, Class, EntryHash, LogId, MonoMs, NodeKey, Position, RecordId, Seq, WallMs,
+    CheckedEntry, Class, EntryHash, Lane, LogId, MonoMs, NodeKey, Position, RecordId, Seq, WallMs,
 };
 use vatra_replica::{Batch, CheckedLog, Effect, Event, Input, Now, Reject, Replica, Workers};
 use vatra_schema::view::Summary;
@@ -148,10 +148,10 @@ pub enum Output {
     Readers(ReaderUpdate),
     /// Send a message to a peer on the control lane.
     Send { peer: NodeKey, message: Message },
-    /// Push durable entries to peers on the lane of their class.
+    /// Push durable entries to peers.
     Push {
         peers: Vec<NodeKey>,
-        class: Class,
+        lane: Lane,
         entries: Vec<Arc<CheckedEntry>>,
     },
     /// Serve a peer's catch-up request from the store.

@@ -12,7 +12,7 @@ use vatra_schema::draft::audience::check_addressable;
 use vatra_schema::draft::{AlertPatch, ContactPatch, ResponseDraft, StoredPart};
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::{AlertView, View};
-use vatra_schema::{Change, Op, SectionId};
+use vatra_schema::{Change, Op, SectionId, urgent};
 use vatra_seal::PLAIN_BYTES_MAX;
 use vatra_store::{ReadError, ReadOnlyReason};
 
@@ -146,6 +146,17 @@ impl Writes {
             kept_fields: Vec::new(),
             superseded: None,
         }
+    }
+
+    /// Gives the write its urgent class, if one of its edits of the record `before` is urgent.
+    pub(crate) fn classified(mut self, before: &View) -> Writes {
+        let classes = self.own.iter().filter_map(|change| match change {
+            Change::Edit(edit) => urgent::class_of(before, edit),
+            _ => None,
+        });
+
+        self.class = classes.min().unwrap_or(self.class);
+        self
     }
 }
 
@@ -346,17 +357,15 @@ impl LocalOp {
     pub fn is_urgent(&self) -> bool {
         match self {
             LocalOp::Create { create, class, .. } | LocalOp::Upsert { create, class, .. } => {
-                class.is_urgent() && !is_exercise(create)
+                class.is_prioritised() && !is_exercise(create)
             }
-            // The class of an edit depends on its alert, so assume that it is urgent.
-            LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => {
-                true
-            }
-            LocalOp::PatchContact { .. }
-            | LocalOp::Attach { .. }
-            | LocalOp::Erase { .. }
-            | LocalOp::DeleteNow { .. }
-            | LocalOp::ConfirmDeletions => false,
+            // The class of an edit depends on its record, so assume that it is urgent.
+            LocalOp::PatchAlert { .. }
+            | LocalOp::Readdress { .. }
+            | LocalOp::Respond { .. }
+            | LocalOp::Erase { .. } => true,
+            LocalOp::PatchContact { patch, .. } => !patch.tlp.is_keep(),
+            LocalOp::Attach { .. } | LocalOp::DeleteNow { .. } | LocalOp::ConfirmDeletions => false,
         }
     }
 

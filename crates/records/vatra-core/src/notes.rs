@@ -75,6 +75,7 @@ impl NodeCore {
         };
 
         tracing::info!(alert = %alert.id, note = %note.id, "raising the label of a desk note");
+        let writes = writes.classified(&View::Alert(note));
         self.queue_changes(now, writes.class, writes.own)?;
         Ok(Progress::Queued)
     }

@@ -1,7 +1,6 @@
 //! The storage quota in the core: reports stored bytes to the replica, and classifies local writes (ADR 0068).
 
 use vatra_projection::{ProjectionError, usage};
-use vatra_protocol::Class;
 use vatra_protocol::charter::QuotaTier;
 use vatra_schema::change::Value;
 use vatra_schema::enums::AlertStatus;
@@ -11,7 +10,7 @@ use crate::NodeCore;
 use crate::local::Writes;
 
 impl Writes {
-    /// Returns how much of the quota's reserve the write may use. A member at its quota can still publish flash alerts,
+    /// Returns how much of the quota's reserve the write may use. A member at its quota can still make urgent changes,
     /// respond to the alerts of others, and end its own.
     pub(crate) fn quota_tier(&self) -> QuotaTier {
         // The edit that lists a file has the class of its alert, but the file must not use a reserve.
@@ -29,7 +28,7 @@ impl Writes {
         match self.own.first() {
             Some(Change::Edit(edit)) if edit.section != SectionId::Core => QuotaTier::WriteUrgent,
             Some(Change::Edit(edit)) if edit.ops.iter().any(is_ending) => QuotaTier::WriteEnding,
-            _ if self.class == Class::Flash => QuotaTier::WriteUrgent,
+            _ if self.class.is_urgent() => QuotaTier::WriteUrgent,
             _ => QuotaTier::Write,
         }
     }

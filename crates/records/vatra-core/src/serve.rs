@@ -10,12 +10,12 @@ use vatra_protocol::entry::CompressedChanges;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::{FRAME_ENTRIES_BYTES, Want, WantClasses};
 use vatra_protocol::{Entry, EntryHash, EntryHeader, LogId, Seq};
-use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError};
+use vatra_store::{EntryRow, PAGE_ROWS_MAX, Page, PageLimits, ReadError};
 
 use crate::Request;
 
 /// Maximum number of stored entries that one request scans before yielding to other requests.
-const URGENT_SCAN_MAX: usize = 50_000;
+const SCAN_ENTRIES_MAX: usize = 50_000;
 
 /// One frame of the response to a catch-up request.
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub enum ResponseFrame {
     Entries {
         /// ID of the request.
         request: u32,
-        /// At least one entry. Several together are at most [`FRAME_ENTRIES_BYTES`] large.
+        /// At least one entry, in ascending order. Several together are at most [`FRAME_ENTRIES_BYTES`] large.
         entries: Vec<Entry>,
         /// For each entry, its changes as they are stored, if they need not be compressed again.
         compressed: Vec<Option<CompressedChanges>>,
@@ -158,19 +158,12 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
     fn range(&mut self, want: Want) -> Result<Option<Want>, ServeError<E>> {
         let mut frame = PendingFrame::default();
         let mut remaining = want;
+        let mut unread = want;
         let mut scanned = 0;
         let end = self.views.origins.end_of(&want.log);
-        let mut next = Seq(want.from);
         let mut more = false;
-        'pages: while next.0 < want.to {
-            let limits = PageLimits {
-                rows_max: PAGE_ROWS_MAX.min(1024),
-                bytes_max: 2 * FRAME_ENTRIES_BYTES,
-            };
-            let page = self
-                .views
-                .reader
-                .entries(want.log, next, Seq(want.to - 1), limits)?;
+        'pages: while unread.from < unread.to {
+            let page = self.read_page(&unread)?;
             for row in &page.rows {
                 scanned += 1;
                 if end.as_ref().is_some_and(|end| !end.contains(row.seq)) {
@@ -200,16 +193,20 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                 frame.add(entry, &row.bytes);
             }
 
-            match page.last.and_then(Seq::next) {
-                Some(after) if page.has_more && scanned < URGENT_SCAN_MAX => next = after,
-                Some(after) if page.has_more => {
-                    // Yield to other requests and continue from here later.
-                    if self.flush(&mut remaining, &mut frame)? {
-                        remaining.from = after.0;
-                    }
-                    return Ok(Some(remaining));
-                }
+            match page.last {
+                Some(last) if page.has_more => advance(&mut unread, last),
                 _ => break,
+            }
+
+            if scanned >= SCAN_ENTRIES_MAX {
+                // Yield to other requests and continue from here later.
+                if self.flush(&mut remaining, &mut frame)? {
+                    remaining = Want {
+                        budget: remaining.budget,
+                        ..unread
+                    };
+                }
+                return Ok(Some(remaining));
             }
         }
 
@@ -217,15 +214,37 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
             return Ok(Some(remaining));
         }
 
-        // If only `Done` is declined, the remainder is an empty range, so that `Done` is retried.
         let is_done = self.send(ResponseFrame::Done {
             request: want.request,
             more,
         })?;
-        Ok((!is_done).then_some(Want {
-            from: want.to,
-            ..remaining
-        }))
+        if is_done {
+            return Ok(None);
+        }
+
+        // Only `Done` is retried. Without a budget, the remainder of a truncated response still yields one entry, and so
+        // `more` again.
+        if !more {
+            remaining.from = remaining.to;
+        }
+        Ok(Some(remaining))
+    }
+
+    /// Reads the entries at the end of the range of `want` from which its response starts.
+    fn read_page(&self, want: &Want) -> Result<Page<EntryRow, Seq>, ReadError> {
+        let reader = &self.views.reader;
+        let first = Seq(want.from);
+        let last = Seq(want.to - 1);
+        let limits = PageLimits {
+            rows_max: PAGE_ROWS_MAX.min(1024),
+            bytes_max: 2 * FRAME_ENTRIES_BYTES,
+        };
+
+        if want.classes.is_newest_first() {
+            reader.entries_reverse(want.log, first, last, limits)
+        } else {
+            reader.entries(want.log, first, last, limits)
+        }
     }
 
     /// Sends and empties `frame`, and advances `remaining` past it. Returns `false` if the frame is declined.
@@ -235,13 +254,19 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
         frame: &mut PendingFrame,
     ) -> Result<bool, ServeError<E>> {
         let PendingFrame {
-            entries,
-            compressed,
+            mut entries,
+            mut compressed,
             bytes,
         } = std::mem::take(frame);
-        let Some(last) = entries.last().map(|entry| entry.header.seq.0) else {
+        let Some(last) = entries.last().map(|entry| entry.header.seq) else {
             return Ok(true);
         };
+
+        // Ascending entries share a run, and an edit then follows the change that it depends on.
+        if remaining.classes.is_newest_first() {
+            entries.reverse();
+            compressed.reverse();
+        }
 
         let is_sent = self.send(ResponseFrame::Entries {
             request: remaining.request,
@@ -252,10 +277,19 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
             remaining.budget = remaining
                 .budget
                 .saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
-            remaining.from = last + 1;
+            advance(remaining, last);
         }
 
         Ok(is_sent)
+    }
+}
+
+/// Removes from the range of `want` the part that its response has passed at the entry `seq`.
+fn advance(want: &mut Want, seq: Seq) {
+    if want.classes.is_newest_first() {
+        want.to = seq.0;
+    } else {
+        want.from = seq.0 + 1;
     }
 }
 

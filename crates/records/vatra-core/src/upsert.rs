@@ -47,7 +47,7 @@ impl NodeCore {
                 View::Alert(alert),
             ) => {
                 match self.update_from_source(snapshot, alert, *create, &parts, class, options)? {
-                    Some(writes) => Ok(Outcome::Writes(writes)),
+                    Some(writes) => Ok(Outcome::Writes(writes.classified(view))),
                     None => Ok(Outcome::Unchanged(
                         self.existing_write(snapshot, record, id.latest)?,
                     )),

@@ -5,6 +5,7 @@
 //! - [`fields`] defines the fields and their merge rules, and [`enums`] the vocabularies.
 //! - [`draft`] validates client input and converts it to a [`Change`], which a log entry carries as opaque bytes.
 //! - [`view`] defines the output. The `vatra-record` crate merges changes into a view.
+//! - [`urgent`] decides which changes overtake a backlog.
 //! - [`observable`] normalises the values of indicators.
 //! - [`foreign`] defines what a record remembers about the systems that it came from or went to.
 //!
@@ -65,6 +66,7 @@ pub mod part;
 pub mod draft;
 pub mod event;
 pub mod foreign;
+pub mod urgent;
 pub mod view;
 
 pub use change::{Change, Create, Edit, IdSeed, Op, RecordKind, SectionId, Value, record_id};

@@ -20,7 +20,8 @@
 //!   MISP events.
 //! - **Malformed values** are dropped individually and do not invalidate the item.
 //! - **Class.** Third-party items are replicated as `bulk` regardless of severity, so that a catalogue of a thousand
-//!   entries cannot fill the lane that an urgent alert needs. [`ImportDefaults::class`] overrides this.
+//!   entries cannot fill the lane that an urgent alert needs. [`ImportDefaults::class`] overrides this, and
+//!   an item that wakes the desk is [urgent](vatra_schema::urgent) whatever its class.
 //! - **Sectors.** The source's sector tags apply, then [`ImportDefaults::sectors`]. The fallback is
 //!   `digital-infrastructure`, because such catalogues and events concern software and networks.
 //! - **Length.** A long title is truncated with an ellipsis and repeated in full at the start of the body. A long body

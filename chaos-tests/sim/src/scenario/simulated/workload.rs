@@ -235,7 +235,7 @@ impl Simulation {
     ) -> Create {
         let severity = match class {
             Class::Flash => Severity::Extreme,
-            Class::Priority => Severity::Moderate,
+            Class::FollowUp | Class::Priority => Severity::Moderate,
             Class::Routine | Class::Bulk => Severity::Minor,
         };
 

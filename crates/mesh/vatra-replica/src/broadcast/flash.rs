@@ -117,7 +117,7 @@ impl Replica {
             missing.push(*entry);
         }
 
-        // A response is in ascending order, and the newest entry must not wait for the others on a very slow link.
+        // The newest entry must not share a frame with the others, for which it would wait on a very slow link.
         let (newest, older) = missing.split_at(missing.len().min(1));
         for entries in [newest, older] {
             let (Some(last), Some(first)) = (entries.first(), entries.last()) else {

@@ -17,9 +17,9 @@ use crate::{Effect, Now};
 /// Maximum number of awaited entries that one member can name. Ordinary catch-up fetches the others.
 const MEMBER_ENTRIES_MAX: usize = 1024;
 
-/// Number of in-flight urgent requests to a peer up to which dependencies are requested. It exceeds the planner's limit
-/// by the two requests that a peer's queue has left.
-const URGENT_WANTS_MAX: usize = 5;
+/// Maximum number of requests for dependencies in flight per peer. The planner's requests do not count, because it
+/// would keep all slots busy during a catch-up.
+const WANTS_MAX: usize = 4;
 
 /// Maximum number of consecutive entries in one request.
 const RUN_MAX: u64 = 16;
@@ -65,7 +65,7 @@ impl Fetcher<'_> {
         };
 
         // An entry that was rejected must not be able to trigger requests.
-        if !header.class.is_urgent() || !state.contains(header.seq.0) {
+        if !header.class.is_prioritised() || !state.contains(header.seq.0) {
             return;
         }
 
@@ -165,20 +165,19 @@ impl Fetcher<'_> {
                 .find(|(_, peer)| peer.heights.of(&log) > seq)
         })?;
 
-        let mut urgent = 0;
-        for request in peer.requests.iter() {
-            let want = request.want;
-            let covers_entry = want.log == log && (want.from..want.to).contains(&seq);
-            if want.classes == WantClasses::Expedited && covers_entry {
+        let mut in_flight = 0;
+        for want in peer.requests.iter().map(|request| request.want) {
+            if want.classes != WantClasses::Expedited {
+                continue;
+            }
+            if want.log == log && (want.from..want.to).contains(&seq) {
                 return None;
             }
 
-            if want.classes.is_urgent() {
-                urgent += 1;
-            }
+            in_flight += 1;
         }
 
-        (urgent < URGENT_WANTS_MAX).then_some(*key)
+        (in_flight < WANTS_MAX).then_some(*key)
     }
 
     fn is_missing(&self, log: &LogId, seq: u64) -> bool {

@@ -1,8 +1,8 @@
 //! Anti-entropy planner: decides which missing range to request from which peer.
 //!
 //! Each range is requested from one peer at a time. It moves to another peer only when the first stalls or finishes its
-//! response (see `responses`). The urgent entries of a gap are requested first. A *sweep* requests the other classes
-//! separately, newest first, so that no entry is transferred twice. See ADR 0016.
+//! response (see `responses`). The prioritised classes of a gap are requested first. A *sweep* requests the other
+//! classes separately, so that no entry is transferred twice. See ADR 0016.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::vec;
@@ -11,9 +11,9 @@ use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
 use vatra_protocol::wire::{Want, WantClasses};
 use vatra_protocol::{LogId, MemberCode, MonoMs, NodeKey, SeqRange};
 
+use super::prioritised::Coverage;
 use super::ranges::{Ranges, newest, oldest, without};
 use super::responses::Completion;
-use super::urgent::UrgentCoverage;
 use super::{Fetch, Fetcher};
 use crate::input::{Effect, Now};
 use crate::log::LogState;
@@ -36,10 +36,18 @@ const GAPS_MAX: usize = 16;
 /// One of the two passes of a plan. Each has its own request slots at every peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pass {
-    /// Requests whose responses are sent ahead of any backlog.
-    Urgent,
+    /// Requests whose responses are sent ahead of the bulk lane.
+    Prioritised,
     /// Requests for everything else.
     Backlog,
+}
+
+/// The part of a log that one request asks for.
+pub(super) struct Part {
+    pub(super) range: SeqRange,
+    pub(super) classes: WantClasses,
+    /// See [`Want::budget`].
+    pub(super) budget: u32,
 }
 
 /// Catch-up state of one log.
@@ -49,13 +57,11 @@ pub(crate) struct FetchState {
     fetch_below: u64,
     /// An announced height that may be requested once its grace period ends.
     grace: Option<GracePeriod>,
-    pub(crate) urgent: UrgentCoverage,
+    pub(super) coverage: Coverage,
     /// Ranges whose routine and bulk entries have yet to be requested.
     sweeps: Vec<SeqRange>,
     /// The ranges that have been added to `sweeps`.
     swept: Ranges,
-    /// Whether routine entries have been requested ahead of bulk ones.
-    has_routine_pass: bool,
     /// The time of the last request for this log. The log that has waited longest is requested first.
     last_requested: MonoMs,
 }
@@ -92,30 +98,25 @@ impl FetchState {
 
     /// Records that a request completed or was cancelled. The unserved remainder of a sweep is queued again.
     pub(super) fn record_response(&mut self, request: &OpenRequest, completion: Completion) {
-        self.urgent.record_response(request, completion);
+        self.coverage.record_response(request, completion);
 
-        let served_to = completion.served_to(request);
-        if request.want.classes == WantClasses::Rest && served_to < request.want.to {
-            self.sweeps.push(SeqRange::new(served_to, request.want.to));
-        }
-
-        // A sweep would transfer the routine entries again, so request the remaining gaps instead.
-        self.has_routine_pass |= request.want.classes == WantClasses::Routine;
-        if self.has_routine_pass {
-            self.sweeps.clear();
+        let want = request.want;
+        let served_to = completion.served(request).to;
+        if matches!(want.classes, WantClasses::Rest | WantClasses::Bulk) && served_to < want.to {
+            self.sweeps.push(SeqRange::new(served_to, want.to));
         }
     }
 
     /// Returns the number of tracked ranges.
     pub(crate) fn ranges(&self) -> usize {
-        self.urgent.len() + self.sweeps.len() + self.swept.0.len()
+        self.coverage.len() + self.sweeps.len() + self.swept.0.len()
     }
 
     pub(crate) fn clear_sweeps(&mut self) {
         self.sweeps.clear();
     }
 
-    /// Discards sweeps and urgent responses, but keeps the fetch limit and the timers.
+    /// Discards sweeps and coverage, but keeps the fetch limit and the timers.
     pub(crate) fn clear_responses(&mut self) {
         *self = FetchState {
             fetch_below: self.fetch_below,
@@ -265,7 +266,7 @@ impl Fetcher<'_> {
         self.request_dependencies(now, effects);
 
         let mut left = WANTS_PER_PLAN;
-        for pass in [Pass::Urgent, Pass::Backlog] {
+        for pass in [Pass::Prioritised, Pass::Backlog] {
             // Each pass excludes peers that have no free request slot, so planning stays cheap however many logs they
             // claim.
             while left > 0 && self.request_round_robin(now, pass, &mut left, effects) {}
@@ -412,22 +413,28 @@ impl Fetcher<'_> {
         let found = free.into_iter().find_map(|(_, key, peer)| {
             let top = fetch_below.min(peer.heights.of(&log));
             let part = match pass {
-                Pass::Urgent => self.urgent_range(&log, top, &key),
-                Pass::Backlog => self.next_range(&log, top, &key),
+                Pass::Prioritised => self.prioritised_part(&log, top, &key),
+                Pass::Backlog => self.backlog_part(&log, top, &key),
             };
             part.map(|part| (key, part))
         });
 
-        let (key, (range @ SeqRange { from, to }, classes)) = found?;
-        let budget = self.peers.get(&key)?.requests.budget();
+        let (
+            key,
+            Part {
+                range,
+                classes,
+                budget,
+            },
+        ) = found?;
         self.peers.request(
             now,
             key,
             Want {
                 request: 0,
                 log,
-                from,
-                to,
+                from: range.from,
+                to: range.to,
                 classes,
                 budget,
             },
@@ -436,7 +443,7 @@ impl Fetcher<'_> {
 
         let fetch = self.fetch.states.entry(log).or_default();
         fetch.last_requested = now.mono;
-        if classes == WantClasses::Rest {
+        if pass == Pass::Backlog {
             fetch.remove_sweep(range);
         }
 
@@ -458,7 +465,7 @@ impl Fetcher<'_> {
         // An erasure restarts the catch-up of its member's logs, but the requests that are in flight continue.
         for (_, peer) in self.peers.iter() {
             for want in peer.requests.iter().map(|request| request.want) {
-                if want.log == *log && !want.classes.is_urgent() {
+                if want.log == *log && !want.classes.is_prioritised() {
                     unswept = without(unswept, want.range());
                 }
             }
@@ -466,7 +473,7 @@ impl Fetcher<'_> {
 
         for range in unswept {
             let parts = match self.logs.get(log) {
-                Some(state) => coalesce_gaps(state.gaps_across_urgent(range)),
+                Some(state) => coalesce_gaps(state.gaps_across_prioritised(range)),
                 None => vec![range],
             };
             fetch.sweeps.extend(parts);
@@ -490,11 +497,11 @@ impl Fetcher<'_> {
             .collect()
     }
 
-    /// Returns the next non-urgent range below `top` to request from `peer`.
+    /// Returns the next range below `top` to request from a peer on the bulk lane.
     ///
     /// The newest range is preferred, or the oldest if many entries are stored or expected beyond the gap. Sweeps take
-    /// precedence, because they skip the urgent entries that have already arrived.
-    fn next_range(&self, log: &LogId, top: u64, key: &NodeKey) -> Option<(SeqRange, WantClasses)> {
+    /// precedence, because they skip the prioritised entries that have already arrived.
+    fn backlog_part(&self, log: &LogId, top: u64, key: &NodeKey) -> Option<Part> {
         // The origin is over its quota, so ordinary entries would be transferred only to be rejected.
         if self.logs.is_blocked(log) {
             return None;
@@ -504,8 +511,10 @@ impl Fetcher<'_> {
         let state = self.logs.get(log);
         let max_entries = peer.requests.entries_per_request();
         let in_flight = self.blocking_requests(log, peer);
-        let non_urgent = in_flight.iter().filter(|want| !want.classes.is_urgent());
-        let coming: u64 = non_urgent
+        let on_bulk_lane = in_flight
+            .iter()
+            .filter(|want| !want.classes.is_prioritised());
+        let coming: u64 = on_bulk_lane
             .map(|want| want.to.saturating_sub(want.from))
             .sum();
         let ahead = state.map_or(0, LogState::ahead_count) as u64;
@@ -519,25 +528,45 @@ impl Fetcher<'_> {
         let lowest = accepted_height(state);
         let is_lowest_in_flight = in_flight
             .iter()
-            .any(|want| !want.classes.is_urgent() && want.from <= lowest && lowest < want.to);
+            .any(|want| !want.classes.is_prioritised() && want.from <= lowest && lowest < want.to);
         if expected + max_entries > AHEAD_ENTRIES_MAX as u64 && is_lowest_in_flight {
             // The oldest missing entry is in flight. Until it arrives, no more entries fit beyond the gap.
             return None;
         }
+
+        let part = |range, classes| Part {
+            range,
+            classes,
+            budget: peer.requests.budget(),
+        };
 
         // An empty response to a request for one class is legitimate, so it cannot expose an invented log. Request one
         // entry regardless of its class, which an honest peer must have.
         if peer.requests.needs_proof() {
             let probe = SeqRange::new(lowest, top).truncated(1);
             return (!is_lowest_in_flight && !probe.is_empty())
-                .then_some((probe, WantClasses::All));
+                .then(|| part(probe, WantClasses::All));
         }
 
         let fetch = &self.fetch.states[log];
-        if let Some(sweep) =
-            fetch.next_sweep(accepted_height(state), top, max_entries, oldest_first)
+        if fetch
+            .coverage
+            .awaits_first_window(SeqRange::new(lowest, top))
         {
-            return Some((sweep, WantClasses::Rest));
+            return None;
+        }
+
+        // Without room beyond the gap, only a request for all classes of the oldest entries can raise the height.
+        let is_out_of_room = self.is_out_of_room(log, top, key);
+        if !is_out_of_room
+            && let Some(sweep) = fetch.next_sweep(lowest, top, max_entries, oldest_first)
+        {
+            let classes = if fetch.coverage.has_bulk {
+                WantClasses::Bulk
+            } else {
+                WantClasses::Rest
+            };
+            return Some(part(sweep, classes));
         }
 
         let mut gaps = match state {
@@ -546,13 +575,13 @@ impl Fetcher<'_> {
             Some(state) => state.gaps(0, top).rev().take(GAPS_MAX).collect(),
         };
 
-        // When many logs lag, some wait for an urgent request slot. A request for all classes would put their urgent
-        // entries on the bulk lane, behind the backlog.
-        let excluded = in_flight
-            .iter()
-            .map(Want::range)
-            .chain(fetch.sweeps.iter().copied())
-            .chain(self.unrequested_urgent(log, top, key));
+        let mut excluded = Vec::from_iter(in_flight.iter().map(Want::range));
+        if !is_out_of_room {
+            // When many logs lag, some wait for a prioritised request slot. A request for all classes would put their
+            // urgent entries on the bulk lane, behind the backlog.
+            excluded.extend(&fetch.sweeps);
+            excluded.extend(self.unrequested_prioritised(log, top, key));
+        }
         for excluded in excluded {
             gaps = without(gaps, excluded);
         }
@@ -562,13 +591,13 @@ impl Fetcher<'_> {
         } else {
             newest(gaps, max_entries)
         };
-        Some((range?, WantClasses::All))
+        Some(part(range?, WantClasses::All))
     }
 }
 
 /// If there are many gaps, merges those that are separated by fewer than `STORED_RUN_MIN` stored entries.
 ///
-/// Merging saves requests, but transfers the stored entries again unless they are urgent, and they may be large.
+/// Merging saves requests, but transfers the stored entries again unless they are prioritised, and they may be large.
 fn coalesce_gaps(gaps: Vec<SeqRange>) -> Vec<SeqRange> {
     if gaps.len() <= GAPS_MAX {
         return gaps;
@@ -591,7 +620,7 @@ fn has_free_slot(peer: &Peer, pass: Pass) -> bool {
     }
 
     let wants = peer.requests.iter().map(|request| request.want);
-    let wants = wants.filter(|want| want.classes.is_urgent() == (pass == Pass::Urgent));
+    let wants = wants.filter(|want| want.classes.is_prioritised() == (pass == Pass::Prioritised));
 
     // After a partition, many logs lag by a few entries each. If each took a whole slot, a link with a long round trip
     // would be idle most of the time, and the last log's flash entries would wait for many round trips.
@@ -600,7 +629,15 @@ fn has_free_slot(peer: &Peer, pass: Pass) -> bool {
     let mut entries = 0;
     for want in wants {
         count += 1;
-        entries += want.range().len().min(full_size);
+
+        // A small window takes only its share of a slot, however long its range is.
+        let budget = peer.requests.budget();
+        let size = if want.classes.is_newest_first() && want.budget < budget {
+            full_size * u64::from(want.budget) / u64::from(budget)
+        } else {
+            full_size
+        };
+        entries += want.range().len().min(size);
     }
 
     // A peer that has not served its claims gets fewer requests, which limits the traffic that false claims cause.

@@ -21,7 +21,7 @@ impl Ranges {
         let first = self.0.partition_point(|other| other.to < range.from);
         let end = self.0.partition_point(|other| other.from <= range.to);
         for other in self.0.drain(first..end) {
-            range = SeqRange::new(range.from.min(other.from), range.to.max(other.to));
+            range = range.hull(other);
         }
 
         self.0.insert(first, range);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
 use vatra_protocol::wire::{Want, WantClasses};
-use vatra_protocol::{LogId, MemberCode, NodeKey};
+use vatra_protocol::{LogId, MemberCode, NodeKey, SeqRange};
 
 use super::Fetcher;
 use super::planner::accepted_height;
@@ -22,11 +22,11 @@ pub(super) enum Completion {
 }
 
 impl Completion {
-    /// Returns the sequence number up to which the range of `request` was served.
-    pub(super) fn served_to(self, request: &OpenRequest) -> u64 {
+    /// Returns the part of the range of `request` that was served.
+    pub(super) fn served(self, request: &OpenRequest) -> SeqRange {
         match self {
-            Completion::Whole { .. } => request.want.to,
-            Completion::Partial => request.next.min(request.want.to),
+            Completion::Whole { .. } => request.want.range(),
+            Completion::Partial => request.served,
         }
     }
 }
@@ -115,7 +115,7 @@ impl Fetcher<'_> {
         // Do not penalise empty responses that are expected. Repair requests also go to peers that never claimed to
         // have the entry.
         let is_expected = may_be_empty || repairs;
-        if request.received > 0 || (is_of_use && !want.classes.is_urgent()) {
+        if request.received > 0 || (is_of_use && !want.classes.is_prioritised()) {
             peer.requests.record_useful();
         } else if !is_expected {
             peer.requests.record_empty(now.mono);
@@ -152,28 +152,32 @@ impl Fetcher<'_> {
     fn may_be_empty(&self, key: &NodeKey, want: &Want) -> bool {
         match want.classes {
             WantClasses::All => false,
-            // The range may contain only urgent entries, which are then stored or still to come.
-            WantClasses::Rest => {
-                is_range_complete(self.logs, want) || self.may_await_urgent(key, want)
+            // The range may contain only other classes, whose entries are then stored or still to come.
+            WantClasses::Rest | WantClasses::Bulk => {
+                is_range_complete(self.logs, want) || self.may_await_prioritised(key, want)
             }
-            WantClasses::Flash
+            WantClasses::Urgent
+            | WantClasses::Flash
+            | WantClasses::FollowUp
             | WantClasses::Priority
             | WantClasses::Routine
             | WantClasses::Expedited => true,
         }
     }
 
-    /// Returns whether the urgent entries in the range of `want` are in flight, or have yet to be requested from `key`.
-    fn may_await_urgent(&self, key: &NodeKey, want: &Want) -> bool {
+    /// Returns whether the other classes in the range of `want` are in flight, or have yet to be requested from `key`.
+    fn may_await_prioritised(&self, key: &NodeKey, want: &Want) -> bool {
         let Some(peer) = self.peers.get(key) else {
             return false;
         };
 
         let in_flight = self.blocking_requests(&want.log, peer);
-        let urgent = in_flight.iter().filter(|other| other.classes.is_urgent());
-        let mut awaited = urgent
+        let prioritised = in_flight
+            .iter()
+            .filter(|other| other.classes.is_prioritised());
+        let mut awaited = prioritised
             .map(Want::range)
-            .chain(self.unrequested_urgent(&want.log, want.to, key));
+            .chain(self.unrequested_prioritised(&want.log, want.to, key));
         awaited.any(|range| !range.intersection(want.range()).is_empty())
     }
 
@@ -217,7 +221,7 @@ impl Fetcher<'_> {
 
         // The sweep returned nothing although the range is still incomplete, so the peer overstated its height. Fall
         // back to requesting the gaps individually, which reveals how much the peer has.
-        if want.classes == WantClasses::Rest
+        if matches!(want.classes, WantClasses::Rest | WantClasses::Bulk)
             && !may_be_empty
             && let Some(state) = self.fetch.states.get_mut(&log)
         {

@@ -209,7 +209,7 @@ impl LogState {
                 hash,
                 prev: header.prev,
                 durable: false,
-                is_urgent: header.class.is_urgent(),
+                is_prioritised: header.class.is_prioritised(),
             },
         );
         Ok(InsertOutcome::New)

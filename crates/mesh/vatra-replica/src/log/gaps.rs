@@ -27,19 +27,19 @@ impl LogState {
             })
     }
 
-    /// Returns the gaps within `range`, joined wherever only urgent entries lie between them.
+    /// Returns the gaps within `range`, joined wherever only prioritised entries lie between them.
     ///
     /// A request for routine and bulk entries can span those without receiving them again.
-    pub(crate) fn gaps_across_urgent(&self, range: SeqRange) -> Vec<SeqRange> {
-        let has_only_urgent = |from, to| {
+    pub(crate) fn gaps_across_prioritised(&self, range: SeqRange) -> Vec<SeqRange> {
+        let has_only_prioritised = |from, to| {
             let mut stored = self.ahead.range(from..to);
-            stored.all(|(_, entry)| entry.is_urgent)
+            stored.all(|(_, entry)| entry.is_prioritised)
         };
 
         let mut joined: Vec<SeqRange> = Vec::new();
         for gap in self.gaps(range.from, range.to) {
             match joined.last_mut() {
-                Some(last) if has_only_urgent(last.to, gap.from) => last.to = gap.to,
+                Some(last) if has_only_prioritised(last.to, gap.from) => last.to = gap.to,
                 _ => joined.push(gap),
             }
         }

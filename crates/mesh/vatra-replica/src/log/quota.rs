@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_protocol::charter::{MemberRole, Quota, QuotaTier};
 use vatra_protocol::erasure::Statement;
-use vatra_protocol::{CheckedEntry, Class, Head, LogId, MemberCode, NodeKey};
+use vatra_protocol::{CheckedEntry, Head, LogId, MemberCode, NodeKey};
 
 use super::{LogState, Logs};
 use crate::input::Reject;
@@ -127,7 +127,7 @@ pub(super) fn is_reserved(entry: &CheckedEntry) -> bool {
         |slot: &vatra_protocol::entry::Slot| slot.bytes().and_then(Statement::decode).is_some();
 
     // A sealed flash entry is unreadable without its key announcement, and statements can free space.
-    header.class == Class::Flash
+    header.class.is_urgent()
         || header.seq.0 == 0
         || header.is_announcement()
         || entry.entry().changes.iter().all(is_statement)

@@ -160,7 +160,7 @@ fn entries_beyond_gap_are_bounded_per_log() {
                 hash: EntryHash([1; 32]),
                 prev: EntryHash([2; 32]),
                 durable: true,
-                is_urgent: false,
+                is_prioritised: false,
             },
         );
     }

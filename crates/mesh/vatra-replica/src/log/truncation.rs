@@ -67,7 +67,7 @@ impl Logs {
                         hash: row.hash,
                         prev: row.prev,
                         durable: true,
-                        is_urgent: false,
+                        is_prioritised: false,
                     },
                 );
             }

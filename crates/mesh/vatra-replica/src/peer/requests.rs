@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use vatra_protocol::MonoMs;
 use vatra_protocol::pacing::Backoff;
 use vatra_protocol::wire::Want;
+use vatra_protocol::{MonoMs, SeqRange};
 
 use crate::gossip::Cost;
 
@@ -22,8 +22,6 @@ const BUDGET_START: u32 = 128 * 1024;
 pub(crate) const BUDGET_MAX: u32 = 4 * 1024 * 1024;
 /// Maximum number of consecutive entries in one request.
 const WANT_ENTRIES_MAX: u64 = 4096;
-/// Number of entries per response below which they count as large.
-const LARGE_ENTRIES_PER_REQUEST: u64 = 16;
 /// Entry size assumed until the first response, in bytes.
 const ENTRY_BYTES_START: u64 = 512;
 /// Minimum length of a throughput sample, in milliseconds.
@@ -58,10 +56,27 @@ pub(crate) struct OpenRequest {
     pub(crate) has_delivered: bool,
     /// Number of entries received in the requested range, excluding rejected ones.
     pub(crate) received: u64,
-    /// The sequence number after the highest entry counted in `received`.
-    pub(crate) next: u64,
+    /// The part of the range that the response has passed: from the end at which it starts to the furthest entry counted
+    /// in `received`.
+    pub(crate) served: SeqRange,
+    /// Whether the response has contained a bulk entry.
+    pub(crate) has_bulk: bool,
     /// Number of bytes received.
     pub(crate) bytes: u64,
+}
+
+/// What one frame of a response contained.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct FrameProgress {
+    /// Number of entries, including the rejected ones.
+    pub(crate) entries: u64,
+    /// Their size in bytes.
+    pub(crate) bytes: u64,
+    /// Number of requested entries that were not rejected.
+    pub(crate) accepted: u64,
+    /// The shortest range that contains those.
+    pub(crate) span: Option<SeqRange>,
+    pub(crate) has_bulk: bool,
 }
 
 /// The in-flight requests to one peer, and statistics on its responses.
@@ -131,13 +146,6 @@ impl Requests {
         (u64::from(self.budget) / self.entry_bytes.max(1)).clamp(1, WANT_ENTRIES_MAX)
     }
 
-    /// Returns whether the peer's entries are so large that only a few fit into a response.
-    pub(crate) fn has_large_entries(&self) -> bool {
-        // The budget of a slow link can shrink so far that ordinary alerts would count as large.
-        let budget = self.budget.max(BUDGET_START_METERED);
-        self.entry_bytes > u64::from(budget) / LARGE_ENTRIES_PER_REQUEST
-    }
-
     /// Returns twice the expected transfer time of all in-flight budgets, in milliseconds, up to `TRANSFER_MS_MAX`.
     pub(super) fn transfer_ms(&self) -> u64 {
         let budgets: u64 = self
@@ -159,14 +167,19 @@ impl Requests {
             self.begin_sample(now);
         }
 
-        let next = want.from;
+        let start = if want.classes.is_newest_first() {
+            want.to
+        } else {
+            want.from
+        };
         let request = OpenRequest {
             want,
             sent_at: now,
             progress_at: now,
             has_delivered: false,
             received: 0,
-            next,
+            served: SeqRange::new(start, start),
+            has_bulk: false,
             bytes: 0,
         };
         self.open.insert(want.request, request);
@@ -179,25 +192,14 @@ impl Requests {
         Some(request.want)
     }
 
-    /// Records one frame of a response, containing `entries` entries and `bytes` bytes.
-    ///
-    /// `accepted` counts the requested entries that were not rejected, and `next` is the sequence number after the
-    /// highest of them.
-    pub(crate) fn record_progress(
-        &mut self,
-        now: MonoMs,
-        request: u32,
-        accepted: u64,
-        next: u64,
-        entries: u64,
-        bytes: u64,
-    ) {
-        self.update_averages(now, entries, bytes);
-        if entries > 0 {
+    /// Records one frame of a response.
+    pub(crate) fn record_progress(&mut self, now: MonoMs, request: u32, frame: FrameProgress) {
+        self.update_averages(now, frame.entries, frame.bytes);
+        if frame.entries > 0 {
             self.fruitless_responses = 0;
         }
 
-        if accepted > 0 {
+        if frame.accepted > 0 {
             // Responses share the bandwidth of a slow link, so progress on one resets the timeouts of all.
             for request in self.open.values_mut() {
                 request.progress_at = now;
@@ -205,9 +207,12 @@ impl Requests {
         }
 
         if let Some(request) = self.open.get_mut(&request) {
-            request.received += accepted;
-            request.bytes = request.bytes.saturating_add(bytes);
-            request.next = request.next.max(next.min(request.want.to));
+            request.received += frame.accepted;
+            request.bytes = request.bytes.saturating_add(frame.bytes);
+            request.has_bulk |= frame.has_bulk;
+            if let Some(span) = frame.span {
+                request.served = request.served.hull(span);
+            }
         }
     }
 
@@ -249,7 +254,9 @@ impl Requests {
         // A small response is fast on any link, so it is no reason to raise the budget.
         let is_full =
             (more && request.received > 0) || request.bytes >= u64::from(request.want.budget) / 2;
-        if is_full && took < QUICK_MS + 2 * rtt_ms {
+        let is_small_window =
+            request.want.classes.is_newest_first() && request.want.budget < self.budget;
+        if is_full && !is_small_window && took < QUICK_MS + 2 * rtt_ms {
             self.budget = self.budget.saturating_mul(2).min(BUDGET_MAX);
         } else if took > SLOW_MS + 4 * rtt_ms {
             self.budget = (self.budget / 2).max(BUDGET_MIN);

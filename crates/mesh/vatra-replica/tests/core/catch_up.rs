@@ -41,13 +41,30 @@ fn overlaps(a: &Want, b: &Want) -> bool {
     !apart && a.from < b.to && b.from < a.to
 }
 
-fn is_urgent(want: &Want) -> bool {
-    want.classes.is_urgent()
+fn is_prioritised(want: &Want) -> bool {
+    want.classes.is_prioritised()
+}
+
+/// Like [`behind`], after the first peer that was asked has responded that the gap has no urgent entries.
+fn past_first_window(peers: &[u8], height: u64) -> (Node, Vec<Effect>) {
+    let (mut node, _, effects) = behind(peers, height);
+    let [(peer, want)] = wants(&effects)[..] else {
+        panic!("a long gap starts with one request: {effects:?}");
+    };
+    assert_eq!((want.classes, want.to), (WantClasses::Urgent, height));
+
+    let index = peers
+        .iter()
+        .find(|index| key(**index) == peer)
+        .expect("the peer is linked");
+    let mut effects = node.act([done(*index, want.request, false)]);
+    effects.extend(node.run_for(1_000));
+    (node, effects)
 }
 
 #[test]
 fn requested_ranges_do_not_overlap() {
-    let (_, _, effects) = behind(&[1, 2, 3], 20_000);
+    let (_, effects) = past_first_window(&[1, 2, 3], 20_000);
     let requests = wants(&effects);
     assert!(requests.len() >= 4, "{requests:?}");
 
@@ -64,7 +81,7 @@ fn requested_ranges_do_not_overlap() {
 
     let ordinary: u64 = requests
         .iter()
-        .filter(|(_, want)| !is_urgent(want))
+        .filter(|(_, want)| !is_prioritised(want))
         .map(|(_, want)| want.to - want.from)
         .sum();
     assert!(
@@ -74,24 +91,23 @@ fn requested_ranges_do_not_overlap() {
 
     let classes: Vec<_> = requests.iter().map(|(_, want)| want.classes).collect();
     assert_eq!(
-        classes[..3],
-        [
-            WantClasses::Flash,
-            WantClasses::Flash,
-            WantClasses::Priority
-        ],
-        "urgent classes are requested first"
+        classes[..2],
+        [WantClasses::Priority, WantClasses::Urgent],
+        "the first peer gets the next class, and another confirms its empty response"
     );
     assert_eq!(
-        requests.iter().filter(|(_, want)| is_urgent(want)).count(),
-        3,
-        "urgent ranges are requested only once"
+        requests
+            .iter()
+            .filter(|(_, want)| is_prioritised(want))
+            .count(),
+        2,
+        "prioritised ranges are requested only once"
     );
 
     let newest = requests
         .iter()
-        .find(|(_, want)| !is_urgent(want))
-        .expect("non-urgent entries are requested too");
+        .find(|(_, want)| !is_prioritised(want))
+        .expect("the other classes are requested too");
     assert_eq!(
         newest.1.from,
         20_000 - 4_096,
@@ -101,11 +117,13 @@ fn requested_ranges_do_not_overlap() {
 
 #[test]
 fn request_budget_halves_after_timeout() {
-    let (mut node, _, mut effects) = behind(&[1], 20_000);
+    let (mut node, mut effects) = past_first_window(&[1], 20_000);
     effects.extend(node.run_for(120_000));
 
-    let requests = requested(&effects);
-    let mut budgets_kib = Vec::from_iter(requests.iter().map(|want| want.budget / 1024));
+    let sweeps = requested(&effects)
+        .into_iter()
+        .filter(|want| !is_prioritised(want));
+    let mut budgets_kib = Vec::from_iter(sweeps.map(|want| want.budget / 1024));
     budgets_kib.dedup();
     assert_eq!(budgets_kib, [128, 64, 32, 16]);
 }
@@ -115,7 +133,7 @@ fn empty_urgent_response_is_confirmed_by_second_member() {
     let flash_of = |requests: &[(vatra_protocol::NodeKey, Want)]| -> Vec<_> {
         let flash = requests
             .iter()
-            .filter(|(_, want)| want.classes == WantClasses::Flash);
+            .filter(|(_, want)| want.classes == WantClasses::Urgent);
         flash
             .map(|(peer, want)| (*peer, want.from, want.to, want.request))
             .collect()
@@ -133,11 +151,7 @@ fn empty_urgent_response_is_confirmed_by_second_member() {
         .iter()
         .map(|(_, from, to, _)| (*from, *to))
         .collect();
-    assert_eq!(
-        ranges,
-        [(9_984, 10_000), (1, 9_984)],
-        "the newest entries are requested first"
-    );
+    assert_eq!(ranges, [(1, 10_000)], "one request covers the gap");
 
     for (peer, from, to, request) in requests {
         let effects = node.act([done(index(peer), request, false)]);
@@ -268,7 +282,7 @@ fn entry_beyond_gap_does_not_trigger_request() {
     assert!(
         later
             .iter()
-            .any(|(_, want)| want.from == 0 && want.to == 60 && !is_urgent(want)),
+            .any(|(_, want)| want.from == 0 && want.to == 60 && !is_prioritised(want)),
         "{later:?}"
     );
 }
@@ -505,7 +519,7 @@ fn flash_entries_of_many_logs_are_requested_together_and_never_with_the_backlog(
     let (_, requests) = behind_in_many_logs(20, 10);
 
     let classes: Vec<_> = requests.iter().map(|want| want.classes).collect();
-    assert_eq!(classes[..8], [WantClasses::Flash; 8]);
+    assert_eq!(classes[..8], [WantClasses::Urgent; 8]);
     assert_eq!(classes[8..], [WantClasses::Rest; 8]);
 }
 
@@ -528,7 +542,7 @@ fn sweep_spans_stored_urgent_entries() {
 
     let sweeps = requested(&effects)
         .into_iter()
-        .filter(|want| !is_urgent(want));
+        .filter(|want| !is_prioritised(want));
     let sweeps: Vec<_> = sweeps
         .map(|want| (want.classes, want.from, want.to))
         .collect();

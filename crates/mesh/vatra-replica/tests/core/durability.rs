@@ -158,7 +158,7 @@ fn restart_restores_heights_and_entries_beyond_gap() {
     node.act([have(1, log, 7)]);
     let requests: Vec<(u64, u64)> = wants(&node.run_for(1_000))
         .iter()
-        .filter(|(_, want)| !want.classes.is_urgent())
+        .filter(|(_, want)| !want.classes.is_prioritised())
         .map(|(_, want)| (want.from, want.to))
         .collect();
     assert_eq!(

@@ -241,7 +241,7 @@ fn differing_peers_are_polled_round_robin() {
     assert_eq!(
         wants(&effects)
             .iter()
-            .filter(|(_, want)| !want.classes.is_urgent())
+            .filter(|(_, want)| !want.classes.is_prioritised())
             .map(|(peer, want)| (*peer, want.log))
             .collect::<Vec<_>>(),
         [(key(5), log)]

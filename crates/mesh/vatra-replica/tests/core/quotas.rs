@@ -323,7 +323,7 @@ fn blocked_log_is_searched_only_for_urgent_entries_until_it_has_room() {
     }
 
     assert!(
-        (2..=4).contains(&classes.len()) && classes.iter().all(|classes| classes.is_urgent()),
+        (2..=4).contains(&classes.len()) && classes.iter().all(|classes| classes.is_prioritised()),
         "{classes:?}"
     );
     assert_eq!(
@@ -336,7 +336,7 @@ fn blocked_log_is_searched_only_for_urgent_entries_until_it_has_room() {
     assert!(
         wants(&node.run_for(100))
             .iter()
-            .any(|(_, want)| !want.classes.is_urgent())
+            .any(|(_, want)| !want.classes.is_prioritised())
     );
 }
 
@@ -355,7 +355,7 @@ fn respond(node: &mut Node, writer: &Writer, incarnation: u64, effects: &mut Vec
     for (_, want) in &requests {
         let is_urgent = matches!(
             want.classes,
-            WantClasses::Flash | WantClasses::Priority | WantClasses::Expedited
+            WantClasses::Urgent | WantClasses::Priority | WantClasses::Expedited
         );
         let ids = want.from..want.to.min(want.from + if is_urgent { 0 } else { 3 });
         let entries = ids
@@ -421,9 +421,12 @@ fn log_over_quota_is_not_requested_until_quota_is_freed() {
         "the peer is not penalised"
     );
 
-    let effects = node.act([Input::Charter {
+    let mut effects = node.act([Input::Charter {
         bytes: with_revocations(&first, &thieves).encode(),
     }]);
+
+    // The unanswered requests for the logs of the thieves occupy the peer's slots until they time out.
+    effects.extend(node.run_for(5_000));
     assert!(
         wants(&effects)
             .iter()

@@ -71,23 +71,26 @@ impl SlowLink {
         );
 
         let want = self.requests.remove(0);
+        let range = (self.log, want.from)..(self.log, want.to);
+        let mut stored = Vec::from_iter(self.writer.entries.range(range));
+        if want.classes.is_newest_first() {
+            stored.reverse();
+        }
+
         let mut ids = Vec::new();
         let mut bytes = 0;
         let mut more = false;
-        for ((log, seq), entry) in self
-            .writer
-            .entries
-            .range((self.log, want.from)..(self.log, want.to))
-        {
+        for (id, entry) in stored {
             if want.classes.include(entry.header().class) {
                 more = bytes >= want.budget;
                 if more {
                     break;
                 }
                 bytes += entry.header().changes_len;
-                ids.push((*log, *seq));
+                ids.push(*id);
             }
         }
+        ids.sort_unstable();
 
         let entries = self.writer.sent(&self.node, 9, Some(want.request), &ids);
         let done = message(
@@ -143,17 +146,26 @@ fn new_flash_entry_overtakes_backlog_of_large_entries() {
 }
 
 #[test]
-fn newest_flash_entry_overtakes_flash_backlog() {
+fn flash_backlog_arrives_from_its_newest_entry_backwards() {
     let mut link = SlowLink::behind(300, Class::Flash);
     let newest = (link.log, link.writer.height(link.log) - 1);
     while !link.node.entries.contains_key(&newest) {
         link.respond();
     }
-    assert!(
-        link.responses <= 5,
-        "{} responses preceded the newest flash entry",
-        link.responses
+    assert_eq!(link.responses, 1);
+
+    // The rest follows without a hole, in windows that grow.
+    for _ in 0..3 {
+        link.respond();
+    }
+    let stored = Vec::from_iter(
+        link.node
+            .entries
+            .keys()
+            .filter(|(log, seq)| *log == link.log && *seq > 0),
     );
+    assert!(stored.len() > 4, "{stored:?}");
+    assert_eq!(stored[0].1, newest.1 + 1 - stored.len() as u64);
 }
 
 #[test]

@@ -26,7 +26,7 @@ async fn frames_flow_on_all_lanes_in_both_directions() {
             got.push(text_from(&mut node.events.control).await);
         }
 
-        for _ in 0..9 {
+        for _ in 0..15 {
             got.push(text_from(&mut node.events.urgent).await);
         }
 

@@ -181,6 +181,7 @@ impl NodeCore {
             return Ok(Progress::Watching);
         };
 
+        let writes = writes.classified(&View::Alert(copy.clone()));
         changes.extend(writes.own);
         tracing::info!(original = %original.id, copy = %copy.id, %status, "forwarding an ending to a readdressed copy");
         self.queue_changes(now, writes.class, changes)

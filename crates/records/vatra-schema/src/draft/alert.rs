@@ -31,6 +31,7 @@ use crate::enums::{
 use crate::fields::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
 use crate::observable::normalize_all;
 use crate::string_schemas::{Country, Id, Language, Line, Text, Token};
+use crate::urgent::Rating;
 use crate::view::AlertView;
 
 /// A new alert. Unknown fields are rejected.
@@ -449,10 +450,23 @@ impl AlertDraft {
         }
     }
 
-    /// Returns the class of the entry that will carry the alert.
+    /// Returns the class of the entry that will carry the alert: flash if it is [urgent](crate::urgent), and otherwise the
+    /// alert's own class.
     #[must_use]
     pub fn class(&self) -> Class {
-        self.class.unwrap_or(self.severity.class())
+        let rating = Rating {
+            kind: self.kind,
+            class: self.class.unwrap_or(self.severity.class()),
+            severity: self.severity,
+            urgency: self.urgency,
+        };
+
+        let has_ended = self.source_status.is_some_and(AlertStatus::is_terminal);
+        if rating.is_urgent() && !has_ended {
+            return Class::Flash;
+        }
+
+        rating.class
     }
 
     /// Returns the text in the original language.

@@ -353,13 +353,9 @@ impl AlertPatch {
         check::each("timeline", self.timeline.added(), Element::check)
     }
 
-    /// Returns the class of the entry that will carry the patch, given the current view of the alert.
+    /// Returns the class of the entry that will carry the patch, unless it is [urgent](crate::urgent).
     #[must_use]
     pub fn class(&self, view: &AlertView) -> Class {
-        // A cancellation must overtake any backlog, and must pass a full quota or a gap at the receiver.
-        if self.status.as_new() == Some(&AlertStatus::Cancelled) {
-            return Class::Flash;
-        }
         let severity = self.severity.as_new().copied().unwrap_or(view.severity);
         match self.class {
             Patched::To(class) => class,

@@ -9,6 +9,7 @@ use crate::alert_elements::write_element;
 use crate::enums::{AlertKind, Severity, Urgency};
 use crate::exercise::TITLE_PREFIX;
 use crate::response_elements::Answered;
+use crate::urgent::Rating;
 
 /// The fields whose changes are material. So are a rise in severity and becoming urgent.
 pub const MATERIAL_FIELDS: [&str; 5] = ["instruction", "title", "body", "areas", "countries"];
@@ -28,6 +29,33 @@ pub enum AttentionLevel {
     Urgent,
 }
 
+impl Rating {
+    /// See [`AlertView::attention_level`].
+    pub(crate) fn attention_level(self) -> AttentionLevel {
+        let is_feed_item = self.class == Class::Bulk;
+        let is_pressing = match self.urgency {
+            Some(Urgency::Immediate | Urgency::Expected) => {
+                !(is_feed_item && self.kind == AlertKind::Vulnerability)
+            }
+            Some(Urgency::Future | Urgency::Past) => false,
+            Some(Urgency::Unknown) | None => !is_feed_item,
+        };
+        let is_notable = self.severity >= Severity::Moderate
+            || self.kind == AlertKind::Request
+            || self.urgency == Some(Urgency::Immediate);
+
+        if self.kind == AlertKind::Note {
+            AttentionLevel::None
+        } else if is_pressing && self.severity >= Severity::Severe {
+            AttentionLevel::Urgent
+        } else if is_notable && !is_feed_item {
+            AttentionLevel::Normal
+        } else {
+            AttentionLevel::None
+        }
+    }
+}
+
 impl AlertView {
     /// Returns the attention that the alert demands, whatever its status.
     ///
@@ -44,27 +72,12 @@ impl AlertView {
         severity: Severity,
         urgency: Option<Urgency>,
     ) -> AttentionLevel {
-        let is_feed_item = self.class == Class::Bulk;
-        let is_pressing = match urgency {
-            Some(Urgency::Immediate | Urgency::Expected) => {
-                !(is_feed_item && self.kind == AlertKind::Vulnerability)
-            }
-            Some(Urgency::Future | Urgency::Past) => false,
-            Some(Urgency::Unknown) | None => !is_feed_item,
+        let rating = Rating {
+            severity,
+            urgency,
+            ..Rating::of(self)
         };
-        let is_notable = severity >= Severity::Moderate
-            || self.kind == AlertKind::Request
-            || urgency == Some(Urgency::Immediate);
-
-        if self.kind == AlertKind::Note {
-            AttentionLevel::None
-        } else if is_pressing && severity >= Severity::Severe {
-            AttentionLevel::Urgent
-        } else if is_notable && !is_feed_item {
-            AttentionLevel::Normal
-        } else {
-            AttentionLevel::None
-        }
+        rating.attention_level()
     }
 
     /// Returns whether the level is [`AttentionLevel::Urgent`].

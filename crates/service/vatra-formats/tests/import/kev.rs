@@ -71,7 +71,7 @@ fn ransomware_entries_are_severe_but_bulk() {
     assert!(
         crate::drafts(KEV, Format::Kev, &urgent)
             .iter()
-            .all(|draft| draft.class() == Class::Priority)
+            .all(|draft| draft.class == Some(Class::Priority))
     );
 }
 

@@ -81,7 +81,7 @@ fn defaults_apply_to_unset_fields() {
     let classes = |defaults: &ImportDefaults| -> Vec<Class> {
         drafts(file.as_bytes(), Format::Ndjson, defaults)
             .iter()
-            .map(|draft| draft.class())
+            .map(|draft| draft.class.unwrap_or(draft.severity.class()))
             .collect()
     };
     assert_eq!(classes(&no_defaults()), [Class::Flash, Class::Routine]);

@@ -34,8 +34,9 @@ const PAGE: PageLimits = PageLimits {
     bytes_max: 1 << 20,
 };
 /// Classes in the order in which they are written, so that the beginning of a file contains the urgent entries.
-const PASSES: [&[Class]; 3] = [
+const PASSES: [&[Class]; 4] = [
     &[Class::Flash],
+    &[Class::FollowUp],
     &[Class::Priority],
     &[Class::Routine, Class::Bulk],
 ];

@@ -400,7 +400,7 @@ impl ImportPass<'_> {
             entries,
             bytes,
             changes,
-            is_urgent,
+            is_prioritised,
         } = batch;
         let mut logs: BTreeMap<LogId, CheckedLog> = BTreeMap::new();
         for log in entries.iter().map(|entry| entry.header().log) {
@@ -416,7 +416,7 @@ impl ImportPass<'_> {
             reply,
         };
 
-        let urgency = if is_urgent {
+        let urgency = if is_prioritised {
             Urgency::Urgent
         } else {
             Urgency::Bulk
@@ -471,17 +471,18 @@ struct ImportBatch {
     entries: Vec<Arc<CheckedEntry>>,
     bytes: usize,
     changes: usize,
-    is_urgent: bool,
+    is_prioritised: bool,
 }
 
 impl ImportBatch {
     fn is_full_before(&self, entry: &CheckedEntry) -> bool {
         let is_full = self.entries.len() >= BATCH_ENTRIES_MAX || self.bytes >= BATCH_BYTES_MAX;
-        !self.entries.is_empty() && (is_full || self.is_urgent != entry.header().class.is_urgent())
+        !self.entries.is_empty()
+            && (is_full || self.is_prioritised != entry.header().class.is_prioritised())
     }
 
     fn add(&mut self, entry: Arc<CheckedEntry>) {
-        self.is_urgent = entry.header().class.is_urgent();
+        self.is_prioritised = entry.header().class.is_prioritised();
         self.bytes += entry.header().changes_len as usize;
         self.changes += entry.entry().changes.len();
         self.entries.push(entry);

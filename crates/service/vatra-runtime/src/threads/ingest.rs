@@ -373,7 +373,9 @@ impl Ingest {
 fn urgency_of(lane: Lane) -> Urgency {
     match lane {
         Lane::Control => Urgency::Control,
-        Lane::Flash | Lane::FlashCatchUp | Lane::Priority => Urgency::Urgent,
+        Lane::Flash | Lane::FollowUp | Lane::FlashCatchUp | Lane::FlashBacklog | Lane::Priority => {
+            Urgency::Urgent
+        }
         Lane::Routine | Lane::Bulk => Urgency::Bulk,
     }
 }

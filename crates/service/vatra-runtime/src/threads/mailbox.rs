@@ -12,7 +12,7 @@ use vatra_protocol::NodeKey;
 pub enum Urgency {
     /// Link events, hellos, beacons, requests and queries.
     Control = 0,
-    /// Entries and local changes of class `flash` and `priority`.
+    /// Entries and local changes of the classes from `flash` to `priority`.
     Urgent = 1,
     /// Local changes of the other classes.
     Local = 2,

@@ -17,7 +17,7 @@ const LIMITS: ReadLimits = ReadLimits {
 pub(super) struct Summary {
     head: Value,
     logs: BTreeMap<LogId, LogSummary>,
-    classes: [u64; 4],
+    classes: [u64; Class::OF_ENTRIES.len()],
     chunks: u64,
     optional: Vec<u8>,
     pub(super) forks: u64,
@@ -47,7 +47,7 @@ impl Summary {
         let mut summary = Summary {
             head: header_json(&reader),
             logs: BTreeMap::new(),
-            classes: [0; 4],
+            classes: Default::default(),
             chunks: 0,
             optional: Vec::new(),
             forks: 0,
@@ -110,7 +110,7 @@ impl Summary {
     /// Returns the summary as JSON.
     pub(super) fn json(&self) -> Value {
         let mut json = self.head.clone();
-        let classes: serde_json::Map<String, Value> = Class::ALL
+        let classes: serde_json::Map<String, Value> = Class::OF_ENTRIES
             .iter()
             .map(|class| (class.to_string(), self.classes[*class as usize].into()))
             .collect();
@@ -162,7 +162,7 @@ impl Summary {
 
     /// Formats the entry counts by class, such as `2 flash, 10 routine`.
     pub(super) fn by_class(&self) -> String {
-        let counts = Class::ALL
+        let counts = Class::OF_ENTRIES
             .iter()
             .map(|class| (self.classes[*class as usize], class));
         let parts: Vec<String> = counts

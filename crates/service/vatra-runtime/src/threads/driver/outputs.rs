@@ -7,7 +7,7 @@ use vatra_core::{CoreInput, Output, Request};
 use vatra_projection::incarnations;
 use vatra_protocol::erasure::Statement;
 use vatra_protocol::wire::{Message, REJECT_REASON_BYTES_MAX};
-use vatra_protocol::{CheckedEntry, Class, Lane, NodeKey};
+use vatra_protocol::{CheckedEntry, Lane, NodeKey};
 use vatra_replica::{Batch, Event, Input};
 use vatra_transport::SendError;
 
@@ -32,7 +32,7 @@ impl Driver {
     pub(super) fn handle_outputs(&mut self, mut outputs: Vec<Output>) {
         // The sort is stable and `None` sorts first, so all other outputs keep their order.
         outputs.sort_by_key(|output| match output {
-            Output::Push { class, .. } => Some(*class),
+            Output::Push { lane, .. } => Some(*lane),
             _ => None,
         });
 
@@ -71,9 +71,9 @@ impl Driver {
             Output::Send { peer, message } => self.send(peer, &message),
             Output::Push {
                 peers,
-                class,
+                lane,
                 entries,
-            } => self.push(&peers, class, &entries),
+            } => self.push(&peers, lane, &entries),
             Output::Serve { peer, request } => {
                 let number = match &request {
                     Request::Range(want) => want.request,
@@ -184,7 +184,7 @@ impl Driver {
     }
 
     /// Pushes new entries to peers. Entries that do not fit in a peer's queue are dropped and delivered by catch-up.
-    fn push(&mut self, peers: &[NodeKey], class: Class, entries: &[Arc<CheckedEntry>]) {
+    fn push(&mut self, peers: &[NodeKey], lane: Lane, entries: &[Arc<CheckedEntry>]) {
         let shared = self.shared.clone();
         for frame in frames_of(entries) {
             let frame = Vec::from_iter(
@@ -195,7 +195,7 @@ impl Driver {
 
             let mut last = None;
             for peer in peers {
-                let _link = trace::link_span(&shared.trust, peer, Lane::from(class)).entered();
+                let _link = trace::link_span(&shared.trust, peer, lane).entered();
                 let mesh = &self.mesh;
                 let origins = &*shared.origins;
                 let sender = &mut Sender {
@@ -205,14 +205,10 @@ impl Driver {
                     compress_harder: false,
                 };
 
-                match shared.links.send_entries(
-                    sender,
-                    *peer,
-                    Lane::from(class),
-                    None,
-                    &frame,
-                    &mut last,
-                ) {
+                match shared
+                    .links
+                    .send_entries(sender, *peer, lane, None, &frame, &mut last)
+                {
                     Ok(()) => drop(shared.metrics.pushed.inc_by(frame.len() as u64)),
                     Err(SendError::NoLink) => {}
                     Err(error) => {
