@@ -21,6 +21,7 @@ mod parts;
 mod push_tree;
 mod quarantine;
 mod quota;
+mod receipts;
 mod recovery;
 mod sealing;
 mod text;

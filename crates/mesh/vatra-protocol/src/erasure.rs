@@ -114,6 +114,11 @@ pub enum Statement {
         /// The log and sequence number of each entry.
         entries: Vec<(LogId, u64)>,
     },
+    /// Asks receivers for a receipt of entries whose class does not cause one. It hides nothing.
+    Confirm {
+        /// The log and sequence number of each entry.
+        entries: Vec<(LogId, u64)>,
+    },
 }
 
 /// Signs the authorisation for [`Statement::DeleteNow`] with the `root` key of `member`, in the federation with the

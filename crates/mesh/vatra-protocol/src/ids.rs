@@ -339,6 +339,27 @@ impl Serialize for MemberCode {
     }
 }
 
+impl bincode::Encode for MemberCode {
+    fn encode<E: bincode::enc::Encoder>(
+        &self,
+        encoder: &mut E,
+    ) -> Result<(), bincode::error::EncodeError> {
+        bincode::Encode::encode(self.as_str(), encoder)
+    }
+}
+
+impl<Context> bincode::Decode<Context> for MemberCode {
+    fn decode<D: bincode::de::Decoder<Context = Context>>(
+        decoder: &mut D,
+    ) -> Result<MemberCode, bincode::error::DecodeError> {
+        let text: String = bincode::Decode::decode(decoder)?;
+        text.parse()
+            .map_err(|_| bincode::error::DecodeError::Other("invalid member code"))
+    }
+}
+
+bincode::impl_borrow_decode!(MemberCode);
+
 inline_schema!(MemberCode, {"type": "string", "pattern": "^[A-Z][A-Z0-9]{1,7}$", "examples": ["UA"]});
 
 impl<'de> Deserialize<'de> for MemberCode {

@@ -39,7 +39,7 @@ pub const PULSES_MAX: usize = 256;
 pub const PULSE_HEIGHTS_MAX: usize = 256;
 /// Maximum number of ranges beyond gaps that one pulse lists.
 pub const PULSE_AHEAD_MAX: usize = 32;
-/// Maximum size of a pulse without its signature, in bytes. Fits both lists at their maximum length.
+/// Maximum size of a pulse without its signature, in bytes. Fits all lists at their maximum length.
 pub const PULSE_BYTES_MAX: usize = 8 * 1024;
 
 /// A message on a link between two nodes.

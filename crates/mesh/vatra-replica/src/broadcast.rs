@@ -64,10 +64,12 @@ impl Replica {
                 if let Some(state) = self.logs.get(&entry.header().log) {
                     self.fetch.rates.record(now.mono, state.member(), 1);
                 }
+                self.gossip.receipts.record(now, entry, &self.logs);
             } else if entry.header().class == Class::Flash {
                 self.recent_flash.record(now, entry);
             }
         }
+        self.gossip.receipts.trim();
 
         let topology = self.gossip.topology(self.identity.key(), &mut self.peers);
         Broadcaster {

@@ -3,6 +3,7 @@
 //! Every node builds the mesh topology from the beacons, and derives the broadcast trees from it.
 
 mod beacons;
+mod receipts;
 mod relay;
 mod schedule;
 mod topology;
@@ -16,6 +17,7 @@ use crate::peer::{Peer, Peers};
 use crate::replica::Replica;
 use crate::trust::Trust;
 pub(crate) use beacons::{Beacons, KnownBeacon};
+use receipts::Receipts;
 use schedule::BeaconSchedule;
 pub use topology::Cost;
 use topology::ReportedLinks;
@@ -25,6 +27,7 @@ pub(crate) use topology::Topology;
 #[derive(Debug, Default)]
 pub(crate) struct Gossip {
     pub(crate) schedule: BeaconSchedule,
+    pub(crate) receipts: Receipts,
     beacons: Beacons,
     topology: Topology,
     is_topology_fresh: bool,

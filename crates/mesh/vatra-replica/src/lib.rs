@@ -145,6 +145,8 @@ pub use log::{AheadRow, CheckedFork, LogRow, OriginUsage, QuotaExceeded};
 pub use publish::{BATCH_ENTRY_BYTES_MAX, FLASH_ENTRY_BYTES_MAX, FLASH_ENTRY_CHANGES_MAX};
 pub use replica::{Replica, ReplicaConfig, Restored};
 pub use rng::SeededRng;
-pub use status::{LinkStatus, LogStatus, MemberLag, NodeStatus, Reach, ReplicaStatus};
+pub use status::{
+    AnnouncedFrontier, LinkStatus, LogStatus, MemberLag, NodeStatus, Reach, ReplicaStatus,
+};
 pub use trust::{CheckedBeacon, CheckedLog, Trust};
 pub use workers::Workers;

@@ -73,5 +73,6 @@ fn beacon_bytes(known: &KnownBeacon) -> usize {
         .pulse
         .as_ref()
         .map_or(0, |(_, signed)| signed.body.len());
-    RECORD_BYTES + 2 * (known.signed.body.len() + pulse) + known.heights.len() * HEIGHT_BYTES
+    let listed = known.heights.len() + known.ranges.len();
+    RECORD_BYTES + 2 * (known.signed.body.len() + pulse) + listed * HEIGHT_BYTES
 }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_protocol::limits::SOFTWARE_BYTES_MAX;
-use vatra_protocol::{Head, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Seq, WallMs};
+use vatra_protocol::{
+    Head, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Seq, SeqRange, WallMs,
+};
 
 use crate::gossip::Cost;
 use crate::input::Now;
@@ -141,6 +143,14 @@ pub struct Reach {
     pub others: BTreeSet<NodeKey>,
     /// The contiguous height of the entry's log at each node. Nodes that have not reported the log are omitted.
     pub heights: BTreeMap<NodeKey, u64>,
+}
+
+/// What a node last advertised about its store. It changes when the [`Reach`] of an entry may have changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AnnouncedFrontier {
+    hash: [u8; 32],
+    /// The ranges beyond gaps, which the hash does not cover.
+    ahead: Vec<(LogId, u64, u64)>,
 }
 
 impl Replica {
@@ -322,7 +332,7 @@ impl Replica {
         let ahead = self.gossip.beacons().iter().filter(|(_, latest)| {
             !is_stray
                 && latest
-                    .ahead()
+                    .ranges
                     .iter()
                     .any(|(of, from, to)| of == log && (*from..*to).contains(&seq.0))
         });
@@ -415,6 +425,19 @@ impl Replica {
         heights
     }
 
+    /// Returns the entries that `node` has reported beyond gaps. Logs are omitted as in [`Replica::heights_of`].
+    #[must_use]
+    pub fn ranges_of(&self, node: &NodeKey) -> Vec<(LogId, SeqRange)> {
+        let latest = self.gossip.beacons().get(node);
+        let reported = latest.into_iter().flat_map(|latest| &latest.ranges);
+
+        // Beyond a fork, the node may have another entry with the same sequence number.
+        reported
+            .filter(|(log, ..)| !self.forks.is_bisecting_with(*log, *node))
+            .map(|(log, from, to)| (*log, SeqRange::new(*from, self.logs.end(log).min(*to))))
+            .collect()
+    }
+
     /// Returns the median of the members' wall clocks, with one vote for each member whose clock is known.
     ///
     /// A member's vote is the median of its nodes' clocks, including this node's. Ties resolve to the earlier time, so
@@ -442,14 +465,19 @@ impl Replica {
         lower_median(members.into_values().map(lower_median).collect())
     }
 
-    /// Returns the frontier hash that each node last advertised.
+    /// Returns what each node last advertised about its store.
     #[must_use]
-    pub fn announced_frontiers(&self) -> BTreeMap<NodeKey, [u8; 32]> {
-        self.gossip
-            .beacons()
-            .iter()
-            .map(|(node, latest)| (*node, latest.frontier_hash()))
-            .collect()
+    pub fn announced_frontiers(&self) -> BTreeMap<NodeKey, AnnouncedFrontier> {
+        let mut frontiers = BTreeMap::new();
+        for (node, latest) in self.gossip.beacons().iter() {
+            let frontier = AnnouncedFrontier {
+                hash: latest.frontier_hash(),
+                ahead: latest.ahead().to_vec(),
+            };
+            frontiers.insert(*node, frontier);
+        }
+
+        frontiers
     }
 
     /// Returns the IDs of all registered logs, in ascending order.

@@ -9,8 +9,8 @@ use vatra_projection::projector::Positions;
 use vatra_protocol::charter::{MemberRole, QuotaTier};
 use vatra_protocol::{Class, KeyId, LogId, MemberCode, Position, RecordId, Seq};
 use vatra_replica::{Effect, Input, Now};
-use vatra_schema::Change;
 use vatra_schema::view::AlertView;
+use vatra_schema::{Change, urgent};
 use vatra_store::{Health, ReadError, Snapshot};
 
 use crate::NotAdmitted;
@@ -38,6 +38,8 @@ pub(crate) struct Calls {
     pub(crate) snapshot: Option<Snapshot>,
     /// The entries that the urgent edits of this round depend on, by the class of those edits.
     pub(crate) expedited: BTreeMap<Class, BTreeSet<(LogId, u64)>>,
+    /// The entries of the previous round that need a receipt although they are not flash, by their class.
+    pub(crate) unconfirmed: BTreeMap<Class, BTreeSet<(LogId, u64)>>,
     deferred: Vec<(OpId, LocalOp)>,
     completed: Vec<(u64, Vec<LocalResult>)>,
 }
@@ -66,6 +68,8 @@ struct Publication {
     is_secondary: bool,
     /// The result to return if the changes are statements, which have no stream position.
     written: Option<WriteResult>,
+    /// The class of the changes, if a statement must ask for their receipt.
+    receipt_class: Option<Class>,
 }
 
 /// Changes of one operation that share a class and an audience, and are signed together.
@@ -107,6 +111,20 @@ impl ChangeGroup {
             secondary(parts_class, writes.parts),
             secondary(writes.class, superseded),
         ]
+    }
+
+    /// Returns whether the author waits for a receipt that the group's class does not cause. That applies to a question,
+    /// a request for help and the parts of a flash alert. `op_class` is the class of the whole operation.
+    fn needs_receipt(&self, op_class: Class) -> bool {
+        let is_flash_part = op_class == Class::Flash && self.class == Class::Routine;
+
+        self.changes.iter().any(|change| {
+            let is_exercise = change
+                .audience()
+                .is_some_and(|audience| audience.exercise().is_some());
+            let is_request = matches!(change, Change::Edit(edit) if urgent::has_request(edit));
+            (is_flash_part || is_request) && !is_exercise
+        })
     }
 }
 
@@ -276,6 +294,11 @@ impl NodeCore {
             .iter()
             .all(|(seq, index)| positions.contains_key(&(log, *seq, *index)));
 
+        if let Some(class) = publication.receipt_class {
+            let unconfirmed = self.calls.unconfirmed.entry(class).or_default();
+            unconfirmed.extend(locations.iter().map(|(seq, _)| (log, seq.0)));
+        }
+
         let result = if !has_effect {
             Some(match publication.written {
                 Some(written) => Ok(WriteResult {
@@ -406,6 +429,7 @@ impl NodeCore {
             kept_fields: Vec::new(),
             is_secondary: false,
             written: Some(written),
+            receipt_class: None,
         });
         let input = Input::Publish {
             token,
@@ -426,6 +450,7 @@ impl NodeCore {
         effects: &mut Vec<Effect>,
     ) -> Result<(), LocalError> {
         let tier = writes.quota_tier();
+        let op_class = writes.class;
         let pending = self.calls.pending.get(&op.call);
         let token_name = pending.and_then(|pending| pending.options.token_name.clone());
 
@@ -449,6 +474,7 @@ impl NodeCore {
             );
 
             let readers = self.readers_of(first)?;
+            let receipt_class = group.needs_receipt(op_class).then_some(group.class);
             let mut changes = Vec::new();
             for change in group.changes {
                 changes.push(self.encode_with_time(now, change, token_name.as_deref())?);
@@ -460,6 +486,7 @@ impl NodeCore {
                 kept_fields: group.kept_fields,
                 is_secondary: group.is_secondary,
                 written: None,
+                receipt_class,
             };
             checked.push((publication, group.class, readers, changes));
         }

@@ -1,6 +1,8 @@
 //! Priority inheritance: an urgent edit names the entries that it depends on and could overtake (ADR 0112).
+//!
+//! Requests for receipts are published in the same way, because relays cannot tell a sealed question from other responses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_projection::views::all_positions;
 use vatra_protocol::erasure::{STATEMENT_ITEMS_MAX, Statement};
@@ -49,13 +51,28 @@ impl NodeCore {
         needed
     }
 
-    /// Publishes the dependencies that the calls of this round have collected.
+    /// Publishes the dependencies and the requests for receipts that calls have collected.
     pub(crate) fn publish_expedited(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        for (class, needed) in std::mem::take(&mut self.calls.expedited) {
-            for entries in Vec::from_iter(needed).chunks(STATEMENT_ITEMS_MAX) {
-                let statement = Statement::Expedite {
-                    entries: entries.to_vec(),
-                };
+        let expedited = std::mem::take(&mut self.calls.expedited);
+        let expedite = |entries| Statement::Expedite { entries };
+        self.publish_lists(now, expedited, expedite, effects);
+
+        let unconfirmed = std::mem::take(&mut self.calls.unconfirmed);
+        let confirm = |entries| Statement::Confirm { entries };
+        self.publish_lists(now, unconfirmed, confirm, effects);
+    }
+
+    /// Publishes each list of entries in its class, in as many statements as it needs.
+    fn publish_lists(
+        &mut self,
+        now: Now,
+        lists: BTreeMap<Class, BTreeSet<(LogId, u64)>>,
+        statement_of: impl Fn(Vec<(LogId, u64)>) -> Statement,
+        effects: &mut Vec<Effect>,
+    ) {
+        for (class, list) in lists {
+            for entries in Vec::from_iter(list).chunks(STATEMENT_ITEMS_MAX) {
+                let statement = statement_of(entries.to_vec());
                 let input = Input::Publish {
                     token: UNTRACKED_TOKEN,
                     readers: None,

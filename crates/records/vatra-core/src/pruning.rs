@@ -526,7 +526,11 @@ impl PruneScan {
             return Ok(group);
         }
         match entry.statement(index) {
-            Some(Statement::DeleteNow { .. } | Statement::Expedite { .. }) => return Ok(group),
+            Some(
+                Statement::DeleteNow { .. }
+                | Statement::Expedite { .. }
+                | Statement::Confirm { .. },
+            ) => return Ok(group),
             Some(Statement::Erase {
                 mut changes,
                 mut ranges,

@@ -99,16 +99,26 @@ pub fn class_of(before: &View, edit: &Edit) -> Option<Class> {
     (cancels || raises_label).then_some(Class::FollowUp)
 }
 
-/// Returns whether an operation of a response acknowledges the alert, requests help, or asks or answers a member.
+/// Returns whether `edit` requests help, or asks or answers a member. Its author then waits for it to be delivered.
+#[must_use]
+pub fn has_request(edit: &Edit) -> bool {
+    edit.section != SectionId::Core && edit.ops.iter().any(is_request)
+}
+
+/// Returns whether an operation of a response acknowledges the alert or is a request.
 fn addresses_other_desks(op: &Op) -> bool {
+    let acknowledges =
+        matches!(op, Op::Set { field, value: Value::Text(_) } if field == "acknowledged");
+    acknowledges || is_request(op)
+}
+
+/// Returns whether an operation of a response requests help, or asks or answers a member.
+fn is_request(op: &Op) -> bool {
     match op {
         Op::Set {
             field,
             value: Value::Text(text),
-        } => {
-            let requests_help = field == "assistance" && text == Assistance::Requested.as_str();
-            requests_help || field == "acknowledged"
-        }
+        } => field == "assistance" && text == Assistance::Requested.as_str(),
         Op::Add {
             set,
             value: Value::Text(json),

@@ -115,7 +115,9 @@ impl HeldStatement {
             } if changes.is_empty() || !ranges.iter().all(ErasedRange::is_valid) => {
                 Err(InvalidStatement::Malformed)
             }
-            Statement::Erase { .. } | Statement::Expedite { .. } => Ok(()),
+            Statement::Erase { .. } | Statement::Expedite { .. } | Statement::Confirm { .. } => {
+                Ok(())
+            }
             Statement::Checkpoint { ranges, .. }
                 if is_pruned(&Pruned::from_iter(ranges.iter().copied()), by) =>
             {
@@ -155,7 +157,7 @@ fn weight(statement: &Statement) -> (usize, usize) {
         Statement::Erase {
             changes, ranges, ..
         } => (changes.len() + ranges.len(), 0),
-        Statement::Expedite { .. } => (0, 0),
+        Statement::Expedite { .. } | Statement::Confirm { .. } => (0, 0),
         Statement::Checkpoint { ranges, .. } => (0, ranges.len().max(CHECKPOINT_RANGES_MIN)),
         // It does not count as erased changes, so that a member at the limit of erased changes can still delete immediately.
         Statement::DeleteNow { statements, .. } => (0, statements.len().max(CHECKPOINT_RANGES_MIN)),
@@ -222,7 +224,9 @@ fn effect(statements: &Statements, is_included: impl Fn(&HeldStatement) -> bool)
                 dropped.pruned.merge(&pruned);
                 dropped.checkpoints.insert(*by, pruned);
             }
-            Statement::DeleteNow { .. } | Statement::Expedite { .. } => {}
+            Statement::DeleteNow { .. }
+            | Statement::Expedite { .. }
+            | Statement::Confirm { .. } => {}
         }
     }
 
@@ -364,7 +368,7 @@ impl ErasureLedger {
 
             match &mut statement {
                 Statement::Erase { reason, .. } => *reason = String::new(),
-                Statement::Expedite { .. } => continue,
+                Statement::Expedite { .. } | Statement::Confirm { .. } => continue,
                 _ => {}
             }
 

@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 
 use crate::codec::{self, DecodeError};
-use crate::ids::{Incarnation, LogId, NodeKey};
+use crate::ids::{Incarnation, LogId, MemberCode, NodeKey};
 use crate::keys::{LABEL_PULSE, Public, Secret, SignatureBytes, VerifyError};
 use crate::time::WallMs;
 
@@ -20,8 +20,8 @@ pub struct Pulse {
     pub counter: u64,
     /// The node's wall-clock time.
     pub clock: WallMs,
-    /// Number of the node's current charter epoch.
-    pub charter_epoch: u64,
+    /// The members that wait for this pulse, which makes it a receipt. At most [`crate::limits::MEMBERS_MAX`].
+    pub receipt_for: Vec<MemberCode>,
     /// Whether the node's store accepts writes.
     pub writable: bool,
     /// Hash of the node's full frontier.
@@ -35,7 +35,7 @@ pub struct Pulse {
 /// What a node reports about its store in a [`Pulse`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct StoreReport {
-    /// The newest half-open ranges of entries that are stored beyond a gap. At most [`super::PULSE_AHEAD_MAX`], so a list
+    /// Half-open ranges of entries that are stored beyond a gap. At most [`super::PULSE_AHEAD_MAX`], so a list
     /// of that length may be incomplete.
     pub ahead: Vec<(LogId, u64, u64)>,
     /// The node's state when it last had no entries left to apply.
@@ -89,6 +89,12 @@ impl SignedPulse {
         })
     }
 
+    /// Returns the size of the body and the signature, in bytes.
+    #[must_use]
+    pub fn wire_bytes(&self) -> u64 {
+        (self.body.len() + self.signature.len()) as u64
+    }
+
     /// Verifies the node's signature.
     ///
     /// # Errors
@@ -101,7 +107,8 @@ impl SignedPulse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::SignedBeacon;
+    use crate::limits::MEMBERS_MAX;
+    use crate::wire::{PULSE_AHEAD_MAX, PULSE_BYTES_MAX, PULSE_HEIGHTS_MAX, SignedBeacon};
 
     #[test]
     fn pulse_signature_covers_body_and_message_type() {
@@ -112,7 +119,7 @@ mod tests {
             boot: 2,
             counter: 3,
             clock: WallMs(4),
-            charter_epoch: 5,
+            receipt_for: vec!["UA".parse().expect("valid member code")],
             writable: true,
             frontier_hash: [6; 32],
             heights: vec![(LogId([7; 16]), 8)],
@@ -140,5 +147,29 @@ mod tests {
         let mut other = signed;
         other.body[0] ^= 1;
         assert!(other.verify(&key).is_err());
+    }
+
+    #[test]
+    fn largest_pulse_fits_size_limit() {
+        let log = LogId([7; 16]);
+        let pulse = Pulse {
+            node: NodeKey([1; 32]),
+            incarnation: Incarnation(u64::MAX),
+            boot: u64::MAX,
+            counter: u64::MAX,
+            clock: WallMs(u64::MAX),
+            receipt_for: vec!["ABCDEFGH".parse().expect("valid member code"); MEMBERS_MAX],
+            writable: true,
+            frontier_hash: [6; 32],
+            heights: vec![(log, u64::MAX); PULSE_HEIGHTS_MAX],
+            report: StoreReport {
+                ahead: vec![(log, u64::MAX, u64::MAX); PULSE_AHEAD_MAX],
+                digest: Some(StateDigest {
+                    inputs: [1; 8],
+                    views: [2; 8],
+                }),
+            },
+        };
+        assert!(codec::encode(&pulse).len() <= PULSE_BYTES_MAX);
     }
 }

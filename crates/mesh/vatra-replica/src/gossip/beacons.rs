@@ -9,6 +9,7 @@ use vatra_protocol::wire::{
 };
 use vatra_protocol::{Frontier, LogId, MemberCode, MonoMs, NodeKey};
 
+use super::receipts::AWAITED_MAX;
 use crate::input::Now;
 
 /// Maximum number of nodes per member whose beacons are kept. It suffices for five sites, and stops one member from
@@ -16,6 +17,8 @@ use crate::input::Now;
 const NODES_PER_MEMBER_MAX: usize = 16;
 /// Maximum number of nodes whose beacons are kept.
 const NODES_MAX: usize = MEMBERS_MAX * NODES_PER_MEMBER_MAX;
+/// Maximum number of ranges beyond gaps that are kept per node. It exceeds the number that the node lists in turns.
+const RANGES_MAX: usize = 2 * AWAITED_MAX;
 
 /// Silence after which a node's beacon is no longer relayed to new peers, in milliseconds.
 pub(crate) const SILENT_MS: u64 = 1_800_000;
@@ -33,6 +36,8 @@ pub(crate) struct KnownBeacon {
     pub(crate) heights: BTreeMap<LogId, u64>,
     /// The report in the latest pulse of this incarnation.
     pub(crate) report: Option<StoreReport>,
+    /// The half-open ranges beyond gaps that the pulses of this incarnation have listed, most recently listed first.
+    pub(crate) ranges: Vec<(LogId, u64, u64)>,
     /// The hash of the local frontier that `heights` was last copied from, if no height has been added since.
     adopted: Option<[u8; 32]>,
     pub(crate) last_seen: MonoMs,
@@ -60,7 +65,7 @@ impl KnownBeacon {
             .map_or(self.beacon.writable, |(pulse, _)| pulse.writable)
     }
 
-    /// Returns the half-open ranges that the node has reported beyond gaps.
+    /// Returns the half-open ranges beyond gaps in the latest pulse of the node.
     pub(crate) fn ahead(&self) -> &[(LogId, u64, u64)] {
         self.report.as_ref().map_or(&[], |report| &report.ahead)
     }
@@ -86,6 +91,24 @@ impl KnownBeacon {
         }
 
         digest
+    }
+
+    /// Records the ranges that a pulse lists. A full list may be incomplete, so it does not retract earlier ranges.
+    fn add_ranges(&mut self, listed: &[(LogId, u64, u64)]) {
+        let earlier = std::mem::replace(&mut self.ranges, listed.to_vec());
+        if listed.len() < PULSE_AHEAD_MAX {
+            return;
+        }
+
+        for (log, from, to) in earlier {
+            let is_below_height = self.heights.get(&log).is_some_and(|height| to <= *height);
+            let is_listed = listed
+                .iter()
+                .any(|(of, start, end)| *of == log && *start <= from && to <= *end);
+            if !is_below_height && !is_listed && self.ranges.len() < RANGES_MAX {
+                self.ranges.push((log, from, to));
+            }
+        }
     }
 
     fn add_heights(&mut self, heights: &[(LogId, u64)], local_logs: usize) {
@@ -167,6 +190,7 @@ impl Beacons {
             .and_then(|known| known.pulse.clone())
             .filter(overtook);
         let report = previous.and_then(|known| known.report.clone());
+        let ranges = previous.map_or_else(Vec::new, |known| known.ranges.clone());
 
         // A new incarnation may have started from an older store, so its predecessor's heights do not carry over.
         let earlier = self
@@ -185,6 +209,7 @@ impl Beacons {
             heights,
             adopted,
             report,
+            ranges,
             last_seen: now,
         };
 
@@ -256,6 +281,7 @@ impl Beacons {
                 && pulse.counter > known.counter()
                 && pulse.heights.len() <= PULSE_HEIGHTS_MAX
                 && pulse.report.ahead.len() <= PULSE_AHEAD_MAX
+                && pulse.receipt_for.len() <= MEMBERS_MAX
         })
     }
 
@@ -265,6 +291,7 @@ impl Beacons {
             return;
         };
         known.add_heights(&pulse.heights, self.local_logs);
+        known.add_ranges(&pulse.report.ahead);
         known.report = Some(pulse.report.clone());
         known.last_seen = now;
         known.pulse = Some((pulse, signed));
@@ -410,7 +437,7 @@ mod tests {
                 boot,
                 counter,
                 clock: WallMs(0),
-                charter_epoch: 1,
+                receipt_for: vec![],
                 writable: false,
                 frontier_hash: [1; 32],
                 heights: vec![(LogId([log; 16]), counter)],
@@ -458,6 +485,25 @@ mod tests {
                 .expect("beacon was accepted")
                 .writable()
         );
+    }
+
+    #[test]
+    fn ranges_accumulate_up_to_limit_until_a_list_is_complete() {
+        let mut beacons = Beacons::default();
+        assert!(accept(&mut beacons, &beacon(10, 1, 1, 1, 1, true), true));
+        let known = beacons.nodes.values_mut().next().expect("one node");
+
+        let range = |number: usize| (LogId([2; 16]), 2 * number as u64, 2 * number as u64 + 1);
+        let ranges = Vec::from_iter((0..2 * RANGES_MAX).map(range));
+        for listed in ranges.chunks(PULSE_AHEAD_MAX) {
+            known.add_ranges(listed);
+            known.add_ranges(listed);
+        }
+        known.ranges.sort_unstable();
+        assert_eq!(known.ranges, ranges[RANGES_MAX..]);
+
+        known.add_ranges(&[range(1)]);
+        assert_eq!(known.ranges, [range(1)]);
     }
 
     #[test]

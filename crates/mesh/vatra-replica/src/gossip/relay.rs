@@ -92,7 +92,7 @@ impl Gossiper<'_> {
     ///
     /// Returns `None` if the peer already has it or is linked directly to the node, or if the link is metered and the
     /// beacon's links digest is unchanged.
-    fn unseen_beacon(
+    pub(super) fn unseen_beacon(
         &mut self,
         now: Now,
         peer: NodeKey,
@@ -205,6 +205,7 @@ impl Gossiper<'_> {
         now: Now,
         peer: NodeKey,
         signed: SignedPulse,
+        effects: &mut Vec<Effect>,
     ) -> Result<Option<Pulse>, Reject> {
         let malformed = |detail: String| Reject::Malformed {
             what: "pulse",
@@ -225,16 +226,18 @@ impl Gossiper<'_> {
         let has_update = !pulse.heights.is_empty() || !pulse.writable;
         self.gossip
             .beacons
-            .accept_pulse(pulse.clone(), signed, now.mono);
+            .accept_pulse(pulse.clone(), signed.clone(), now.mono);
 
-        let children = self.gossip.topology(me, self.peers).children(&node);
-        for child in children.first.iter().filter(|child| **child != peer) {
+        let tree = self.gossip.topology(me, self.peers).children(&node);
+        let children = Vec::from_iter(tree.first.iter().copied().filter(|child| *child != peer));
+        for child in &children {
             // Do not spend metered bandwidth on idle pulses.
             let wants = |peer: &Peer| has_update || peer.path.cost() != Cost::Metered;
             self.peers.queue_gossip(now, child, PULSE_HOLD_MS, |peer| {
                 wants(peer) && peer.outgoing.pulses.insert(node)
             });
         }
+        self.expedite_receipt(now, node, &pulse.receipt_for, &signed, &children, effects);
 
         Ok(Some(pulse))
     }
@@ -331,7 +334,7 @@ impl Replica {
         }
 
         for signed in pulses {
-            if let Some(pulse) = self.gossiper().handle_pulse(now, peer, signed)? {
+            if let Some(pulse) = self.gossiper().handle_pulse(now, peer, signed, effects)? {
                 self.learn_heights(now, pulse.node, &pulse.heights, effects);
             }
         }

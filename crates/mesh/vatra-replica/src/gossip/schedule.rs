@@ -16,6 +16,7 @@ use vatra_protocol::wire::{
 };
 use vatra_protocol::{Frontier, LogId, MonoMs, NodeKey};
 
+use super::receipts::DueReceipt;
 use super::{Cost, Gossip, Gossiper};
 use crate::input::{Effect, Now};
 use crate::log::Logs;
@@ -47,7 +48,7 @@ const PULSE_MS_MAX: u64 = 60_000;
 /// Target pulse traffic received per node while heights keep changing everywhere, in bytes per second.
 const PULSE_BYTES_PER_S: u64 = 4_096;
 /// Delay before a change triggers a pulse, in milliseconds. It lets further changes share the pulse.
-const PULSE_DELAY_MS: u64 = 500;
+pub(super) const PULSE_DELAY_MS: u64 = 500;
 /// Minimum interval between pulses when nothing changes, in milliseconds.
 const IDLE_MS: u64 = 10_000;
 /// Target pulse traffic received per node when nothing changes, in bytes per second.
@@ -186,9 +187,11 @@ impl Gossip {
         self.schedule.beacon_due.max(spaced)
     }
 
-    /// Returns the time at which the next beacon or pulse is due.
+    /// Returns the time at which the next beacon, pulse or receipt is due.
     pub(crate) fn deadline(&self, peers: &Peers, logs: &Logs) -> MonoMs {
-        self.beacon_at(peers, logs).min(self.schedule.pulse_due)
+        let due = self.beacon_at(peers, logs).min(self.schedule.pulse_due);
+        let receipt_due = self.receipts.deadline();
+        receipt_due.map_or(due, |receipt_due| receipt_due.min(due))
     }
 }
 
@@ -225,15 +228,12 @@ impl Gossiper<'_> {
     }
 
     /// Returns the interval between pulses with `heights` heights that keeps total pulse traffic near its target.
+    ///
+    /// A metered link paces its own batches. A longer interval here would add to that delay, and save nothing.
     fn pulse_gap_ms(&self, heights: usize) -> u64 {
         let bytes = PULSE_BYTES + LOG_BYTES * heights as u64;
-        let gap = (self.gossip.node_count() * bytes * 1000 / PULSE_BYTES_PER_S)
-            .clamp(PULSE_MS_MIN, PULSE_MS_MAX);
-        if self.is_metered() {
-            gap.max(METERED_MS)
-        } else {
-            gap
-        }
+        (self.gossip.node_count() * bytes * 1000 / PULSE_BYTES_PER_S)
+            .clamp(PULSE_MS_MIN, PULSE_MS_MAX)
     }
 
     fn idle_gap_ms(&self) -> u64 {
@@ -260,8 +260,10 @@ impl Gossiper<'_> {
         if self.gossip.beacon_at(self.peers, self.logs) <= now.mono {
             self.send_beacon(now, effects);
         }
-        if self.gossip.schedule.pulse_due <= now.mono {
-            self.send_pulse(now);
+
+        let receipt = self.take_due_receipt(now);
+        if self.gossip.schedule.pulse_due <= now.mono || !receipt.members.is_empty() {
+            self.send_pulse(now, &receipt, effects);
         }
     }
 
@@ -299,22 +301,32 @@ impl Gossiper<'_> {
         listed.into_iter().collect()
     }
 
-    /// Selects the ranges beyond gaps for a pulse: the newest of each log first, preferring logs that changed recently.
-    fn ahead_ranges(&self) -> Vec<(LogId, u64, u64)> {
+    /// Selects the ranges beyond gaps for a pulse: those with awaited entries, and then the newest of each log,
+    /// preferring logs that changed recently.
+    fn ahead_ranges(&mut self, now: Now, receipt: &DueReceipt) -> Vec<(LogId, u64, u64)> {
+        let with_gaps = self.logs.iter().filter(|(_, it)| it.ahead_count() > 0);
+        let stored = BTreeMap::from_iter(with_gaps.map(|(log, it)| (*log, it.ahead_ranges())));
+
+        let counter = self.gossip.schedule.counter;
+        let receipts = &mut self.gossip.receipts;
+        let mut listed = receipts.select_ranges(now, &stored, counter, receipt.is_urgent);
+
         let mut ranked = Vec::new();
-        for (log, state) in self.logs.iter() {
+        for (log, ranges) in &stored {
             let is_idle = !self.gossip.schedule.recent.contains_key(log);
-            for (rank, range) in (0..PULSE_AHEAD_MAX).zip(state.ahead_ranges()) {
-                ranked.push((is_idle, rank, *log, range));
+            for (rank, range) in (0..PULSE_AHEAD_MAX).zip(ranges) {
+                ranked.push((is_idle, rank, (*log, range.from, range.to)));
             }
         }
 
         ranked.sort_unstable();
-        ranked.truncate(PULSE_AHEAD_MAX);
-        ranked
-            .into_iter()
-            .map(|(_, _, log, range)| (log, range.from, range.to))
-            .collect()
+        for (_, _, range) in ranked {
+            if listed.len() < PULSE_AHEAD_MAX && !listed.contains(&range) {
+                listed.push(range);
+            }
+        }
+
+        listed
     }
 
     fn sign_beacon(&mut self, now: Now) -> SignedBeacon {
@@ -414,7 +426,7 @@ impl Gossiper<'_> {
 
     /// Signs a pulse with recent heights, writability and clock, and queues it for this node's children in its own
     /// tree.
-    fn send_pulse(&mut self, now: Now) {
+    fn send_pulse(&mut self, now: Now, receipt: &DueReceipt, effects: &mut Vec<Effect>) {
         self.gossip
             .schedule
             .recent
@@ -433,6 +445,7 @@ impl Gossiper<'_> {
         }
 
         self.gossip.schedule.counter += 1;
+        let ahead = self.ahead_ranges(now, receipt);
 
         let mut newest: Vec<(MonoMs, &LogId)> = self
             .gossip
@@ -451,7 +464,7 @@ impl Gossiper<'_> {
             boot: self.identity.boot,
             counter: self.gossip.schedule.counter,
             clock: now.wall,
-            charter_epoch: self.trust.charter().current().epoch,
+            receipt_for: receipt.members.clone(),
             writable: self.is_writable,
             frontier_hash: self.logs.frontier().hash(),
             heights: newest
@@ -460,15 +473,23 @@ impl Gossiper<'_> {
                 .filter(|(_, height)| *height > 0)
                 .collect(),
             report: StoreReport {
-                ahead: self.ahead_ranges(),
+                ahead,
                 digest: self.gossip.schedule.digest,
             },
         };
 
-        self.gossip.schedule.pulse = Some(SignedPulse::sign(&pulse, &self.identity.secret));
+        let signed = SignedPulse::sign(&pulse, &self.identity.secret);
+        if receipt.is_urgent {
+            let node_count = self.gossip.node_count();
+            let receipts = &mut self.gossip.receipts;
+            receipts.charge(now, signed.wire_bytes(), node_count);
+        }
+
         for child in children.first.iter() {
             self.peers
                 .queue_gossip(now, child, 0, |peer| peer.outgoing.pulses.insert(me));
         }
+        self.expedite_receipt(now, me, &receipt.members, &signed, &children.first, effects);
+        self.gossip.schedule.pulse = Some(signed);
     }
 }

@@ -64,6 +64,15 @@ pub(crate) struct Children {
     pub(crate) is_in_tree: bool,
 }
 
+/// The path from an origin to one node of its tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Route {
+    pub(crate) to: NodeKey,
+    /// The node that follows the local node on the path, if the path leads through it.
+    pub(crate) next_hop: Option<NodeKey>,
+    pub(crate) metered_links: u64,
+}
+
 /// The shortest paths from one origin. The vectors have an item for each node.
 struct Tree {
     origin: usize,
@@ -82,6 +91,8 @@ struct Edge {
     cost: Cost,
 }
 
+/// The weight of a metered link.
+const METERED_WEIGHT: u64 = 100_000;
 /// Maximum number of cached trees, enough for a full federation. The cache is cleared when it is full.
 const TREES_MAX: usize = 256;
 /// Number of watchers per node: the neighbours that announce heights to it in addition to the pushes it gets along
@@ -210,6 +221,30 @@ impl Topology {
         let mut children = self.children(&me).first.clone();
         children.retain(|child| !self.linked(sender, child));
         children
+    }
+
+    /// Returns the route to every node of the tree of `origin`, including the origin itself.
+    pub(crate) fn routes(&self, origin: &NodeKey) -> Vec<Route> {
+        let Some(tree) = self.index_of(origin).map(|origin| self.tree(origin)) else {
+            return Vec::new();
+        };
+
+        let mut routes = Vec::new();
+        for (node, distance) in tree.distances.iter().enumerate() {
+            if *distance == u64::MAX {
+                continue;
+            }
+
+            let mut path = std::iter::successors(Some(node), |hop| tree.parents[*hop]);
+            let next_hop = path.find(|hop| self.me.is_some() && tree.parents[*hop] == self.me);
+            routes.push(Route {
+                to: self.nodes[node],
+                next_hop: next_hop.map(|hop| self.nodes[hop]),
+                metered_links: distance / METERED_WEIGHT,
+            });
+        }
+
+        routes
     }
 
     /// Returns the nodes whose item in `parents` is the local node.
@@ -390,7 +425,7 @@ fn weight(rtt_ms: u32, cost: Cost) -> u64 {
     let hop = match cost {
         Cost::Lan => 2,
         Cost::Wan => 4,
-        Cost::Metered => return 100_000,
+        Cost::Metered => return METERED_WEIGHT,
     };
     hop + u64::from(rtt_ms.clamp(1, 16_384))
 }

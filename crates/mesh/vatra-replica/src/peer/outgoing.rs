@@ -2,12 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use vatra_protocol::pacing::{Rate, TokenBucket};
+use vatra_protocol::wire::SignedPulse;
 use vatra_protocol::{LogId, MonoMs, NodeKey};
 
 use crate::gossip::Cost;
 
 /// Minimum interval between batches of beacons and pulses over a metered link, in milliseconds.
 pub(crate) const METERED_MS: u64 = 60_000;
+/// Limit on the receipts that a metered link carries between batches, in bytes. They take precedence over entries, and
+/// a dishonest node need not pace its own.
+const RECEIPT_BYTES: Rate = Rate {
+    burst: 128 * 1024,
+    per_second: 512,
+};
 
 /// The messages queued for one peer, with their deadlines.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +32,7 @@ pub(crate) struct Outgoing {
     pub(crate) pulses: BTreeSet<NodeKey>,
     gossip_at: Option<MonoMs>,
     last_gossip: Option<MonoMs>,
+    receipt_bytes: TokenBucket,
     /// The time at which the peer was last polled for its frontier.
     pub(super) frontier_polled: Option<MonoMs>,
     /// Entries with erasure or pruning statements that were already sent ahead of a response on this link.
@@ -60,6 +69,12 @@ impl Outgoing {
         due
     }
 
+    /// Charges a receipt that is sent between batches. Returns `false` if it exceeds the limit.
+    pub(crate) fn admit_receipt(&mut self, now: MonoMs, receipt: &SignedPulse) -> bool {
+        let bytes = receipt.wire_bytes();
+        self.receipt_bytes.take(now, RECEIPT_BYTES, bytes).is_ok()
+    }
+
     /// Removes and returns the nodes whose beacons are queued and the nodes whose pulses are queued.
     pub(crate) fn take_gossip(&mut self, now: MonoMs) -> QueuedGossip {
         self.gossip_at = None;
@@ -81,5 +96,27 @@ impl Outgoing {
     /// Returns the number of queued items.
     pub(crate) fn len(&self) -> usize {
         self.announce.len() + self.beacons.len() + self.pulses.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receipts_between_batches_are_limited() {
+        let receipt = SignedPulse {
+            body: vec![0; 960],
+            signature: [0; 64],
+        };
+
+        let mut outgoing = Outgoing::default();
+        let mut admitted = |ms| {
+            (0..1_000)
+                .filter(|_| outgoing.admit_receipt(MonoMs(ms), &receipt))
+                .count()
+        };
+        assert_eq!(admitted(0), 128);
+        assert_eq!(admitted(METERED_MS), 30);
     }
 }

@@ -67,7 +67,9 @@ pub fn statements_by_log<'l>(
         let kind = match *held.statement {
             Statement::Erase { .. } => StatementKind::Erasure,
             Statement::Checkpoint { .. } => StatementKind::Checkpoint,
-            Statement::DeleteNow { .. } | Statement::Expedite { .. } => continue,
+            Statement::DeleteNow { .. }
+            | Statement::Expedite { .. }
+            | Statement::Confirm { .. } => continue,
         };
         by_log.entry(by.log).or_default().push(LogStatement {
             id: by.id,

@@ -19,7 +19,7 @@ use vatra_projection::suppression::Suppressions;
 use vatra_projection::views::Views;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::{CheckedEntry, NodeKey, Position, WallMs};
-use vatra_replica::{CheckedLog, Cost, Input, Now};
+use vatra_replica::{AnnouncedFrontier, CheckedLog, Cost, Input, Now};
 use vatra_site::{RowChange, Site};
 use vatra_store::Commit;
 use vatra_stream::{EventType, NodeChangeCounts};
@@ -245,8 +245,7 @@ struct AnnouncedState {
     links: Vec<NodeKey>,
     reachable: BTreeSet<NodeKey>,
     charter: [u8; 32],
-    /// The frontier hash that each node has announced.
-    frontiers: BTreeMap<NodeKey, [u8; 32]>,
+    frontiers: BTreeMap<NodeKey, AnnouncedFrontier>,
 }
 
 /// State owned by the driver thread.

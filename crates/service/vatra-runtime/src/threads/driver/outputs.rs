@@ -154,7 +154,7 @@ impl Driver {
                     ),
                     Statement::Checkpoint { .. } => ("applyCheckpoint", Vec::new()),
                     Statement::DeleteNow { .. } => ("applyImmediateDeletion", Vec::new()),
-                    Statement::Expedite { .. } => continue,
+                    Statement::Expedite { .. } | Statement::Confirm { .. } => continue,
                 };
                 self.shared.audit.record(AuditEvent::done(
                     format!("member {}", origin.member),
