@@ -7,7 +7,7 @@ use vatra_api_types::{MeshLink, MeshNode, MeshStatus, ServiceError};
 use vatra_projection::listing::ListRow;
 use vatra_projection::origins::Origins;
 use vatra_projection::views::{ListItem, RecordEntry};
-use vatra_protocol::{Audience, LogId, MemberCode, NodeKey, Position};
+use vatra_protocol::{Audience, LogId, MemberCode, NodeKey, Position, Seq, SeqRange};
 use vatra_replica::{Cost, Replica, Trust};
 
 use super::MeshView;
@@ -15,17 +15,37 @@ use super::MeshView;
 /// The number of contiguous entries that a node has of each log.
 type Heights = BTreeMap<LogId, u64>;
 
+/// The entries that another node has reported.
+struct Holdings {
+    heights: Heights,
+    beyond_gaps: Vec<(LogId, SeqRange)>,
+}
+
+impl Holdings {
+    fn contains(&self, log: LogId, seq: Seq) -> bool {
+        let is_contiguous = self.heights.get(&log).is_some_and(|height| *height > seq.0);
+        let is_within =
+            |(of, range): &(LogId, SeqRange)| *of == log && (range.from..range.to).contains(&seq.0);
+        is_contiguous || self.beyond_gaps.iter().any(is_within)
+    }
+}
+
 /// This node's knowledge of every node's frontier and of the links between nodes.
 #[derive(Default)]
 struct KnownFrontiers {
     own: Heights,
-    heights: BTreeMap<NodeKey, Heights>,
+    holdings: BTreeMap<NodeKey, Holdings>,
     links: Vec<(NodeKey, NodeKey, u32, Cost)>,
 }
 
 impl KnownFrontiers {
     fn of(replica: &Replica) -> KnownFrontiers {
         let nodes = replica.trust().nodes().map(|node| node.key);
+        let holdings = |node: NodeKey| Holdings {
+            heights: replica.heights_of(&node),
+            beyond_gaps: replica.ranges_of(&node),
+        };
+
         KnownFrontiers {
             own: replica
                 .frontier()
@@ -33,9 +53,7 @@ impl KnownFrontiers {
                 .iter()
                 .map(|(log, head)| (*log, head.height))
                 .collect(),
-            heights: nodes
-                .map(|node| (node, replica.heights_of(&node)))
-                .collect(),
+            holdings: nodes.map(|node| (node, holdings(node))).collect(),
             links: replica.mesh_links(),
         }
     }
@@ -52,7 +70,7 @@ impl KnownFrontiers {
 
 /// The frontiers of each member's nodes.
 pub(crate) struct MemberFrontiers {
-    members: Vec<(MemberCode, Vec<Heights>)>,
+    members: Vec<(MemberCode, Vec<Holdings>)>,
     own: MemberCode,
     /// Whether every other member has a node with all the entries that this node has.
     are_complete: bool,
@@ -81,14 +99,16 @@ impl MeshView {
         let mut members = Vec::new();
         let mut are_complete = true;
         for member in &trust.charter().current().members {
-            let nodes: Vec<Heights> = trust
+            let nodes: Vec<Holdings> = trust
                 .nodes()
                 .filter(|node| node.member == member.code)
-                .filter_map(|node| known.heights.remove(&node.key))
+                .filter_map(|node| known.holdings.remove(&node.key))
                 .collect();
 
-            are_complete &=
-                member.code == own || nodes.iter().any(|node| known.missing_from(node) == 0);
+            are_complete &= member.code == own
+                || nodes
+                    .iter()
+                    .any(|node| known.missing_from(&node.heights) == 0);
             members.push((member.code, nodes));
         }
 
@@ -115,7 +135,7 @@ impl MeshView {
                 .iter()
                 .find(|node| node.node == key)
                 .and_then(|node| node.last_seen);
-            let missing_entries = match known.heights.get(&key) {
+            let missing_entries = match known.holdings.get(&key).map(|node| &node.heights) {
                 _ if key == replica.node => Some(0),
                 Some(theirs) if !theirs.is_empty() => Some(known.missing_from(theirs)),
                 _ => None,
@@ -177,7 +197,9 @@ impl MemberFrontiers {
 
     /// Returns whether a node of `member` has reported that it has `entry`.
     pub(crate) fn has_entry(&self, member: MemberCode, entry: &RecordEntry) -> bool {
-        self.nodes_of(member).iter().any(|node| covers(node, entry))
+        self.nodes_of(member)
+            .iter()
+            .any(|node| self.covers(node, entry))
     }
 
     /// Returns the members that may store the entries of an alert, but cannot decrypt them.
@@ -221,18 +243,20 @@ impl MemberFrontiers {
             || self
                 .nodes_of(member)
                 .iter()
-                .any(|node| of_others().all(|entry| covers(node, entry)))
+                .any(|node| of_others().all(|entry| self.covers(node, entry)))
     }
 
-    fn nodes_of(&self, member: MemberCode) -> &[Heights] {
+    fn nodes_of(&self, member: MemberCode) -> &[Holdings] {
         match self.members.iter().find(|(code, _)| *code == member) {
             Some((_, nodes)) => nodes,
             None => &[],
         }
     }
-}
 
-fn covers(node: &Heights, entry: &RecordEntry) -> bool {
-    node.get(&entry.log)
-        .is_some_and(|height| *height > entry.seq.0)
+    fn covers(&self, node: &Holdings, entry: &RecordEntry) -> bool {
+        // A node that has a sealed entry beyond a gap may lack the announcement of its key.
+        let key = entry.key.and_then(|id| self.origins.keys.get(id));
+        node.contains(entry.log, entry.seq)
+            && key.is_none_or(|key| node.contains(key.log(), key.reference().announced))
+    }
 }

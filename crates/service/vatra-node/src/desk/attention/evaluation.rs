@@ -336,7 +336,9 @@ impl Evaluation<'_> {
             derived
                 .deliveries
                 .retain(|delivery| match &delivery.request {
-                    Some(entry) => !frontiers.has_entry(delivery.to, entry),
+                    Some(entries) => !entries
+                        .iter()
+                        .all(|entry| frontiers.has_entry(delivery.to, entry)),
                     None => lacking.contains(&delivery.to),
                 });
         }

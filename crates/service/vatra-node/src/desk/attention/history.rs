@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 
-use vatra_protocol::{LogId, MemberCode, Seq, WallMs};
+use vatra_projection::views::RecordEntry;
+use vatra_protocol::{KeyId, LogId, MemberCode, Seq, WallMs};
 use vatra_schema::change::{Initiator, Op, Value};
 use vatra_schema::enums::{Severity, Urgency};
 use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS};
@@ -22,6 +23,9 @@ const FIELDS: [&str; 8] = [
     "acknowledged",
 ];
 
+/// The name under which every change of a response is recorded, whatever fields it writes.
+const RESPONSE: &str = "response";
+
 /// One write of a field.
 pub(super) struct Write {
     /// Position in the history. A write that its author had received has a lower one.
@@ -32,11 +36,12 @@ pub(super) struct Write {
     /// Whether it copies another system, so that nobody at `member` need have read it.
     pub(super) is_imported: bool,
     pub(super) at: WallMs,
-    /// The name of the field, `cleared:TOPIC` or `comments:ID`.
+    /// The name of the field, `cleared:TOPIC`, `comments:ID` or [`RESPONSE`].
     pub(super) field: String,
     pub(super) text: Option<String>,
-    pub(super) log: LogId,
-    pub(super) seq: Seq,
+    log: LogId,
+    seq: Seq,
+    key: Option<KeyId>,
 }
 
 /// Writes in the order of their hybrid logical timestamps, which is the same on every node.
@@ -55,6 +60,8 @@ impl History {
 
             let member = entry.origin.member;
             let at = change.authored_at(entry.entry.header.hlc);
+            let is_response =
+                matches!(&change, Change::Edit(edit) if edit.section != SectionId::Core);
             let (initiator, ops) = match change {
                 Change::Create(create) => (create.initiator, create.ops),
                 Change::Edit(edit)
@@ -64,6 +71,24 @@ impl History {
                 }
                 _ => continue,
             };
+
+            let mut push = |field, text| {
+                writes.push(Write {
+                    order,
+                    id: entry.change_id(index).short(),
+                    member,
+                    is_imported: initiator == Initiator::Import,
+                    at,
+                    field,
+                    text,
+                    log: entry.entry.header.log,
+                    seq: entry.entry.header.seq,
+                    key: entry.entry.header.key.map(|key| key.id),
+                });
+            };
+            if is_response {
+                push(RESPONSE.to_owned(), None);
+            }
 
             for op in ops {
                 let (field, value) = match op {
@@ -93,17 +118,7 @@ impl History {
                     _ => None,
                 };
 
-                writes.push(Write {
-                    order,
-                    id: entry.change_id(index).short(),
-                    member,
-                    is_imported: initiator == Initiator::Import,
-                    at,
-                    field,
-                    text,
-                    log: entry.entry.header.log,
-                    seq: entry.entry.header.seq,
-                });
+                push(field, text);
             }
         }
 
@@ -216,6 +231,25 @@ impl History {
 
         let mut siblings = self.0.iter().filter(|other| other.order == write.order);
         siblings.any(|other| other.field.starts_with(&question) || other.field == request)
+    }
+
+    /// Returns the entry with `request`, and the earlier entries of its log that change the same response.
+    ///
+    /// A node can store the request beyond a gap, but shows it only together with those.
+    pub(super) fn entries_up_to(&self, request: &Write) -> Vec<RecordEntry> {
+        let mut entries = Vec::new();
+        for write in &self.0 {
+            if write.field == RESPONSE && write.log == request.log && write.seq <= request.seq {
+                entries.push(RecordEntry {
+                    member: write.member,
+                    log: write.log,
+                    seq: write.seq,
+                    key: write.key,
+                });
+            }
+        }
+
+        entries
     }
 
     /// Returns the last write by `member` to one of `fields`.

@@ -543,12 +543,6 @@ impl Rules<'_> {
                     to,
                 )
             {
-                let entry = RecordEntry {
-                    member: self.own,
-                    log: write.log,
-                    seq: write.seq,
-                    key: None,
-                };
                 deliveries.push(Delivery {
                     to,
                     item: AttentionItem {
@@ -556,7 +550,7 @@ impl Rules<'_> {
                         fields: vec!["request".to_owned()],
                         ..item
                     },
-                    request: Some(entry),
+                    request: Some(self.history.entries_up_to(write)),
                 });
             }
         }
@@ -715,6 +709,6 @@ impl Rules<'_> {
 pub(super) struct Delivery {
     pub(super) to: MemberCode,
     pub(super) item: AttentionItem,
-    /// The entry with our request, or `None` for the current version of the alert.
-    pub(super) request: Option<RecordEntry>,
+    /// The entries that our request needs, or `None` for the current version of the alert.
+    pub(super) request: Option<Vec<RecordEntry>>,
 }
