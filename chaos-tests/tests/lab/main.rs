@@ -89,5 +89,6 @@ mod tombstones;
 mod traces;
 mod trust;
 mod upgrades;
+mod urgent_delivery;
 mod verify;
 mod writes;

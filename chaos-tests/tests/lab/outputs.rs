@@ -175,11 +175,12 @@ fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
                 .filter(|event| event["subject"] == flash),
         )
     };
-    lab.wait_until(SECONDS_MAX, "backlog", || Ok(of_flash().len() == 2))?;
+    lab.wait_until(SECONDS_MAX, "flash alert", || Ok(of_flash().len() == 2))?;
     assert_eq!(
-        (&receiver.events()[0], text(&of_flash()[1], "type")),
-        (&of_flash()[0], "vatra.alert.updated".into())
+        (&receiver.events()[..2], text(&of_flash()[1], "type")),
+        (&of_flash()[..], "vatra.alert.updated".into())
     );
+    lab.wait_until(SECONDS_MAX, "backlog", || Ok(receiver.count() >= 302))?;
 
     let before = receiver.count();
     sink(
@@ -190,7 +191,7 @@ fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
         ),
     )?;
     lab.wait_until(SECONDS_MAX, "replay", || Ok(of_flash().len() == 4))?;
-    assert!(before >= 302 && receiver.count() == before + 2);
+    assert_eq!(receiver.count(), before + 2);
     Ok(())
 }
 

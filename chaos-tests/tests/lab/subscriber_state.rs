@@ -346,7 +346,7 @@ fn next(events: &mut Events) -> Result<(Event, Value)> {
     Ok((event, json["data"].take()))
 }
 
-fn wait<T>(call: impl Future<Output = Result<T, vatra_client::Error>>) -> Result<T> {
+pub(crate) fn wait<T>(call: impl Future<Output = Result<T, vatra_client::Error>>) -> Result<T> {
     let limit = Duration::from_secs(SECONDS_MAX);
     vatra_client::blocking::wait(async { Ok(tokio::time::timeout(limit, call).await??) })
 }

@@ -10,12 +10,12 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
-use vatra_protocol::{LogId, Position, RecordId, WallMs};
+use vatra_protocol::{Class, LogId, Position, RecordId, WallMs};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
 use vatra_store::{PAGE_ROWS_MAX, Snapshot, StreamRow};
-use vatra_stream::EventType;
+use vatra_stream::{EventType, UrgentEvent};
 
 use self::journal::Journal;
 pub use self::journal::JournalMark;
@@ -26,7 +26,7 @@ use crate::error::Context;
 use crate::expiry::{self, Expiry};
 use crate::projector::revoked_log_ends;
 use crate::sealed::is_masked;
-use crate::views::{DocumentRow, Views, event_type};
+use crate::views::{DocumentRow, Views, event_type, urgent_class};
 
 /// The list metadata of one record.
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +94,8 @@ pub struct Listing {
     contacts: Vec<RecordId>,
     /// The revisions of the records that have more than one event, oldest first.
     revisions: HashMap<RecordId, Vec<Revision>>,
+    /// The events that overtake a backlog, in stream order.
+    urgent: Vec<(Position, RecordId, Class)>,
     timeline: Timeline,
     /// See [`ClockBounds::served`]. Readers raise it while they hold only a shared reference.
     served_ms: AtomicU64,
@@ -147,6 +149,12 @@ impl Listing {
 
                 let summary = Summary::from_bytes(&row.summary)
                     .context("stream row has a corrupt summary")?;
+                if let Some(class) = urgent_class(&row)
+                    && summary.record_kind != RecordKind::Part
+                {
+                    listing.add_urgent(row.position, row.record, class);
+                }
+
                 if row.is_notice() && listing.get(row.record).is_none() {
                     if event_type(row.kind).is_some_and(EventType::is_retraction) {
                         listing.load_erased(views, &snapshot, &row, summary)?;
@@ -377,7 +385,42 @@ impl Listing {
                     self.push(row);
                 }
             }
+
+            let mut urgent = std::mem::take(&mut self.urgent);
+            urgent.retain(|(_, record, _)| self.slot(record).is_some());
+            self.urgent = urgent;
         }
+    }
+
+    /// Notes that the event at `position` overtakes a backlog in `class`. Calls must be in position order.
+    pub fn add_urgent(&mut self, position: Position, record: RecordId, class: Class) {
+        self.urgent.push((position, record, class));
+    }
+
+    /// Returns the urgent events after `after`, oldest first, without those of pruned records.
+    pub fn urgent_after(&self, after: Position) -> impl DoubleEndedIterator<Item = UrgentEvent> {
+        let start = self
+            .urgent
+            .partition_point(|(position, ..)| *position <= after);
+        self.urgent[start..]
+            .iter()
+            .filter_map(|&(position, record, class)| {
+                let row = self.get_any(record)?;
+                Some(UrgentEvent {
+                    position,
+                    record,
+                    class,
+                    created: row.created,
+                    summary: (!row.is_hidden).then_some(row.summary),
+                })
+            })
+    }
+
+    /// Returns the position of the first revision of `record` after `after`, unless that is its only event.
+    pub fn revision_after(&self, record: RecordId, after: Position) -> Option<Position> {
+        let revisions = self.revisions.get(&record)?;
+        let next = revisions.partition_point(|revision| revision.position <= after);
+        Some(revisions.get(next)?.position)
     }
 
     /// Inserts or updates the row of a record that changed at `position`. Calls must be in position order.

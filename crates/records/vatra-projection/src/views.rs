@@ -43,7 +43,10 @@ pub(crate) use documents::{EditedRecord, SavedRecord};
 use items::ItemCache;
 pub use items::{ListItem, RecordEntry, ResponseStatus};
 pub use source_states::SOURCE_STATES;
-pub(crate) use stream_rows::{ALERT_RESTORED, CONTACT_RESTORED, RESTRICTION, is_restriction};
+pub(crate) use stream_rows::{
+    ALERT_RESTORED, CONTACT_RESTORED, FOLLOW_UP, RESTRICTION, is_restriction, urgency_flag,
+    urgent_class,
+};
 pub use stream_rows::{all_positions, event_kind, event_type, has_position, is_restoration};
 
 /// Capacity of the decoded-entry cache. Adjacent stream rows usually refer to the same entry.
@@ -589,20 +592,8 @@ impl Views {
         let page = snapshot.stream_after(after, limit)?;
         let mut events = Vec::with_capacity(page.rows.len());
         for row in &page.rows {
-            if matches!(self.is_superseded(&snapshot, row), Ok(true)) {
-                continue;
-            }
-
-            match self.event(&snapshot, row, watermark) {
-                Ok(Some(event)) => events.push(event),
-                Ok(None) => {}
-                Err(error) => {
-                    tracing::error!(
-                        position = row.position.0,
-                        error = format!("{error:#}"),
-                        "failed to read event"
-                    );
-                }
+            if !matches!(self.is_superseded(&snapshot, row), Ok(true)) {
+                events.extend(self.readable_event(&snapshot, row, watermark));
             }
         }
 
@@ -613,6 +604,42 @@ impl Views {
             snapshot.last_position()?.max(after)
         };
         Ok((events, end))
+    }
+
+    /// Reads the event at `position` as [`Views::events`] does. `last` is the last event of its record that the
+    /// caller reads, which is therefore not coalesced with a later one.
+    pub fn event_at(
+        &self,
+        snapshot: &Snapshot,
+        position: Position,
+        last: Position,
+    ) -> Result<Option<StoredEvent>, ReadError> {
+        let Some(row) = snapshot.stream_row(position)? else {
+            return Ok(None);
+        };
+        if position < last && matches!(self.is_superseded(snapshot, &row), Ok(true)) {
+            return Ok(None);
+        }
+
+        Ok(self.readable_event(snapshot, &row, expiry::watermark(snapshot)?))
+    }
+
+    /// Like [`Views::event`], but logs and skips an unreadable event.
+    fn readable_event(
+        &self,
+        snapshot: &Snapshot,
+        row: &StreamRow,
+        watermark: Expiry,
+    ) -> Option<StoredEvent> {
+        self.event(snapshot, row, watermark)
+            .unwrap_or_else(|error| {
+                tracing::error!(
+                    position = row.position.0,
+                    error = format!("{error:#}"),
+                    "failed to read event"
+                );
+                None
+            })
     }
 
     /// Returns whether a later event of the same record tells a subscriber everything that the event of `row` would.
@@ -934,6 +961,7 @@ impl DecodedEntry {
             is_notice: row.is_notice(),
             is_void: false,
             is_precaution,
+            urgent_class: urgent_class(row),
             doubt: self.doubt(row),
             summary,
             earlier: [row.before.as_ref().and_then(Summary::from_bytes), retracted],

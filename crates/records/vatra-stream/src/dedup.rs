@@ -27,6 +27,13 @@ impl ItemDeduplicator {
             .is_some_and(|(_, severity)| *severity == Severity::Unknown)
     }
 
+    /// Treats the alert that was delivered for `item` as ended, because an event that passed was not sent after all.
+    pub(crate) fn reopen(&mut self, item: &ItemTag) {
+        if let Some((_, severity)) = self.delivered.get_mut(item) {
+            *severity = Severity::Unknown;
+        }
+    }
+
     /// Returns whether an event of this record should be delivered, and updates the tracked state if so. `has_left`
     /// is whether the record stopped matching the subscriber's filter.
     pub(crate) fn should_deliver(

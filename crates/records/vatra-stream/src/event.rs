@@ -57,6 +57,8 @@ pub struct StoredEvent {
     pub is_void: bool,
     /// Whether this retracts a record that the store never had, or a change that is in effect again.
     pub is_precaution: bool,
+    /// The [urgent](Class::is_urgent) class in which the event overtakes a backlog, or `None` if it does not.
+    pub urgent_class: Option<Class>,
     /// The fields in which a subscriber's copy may differ from both `summary` and `earlier`.
     pub doubt: Doubt,
     /// Filterable fields of the view, or `None` if the record is no longer visible.
@@ -97,8 +99,8 @@ enum Presentation {
 #[derive(Clone, Debug)]
 pub struct EncodedEvent {
     position: Position,
-    /// Record whose contents the event carries, if any.
-    visible_record: Option<RecordId>,
+    /// Affected record, or `None` for a control event.
+    record: Option<RecordId>,
     summary: Option<Summary>,
     frame: Bytes,
     json_from: usize,
@@ -119,7 +121,7 @@ impl Presentation {
 #[derive(Clone, Debug)]
 struct LeftVariants {
     event: StoredEvent,
-    store: StoreId,
+    cursor: Cursor,
     left: OnceLock<Arc<EncodedEvent>>,
     hidden: OnceLock<Arc<EncodedEvent>>,
     precaution: OnceLock<Arc<EncodedEvent>>,
@@ -136,7 +138,7 @@ impl LeftVariants {
             Arc::new(EncodedEvent::encode_as(
                 presentation,
                 &self.event,
-                self.store,
+                self.cursor,
                 self.replay,
             ))
         };
@@ -158,11 +160,18 @@ impl EncodedEvent {
 
     /// Encodes an event under an ID that is specific to the number `replay`, unless the event creates its record.
     pub(crate) fn replayed(event: &StoredEvent, store: StoreId, replay: u64) -> EncodedEvent {
-        let mut encoded = EncodedEvent::encode_as(Presentation::Plain, event, store, replay);
+        let position = event.position;
+        EncodedEvent::with_cursor(event, Cursor { store, position }, replay)
+    }
+
+    /// Like [`EncodedEvent::replayed`], for an event that is delivered while the subscriber is at `cursor`. The cursor
+    /// does not affect the ID.
+    pub(crate) fn with_cursor(event: &StoredEvent, cursor: Cursor, replay: u64) -> EncodedEvent {
+        let mut encoded = EncodedEvent::encode_as(Presentation::Plain, event, cursor, replay);
         if event.earlier.iter().any(Option::is_some) || event.doubt != Doubt::NONE {
             encoded.left_variants = Some(Box::new(LeftVariants {
                 event: event.clone(),
-                store,
+                cursor,
                 left: OnceLock::new(),
                 hidden: OnceLock::new(),
                 precaution: OnceLock::new(),
@@ -175,15 +184,11 @@ impl EncodedEvent {
     fn encode_as(
         presentation: Presentation,
         event: &StoredEvent,
-        store: StoreId,
+        cursor: Cursor,
         replay: u64,
     ) -> EncodedEvent {
         debug_assert!(!event.view.contains(&b'\n'), "a view is compact JSON");
 
-        let cursor = Cursor {
-            store,
-            position: event.position,
-        };
         let (mut frame, json_from) = open_frame(&cursor, event.view.len());
         let StoredEvent {
             record,
@@ -199,7 +204,7 @@ impl EncodedEvent {
             change: (presentation == Presentation::Plain).then_some(event.event_type),
             is_exercise: summaries.any(|summary| summary.is_exercise),
         };
-        let tag = state_tag(presentation, event, store, replay);
+        let tag = state_tag(presentation, event, cursor.store, replay);
         write_id_and_type(&mut frame, presentation, event, delivered_type, tag);
         write_infallible(
             &mut frame,
@@ -229,9 +234,9 @@ impl EncodedEvent {
             .summary
             .filter(|_| presentation != Presentation::Precaution);
         EncodedEvent {
-            position: event.position,
+            position: cursor.position,
             summary,
-            visible_record: summary.map(|_| event.record),
+            record: Some(event.record),
             is_precaution: event.is_precaution || presentation == Presentation::Precaution,
             frame: frame.into(),
             json_from,
@@ -317,10 +322,15 @@ impl EncodedEvent {
 
     /// Returns the record that the event describes, or `None` for a control event or a record that is not visible.
     pub fn visible_record(&self) -> Option<RecordId> {
-        self.visible_record
+        self.summary.and(self.record)
     }
 
-    /// Returns the event's position in this store.
+    /// Returns the affected record, even if it is not visible, or `None` for a control event.
+    pub(crate) fn record(&self) -> Option<RecordId> {
+        self.record
+    }
+
+    /// Returns the position of the event's cursor. It is the event's own, unless the event has overtaken others.
     #[must_use]
     pub fn position(&self) -> Position {
         self.position
@@ -363,8 +373,9 @@ impl EncodedEvent {
 
 /// Returns the part of an event's ID that follows the change ID.
 ///
-/// It covers the data, so one ID never stands for two states. Except for a creation, it also covers the cursor: a node
-/// that lags can return a subscriber to an older state, and the event that corrects this must not look like a duplicate.
+/// It covers the data, so one ID never stands for two states. Except for a creation, it also covers the position: a
+/// node that lags can return a subscriber to an older state, and the event that corrects this must not look like a
+/// duplicate.
 fn state_tag(presentation: Presentation, event: &StoredEvent, store: StoreId, replay: u64) -> u64 {
     let mut hash = Sha256::new();
     if presentation.has_view() {
@@ -487,6 +498,7 @@ mod tests {
             is_notice: false,
             is_void: false,
             is_precaution: false,
+            urgent_class: None,
             doubt: Doubt::NONE,
             summary: Some(summary()),
             earlier: [None; 2],

@@ -70,5 +70,5 @@ pub use event::{
 pub use filter::{FILTER_CONDITIONS_MAX, FILTER_KEYS, FILTER_VALUE_BYTES_MAX, Filter, FilterError};
 pub use hub::{Hub, HubConfig, HubStats, SubscribeError};
 pub use interest::Interest;
-pub use provider::{EventBatch, EventProvider};
+pub use provider::{EventBatch, EventProvider, UrgentEvent};
 pub use subscription::{Item, Start, StreamError, Subscription};

@@ -1,7 +1,9 @@
 //! The interface through which this crate reads the durable events of a node's store.
 
+use std::ops::ControlFlow;
+
 use tokio::sync::watch;
-use vatra_protocol::{Position, RecordId};
+use vatra_protocol::{Class, Position, RecordId};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::{ItemTag, Summary};
 use vatra_store::ReadError;
@@ -34,6 +36,21 @@ impl EventBatch {
         });
         in_order && last <= self.end && self.end > at
     }
+}
+
+/// An event that overtakes a backlog, as far as it is known without reading it.
+#[derive(Clone, Copy, Debug)]
+pub struct UrgentEvent {
+    /// Position of the event.
+    pub position: Position,
+    /// Affected record.
+    pub record: RecordId,
+    /// See [`StoredEvent::urgent_class`].
+    pub class: Class,
+    /// Position of the record's first event.
+    pub created: Position,
+    /// Current summary of the record, or `None` if it is no longer visible.
+    pub summary: Option<Summary>,
 }
 
 /// Provider of a store's durable events.
@@ -70,18 +87,24 @@ pub trait EventProvider: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Returns the creation events of active flash alerts that were created after the given position and satisfy the
-    /// predicate. Returns them in stream order, up to the given limit.
+    /// Calls `visit` with each urgent event after the given position, newest first. Must not read from disk.
+    fn visit_urgent(&self, _after: Position, _visit: &mut dyn FnMut(UrgentEvent)) {}
+
+    /// Calls `visit` with each event of a record after the position `after`, oldest first, until it breaks or has seen
+    /// the record's event at `last`.
+    ///
+    /// Each event carries the record's current view. Earlier events may be coalesced, but not the one at `last`.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    fn new_flash_alerts(
+    fn visit_record(
         &self,
+        _record: RecordId,
         _after: Position,
-        _limit: usize,
-        _is_wanted: &dyn Fn(Position, &Summary) -> bool,
-    ) -> Result<Vec<StoredEvent>, ReadError> {
-        Ok(Vec::new())
+        _last: Position,
+        _visit: &mut dyn FnMut(StoredEvent) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        Ok(())
     }
 
     /// Returns the latest event of a record.

@@ -1,7 +1,8 @@
 //! The pull-based state machine that delivers the stream to one subscriber.
 
 mod flow_control;
-mod out_of_order;
+mod overtaking;
+mod redelivery;
 mod undelivered;
 
 use std::collections::VecDeque;
@@ -169,11 +170,11 @@ pub struct Subscription {
     /// from them.
     pending_frontier: Option<(Vec<CursorPart>, Position)>,
     /// Ranges of the existing stream that the subscriber has not received from another node.
-    undelivered: UndeliveredRanges,
+    undelivered: Arc<UndeliveredRanges>,
     /// Receiver for node state changes and the counts last delivered, if the subscriber opted in.
     node_changes: Option<(watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
-    /// State for early delivery of flash alerts, if [`Subscription::flash_first`] is enabled.
-    flash_priority: Option<out_of_order::FlashPriority>,
+    /// State for [`Subscription::urgent_first`].
+    overtaking: overtaking::Overtaking,
     /// The unacknowledged events, if [`Subscription::with_ack_window`] is enabled.
     ack_window: Option<flow_control::AckWindow>,
     /// The last position at subscription time. The subscriber is caught up once it has passed it.
@@ -197,7 +198,7 @@ impl Subscription {
     ) -> Subscription {
         let opened_at = *shared.provider.durable().borrow();
         Subscription {
-            flash_priority: None,
+            overtaking: overtaking::Overtaking::default(),
             ack_window: None,
             opened_at,
             has_announced_catch_up: false,
@@ -220,7 +221,7 @@ impl Subscription {
             cursor_error,
             incomplete: None,
             pending_frontier: None,
-            undelivered: UndeliveredRanges::default(),
+            undelivered: Arc::default(),
             node_changes: None,
             is_finished: false,
         }
@@ -286,10 +287,7 @@ impl Subscription {
             .inspect_err(|_| self.is_finished = true)?;
 
         while !self.is_finished {
-            self.prioritize_flash().await;
-            if self.needs_replacement_check {
-                self.insert_replacements().await;
-            }
+            self.prepare_next().await;
             if let Some(item) = self.next_ready()? {
                 return Ok(Some(item));
             }
@@ -306,16 +304,17 @@ impl Subscription {
         Ok(None)
     }
 
-    /// Returns the next item if one is available without waiting. Lets the caller send items in batches.
+    /// Returns the next item if one is buffered or urgent. Lets the caller send items in batches.
     ///
     /// # Errors
     /// See [`Subscription::next`].
-    pub fn try_next(&mut self) -> Result<Option<Item>, StreamError> {
-        if self.is_finished || self.needs_replacement_check || self.pending_frontier.is_some() {
-            Ok(None)
-        } else {
-            self.next_ready()
+    pub async fn try_next(&mut self) -> Result<Option<Item>, StreamError> {
+        if self.is_finished || self.pending_frontier.is_some() {
+            return Ok(None);
         }
+
+        self.prepare_next().await;
+        self.next_ready()
     }
 
     /// Returns the position up to which every event was delivered or did not match.
@@ -367,6 +366,14 @@ impl Subscription {
             from: self.at,
             to: self.last(),
         }))
+    }
+
+    /// Adds the events to the buffer that must precede those in it.
+    async fn prepare_next(&mut self) {
+        self.overtake().await;
+        if self.needs_replacement_check {
+            self.insert_replacements().await;
+        }
     }
 
     /// Returns the next item that is available without I/O: a buffered event, a reset, a checkpoint or a node state
@@ -515,7 +522,7 @@ impl Subscription {
             .await
         {
             Ok(Ok(ranges)) => {
-                self.undelivered = UndeliveredRanges::new(ranges, to);
+                self.undelivered = Arc::new(UndeliveredRanges::new(ranges, to));
                 self.at = self.undelivered.skip_from(at);
                 self.scanned_to = self.at;
                 Ok(())
@@ -581,19 +588,18 @@ impl Subscription {
 
         self.scanned_to = self.undelivered.skip_from(end);
         self.needs_replacement_check = self.dedup.is_some();
+        self.overtaking.forget_up_to(self.at);
+
         let mut bytes = 0;
         for event in events {
-            if !self.undelivered.contains(event.position())
-                || self.was_delivered_early(event.position())
+            if !self.undelivered.contains(event.position()) || self.overtaking.has_delivered(&event)
             {
                 continue;
             }
             let Some(event) = self.interest.select(event) else {
                 continue;
             };
-            if self.dedup.as_mut().is_some_and(|items| {
-                !items.should_deliver(event.visible_record(), event.summary(), event.has_left())
-            }) {
+            if !self.passes_dedup(&event) {
                 continue;
             }
 
@@ -606,6 +612,13 @@ impl Subscription {
 
             self.buffer.push_back(event);
         }
+    }
+
+    /// Returns whether `event` is not suppressed as a duplicate, and if so counts it as delivered.
+    fn passes_dedup(&mut self, event: &EncodedEvent) -> bool {
+        self.dedup.as_mut().is_none_or(|items| {
+            items.should_deliver(event.visible_record(), event.summary(), event.has_left())
+        })
     }
 
     /// Inserts a replacement before each buffered event that ends the only delivered alert about an item, if another
@@ -621,7 +634,7 @@ impl Subscription {
                 && dedup.has_ended(&item)
             {
                 let shared = Arc::clone(&self.shared);
-                let at = Position(event.position().0.saturating_sub(1));
+                let at = Position(event.position().0.saturating_sub(1)).max(self.at);
                 let read = tokio::task::spawn_blocking(move || {
                     let events = shared.provider.active_alerts(item, at)?;
                     Ok::<_, ReadError>(

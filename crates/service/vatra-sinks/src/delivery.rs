@@ -48,6 +48,8 @@ const BACKOFF: Backoff = Backoff {
     min_ms: 250,
     max_ms: 30_000,
 };
+/// Maximum number of events that a syslog sink sends on one connection.
+const SYSLOG_BATCH_MAX: usize = 128;
 /// Maximum length of a failure reason, in characters.
 const REASON_CHARS_MAX: usize = 100;
 
@@ -225,7 +227,7 @@ impl Sink {
         subscription: Subscription,
         progress: &watch::Sender<Progress>,
     ) -> Result<Infallible, SinkStopReason> {
-        let mut subscription = subscription.flash_first().without_lag_timeout();
+        let mut subscription = subscription.urgent_first().without_lag_timeout();
 
         // The dead letters of an earlier run have no entry, so they are due at once.
         let mut redeliver_at = BTreeMap::<RecordId, Instant>::new();
@@ -245,10 +247,10 @@ impl Sink {
 
             // An idle subscription yields a checkpoint every few seconds, so the dead letters keep being retried.
             let mut items = vec![subscription.next().await?.ok_or(SinkStopReason::Closed)?];
-            // Syslog opens one connection per batch, so add all events that are ready. The subscription buffers a
-            // bounded number.
+            // Syslog opens one connection per batch, so add the events that are ready.
             while matches!(self.transport, Transport::Syslog(_))
-                && let Some(item) = subscription.try_next()?
+                && items.len() < SYSLOG_BATCH_MAX
+                && let Some(item) = subscription.try_next().await?
             {
                 items.push(item);
             }

@@ -30,7 +30,8 @@ use crate::expiry::{self, Expiry};
 use crate::pending::{self, PENDING_READ_MAX, PendingChange, section_of};
 use crate::views::exports::Residue;
 use crate::views::{
-    DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_type, has_position, tombstone_json,
+    DecodedEntry, FLAG_EDITED, FOLLOW_UP, all_positions, event_kind, event_type, has_position,
+    tombstone_json,
 };
 
 /// Maximum number of records or entries per commit. A step takes a few milliseconds, during which an urgent alert may
@@ -723,7 +724,8 @@ impl RebuiltRecord {
                     .map(|before| expiry::summary(before, round.watermark))
                     .filter(|before| Some(*before) != payload.now);
                 let payload = EventPayload { before, ..payload };
-                emit_notice(round, &entry, &row, updated_type(view.kind()), payload)?;
+                let kind = event_kind(updated_type(view.kind())) | FOLLOW_UP;
+                emit_notice(round, &entry, &row, kind, payload)?;
             }
         } else if !self.has_pending && state.pending_updates.values().all(Option::is_none) {
             for key in state.pending_updates.into_keys() {
@@ -839,15 +841,22 @@ fn emit_removal_notice(
         retracted: Some(last),
         view: tombstone_json(create.record, last.record_kind),
     };
-    emit_notice(round, entry, create, retraction_of(&last), payload)
+
+    // An erasure is urgent, but pruning is not.
+    let mut kind = event_kind(retraction_of(&last));
+    let hidden = round.ledger.for_member(entry.origin.member);
+    if hidden.is_erased(&entry.change_ref(create.change_index)) {
+        kind |= FOLLOW_UP;
+    }
+    emit_notice(round, entry, create, kind, payload)
 }
 
-/// Emits a notice that refers to the same change as `about`. The changes of parts get none.
+/// Emits a notice with the row kind `kind` that refers to the same change as `about`. The changes of parts get none.
 fn emit_notice(
     round: &mut Round<'_>,
     entry: &DecodedEntry,
     about: &StreamRow,
-    event_type: EventType,
+    kind: u8,
     payload: EventPayload,
 ) -> Result<()> {
     let summary = payload.retracted.or(payload.now);
@@ -857,7 +866,7 @@ fn emit_notice(
 
     let row = StreamRow {
         position: round.next,
-        kind: event_kind(event_type) | StreamRow::NOTICE,
+        kind: kind | StreamRow::NOTICE,
         summary: summary.to_bytes(),
         before: payload.before.map(|before| before.to_bytes()),
         received: round.now,

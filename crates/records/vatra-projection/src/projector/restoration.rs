@@ -288,6 +288,7 @@ impl Projector {
                 position,
                 event_type,
                 is_notice: true,
+                urgent_class: None,
                 earlier: [None; 2],
                 ..event
             });

@@ -23,7 +23,7 @@ use crate::pending::{self, ChangeLocation};
 use crate::reemit;
 use crate::rows::StateRow;
 use crate::suppression::{Reason, SuppressedChange};
-use crate::views::{DecodedEntry, RESTRICTION, Views, all_positions, event_kind};
+use crate::views::{DecodedEntry, RESTRICTION, Views, all_positions, event_kind, urgency_flag};
 
 /// The record state that an event carries.
 #[derive(Clone)]
@@ -322,7 +322,7 @@ impl<'b> Round<'b> {
             seq: header.seq,
             change_index: index,
             record,
-            kind: event_kind(event_type),
+            kind: event_kind(event_type) | urgency_flag(header.class),
             summary: summary.to_bytes(),
             received: self.now,
             before: payload.before.map(|before| before.to_bytes()),

@@ -13,7 +13,7 @@ use super::retraction::retraction_of;
 use super::round::Round;
 use crate::Result;
 use crate::views::exports::Residue;
-use crate::views::{DecodedEntry, event_kind, has_position, tombstone_json};
+use crate::views::{DecodedEntry, FOLLOW_UP, event_kind, has_position, tombstone_json};
 
 /// Maximum time by which a withdrawal can move the revision of an exported object into the future, in milliseconds.
 const REVISION_LEAD_MS_MAX: u64 = 3_600_000;
@@ -85,7 +85,7 @@ impl Projector {
             seq: header.seq,
             change_index: index,
             record,
-            kind: event_kind(retraction_of(&summary)) | StreamRow::NOTICE,
+            kind: event_kind(retraction_of(&summary)) | FOLLOW_UP | StreamRow::NOTICE,
             summary: summary.to_bytes(),
             received: round.now,
             before: None,

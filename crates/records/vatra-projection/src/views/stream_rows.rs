@@ -1,6 +1,7 @@
 //! The event kinds of stream rows, and the stream positions of a record.
 
-use vatra_protocol::{Position, RecordId};
+use vatra_protocol::{Class, Position, RecordId};
+use vatra_schema::view::Summary;
 use vatra_store::{PAGE_ROWS_MAX, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
@@ -12,6 +13,45 @@ pub(crate) const CONTACT_RESTORED: u8 = 13;
 /// Flag in a row's kind: from this row on, its change is withheld and applies only as a restriction.
 pub(crate) const RESTRICTION: u8 = 0x40;
 
+/// Flag in a row's kind: its change arrived in a flash entry.
+const FLASH: u8 = 0x20;
+/// Flag in a row's kind: its change arrived in a follow-up entry, or it reports an erasure.
+pub(crate) const FOLLOW_UP: u8 = 0x10;
+/// The bits of a row's kind that are not flags.
+const KIND_MASK: u8 = 0x0f;
+
+/// Returns the flag for the row of a change whose entry has `class`, or 0 if that class is not urgent.
+pub(crate) fn urgency_flag(class: Class) -> u8 {
+    match class {
+        Class::Flash => FLASH,
+        Class::FollowUp => FOLLOW_UP,
+        Class::Priority | Class::Routine | Class::Bulk => 0,
+    }
+}
+
+/// Returns the class in which the event of the unmasked `row` overtakes a backlog, or `None` if it does not.
+pub(crate) fn urgent_class(row: &StreamRow) -> Option<Class> {
+    if row.kind & FLASH != 0 || makes_alert_flash(row) {
+        return Some(Class::Flash);
+    }
+
+    (row.kind & FOLLOW_UP != 0).then_some(Class::FollowUp)
+}
+
+/// Returns whether an alert becomes flash with `row`. Its entry need not be: exercises travel as bulk.
+fn makes_alert_flash(row: &StreamRow) -> bool {
+    let is_flash =
+        |bytes| Summary::from_bytes(bytes).is_some_and(|it| it.class == Some(Class::Flash));
+
+    match (event_type(row.kind), &row.before) {
+        (Some(EventType::AlertCreated), _) => is_flash(&row.summary),
+        (Some(EventType::AlertUpdated), Some(before)) => {
+            is_flash(&row.summary) && !is_flash(before)
+        }
+        _ => false,
+    }
+}
+
 /// Returns whether only the label or the ending of the change of `row` was applied.
 pub(crate) fn is_restriction(row: &StreamRow) -> bool {
     row.kind & RESTRICTION != 0
@@ -19,10 +59,7 @@ pub(crate) fn is_restriction(row: &StreamRow) -> bool {
 
 /// Returns whether `row` is the notice that follows the repeated events of a restored record.
 pub fn is_restoration(row: &StreamRow) -> bool {
-    matches!(
-        row.kind & !StreamRow::NOTICE,
-        ALERT_RESTORED | CONTACT_RESTORED
-    )
+    matches!(row.kind & KIND_MASK, ALERT_RESTORED | CONTACT_RESTORED)
 }
 
 /// Returns the number that represents `event_type` in stream rows.
@@ -36,7 +73,7 @@ pub fn event_kind(event_type: EventType) -> u8 {
 
 /// Returns the event type for a stream row's `kind`, ignoring its flags.
 pub fn event_type(kind: u8) -> Option<EventType> {
-    match kind & !(StreamRow::NOTICE | RESTRICTION) {
+    match kind & KIND_MASK {
         ALERT_RESTORED => Some(EventType::AlertUpdated),
         CONTACT_RESTORED => Some(EventType::ContactUpdated),
         kind => EventType::ALL.get(usize::from(kind)).copied(),

@@ -143,7 +143,7 @@ impl LocalEvent {
         EncodedEvent {
             position: at,
             summary: None,
-            visible_record: None,
+            record: None,
             frame: frame.into(),
             json_from,
             view,

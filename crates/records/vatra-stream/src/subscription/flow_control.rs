@@ -1,6 +1,6 @@
 //! Flow control: a bound on the events that a subscriber has received but not acknowledged.
 //!
-//! Without it, a backlog fills the socket buffers, where a flash alert cannot overtake it.
+//! Without it, a backlog fills the socket buffers, where an urgent event cannot overtake it.
 
 use std::collections::VecDeque;
 
@@ -19,6 +19,14 @@ pub(super) struct AckWindow {
 }
 
 impl AckWindow {
+    pub(super) fn pending_max(&self) -> usize {
+        self.pending_max
+    }
+
+    pub(super) fn acknowledged(&self) -> Position {
+        *self.acknowledged.borrow()
+    }
+
     pub(super) fn is_full(&mut self) -> bool {
         let acknowledged = *self.acknowledged.borrow_and_update();
         while self.pending.front().is_some_and(|at| *at <= acknowledged) {
@@ -29,8 +37,8 @@ impl AckWindow {
 }
 
 impl Subscription {
-    /// Holds back events while `pending_max` of them are after the `acknowledged` position. Checkpoints continue, and so
-    /// do the flash alerts that [overtake](Self::flash_first).
+    /// Holds back events while `pending_max` of them are after the `acknowledged` position. Checkpoints continue, and
+    /// the events that [overtake](Self::urgent_first) are counted separately.
     #[must_use]
     pub fn with_ack_window(
         mut self,

@@ -20,6 +20,8 @@ use crate::filter::Filter;
 use crate::hub::{Hub, HubConfig, SubscribeError};
 use crate::provider::{EventBatch, EventProvider};
 
+mod overtaking;
+
 const STORE: StoreId = StoreId([7; 16]);
 
 /// An in-memory event provider in which every seventh position has no event.
@@ -63,6 +65,7 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
         is_notice: false,
         is_void: false,
         is_precaution: false,
+        urgent_class: None,
         doubt: Doubt::NONE,
         earlier: [None; 2],
         summary: Some(Summary {

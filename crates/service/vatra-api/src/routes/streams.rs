@@ -71,8 +71,7 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
         options.incomplete = opened.incomplete;
         options.ack_window = Some((pending_max, opened.acknowledged));
         options.may_have_failed_over = opened.has_siblings;
-        // Grouping picks each item's representative alert by stream order, so flash alerts must not be reordered.
-        options.is_flash_first = !options.is_grouped;
+        options.is_urgent_first = true;
     }
 
     let (action, media_type) = match framing {

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{HashSet, VecDeque};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,16 +10,16 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::{Views, event_type, is_restoration};
-use vatra_protocol::{Class, Position, RecordId, WallMs};
+use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_runtime::threads::driver::{DriverHandle, UnscopedRecords};
 use vatra_runtime::threads::recent_events::RecentEvents;
 use vatra_schema::enums::{AlertStatus, Tlp};
-use vatra_schema::view::{ItemTag, Summary};
+use vatra_schema::view::ItemTag;
 use vatra_store::engine::EngineError;
 use vatra_store::{ReadError, StreamRow};
 use vatra_stream::{
     CursorPart, EventBatch, EventProvider, EventType, KeyTag, NodeChangeCounts, StoreId,
-    StoredEvent,
+    StoredEvent, UrgentEvent,
 };
 
 use crate::context::Context;
@@ -281,34 +282,41 @@ impl EventProvider for NodeEvents {
         Ok(events)
     }
 
-    fn new_flash_alerts(
-        &self,
-        after: Position,
-        limit: usize,
-        is_wanted: &dyn Fn(Position, &Summary) -> bool,
-    ) -> Result<Vec<StoredEvent>, ReadError> {
-        let fits = |ListRow {
-                        created, summary, ..
-                    }: &&ListRow| {
-            summary.class == Some(Class::Flash)
-                && summary.status == AlertStatus::Active
-                && !summary.is_expired
-                && is_wanted(*created, summary)
-        };
-        let positions: Vec<Position> = {
-            let listing = self.listing.read();
-            listing
-                .oldest_first(Some(after))
-                .filter(fits)
-                .take(limit)
-                .map(|row| row.created)
-                .collect()
-        };
+    fn visit_urgent(&self, after: Position, visit: &mut dyn FnMut(UrgentEvent)) {
+        self.listing
+            .read()
+            .urgent_after(after)
+            .rev()
+            .for_each(visit);
+    }
 
-        positions
-            .into_iter()
-            .filter_map(|position| self.event_at(position).transpose())
-            .collect()
+    fn visit_record(
+        &self,
+        record: RecordId,
+        after: Position,
+        last: Position,
+        visit: &mut dyn FnMut(StoredEvent) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        let snapshot = self.views.reader.snapshot()?;
+        self.recent.record_store_read(snapshot.last_position()?);
+
+        let mut at = after;
+        while at < last {
+            // The history lacks the notices, and the revisions lack the responses.
+            let change = snapshot.history(record, at, 1)?.first().copied();
+            let revision = self.listing.read().revision_after(record, at);
+            at = [change, revision]
+                .into_iter()
+                .flatten()
+                .fold(last, Position::min);
+
+            let event = self.views.event_at(&snapshot, at, last)?;
+            if event.is_some_and(|event| visit(event).is_break()) {
+                break;
+            }
+        }
+
+        Ok(())
     }
 
     fn latest(&self, record: RecordId) -> Result<Option<StoredEvent>, ReadError> {

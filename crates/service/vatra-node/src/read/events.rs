@@ -19,8 +19,8 @@ use super::reader::RecordReader;
 pub struct StreamOptions {
     /// Whether one owner's alerts about the same item are delivered only once.
     pub is_grouped: bool,
-    /// Whether new flash alerts overtake a backlog.
-    pub is_flash_first: bool,
+    /// Whether urgent events overtake a backlog.
+    pub is_urgent_first: bool,
     /// Whether changes to the node's status are announced.
     pub wants_node_changes: bool,
     /// The reason why this node cannot deliver all events, which is announced first.
@@ -68,7 +68,7 @@ impl EventStream {
                 break;
             }
 
-            match item_or_end(self.subscription.try_next()) {
+            match item_or_end(self.subscription.try_next().await) {
                 Some(next) => item = next,
                 None => break,
             }
@@ -114,8 +114,8 @@ impl RecordReader {
         if options.may_have_failed_over {
             subscription = subscription.after_failover();
         }
-        if options.is_flash_first {
-            subscription = subscription.flash_first();
+        if options.is_urgent_first {
+            subscription = subscription.urgent_first();
         }
         if options.is_grouped {
             subscription = subscription.once_per_item();

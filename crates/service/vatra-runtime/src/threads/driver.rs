@@ -217,6 +217,12 @@ impl DriverHandle {
             listing.apply(record, position, at, summary, responses.contains(&position));
         }
 
+        for event in &update.events {
+            if let Some(class) = event.urgent_class {
+                listing.add_urgent(event.position, event.record, class);
+            }
+        }
+
         for record in update.hidden.iter() {
             listing.hide(record);
         }

@@ -54,6 +54,7 @@ fn event(number: u64) -> StoredEvent {
         is_notice: false,
         is_void: false,
         is_precaution: false,
+        urgent_class: None,
         doubt: Doubt::NONE,
         earlier: [None; 2],
         summary: Some(Summary {

@@ -1,0 +1,276 @@
+//! Guarantee P9 in delivery: each kind of urgent change overtakes each kind of backlog, sealed and unsealed.
+
+use anyhow::Result;
+use chaos_tests::lab::receiver::Receiver;
+use chaos_tests::lab::{Client, Lab, LabConfig, text};
+use serde_json::{Value, json};
+use vatra_client::Events;
+use vatra_client::types::{StreamParameters, SubscriptionName};
+
+use crate::search::with;
+use crate::site_lab::{SECONDS_MAX, alert};
+use crate::subscriber_state::wait;
+
+/// Number of alerts in a backlog. It exceeds what a subscription receives without acknowledging.
+const BACKLOG: usize = 40;
+/// The acknowledgement window of the subscriptions.
+const WINDOW: u64 = 2;
+/// Number of older flash alerts that a subscription receives in addition to a small window.
+const FLASH_WINDOW: u64 = 16;
+
+/// An urgent change to an alert.
+struct Kind {
+    name: &'static str,
+    /// The severity of the alert before the change.
+    severity: &'static str,
+    /// Makes the change to the alert with the given ID.
+    apply: fn(&Client, &str) -> Result<Value>,
+    /// The type of the event, without `vatra.alert.`.
+    event: &'static str,
+}
+
+const KINDS: [Kind; 10] = [
+    Kind {
+        name: "raise",
+        severity: "minor",
+        apply: |client, id| client.update(id, &json!({"severity": "extreme"})),
+        event: "updated",
+    },
+    Kind {
+        name: "material change",
+        severity: "extreme",
+        apply: |client, id| client.update(id, &json!({"instruction": "Leave now."})),
+        event: "updated",
+    },
+    Kind {
+        name: "ending",
+        severity: "extreme",
+        apply: |client, id| post(client, &format!("alerts/{id}/resolve"), json!({})),
+        event: "resolved",
+    },
+    Kind {
+        name: "cancellation",
+        severity: "minor",
+        apply: cancel,
+        event: "cancelled",
+    },
+    Kind {
+        name: "acknowledgement",
+        severity: "extreme",
+        apply: |client, id| client.respond(id, &json!({"acknowledged": {"by": "Desk"}})),
+        event: "responded",
+    },
+    Kind {
+        name: "request for help",
+        severity: "extreme",
+        apply: |client, id| client.respond(id, &json!({"assistance": "requested"})),
+        event: "responded",
+    },
+    Kind {
+        name: "question",
+        severity: "extreme",
+        apply: |client, id| comment(client, id, json!({"text": "Do you see it?", "to": "LT"})),
+        event: "responded",
+    },
+    Kind {
+        name: "question that a later comment would coalesce",
+        severity: "extreme",
+        apply: |client, id| {
+            comment(client, id, json!({"text": "Do you see it?", "to": "LT"}))?;
+            comment(client, id, json!({"text": "Still looking."}))
+        },
+        event: "responded",
+    },
+    Kind {
+        name: "raised label",
+        severity: "minor",
+        apply: |client, id| {
+            let is_sealed = client.alert(id)?["tlp"] == "amber";
+            client.update(id, &json!({"tlp": if is_sealed { "red" } else { "green" }}))
+        },
+        event: "updated",
+    },
+    Kind {
+        name: "erasure",
+        severity: "minor",
+        apply: |client, id| {
+            post(
+                client,
+                &format!("erasures/{id}"),
+                json!({"reason": "personal"}),
+            )
+        },
+        event: "retracted",
+    },
+];
+
+#[test]
+fn every_urgent_change_is_the_next_event_behind_every_backlog() -> Result<()> {
+    let lab = lab()?;
+    let client = lab.client(0);
+
+    for class in ["bulk", "routine", "priority", "flash"] {
+        for tlp in ["clear", "amber"] {
+            let name = format!("{class}-{tlp}");
+            let targets = publish_targets(client, tlp)?;
+            let ordinary = client.publish(&alert("Ordinary", tlp))?.id;
+            subscribe(client, &name)?;
+            publish_backlog(client, class, tlp)?;
+
+            let mut events = follow(client, &name)?;
+            let sent = WINDOW + if class == "flash" { FLASH_WINDOW } else { 0 };
+            for _ in 0..sent {
+                next(&mut events)?;
+            }
+
+            // This comment would be the next event if it were urgent.
+            comment(client, &ordinary, json!({"text": "Noted."}))?;
+            for (kind, id) in KINDS.iter().zip(targets) {
+                (kind.apply)(client, &id)?;
+                assert_eq!(
+                    next(&mut events)?,
+                    (id, kind.event.into()),
+                    "{} in {name}",
+                    kind.name
+                );
+            }
+
+            let flash = json!({"severity": "minor", "class": "flash"});
+            let wakes_desk = json!({"severity": "extreme", "class": "routine"});
+            for fields in [flash, wakes_desk] {
+                let id = client.publish(&with(alert("New", tlp), fields))?.id;
+                assert_eq!(next(&mut events)?, (id, "created".into()), "{name}");
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn urgent_changes_still_overtake_after_a_restart() -> Result<()> {
+    let mut lab = lab()?;
+    let client = lab.client(0).clone();
+    let targets = [
+        publish_targets(&client, "clear")?,
+        publish_targets(&client, "amber")?,
+    ]
+    .concat();
+    subscribe(&client, "siem")?;
+    publish_backlog(&client, "priority", "green")?;
+
+    let mut expected = Vec::new();
+    for (kind, id) in KINDS.iter().cycle().zip(targets) {
+        (kind.apply)(&client, &id)?;
+        expected.push((id, kind.event.to_owned()));
+    }
+    let (erased, _) = &expected[expected.len() - 1];
+    lab.wait_until(
+        SECONDS_MAX,
+        "the erasure",
+        || Ok(!client.has_alert(erased)?),
+    )?;
+    lab.node_mut(0).stop()?;
+    lab.start(0)?;
+
+    let mut events = follow(lab.client(0), "siem")?;
+    let mut received = Vec::new();
+    for _ in &expected {
+        received.push(next(&mut events)?);
+    }
+    received.sort();
+    expected.sort();
+    assert_eq!(received, expected);
+    Ok(())
+}
+
+#[test]
+fn cancellation_follows_the_event_that_a_sink_is_retrying() -> Result<()> {
+    let lab = lab()?;
+    let client = lab.client(0);
+    let warning = client.publish(&alert("Evacuate", "green"))?.id;
+    let receiver = Receiver::start()?;
+    receiver.respond_with(|_| 503);
+    receiver.subscribe(client, "sirens", &[])?;
+
+    publish_backlog(client, "routine", "green")?;
+    cancel(client, &warning)?;
+    receiver.respond_with(|_| 200);
+    lab.wait_until(
+        SECONDS_MAX,
+        "the backlog",
+        || Ok(receiver.count() > BACKLOG),
+    )?;
+
+    let types = Vec::from_iter(receiver.events().iter().map(|event| text(event, "type")));
+    assert!(
+        types[..2].contains(&"vatra.alert.cancelled".to_owned()),
+        "{types:?}"
+    );
+    Ok(())
+}
+
+/// Creates two members and starts only the first.
+fn lab() -> Result<Lab> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+    lab.start(0)?;
+    Ok(lab)
+}
+
+/// Publishes an alert for each of the [`KINDS`], and returns their IDs.
+fn publish_targets(client: &Client, tlp: &str) -> Result<Vec<String>> {
+    let mut lines = String::new();
+    for kind in &KINDS {
+        let target = with(alert(kind.name, tlp), json!({"severity": kind.severity}));
+        lines += &format!("{target}\n");
+    }
+
+    let results = client.bulk(lines.into_bytes())?;
+    Ok(results.iter().map(|result| text(result, "id")).collect())
+}
+
+fn publish_backlog(client: &Client, class: &str, tlp: &str) -> Result<()> {
+    let item = with(
+        alert("Backlog", tlp),
+        json!({"severity": "minor", "class": class}),
+    );
+    client.bulk(format!("{item}\n").repeat(BACKLOG).into_bytes())?;
+    Ok(())
+}
+
+/// Creates a subscription that starts with the next event.
+fn subscribe(client: &Client, name: &str) -> Result<()> {
+    wait(follow(client, name)?.next_or_checkpoint()).map(drop)
+}
+
+fn follow(client: &Client, name: &str) -> Result<Events> {
+    Ok(client.typed()?.follow(StreamParameters {
+        name: Some(SubscriptionName(name.to_owned())),
+        max_ack_pending: Some(WINDOW),
+        ..StreamParameters::default()
+    }))
+}
+
+/// Returns the subject of the next event, and its type without `vatra.alert.`.
+fn next(events: &mut Events) -> Result<(String, String)> {
+    wait(events.next())?;
+
+    let event: Value = serde_json::from_slice(events.last_line())?;
+    Ok((
+        text(&event, "subject"),
+        text(&event, "type").replace("vatra.alert.", ""),
+    ))
+}
+
+fn cancel(client: &Client, id: &str) -> Result<Value> {
+    post(client, &format!("alerts/{id}/cancel"), json!({}))
+}
+
+fn comment(client: &Client, id: &str, body: Value) -> Result<Value> {
+    post(client, &format!("alerts/{id}/comments"), body)
+}
+
+fn post(client: &Client, path: &str, body: Value) -> Result<Value> {
+    client
+        .post(&format!("/api/v1/{path}"), &body)?
+        .expect_status(200)
+}
