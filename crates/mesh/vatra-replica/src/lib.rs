@@ -142,7 +142,9 @@ pub use gossip::Cost;
 pub use input::{Batch, Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
 pub use link::{ReceivedDescriptors, ReceivedEntries, SentDescriptors};
 pub use log::{AheadRow, CheckedFork, LogRow, OriginUsage, QuotaExceeded};
-pub use publish::{BATCH_ENTRY_BYTES_MAX, FLASH_ENTRY_BYTES_MAX, FLASH_ENTRY_CHANGES_MAX};
+pub use publish::{
+    BATCH_ENTRY_BYTES_MAX, FLASH_ENTRY_BYTES_MAX, FLASH_ENTRY_CHANGES_MAX, is_full_batch,
+};
 pub use replica::{Replica, ReplicaConfig, Restored};
 pub use rng::SeededRng;
 pub use status::{

@@ -27,7 +27,8 @@ pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
 pub const BATCH_ENTRY_BYTES_MAX: usize = 128 * 1024;
 
 /// Returns whether an urgent entry holds about as many changes as it can, as those of an import do.
-pub(crate) fn is_full_batch(header: &EntryHeader) -> bool {
+#[must_use]
+pub fn is_full_batch(header: &EntryHeader) -> bool {
     let count = usize::from(header.change_count);
     let is_large = header.changes_len as usize > FLASH_ENTRY_BYTES_MAX / 2;
 

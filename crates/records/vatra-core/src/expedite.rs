@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_projection::views::all_positions;
 use vatra_protocol::erasure::{STATEMENT_ITEMS_MAX, Statement};
 use vatra_protocol::{Class, EntryHeader, LogId};
-use vatra_replica::{Effect, Input, Now};
+use vatra_replica::{Effect, Input, Now, is_full_batch};
 use vatra_schema::{Change, Edit, SectionId};
 use vatra_store::Snapshot;
 
 use crate::calls::UNTRACKED_TOKEN;
 use crate::local::Writes;
+use crate::quota::is_ending;
 use crate::{CoreError, NodeCore};
 
 /// Number of entries before an edit that arrive with it or earlier, unless their class is less urgent.
@@ -120,11 +121,12 @@ impl NodeCore {
                 continue;
             }
 
-            // Catch-up fetches the newest entries first, so an earlier edit can be far behind although it is as urgent.
-            // Meanwhile, a node would show the record without this edit.
+            // Catch-up fetches the newest entries first, so an earlier change can be far behind although it is as urgent.
+            // An ending does not hurry such a create, or a returning node would fetch every ended alert ahead of its turn.
             if header.class <= class {
+                let can_wait = is_create && is_ending(edit);
                 let is_behind = class.is_urgent()
-                    && !is_create
+                    && !can_wait
                     && !self.is_near(header)
                     && !self.is_everywhere(header);
                 if !is_behind || equal_count == EQUAL_DEPENDENCIES_MAX {
@@ -144,8 +146,13 @@ impl NodeCore {
         Ok(needed)
     }
 
-    /// Returns whether an entry is among the last [`NEAR_ENTRIES`] of this node's log.
+    /// Returns whether an entry is among the last [`NEAR_ENTRIES`] of this node's log, and is not part of an import.
     fn is_near(&self, header: &EntryHeader) -> bool {
+        // The last entries of an import are pushed behind all its others.
+        if is_full_batch(header) {
+            return false;
+        }
+
         let log = self.replica.own_log();
         header.log == log && header.seq.0 + NEAR_ENTRIES >= self.replica.head(&log).height
     }

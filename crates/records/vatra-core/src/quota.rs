@@ -4,7 +4,7 @@ use vatra_projection::{ProjectionError, usage};
 use vatra_protocol::charter::QuotaTier;
 use vatra_schema::change::Value;
 use vatra_schema::enums::AlertStatus;
-use vatra_schema::{Change, Op, SectionId};
+use vatra_schema::{Change, Edit, Op, SectionId};
 
 use crate::NodeCore;
 use crate::local::Writes;
@@ -18,20 +18,24 @@ impl Writes {
             return QuotaTier::Write;
         }
 
-        let is_ending = |op: &Op| match op {
-            Op::Set {
-                field,
-                value: Value::Text(status),
-            } => field == "status" && status != AlertStatus::Active.as_str(),
-            _ => false,
-        };
         match self.own.first() {
             Some(Change::Edit(edit)) if edit.section != SectionId::Core => QuotaTier::WriteUrgent,
-            Some(Change::Edit(edit)) if edit.ops.iter().any(is_ending) => QuotaTier::WriteEnding,
+            Some(Change::Edit(edit)) if is_ending(edit) => QuotaTier::WriteEnding,
             _ if self.class.is_urgent() => QuotaTier::WriteUrgent,
             _ => QuotaTier::Write,
         }
     }
+}
+
+/// Returns whether an edit of the core section ends its alert.
+pub(crate) fn is_ending(edit: &Edit) -> bool {
+    edit.ops.iter().any(|op| match op {
+        Op::Set {
+            field,
+            value: Value::Text(status),
+        } => field == "status" && status != AlertStatus::Active.as_str(),
+        _ => false,
+    })
 }
 
 impl NodeCore {
