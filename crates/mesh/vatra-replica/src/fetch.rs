@@ -117,10 +117,18 @@ impl Fetch {
         }
     }
 
-    /// Like [`Fetch::clear_responses`], but for one log.
+    /// Like [`Fetch::clear_responses`], but for one log, whose rejected entries may now be valid.
     pub(crate) fn clear_responses_of(&mut self, log: &LogId) {
-        if let Some(state) = self.states.get_mut(log) {
-            state.clear_responses();
+        let Some(state) = self.states.get_mut(log) else {
+            return;
+        };
+
+        let coverage = std::mem::take(&mut state.coverage);
+        state.clear_responses();
+
+        // Each erasure in a history would otherwise restart every class at its newest entry, and fetch it all again.
+        if !coverage.has_rejections {
+            state.coverage = coverage;
         }
     }
 

@@ -542,13 +542,23 @@ impl Fetcher<'_> {
 
         // An empty response to a request for one class is legitimate, so it cannot expose an invented log. Request one
         // entry regardless of its class, which an honest peer must have.
+        let fetch = &self.fetch.states[log];
         if peer.requests.needs_proof() {
-            let probe = SeqRange::new(lowest, top).truncated(1);
-            return (!is_lowest_in_flight && !probe.is_empty())
-                .then(|| part(probe, WantClasses::All));
+            let mut probe = SeqRange::new(lowest, top).truncated(1);
+
+            // The oldest entry of a long history would show an alert as active until its ending arrives, which is last.
+            if fetch.coverage.has_urgent_backlog
+                && let Some(gap) = state.and_then(|state| state.gaps(0, top).next_back())
+            {
+                probe = SeqRange::new(gap.to - 1, gap.to);
+            }
+
+            let is_in_flight = in_flight.iter().any(|want| {
+                !want.classes.is_prioritised() && (want.from..want.to).contains(&probe.from)
+            });
+            return (!is_in_flight && !probe.is_empty()).then(|| part(probe, WantClasses::All));
         }
 
-        let fetch = &self.fetch.states[log];
         if fetch
             .coverage
             .awaits_first_window(SeqRange::new(lowest, top))

@@ -42,9 +42,11 @@ pub(crate) struct Coverage {
     has_first_window: bool,
     /// Whether the urgent entries did not fit in one window. The two urgent classes are then requested separately, so
     /// that a flood of one does not bury the other.
-    has_urgent_backlog: bool,
+    pub(super) has_urgent_backlog: bool,
     /// Whether a sweep has returned bulk entries. Routine entries are then requested ahead of them.
     pub(super) has_bulk: bool,
+    /// Whether a served range may lack entries because this node did not accept them.
+    pub(super) has_rejections: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -76,6 +78,7 @@ impl Coverage {
     pub(super) fn record_response(&mut self, request: &OpenRequest, completion: Completion) {
         let classes = request.want.classes;
         let range = completion.served(request);
+        self.has_rejections |= request.has_rejections;
 
         if !classes.is_prioritised() {
             self.has_bulk |= request.has_bulk;

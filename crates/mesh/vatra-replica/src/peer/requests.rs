@@ -61,6 +61,8 @@ pub(crate) struct OpenRequest {
     pub(crate) served: SeqRange,
     /// Whether the response has contained a bulk entry.
     pub(crate) has_bulk: bool,
+    /// Whether the response has contained an entry that was not accepted.
+    pub(crate) has_rejections: bool,
     /// Number of bytes received.
     pub(crate) bytes: u64,
 }
@@ -180,6 +182,7 @@ impl Requests {
             received: 0,
             served: SeqRange::new(start, start),
             has_bulk: false,
+            has_rejections: false,
             bytes: 0,
         };
         self.open.insert(want.request, request);
@@ -210,6 +213,7 @@ impl Requests {
             request.received += frame.accepted;
             request.bytes = request.bytes.saturating_add(frame.bytes);
             request.has_bulk |= frame.has_bulk;
+            request.has_rejections |= frame.accepted < frame.entries;
             if let Some(span) = frame.span {
                 request.served = request.served.hull(span);
             }
