@@ -1,13 +1,13 @@
 //! L2: connected nodes converge on the same entries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use vatra_protocol::{EntryHash, Frontier, Head, LogId};
 
 use crate::checks::o1_corruption;
 use crate::checks::stored::{running, stored_set};
-use crate::node::Node;
+use crate::node::{Node, entry_bytes};
 use crate::world::World;
 
 /// Returns whether all running honest nodes store the same entries, advertise the same frontier and have no pending
@@ -47,6 +47,40 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
     }
 
     true
+}
+
+/// Returns the time that the busiest link between `nodes` needs to carry what its receiver lacks, in milliseconds.
+///
+/// Each entry that another of `nodes` stores counts once, with its uncompressed size. Frames that are already queued do not
+/// count, so that a node cannot extend its own deadline by sending too much.
+#[must_use]
+pub fn transfer_ms(world: &World, nodes: &[usize]) -> u64 {
+    let mut sizes = BTreeMap::new();
+    for node in nodes {
+        for (place, entry) in &world.nodes[*node].disk.durable().entries {
+            sizes.insert(*place, entry_bytes(entry) as u64);
+        }
+    }
+
+    let mut longest_ms = 0;
+    for &to in nodes {
+        let rates = nodes.iter().filter_map(|from| world.rate(*from, to));
+        let Some(rate) = rates.min() else {
+            continue;
+        };
+
+        let disk = world.nodes[to].disk.durable();
+        let mut missing_bytes = 0;
+        for ((log, seq), bytes) in &sizes {
+            if !disk.has_seq(log, *seq) && !disk.is_pruned(log, *seq) {
+                missing_bytes += bytes;
+            }
+        }
+
+        longest_ms = longest_ms.max(missing_bytes * 1_000 / rate);
+    }
+
+    longest_ms
 }
 
 /// Moves the head of each log that can still grow to the first missing entry that is not pruned.

@@ -60,6 +60,11 @@ impl World {
             .delay_us
     }
 
+    /// Returns the bandwidth from `from` to `to` in bytes per second, or `None` if it is unlimited or they are not linked.
+    pub(crate) fn rate(&self, from: usize, to: usize) -> Option<u64> {
+        self.link(from, to)?.pipes[end(from, to)].shape.rate
+    }
+
     pub(crate) fn peers_of(&self, node: usize) -> Vec<usize> {
         (0..self.nodes.len())
             .filter(|peer| self.links.get(node, *peer).is_some())

@@ -4,6 +4,7 @@ use vatra_protocol::Class;
 use vatra_protocol::wire::{Message, Want};
 use vatra_replica::Cost;
 use vatra_sim::checks::r4_traffic;
+use vatra_sim::node::entry_bytes;
 use vatra_sim::{Setup, Shape, World, checks};
 
 fn settled() -> World {
@@ -86,6 +87,30 @@ fn convergence_failure_is_detected() {
         text.contains("(L2)") && text.contains("VATRA_SIM_SEED=1"),
         "{text}"
     );
+}
+
+#[test]
+fn transfer_time_follows_the_missing_bytes_and_the_bandwidth() {
+    let transfer_ms = |world: &World| checks::l2_convergence::transfer_ms(world, &[0, 1, 2]);
+    let shape = |rate| Shape {
+        rate: Some(rate),
+        ..Shape::NEAR
+    };
+
+    let mut world = settled();
+    world.reshape(0, 1, shape(1_000));
+    assert_eq!(transfer_ms(&world), 0, "nothing is missing");
+
+    world.isolate(&[2]);
+    world.publish(0, Class::Routine);
+    world.run_for(5_000);
+    assert_eq!(transfer_ms(&world), 0, "node 2 has only unlimited links");
+
+    let log = world.core(0).replica().own_log();
+    let disk = world.nodes[0].disk.durable();
+    let bytes = entry_bytes(&disk.entries[&(log, disk.height(&log) - 1)]) as u64;
+    world.reshape(1, 2, shape(500));
+    assert_eq!(transfer_ms(&world), 2 * bytes);
 }
 
 #[test]

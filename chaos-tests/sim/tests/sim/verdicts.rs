@@ -3,7 +3,7 @@
 
 use vatra_sim::scenario::format::Scenario;
 use vatra_sim::scenario::format::mesh::Topology;
-use vatra_sim::scenario::format::quantity::Share;
+use vatra_sim::scenario::format::quantity::{Share, Span};
 use vatra_sim::scenario::format::selector::Nodes;
 use vatra_sim::scenario::format::verbs::Action;
 use vatra_sim::scenario::library::LIBRARY;
@@ -301,6 +301,41 @@ fn unexercised_invariants_are_reported_as_not_tested() {
         run(&alone).untested["L2"],
         "fewer than two linked nodes were healed"
     );
+}
+
+#[test]
+fn convergence_limit_includes_the_transfer_time() {
+    let text = r#"
+schema = 1
+name = "flood"
+duration = "10s"
+settle = "5s"
+
+[mesh]
+nodes = ["a", "b"]
+
+[link.default]
+profile = "narrow"
+
+[[step]]
+at = "9s"
+do = "write"
+node = "a"
+alerts = 40
+size = "8KiB"
+
+[core]
+keep_broken = []
+"#;
+    let mut flood = Scenario::read("flood", text).unwrap_or_else(|error| panic!("{error}"));
+    let outcome = run(&flood);
+    assert_eq!(outcome.verdict, Verdict::Pass, "{:?}", outcome.violations);
+    assert!(outcome.core_converged_ms > Some(flood.settle.ms()));
+
+    // Without a backlog, nothing makes up for a limit that is shorter than the delay of the link.
+    flood.steps.clear();
+    flood.settle = Span(100_000);
+    assert_eq!(run(&flood).verdict, Verdict::Liveness);
 }
 
 #[test]

@@ -187,7 +187,8 @@ impl Simulation {
         }
     }
 
-    /// Runs until `nodes` converge, and returns the time since `began`. Records a violation of L2 after `settle_ms`.
+    /// Runs until `nodes` converge, and returns the time since `began`. Records a violation of L2 after `settle_ms`
+    /// plus the time that the links need to carry the missing entries.
     pub(super) fn await_convergence(
         &mut self,
         nodes: &[usize],
@@ -195,6 +196,7 @@ impl Simulation {
         settle_ms: u64,
         subject: &str,
     ) -> Option<Span> {
+        let limit_ms = settle_ms + checks::l2_convergence::transfer_ms(&self.world, nodes);
         loop {
             let now = self.world.now_ms();
             if self.have_converged(nodes) {
@@ -203,11 +205,11 @@ impl Simulation {
                 return Some(elapsed);
             }
 
-            if now - began >= settle_ms {
+            if now - began >= limit_ms {
                 let state = checks::l2_convergence::describe(&self.world);
                 let message = format!(
                     "{subject} did not converge within {}\n{state}",
-                    Span(settle_ms * 1_000)
+                    Span(limit_ms * 1_000)
                 );
                 self.violations
                     .push(Violation::new("L2", now, message.trim_end().to_owned()));
@@ -215,7 +217,7 @@ impl Simulation {
             }
 
             // Make the last check exactly at the deadline.
-            self.run_until((now + POLL_INTERVAL_MS).min(began + settle_ms));
+            self.run_until((now + POLL_INTERVAL_MS).min(began + limit_ms));
         }
     }
 
