@@ -4,6 +4,7 @@
 //! covers the invariants that need a scan of the whole world.
 
 pub mod p2_durability;
+pub mod p9_priority;
 
 pub mod s11_revocation;
 pub mod s12_clocks;
@@ -38,7 +39,7 @@ use crate::world::World;
 /// Codes of all checked invariants. A violation message contains its code in parentheses.
 pub const CODES: &[&str] = &[
     "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S11", "S12", "S13", "L1", "L2", "L3",
-    "L4", "R1", "R2", "R3", "R4", "O1", "O4", "P2",
+    "L4", "R1", "R2", "R3", "R4", "O1", "O4", "P2", "P9",
 ];
 
 /// Returns the invariant code in a violation message, if there is one.

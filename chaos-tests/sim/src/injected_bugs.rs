@@ -5,9 +5,10 @@
 
 use std::sync::Arc;
 
-use vatra_core::Output;
 use vatra_core::local::LocalOp;
-use vatra_protocol::{NodeKey, Scheme, SignatureBytes};
+use vatra_core::{Output, Request};
+use vatra_protocol::wire::WantClasses;
+use vatra_protocol::{Lane, NodeKey, Scheme, SignatureBytes};
 
 use crate::signatures::KeyedHash;
 use crate::world::{Setup, World};
@@ -51,6 +52,10 @@ pub enum Bug {
     DepsIgnored,
     /// Pushes of all classes share the bulk lane.
     FlashBehindBulk,
+    /// Follow-up entries are pushed on the lane of new flash entries.
+    FlashBehindFollowUps,
+    /// The dependencies of urgent entries are served on the lane of an import of priority alerts.
+    DependenciesBehindImport,
     /// A closed connection is never redialled.
     NeverRedial,
     /// Link queues have no limit.
@@ -132,6 +137,30 @@ impl World {
         }
 
         ops
+    }
+
+    /// Returns the lane of a push for which the core chose `lane`.
+    pub(crate) fn push_lane(&self, lane: Lane) -> Lane {
+        if self.has_bug(Bug::FlashBehindBulk) {
+            return Lane::Bulk;
+        }
+        if self.has_bug(Bug::FlashBehindFollowUps) && lane == Lane::FollowUp {
+            return Lane::Flash;
+        }
+
+        lane
+    }
+
+    /// Returns the lane of the response to `request`.
+    pub(crate) fn response_lane(&self, request: &Request) -> Lane {
+        if self.has_bug(Bug::DependenciesBehindImport)
+            && let Request::Range(want) = request
+            && want.classes == WantClasses::Expedited
+        {
+            return Lane::Priority;
+        }
+
+        Lane::of_response(request.class())
     }
 
     /// Executes the outputs that an injected bug releases before their batch is durable, and returns the others.

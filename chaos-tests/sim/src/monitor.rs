@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checks::s1_acknowledged::EntryKey;
 use crate::checks::{
-    l1_local_writes, l3_no_storm, l4_recovery, o1_corruption, r1_memory, r2_disk, r3_queues,
-    s6_session, s8_stream, s11_revocation, s13_deletion,
+    l1_local_writes, l3_no_storm, l4_recovery, o1_corruption, p9_priority, r1_memory, r2_disk,
+    r3_queues, s6_session, s8_stream, s11_revocation, s13_deletion,
 };
 use crate::world::World;
 
@@ -23,6 +23,8 @@ pub struct Monitor {
     pub requests: BTreeMap<(usize, usize), l3_no_storm::RequestTracker>,
     /// L4: recovery progress since the last start.
     pub recoveries: Vec<l4_recovery::Recovery>,
+    /// P9: the newest entries of each node, and how often a frame had to overtake another.
+    pub overtaking: p9_priority::Overtaking,
     /// S6: the alerts that were visible before the last stop.
     pub sessions: Vec<s6_session::Session>,
     /// S11: entries past the end of a revoked log, which must be kept as evidence.

@@ -3,12 +3,13 @@
 //! The lanes of a link are ordered and reliable while the connection lasts, share its bandwidth, and lose the frames in
 //! flight when it closes. Packet loss appears as delay, and frames are reordered only between lanes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use vatra_protocol::Lane;
 use vatra_protocol::wire::Message;
 
+use crate::checks::p9_priority::Rank;
 use crate::rng::SimRng;
 
 /// Maximum number of frames queued in one lane.
@@ -209,7 +210,9 @@ pub struct Pipe {
 
 #[derive(Debug, Default)]
 struct LaneQueue {
-    frames: VecDeque<Frame>,
+    frames: VecDeque<(Frame, Option<Rank>)>,
+    /// Number of frames of each rank.
+    ranks: BTreeMap<Rank, usize>,
     bytes: usize,
     /// Bytes of the first frame that have already been transmitted.
     sent_bytes: usize,
@@ -289,10 +292,30 @@ impl Pipe {
         self.lanes[lane.index()].frames.len()
     }
 
-    /// Queues a frame. The caller must check [`Pipe::has_capacity`] first.
-    pub fn queue(&mut self, lane: Lane, frame: Frame) {
-        self.lanes[lane.index()].bytes += frame.bytes();
-        self.lanes[lane.index()].frames.push_back(frame);
+    /// Queues a frame, which has a `rank` if it carries entries. The caller must check [`Pipe::has_capacity`] first.
+    pub fn queue(&mut self, lane: Lane, frame: Frame, rank: Option<Rank>) {
+        let lane = &mut self.lanes[lane.index()];
+        if let Some(rank) = rank {
+            *lane.ranks.entry(rank).or_default() += 1;
+        }
+
+        lane.bytes += frame.bytes();
+        lane.frames.push_back((frame, rank));
+    }
+
+    /// Returns the ranks of the frames that have not been transmitted completely, each with its lane.
+    #[must_use]
+    pub fn waiting_ranks(&self) -> Vec<(Lane, Rank)> {
+        let mut waiting = Vec::new();
+        for (lane, queue) in Lane::ALL.into_iter().zip(&self.lanes) {
+            for (rank, count) in &queue.ranks {
+                if *count > 0 {
+                    waiting.push((lane, *rank));
+                }
+            }
+        }
+
+        waiting
     }
 
     /// Returns the number of frames and of bytes queued in all lanes.
@@ -315,7 +338,7 @@ impl Pipe {
 
         let lane_index = self.lanes.iter().position(|lane| !lane.frames.is_empty())?;
         let lane = &mut self.lanes[lane_index];
-        let len = lane.frames.front().map_or(0, Frame::bytes);
+        let len = lane.frames.front().map_or(0, |(frame, _)| frame.bytes());
 
         // Send about 5 ms of data at a time, so that a more urgent lane can interrupt a large frame.
         let piece_max = self
@@ -337,8 +360,12 @@ impl Pipe {
 
         let mut completed = None;
         if lane.sent_bytes >= len
-            && let Some(frame) = lane.frames.pop_front()
+            && let Some((frame, rank)) = lane.frames.pop_front()
         {
+            if let Some(count) = rank.and_then(|rank| lane.ranks.get_mut(&rank)) {
+                *count -= 1;
+            }
+
             lane.bytes -= len;
             lane.sent_bytes = 0;
             let arrival = free_at.unwrap_or(now) + self.delay(len, rng);

@@ -22,6 +22,7 @@ use vatra_stream::StoreId;
 
 use crate::changes;
 use crate::checks::p2_durability::HelloRound;
+use crate::checks::p9_priority::Rank;
 use crate::disk::{Disk, Image, IncarnationRow};
 use crate::federation::Site;
 use crate::injected_bugs::Bug;
@@ -91,7 +92,7 @@ pub struct Node {
     /// Log descriptors received, by peer and lane.
     pub received_descriptors: BTreeMap<(usize, Lane), ReceivedDescriptors>,
     /// Queued response frames, by peer and lane.
-    pub serving: BTreeMap<(usize, Lane), VecDeque<ResponseFrame>>,
+    pub serving: BTreeMap<(usize, Lane), VecDeque<(ResponseFrame, Rank)>>,
     /// Recent pushes to each peer, which may be duplicated after a reconnection.
     pub pushed: BTreeMap<usize, VecDeque<Arc<CheckedEntry>>>,
 }

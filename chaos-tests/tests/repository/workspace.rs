@@ -529,10 +529,7 @@ fn skip_item<'a>(lines: &mut impl Iterator<Item = (usize, &'a str)>) {
 fn every_invariant_is_documented() {
     let page = fs::read_to_string(root().join("docs/concepts/guarantees.md"))
         .expect("the guarantees page is readable");
-    for invariant in INVARIANTS
-        .iter()
-        .filter(|invariant| !invariant.id.starts_with('P'))
-    {
+    for invariant in INVARIANTS.iter().filter(|invariant| invariant.id != "P2") {
         let row = format!("| {} | {}", invariant.id, invariant.statement);
         assert!(
             page.contains(&row),

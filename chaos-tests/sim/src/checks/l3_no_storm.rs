@@ -1,11 +1,10 @@
 //! L3: no retry or traffic storms.
 //!
 //! During and after any fault, each node's dials, requests and bytes stay within bounds. No node keeps requesting
-//! entries that a peer does not supply, and an urgent alert overtakes a backlog.
+//! entries that a peer does not supply.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use vatra_protocol::LogId;
 use vatra_protocol::wire::Message;
 
 use crate::world::World;
@@ -155,21 +154,4 @@ pub fn check(world: &mut World) -> Vec<String> {
     }
 
     violations
-}
-
-/// Returns a violation for each of `nodes` that does not store the urgent entry `log`/`seq`.
-///
-/// `ms` is the time since the entry was acknowledged, and is used only in the message.
-#[must_use]
-pub fn check_urgent_delivery(
-    world: &World,
-    nodes: &[usize],
-    log: LogId,
-    seq: u64,
-    ms: u64,
-) -> Vec<String> {
-    let is_missing = |node: &&usize| world.nodes[**node].disk.durable().hash(log, seq).is_none();
-    let late =
-        |node| format!("node {node} is missing the urgent entry {seq} of {log} after {ms} ms (L3)");
-    nodes.iter().filter(is_missing).map(late).collect()
 }

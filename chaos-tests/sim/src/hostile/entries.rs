@@ -108,7 +108,7 @@ impl World {
     /// Sends `message` directly, bypassing the replica and the durability check.
     pub(super) fn send_raw(&mut self, node: usize, to: usize, lane: Lane, message: Message) {
         let frame = self.encode(message);
-        self.send_frame(node, to, lane, frame);
+        self.send_frame(node, to, lane, None, frame);
     }
 
     fn send_crafted_entries(&mut self, node: usize, to: usize, entries: &[&Entry]) {
@@ -310,6 +310,7 @@ impl World {
                     peer,
                     None,
                     Lane::from(entry.header().class),
+                    None,
                     &[entry.entry()],
                 );
             }

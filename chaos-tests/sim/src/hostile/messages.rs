@@ -60,7 +60,7 @@ impl World {
         for peer in self.peers_of(node) {
             let lane = Lane::ALL[hostile.rng.below(Lane::COUNT as u64) as usize];
             for bytes in [noise.clone(), truncated.clone()] {
-                self.send_frame(node, peer, lane, Frame::Packed(bytes.into()));
+                self.send_frame(node, peer, lane, None, Frame::Packed(bytes.into()));
             }
 
             self.send_raw(node, peer, lane, Message::Entries(frame.clone()));

@@ -442,6 +442,11 @@ pub const INVARIANTS: &[Invariant] = &[
         "every message against the disk of its sender",
     ),
     invariant(
+        "P9",
+        "priority: no urgent entry waits on a link for a less urgent one",
+        "every push and response against the frames that wait for the same link",
+    ),
+    invariant(
         "O4",
         "no panics: the node core never panics",
         "the whole run, for panics",

@@ -3,6 +3,7 @@
 use vatra_protocol::Lane;
 use vatra_replica::{Cost, Input};
 
+use crate::checks::p9_priority::{self, Rank};
 use crate::injected_bugs::Bug;
 use crate::network::{Frame, InFlight, Pipe};
 use crate::world::links::{Cause, Link};
@@ -224,7 +225,7 @@ impl World {
             for entry in before.into_iter().rev().take(REPEATED_MAX) {
                 self.tally.duplicates += 1;
                 let lane = Lane::from(entry.header().class);
-                self.send_entries(node, peer, None, lane, &[entry.entry()]);
+                self.send_entries(node, peer, None, lane, None, &[entry.entry()]);
             }
         }
     }
@@ -398,9 +399,25 @@ impl World {
     }
 
     /// Queues a frame. Returns `false` if the lane is full or the connection is down.
-    pub(crate) fn send_frame(&mut self, from: usize, to: usize, lane: Lane, frame: Frame) -> bool {
+    ///
+    /// A frame without a `rank` is exempt from P9. Only the pushes and responses of honest nodes have one.
+    pub(crate) fn send_frame(
+        &mut self,
+        from: usize,
+        to: usize,
+        lane: Lane,
+        rank: Option<Rank>,
+        frame: Frame,
+    ) -> bool {
         if !self.is_up(from, to) {
             return false;
+        }
+
+        let rank = rank.filter(|_| self.is_honest(from));
+        if let Some(rank) = rank
+            && let Some(violation) = p9_priority::check(self, from, to, lane, rank)
+        {
+            self.violation(violation);
         }
 
         let bytes = frame.bytes();
@@ -412,7 +429,7 @@ impl World {
 
         self.tally.frame_bytes += bytes as u64;
         self.monitor.on_frame_sent(from, bytes);
-        self.pipe(from, to).queue(lane, frame);
+        self.pipe(from, to).queue(lane, frame, rank);
         self.advance_pipe(from, to, false);
         true
     }

@@ -8,11 +8,12 @@ use vatra_core::error_chain;
 use vatra_core::rebuild::StoreOwner;
 use vatra_core::serve::{ResponseFrame, serve};
 use vatra_formats::Formats;
-use vatra_protocol::{Lane, LogId, Seq};
+use vatra_protocol::{LogId, Seq};
 use vatra_replica::Input;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, Space};
 
 use crate::checks::o1_corruption;
+use crate::checks::p9_priority::Rank;
 use crate::disk::{Backup, Keep};
 use crate::injected_bugs::Bug;
 use crate::world::{Event, World};
@@ -172,7 +173,8 @@ impl World {
 
         let views = core.views().clone();
         let reader = &views.reader;
-        let lane = Lane::of_response(request.class());
+        let lane = self.response_lane(&request);
+        let rank = Rank::of_response(&request);
         let corrupt_before = reader.corrupt_count();
         let mut frames = Vec::new();
         let mut rest = Some(request);
@@ -213,7 +215,7 @@ impl World {
             .serving
             .entry((to, lane))
             .or_default()
-            .extend(frames);
+            .extend(frames.into_iter().map(|frame| (frame, rank)));
     }
 
     /// Removes from the disk model the corrupt entries that the replica treats as missing after a start, and will

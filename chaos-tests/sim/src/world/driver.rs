@@ -1,5 +1,6 @@
 //! The simulated runtime of a node: runs the core's rounds, syncs their batches and executes their outputs.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -7,10 +8,11 @@ use vatra_core::local::LocalResult;
 use vatra_core::serve::ResponseFrame;
 use vatra_core::{CoreInput, NodeCore, Output};
 use vatra_protocol::wire::Message;
-use vatra_protocol::{CheckedEntry, Entry, Lane, codec};
+use vatra_protocol::{CheckedEntry, Class, Entry, Lane, codec};
 use vatra_replica::{Batch, Input, Now};
 use vatra_store::ReadOnlyReason;
 
+use crate::checks::p9_priority::Rank;
 use crate::checks::{o4_no_panic, p2_durability, s5_forks};
 use crate::disk::Keep;
 use crate::injected_bugs::Bug;
@@ -147,6 +149,7 @@ impl World {
 
         let wait = self.fault_rng.between(low, high);
         let own = self.nodes[index].key();
+        let mut signed = BTreeSet::new();
         for entry in &batch.entries {
             let slot = (entry.header().log, entry.header().seq.0);
             let known = self
@@ -159,6 +162,7 @@ impl World {
                     .is_some_and(|replica| replica.is_own(&slot.0))
             {
                 self.ledger.entry(slot).or_default().insert(entry.hash());
+                signed.insert(entry.hash());
             } else if !known {
                 let (log, seq) = slot;
                 self.violation(format!(
@@ -167,6 +171,7 @@ impl World {
             }
         }
 
+        self.monitor.overtaking.on_commit(index, signed);
         self.nodes[index].disk.write(batch);
         let outputs = self.execute_early_outputs(index, outputs);
         self.nodes[index].outputs = Some(outputs);
@@ -394,18 +399,14 @@ impl World {
 
         let frame = self.encode(message);
         self.tally.control_bytes += frame.bytes() as u64;
-        if !self.send_frame(index, to, Lane::Control, frame) && self.is_up(index, to) {
+        if !self.send_frame(index, to, Lane::Control, None, frame) && self.is_up(index, to) {
             // The control lane must not lose messages, so close the connection and let it be redialled.
             self.close_connection(index, to);
         }
     }
 
     fn push(&mut self, index: usize, to: usize, lane: Lane, entries: &[Arc<CheckedEntry>]) {
-        let lane = if self.has_bug(Bug::FlashBehindBulk) {
-            Lane::Bulk
-        } else {
-            lane
-        };
+        let lane = self.push_lane(lane);
         for group in frames_of(entries) {
             let pushed = self.nodes[index].pushed.entry(to).or_default();
             pushed.extend(group.iter().cloned());
@@ -413,8 +414,9 @@ impl World {
                 pushed.pop_front();
             }
 
+            let rank = self.monitor.overtaking.rank_of_push(index, &group);
             let group: Vec<&Entry> = group.iter().map(|entry| entry.entry()).collect();
-            if !self.send_entries(index, to, None, lane, &group) && self.is_up(index, to) {
+            if !self.send_entries(index, to, None, lane, rank, &group) && self.is_up(index, to) {
                 self.tally.shed += 1;
                 let peer = self.nodes[to].key();
                 self.inbox.push_back((index, Input::Shed { peer }));
@@ -429,6 +431,7 @@ impl World {
         to: usize,
         request: Option<u32>,
         lane: Lane,
+        rank: Option<Rank>,
         entries: &[&Entry],
     ) -> bool {
         if let Some(early) = p2_durability::in_entries(&self.nodes[index], entries) {
@@ -452,7 +455,7 @@ impl World {
         self.strip_changes(index, &mut frame);
         self.rewrite_owners(index, &mut frame);
         let frame = self.encode(Message::Entries(frame));
-        if !self.send_frame(index, to, lane, frame) {
+        if !self.send_frame(index, to, lane, rank, frame) {
             return false;
         }
         self.tally
@@ -475,18 +478,21 @@ impl World {
                     .serving
                     .get(&(to, lane))
                     .and_then(|frames| frames.front());
-                let Some(frame) = waiting.cloned() else { break };
+                let Some((frame, rank)) = waiting.cloned() else {
+                    break;
+                };
                 let sent = match frame {
                     ResponseFrame::Entries {
                         request, entries, ..
                     } => {
-                        self.send_entries(index, to, Some(request), lane, &Vec::from_iter(&entries))
+                        let entries = Vec::from_iter(&entries);
+                        self.send_entries(index, to, Some(request), lane, Some(rank), &entries)
                     }
                     ResponseFrame::Done { request, more } => {
                         let message = Message::Done { request, more };
                         self.tally.message(kind(&message));
                         let frame = self.encode(message);
-                        self.send_frame(index, to, lane, frame)
+                        self.send_frame(index, to, lane, None, frame)
                     }
                 };
 

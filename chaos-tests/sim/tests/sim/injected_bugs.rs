@@ -6,12 +6,14 @@
 use vatra_protocol::charter::Revocation;
 use vatra_protocol::{Class, Seq};
 use vatra_replica::Input;
-use vatra_sim::checks::{code_of, l3_no_storm, r4_traffic};
+use vatra_sim::checks::{code_of, r4_traffic};
 use vatra_sim::disk::Keep;
 use vatra_sim::hostile::Act;
 use vatra_sim::injected_bugs::Bug;
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Fidelity, Setup, Shape, World};
+
+use crate::priority::{self, Backlog, Path, Sealing};
 
 /// Number of seeds within which a bug must be reported.
 const SEEDS: u64 = 6;
@@ -275,14 +277,18 @@ fn flash_after_bulk(setup: Setup) -> Vec<String> {
 
     world.publish(0, Class::Flash);
     world.run_for(3_000);
+    all_violations(world, Vec::new())
+}
 
-    // The flash entry is not the last if it shares a commit with bulk ones.
-    let mut entries = world.nodes[0].disk.durable().entries.iter();
-    let (&(log, seq), _) = entries
-        .rfind(|(_, entry)| entry.header().class == Class::Flash)
-        .expect("the flash entry is durable");
-    let late = l3_no_storm::check_urgent_delivery(&world, &[1], log, seq, 3_000);
-    all_violations(world, late)
+/// Makes each kind of urgent change while a slow link carries an import of priority alerts.
+fn urgent_changes_after_import(setup: Setup) -> Vec<String> {
+    let (world, _) = priority::run_cell(
+        Setup { nodes: 2, ..setup },
+        Backlog::Priority,
+        Path::Push,
+        Sealing::Unsealed,
+    );
+    all_violations(world, Vec::new())
 }
 
 /// Corrupts the rows on one disk while another node needs to fetch them.
@@ -416,7 +422,9 @@ injected_bug_tests! {
     cancel_lost_on_restart_is_caught: CancelLostOnRestart, ["S7", "S6"], crashes;
     last_arrival_wins_is_caught: LastArrivalWins, ["S2"], reordering;
     ignored_dependencies_are_caught: DepsIgnored, ["S7"], reordering;
-    flash_behind_bulk_is_caught: FlashBehindBulk, ["L3"], flash_after_bulk;
+    flash_behind_bulk_is_caught: FlashBehindBulk, ["P9"], flash_after_bulk;
+    flash_behind_follow_ups_is_caught: FlashBehindFollowUps, ["P9"], urgent_changes_after_import;
+    dependencies_behind_import_are_caught: DependenciesBehindImport, ["P9"], urgent_changes_after_import;
     missing_redial_is_caught: NeverRedial, ["L2"], cut_and_heal;
     unbounded_queue_is_caught: UnboundedQueue, ["R3"], flash_after_bulk;
     served_corrupt_row_is_caught: CorruptRowServed, ["O1"], bit_rot;
@@ -455,6 +463,7 @@ control_tests! {
     clock_set_back_passes_without_bug: clock_set_back;
     catch_up_passes_without_bug: catch_up;
     flash_after_bulk_passes_without_bug: flash_after_bulk;
+    urgent_changes_after_import_pass_without_bug: urgent_changes_after_import;
     bit_rot_passes_without_bug: bit_rot;
     corrupt_link_passes_without_bug: corrupt_link;
     retroactive_revocation_passes_without_bug: retroactive_revocation;

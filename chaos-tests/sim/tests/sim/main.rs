@@ -18,6 +18,7 @@ mod merging;
 mod meshes;
 mod nodes;
 mod parts;
+mod priority;
 mod push_tree;
 mod quarantine;
 mod quota;

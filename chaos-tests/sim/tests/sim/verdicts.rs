@@ -246,7 +246,7 @@ fn unexercised_invariants_are_reported_as_not_tested() {
 
     // R2 and R4 are never checked if a member may be hostile.
     let never = [
-        "L4", "O1", "R2", "R4", "S11", "S12", "S13", "S5", "S6", "S9",
+        "L4", "O1", "P9", "R2", "R4", "S11", "S12", "S13", "S5", "S6", "S9",
     ];
     assert_eq!(quiet.keys().map(String::as_str).collect::<Vec<_>>(), never);
     assert_eq!(quiet["S5"], "no log was forked");

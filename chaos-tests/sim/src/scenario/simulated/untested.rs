@@ -73,6 +73,11 @@ pub(super) fn untested(
             "no stored data was corrupted",
         ),
         (
+            "P9",
+            world.monitor.overtaking.count == 0,
+            "no urgent entry had to overtake another entry on a link",
+        ),
+        (
             "R2",
             !crate::checks::r2_disk::is_reached(world),
             "no origin reached its storage quota",
