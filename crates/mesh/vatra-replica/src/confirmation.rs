@@ -56,12 +56,9 @@ impl Replica {
             return true;
         }
 
-        let has_intact_peer = self.linked_peers().any(|peer| {
-            let latest = self.gossip.beacons().get(&peer);
-            self.peers.has_frontier(&peer)
-                && latest.is_some_and(|latest| !latest.beacon.recovering)
-                && self.has_entries_beyond_gaps(&peer)
-        });
+        let has_intact_peer = self
+            .intact_peers()
+            .any(|peer| self.has_entries_beyond_gaps(&peer));
 
         // If every node is recovering, none would ever find an intact peer. Together they have all that is left.
         let reaches_all = members.iter().all(|member| {
@@ -77,6 +74,25 @@ impl Replica {
             });
 
         (has_intact_peer || are_all_recovering) && self.is_caught_up()
+    }
+
+    /// Returns the linked peers that have sent their frontier, and are known not to be recovering.
+    pub fn intact_peers(&self) -> impl Iterator<Item = NodeKey> {
+        self.linked_peers().filter(|peer| {
+            let latest = self.gossip.beacons().get(peer);
+            self.peers.has_frontier(peer) && latest.is_some_and(|latest| !latest.beacon.recovering)
+        })
+    }
+
+    /// Returns whether the charter has other members, and none of their nodes is reachable.
+    pub fn is_isolated(&self) -> bool {
+        let own = Some(self.identity.member());
+        let nodes = self.nodes();
+        let reaches_other = nodes
+            .iter()
+            .any(|node| node.member != own && (node.linked || node.reachable));
+
+        self.trust.charter().current().members.len() > 1 && !reaches_other
     }
 
     /// Sets whether beacons tell other nodes that they cannot rely on this store to be current.

@@ -18,6 +18,8 @@ pub(crate) const RECOVERY: MetaKey = MetaKey::new("recovery");
 
 /// Minimum interval between comparisons with other nodes, in milliseconds.
 const CHECK_INTERVAL_MS: u64 = 500;
+/// Time after a start for which other members are expected to become reachable, in milliseconds.
+const LINK_WAIT_MS: u64 = 10_000;
 
 /// What a store may lack. It is stored, so that a restart does not end a recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +81,21 @@ impl NodeCore {
     /// Returns what the store may lack.
     pub fn recovery(&self) -> &Recovery {
         &self.backlog.recovery.current
+    }
+
+    /// Returns whether changes of the prioritised classes are still to arrive or to be applied, at a node that has been
+    /// running for `uptime_ms`. An alert may then lack its acknowledgement or its ending.
+    ///
+    /// The result can become `true` again with each new link, and a peer can keep it so.
+    pub fn is_catching_up(&self, uptime_ms: u64) -> bool {
+        // An intact store is as good as it gets without peers, but a replaced one may lack what the desk itself wrote.
+        let awaits_peer = if self.recovery().is_recovering {
+            self.replica.intact_peers().next().is_none()
+        } else {
+            uptime_ms < LINK_WAIT_MS && self.replica.is_isolated()
+        };
+
+        awaits_peer || self.has_unprojected_entries() || !self.replica.has_prioritised_entries()
     }
 
     /// Declares the store current without a catch-up, as an operator may. Returns whether the node was recovering.

@@ -54,6 +54,11 @@ impl Dependencies {
     pub(crate) fn due(&self) -> Option<MonoMs> {
         self.due
     }
+
+    /// Returns whether an entry that `peer` has sent still awaits a dependency.
+    pub(super) fn are_awaited_from(&self, peer: &NodeKey) -> bool {
+        self.awaited.values().any(|awaited| awaited.peer == *peer)
+    }
 }
 
 impl Fetcher<'_> {

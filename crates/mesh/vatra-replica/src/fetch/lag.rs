@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_protocol::{LogId, MemberCode, NodeKey};
+use vatra_protocol::{LogId, MemberCode, NodeKey, SeqRange};
 
 use super::planner::accepted_height;
 use super::{Fetch, Fetcher};
@@ -34,6 +34,48 @@ impl Replica {
                 .peers
                 .iter()
                 .all(|(_, peer)| peer.heights.iter().all(|(log, _)| is_current(peer, log)))
+    }
+
+    /// Returns whether the prioritised entries of every linked peer have arrived, with those that they depend on.
+    ///
+    /// Only the entries in a peer's last frontier count, so a steady flow of new ones does not postpone the result.
+    /// Entries of an origin that is over its quota do not count. A peer that never serves what it has reported can keep the
+    /// result `false`, so a caller must limit its wait.
+    #[must_use]
+    pub fn has_prioritised_entries(&self) -> bool {
+        let frontiers = BTreeMap::from_iter(self.peers.last_frontiers());
+
+        self.peers.greeted().all(|(key, peer)| {
+            let Some(frontier) = frontiers.get(key) else {
+                return false;
+            };
+
+            // The reported height is lower than the frontier's if the peer has turned out to overstate it.
+            let lacks_entries = frontier.iter().any(|(log, height)| {
+                self.may_lack_prioritised(log, peer.heights.of(log).min(*height), key)
+            });
+            self.peers.has_frontier(key)
+                && !lacks_entries
+                && !self.fetch.dependencies.are_awaited_from(key)
+        })
+    }
+
+    /// Returns whether `peer` may have prioritised entries of `log` below `top` that are missing here.
+    fn may_lack_prioritised(&self, log: &LogId, top: u64, peer: &NodeKey) -> bool {
+        let state = self.logs.get(log);
+        let range = SeqRange::new(accepted_height(state), top.min(self.logs.end(log)));
+        if range.is_empty() || self.logs.is_blocked(log) {
+            return false;
+        }
+
+        let unserved = match self.fetch.states.get(log) {
+            Some(fetch) => fetch.coverage.unserved(range, self.trust.member(peer)),
+            None => vec![range],
+        };
+        unserved.iter().any(|range| match state {
+            Some(state) => state.gaps(range.from, range.to).next().is_some(),
+            None => !range.is_empty() && self.wants_unknown_log(log, range.to),
+        })
     }
 
     /// Returns whether a log that this node does not know can have entries below `height` that it would store.

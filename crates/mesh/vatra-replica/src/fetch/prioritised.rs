@@ -165,6 +165,17 @@ impl Coverage {
         self.served(class).iter().copied().chain(claims).collect()
     }
 
+    /// Returns the parts of `range` in which a peer of member `by` may have prioritised entries that it has not served.
+    pub(super) fn unserved(&self, range: SeqRange, by: Option<MemberCode>) -> Vec<SeqRange> {
+        let mut unserved = Vec::new();
+        for class in CLASSES.into_iter().filter(|class| class.is_prioritised()) {
+            let covered = self.covered(class, by, |_| false);
+            unserved.extend(covered.into_iter().fold(vec![range], without));
+        }
+
+        unserved
+    }
+
     /// Returns whether nothing but the urgent entries of `gap` may be requested yet.
     ///
     /// Lanes order only what waits for the link. On a fast link, the backlog would arrive together with the urgent

@@ -4,7 +4,7 @@ use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{AdmitError, CHARTER_BYTES_MAX, Charter, CharterError};
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_protocol::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message, PROTOCOL_VERSION};
-use vatra_protocol::{NodeKey, WallMs};
+use vatra_protocol::{MemberCode, MonoMs, NodeKey, WallMs};
 
 use super::{AHEAD_OF_REQUEST, Peer};
 use crate::gossip::Cost;
@@ -44,6 +44,22 @@ impl Replica {
         if self.trust.node(&peer).is_some() {
             self.send_recent_flash(peer, effects);
         }
+    }
+
+    /// Returns what the clock of each linked peer showed at our monotonic time `at`, judging by its hello.
+    ///
+    /// The result is too early by the time that the hello took to arrive.
+    #[must_use]
+    pub fn peer_clocks(&self, at: MonoMs) -> Vec<(MemberCode, WallMs)> {
+        let mut clocks = Vec::new();
+        for (key, peer) in self.peers.greeted() {
+            if let (Some(member), Some(hello)) = (self.trust.member(key), peer.hello_time) {
+                let clock_ms = hello.wall.0.saturating_add(at.0);
+                clocks.push((member, WallMs(clock_ms.saturating_sub(hello.mono.0))));
+            }
+        }
+
+        clocks
     }
 
     pub(crate) fn link_down(&mut self, now: Now, peer: NodeKey) {
@@ -301,6 +317,10 @@ impl Replica {
         self.peers.unlinked.remove(&peer);
         self.fetch.repair.reset_peer(&peer);
         state.clock_ahead_ms = ahead_ms;
+        state.hello_time = Some(Now {
+            wall: hello.clock,
+            ..now
+        });
         let known = self.peers.cache.entry(peer, now.mono);
 
         // A peer that cannot name a frontier that we sent has restarted, and has lost its beacons too.

@@ -169,6 +169,66 @@ fn flash_backlog_arrives_from_its_newest_entry_backwards() {
 }
 
 #[test]
+fn prioritised_entries_are_complete_before_the_backlog() {
+    let mut link = SlowLink::behind(0, Class::Bulk);
+    let classes = [Class::Priority, Class::FollowUp, Class::Flash];
+    for class in classes {
+        link.writer.publish(class, 1);
+    }
+    for token in 0..30 {
+        link.writer.act([Input::Publish {
+            readers: None,
+            token,
+            class: Class::Bulk,
+            changes: vec![vec![7; CHANGE_BYTES_MAX]],
+        }]);
+    }
+
+    let head = link.writer.replica.head(&link.log);
+    let frontier = Message::Frontier(vatra_protocol::wire::FrontierDigest {
+        complete: true,
+        heads: vec![(link.log, head.height, head.head)],
+    });
+    let effects = link.node.act([message(9, frontier)]);
+    link.requests
+        .extend(wants(&effects).into_iter().map(|(_, want)| want));
+
+    while !link.node.replica.has_prioritised_entries() {
+        link.respond();
+    }
+    let stored = link.node.entries.values();
+    let stored = Vec::from_iter(stored.map(|entry| entry.header().class));
+    assert!(classes.iter().all(|class| stored.contains(class)));
+    assert!(!link.node.replica.is_caught_up());
+
+    // Entries that are newer than the frontier do not count.
+    link.writer.publish(Class::Flash, 1);
+    link.announce();
+    assert!(link.node.replica.has_prioritised_entries());
+
+    // Another peer counts from its hello, and until it has sent its frontier nothing is known of its entries.
+    link.node.greet(5, &link.writer.replica.frontier());
+    assert!(!link.node.replica.has_prioritised_entries());
+    link.node.act([Input::LinkDown { peer: key(5) }]);
+    assert!(link.node.replica.has_prioritised_entries());
+}
+
+#[test]
+fn clock_of_peer_is_known_despite_a_step_of_ours() {
+    let mut node = Node::new(0);
+    let started = node.now;
+    node.run_for(2_000);
+    node.greet(9, &Frontier::default());
+
+    node.now.wall = node.now.wall.plus(3_600_000);
+    node.run_for(2_000);
+    assert_eq!(
+        node.replica.peer_clocks(started.mono),
+        [(code(9), started.wall)]
+    );
+}
+
+#[test]
 fn queueing_delay_does_not_increase_budget() {
     let budget_after = |rtt_ms: u32| {
         let mut link = SlowLink::behind(100, Class::Routine);
