@@ -116,6 +116,11 @@ impl Gateway {
         Ok(self.events.iter().rfind(|event| is_wanted(event)).unwrap()["data"].clone())
     }
 
+    fn discard_events(&mut self) {
+        self.server.take_requests();
+        self.events.clear();
+    }
+
     /// Waits until the last event of every page is its closing.
     pub(super) fn wait_until_quiet(&mut self, lab: &Lab) -> Result<()> {
         self.wait(lab, "closed pages", |events| {
@@ -429,6 +434,53 @@ fn rota_pages_the_contact_that_it_named_whatever_happens_to_the_roster() -> Resu
         wait_for(&lab, ua, &["no_pager_address"])?[0]["text"],
         "Taras"
     );
+    Ok(())
+}
+
+#[test]
+fn restart_continues_a_page_and_restore_holds_it_until_the_acknowledgement_arrives() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut gateway = Gateway::add(&lab, LT, "--escalate-after 1s")?;
+    let old = lab.client(UA).publish(&alert("Dam", "green"))?.id;
+    gateway.wait_for(&lab, "escalated", "Dam")?;
+    let backup = lab.dir().join("lt.age").display().to_string();
+    vatra(&lab, LT, &format!("node backup --to {backup}"))?;
+
+    lab.node_mut(UA).stop()?;
+    lab.node_mut(LT).stop()?;
+    gateway.discard_events();
+    lab.start(LT)?;
+    gateway.wait_for(&lab, "escalated", "Dam")?;
+    assert_eq!(gateway.events[0]["data"]["action"], "escalated");
+
+    lab.start(UA)?;
+    acknowledge(lab.client(LT), &old)?;
+    gateway.wait_until_quiet(&lab)?;
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+
+    // The backup has the alert and its open page, and only the absent peer has the acknowledgement.
+    lab.node_mut(UA).stop()?;
+    lab.node_mut(LT).stop()?;
+    fs::remove_dir_all(lab.node(LT).dir().join("store"))?;
+    vatra(&lab, LT, &format!("node restore --from {backup}"))?;
+    gateway.discard_events();
+    lab.start(LT)?;
+
+    let path = "/api/v1/alerts/by-external-id/sensor";
+    let alarm = alert("Sensor", "green");
+    let response = lab.client(LT).json(Method::PUT, path, &alarm)?;
+    let new = text(&response.expect_status(201)?, "id");
+    gateway.wait_for(&lab, "opened", "Sensor")?;
+    vatra(&lab, LT, &format!("alert resolve {new}"))?;
+    gateway.wait_for(&lab, "closed", "")?;
+
+    lab.start(UA)?;
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+    lab.client(UA).publish(&alert("Grid", "green"))?;
+    gateway.wait_for(&lab, "opened", "Grid")?;
+    for event in &gateway.events {
+        assert_ne!(event["data"]["item"]["title"], "Dam", "{event}");
+    }
     Ok(())
 }
 

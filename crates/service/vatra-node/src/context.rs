@@ -144,6 +144,13 @@ impl Context {
         self.driver.is_recovering.load(Ordering::Acquire)
     }
 
+    /// Returns whether prioritised changes are still to arrive. See [`vatra_core::NodeCore::is_catching_up`].
+    pub(crate) async fn is_catching_up(&self) -> Result<bool, ServiceError> {
+        let started = self.started.mono;
+        self.query(move |core, now| core.is_catching_up(now.mono.since(started)))
+            .await
+    }
+
     /// Returns the position of the last durable event.
     pub(crate) fn last_position(&self) -> Position {
         *self.driver.durable.borrow()

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use std::sync::Arc;
 
+use self::attention::Hold;
 pub use self::claims::ClaimRequest;
 use self::index::DeskIndex;
 pub use self::roster::Roster;
@@ -35,6 +36,7 @@ pub struct Desk {
     mesh: MeshView,
     records: Arc<Records>,
     index: Arc<Mutex<DeskIndex>>,
+    hold: Arc<Mutex<Hold>>,
 }
 
 impl Desk {
@@ -45,6 +47,7 @@ impl Desk {
         mesh: MeshView,
     ) -> Desk {
         Desk {
+            hold: Arc::new(Mutex::new(Hold::new(context.started.mono))),
             context,
             catalog,
             mesh,

@@ -57,4 +57,4 @@ pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
 pub use delivery::{Attempt, DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};
 
-pub use paging::{DeskState, Pager, PagerReport};
+pub use paging::{DeskState, OpenPages, Pager, PagerReport};

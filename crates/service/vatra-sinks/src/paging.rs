@@ -17,6 +17,7 @@ use vatra_stream::Origin;
 use self::content::Composer;
 pub(crate) use self::recipients::check_policy;
 use self::recipients::{BOTH, recipients};
+pub use self::schedule::OpenPages;
 use self::schedule::{Action, Informed, Notice, Page, Schedule};
 use crate::delivery::now;
 use crate::{Report, Sink, SinkConfig};
@@ -32,9 +33,11 @@ const SAVED_ALERTS_MAX: usize = 32;
 pub struct DeskState {
     /// The open items of every label, most important first, and without telephone numbers.
     pub items: Vec<AttentionItem>,
-    /// Whether open items may be missing, because the node's disk has failed or it is catching up. No page is closed
-    /// meanwhile.
+    /// Whether any open item may be missing, for example because the node's disk has failed. No page is closed meanwhile.
     pub is_partial: bool,
+    /// Whether the items that this pager has not had yet may be missing. The pages that it has inherited from a sibling,
+    /// or from before a restart, are not closed meanwhile.
+    pub is_catching_up: bool,
     /// The people of this member who are on shift.
     pub people: Vec<OnShift>,
     /// Whether the sink may receive their names.
@@ -119,6 +122,12 @@ impl Pager {
         self.schedule.has_pages()
     }
 
+    /// Returns the pages that are open now.
+    #[must_use]
+    pub fn open_pages(&self) -> OpenPages {
+        self.schedule.open_pages()
+    }
+
     /// Sends the most important event that is due, and returns whether there was one. A failed event becomes due again.
     ///
     /// `is_removed` tells whether an alert has been erased, retracted or quarantined.
@@ -138,6 +147,7 @@ impl Pager {
         });
 
         self.schedule.may_close = !desk.is_partial;
+        self.schedule.may_close_inherited = !desk.is_catching_up;
         let Some(mut notice) = self.schedule.next(&desk.items, now()) else {
             return false;
         };

@@ -77,6 +77,8 @@ pub enum AttentionKind {
     FeedFailed,
     /// This node cannot store alerts, so it may be missing some.
     NodeFailed,
+    /// This node is catching up, and holds its pages about what happened before it started.
+    PagesHeld,
 }
 
 /// The action that closes an attention item.
@@ -139,6 +141,7 @@ impl AttentionKind {
             (Kind::Isolated, _) => (Escalating, Call),
             (Kind::Uncovered | Kind::NoPagerAddress, _) => (Never, Clear),
             (Kind::PageFailed | Kind::FeedFailed | Kind::NodeFailed, _) => (Escalating, Clear),
+            (Kind::PagesHeld, _) => (Escalating, Clear),
         }
     }
 }
@@ -327,6 +330,7 @@ impl AttentionItem {
             AttentionKind::PageFailed => "Pages are not being delivered".to_owned(),
             AttentionKind::FeedFailed => "Public warnings are not being imported".to_owned(),
             AttentionKind::NodeFailed => "This node cannot store alerts".to_owned(),
+            AttentionKind::PagesHeld => "Pages are held while this node catches up".to_owned(),
             AttentionKind::Ended => format!("Alert {}", self.status),
             AttentionKind::Reopened => "Alert is active despite its ending".to_owned(),
             AttentionKind::Question => format!("Message from {member}"),

@@ -44,7 +44,10 @@ impl Subscriptions {
 
         let sink =
             Sink::new(config, &self.context.name).map_err(|error| forbidden(error.to_string()))?;
-        let desk = self.desk.state_for_sink(config, Filter::default()).await?;
+        let desk = self
+            .desk
+            .state_for_sink(config, Filter::default(), None)
+            .await?;
         Ok(self
             .pager(sink, config, PagerReport::default())
             .test(&desk)
@@ -74,16 +77,19 @@ impl Subscriptions {
             serde_json::from_str(&saved).unwrap_or_default(),
         );
 
-        let read_desk = || Box::pin(self.desk.state_for_sink(config, filter.clone()));
-        let mut read = read_desk();
+        let mut unfinished_read = None;
         let mut desk = DeskState::default();
         let mut read_failure: Option<Failure> = None;
         loop {
             // An unfinished read is continued, because a new one would block another thread.
+            let read = unfinished_read.get_or_insert_with(|| {
+                let open_pages = Some(pager.open_pages());
+                Box::pin(self.desk.state_for_sink(config, filter.clone(), open_pages))
+            });
             let started = Instant::now();
-            let result = timeout(READ_TIMEOUT, &mut read).await;
+            let result = timeout(READ_TIMEOUT, read).await;
             if result.is_ok() {
-                read = read_desk();
+                unfinished_read = None;
             }
 
             if let Ok(Ok(current)) = result {

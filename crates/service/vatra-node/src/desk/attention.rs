@@ -7,6 +7,7 @@ mod calls;
 mod diff;
 mod evaluation;
 mod history;
+mod hold;
 mod rules;
 mod site_items;
 
@@ -14,24 +15,23 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use vatra_api_types::{Attention, AttentionItem, IfMatch, ServiceError, WriteResult};
-use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_protocol::{MemberCode, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::ResponseDraft;
 use vatra_schema::view::ContactView;
-use vatra_sinks::{DeskState, SinkConfig};
+use vatra_sinks::{DeskState, OpenPages, SinkConfig};
 use vatra_stream::Filter;
 
 pub(super) use self::calls::add_phones;
 pub(super) use self::evaluation::Derived;
-use self::evaluation::{Evaluation, SinkScope};
+use self::evaluation::{Evaluated, Evaluation, SinkScope};
+use self::hold::CatchUp;
+pub(super) use self::hold::Hold;
 use super::Desk;
 use super::roster::MemberRoster;
 use crate::mesh::MemberFrontiers;
 use crate::read::{Disclosed, VisibleRecords};
-
-/// Time for which a recovering node holds its pages about older alerts. Their acknowledgements may still be on the way.
-const RECOVERY_HOLD_MS: u64 = 45_000;
 
 /// The state of the mesh that the list depends on.
 pub(super) struct Situation {
@@ -39,6 +39,8 @@ pub(super) struct Situation {
     pub(super) unreachable: Vec<MemberCode>,
     /// Whether the node knows what other members have. It does not while its driver waits for the disk.
     pub(super) is_known: bool,
+    /// Present while the node holds its pages about what happened before it started.
+    catch_up: Option<CatchUp>,
 }
 
 impl Desk {
@@ -107,25 +109,37 @@ impl Desk {
     /// too, so it is the sink that removes what it may not send, and audits the rest.
     ///
     /// The items have no telephone numbers: contributors write those, and a gateway could send the page to them.
+    ///
+    /// With the `open_pages` of a pager, the items that are [held](hold) are omitted.
     pub(crate) async fn state_for_sink(
         &self,
         config: &SinkConfig,
         filter: Filter,
+        mut open_pages: Option<OpenPages>,
     ) -> Result<DeskState, ServiceError> {
         let situation = self.situation_if_known().await;
+
+        // The pages of a replaced store may come from a backup, and have been answered since.
+        if let Some(open_pages) = &mut open_pages
+            && self.context.is_recovering()
+        {
+            open_pages.remove_inherited();
+        }
+
         let desk = self.clone();
         let scope = SinkScope {
             filter,
             clearance: config.tlp,
             is_urgent_only: config.attention.as_ref().is_none_or(|policy| !policy.all),
-            held_before: self.start_of_recovery(),
+            open_pages,
         };
         let is_whole = config.whole;
 
         self.catalog
             .fully_cleared_reader()
             .read_unaudited(move |records| {
-                let items = desk.open_items(records, &situation, Some(&scope))?.items;
+                let attention = desk.open_items(records, &situation, Some(&scope))?;
+                let is_catching_up = situation.catch_up.is_some();
 
                 let own = desk.context.member;
                 let contacts = desk.contacts(records, own)?;
@@ -141,8 +155,10 @@ impl Desk {
                 let sendable = MemberRoster::new(own, contacts.filter(may_send));
                 let may_name_people = sendable.on_call(wall()).value.people == people;
                 Ok(DeskState {
-                    items,
-                    is_partial: !situation.is_known || scope.held_before.is_some(),
+                    items: attention.items,
+                    // A backlog that is too large to read at once can hide the item of an open page.
+                    is_partial: !situation.is_known || (is_catching_up && attention.truncated),
+                    is_catching_up,
                     people,
                     may_name_people,
                 })
@@ -161,13 +177,6 @@ impl Desk {
         items
     }
 
-    /// Returns the time at which the node started, while it holds its pages about what is older.
-    fn start_of_recovery(&self) -> Option<WallMs> {
-        let started = self.context.started;
-        let is_recent = self.context.clock.now().mono.since(started.mono) < RECOVERY_HOLD_MS;
-        (is_recent && self.context.is_recovering()).then_some(started.wall)
-    }
-
     pub(super) async fn situation(&self) -> Result<Situation, ServiceError> {
         let (frontiers, unreachable) = tokio::try_join!(
             self.mesh.member_frontiers(),
@@ -177,16 +186,22 @@ impl Desk {
             frontiers,
             unreachable,
             is_known: true,
+            catch_up: self.catch_up().await,
         })
     }
 
     /// Like [`Desk::situation`], but does not fail, because the list must show that the disk hangs.
     async fn situation_if_known(&self) -> Situation {
-        self.situation().await.unwrap_or_else(|_| Situation {
+        if let Ok(situation) = self.situation().await {
+            return situation;
+        }
+
+        Situation {
             frontiers: self.mesh.unknown_frontiers(),
             unreachable: Vec::new(),
             is_known: false,
-        })
+            catch_up: self.catch_up().await,
+        }
     }
 
     /// Returns the open items without telephone numbers.
@@ -215,7 +230,10 @@ impl Desk {
 
         let mut index = self.current_index(records);
         let cleared = index.notes.cleared_topics(records);
-        let mut attention = evaluation.run(&mut index, &cleared)?;
+        let Evaluated {
+            mut attention,
+            held,
+        } = evaluation.run(&mut index, &cleared)?;
         drop(index);
         attention.truncated |= !situation.is_known;
 
@@ -225,6 +243,7 @@ impl Desk {
 
         let contacts = self.contacts(records, self.context.member)?;
         let mut site_items = self.site_items(&contacts, &cleared, now);
+        site_items.extend(self.hold_item(situation, sink, held, &cleared));
         site_items.retain(|item| records.shows(item.tlp));
         attention.items.extend(site_items);
 

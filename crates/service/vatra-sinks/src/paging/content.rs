@@ -251,6 +251,7 @@ mod tests {
         let desk = DeskState {
             items: Vec::new(),
             is_partial: false,
+            is_catching_up: false,
             people: names.iter().map(on_shift).collect(),
             may_name_people: true,
         };

@@ -104,10 +104,41 @@ pub(super) struct Page {
     pub(super) paged: Vec<Recipient>,
 }
 
+/// A snapshot of the open pages of one pager.
+#[derive(Clone, Debug, Default)]
+pub struct OpenPages {
+    /// The IDs of their items.
+    items: BTreeSet<String>,
+    /// The IDs of the pages whose items are not known, because a sibling or an earlier process opened them.
+    inherited: BTreeSet<String>,
+}
+
+impl OpenPages {
+    /// Returns whether `item` is on an open page, or would share an inherited one.
+    #[must_use]
+    pub fn contains(&self, item: &AttentionItem) -> bool {
+        let is_open = |item: &AttentionItem| {
+            let id = item_id(item);
+            self.items.contains(&id)
+                || self.inherited.contains(&id)
+                || self.inherited.contains(&shared_page_id(item))
+        };
+
+        is_open(item) || before_cancellation(item).is_some_and(|item| is_open(&item))
+    }
+
+    /// Omits the pages that a sibling or an earlier process opened.
+    pub fn remove_inherited(&mut self) {
+        self.inherited.clear();
+    }
+}
+
 pub(super) struct Schedule {
     interval_ms: u64,
     /// Whether a page whose items are absent is closed.
     pub(super) may_close: bool,
+    /// Whether that also applies to an [inherited](Page::is_inherited) page.
+    pub(super) may_close_inherited: bool,
     /// Whether pages are opened and escalated.
     pub(super) may_open: bool,
     pages: BTreeMap<String, Page>,
@@ -140,6 +171,7 @@ impl Schedule {
         Schedule {
             interval_ms,
             may_close: true,
+            may_close_inherited: true,
             may_open: true,
             pages,
             informed: BTreeMap::new(),
@@ -177,7 +209,8 @@ impl Schedule {
         let mut due = Vec::new();
         for (id, page) in &mut self.pages {
             let items = by_page.get(id).map_or(&[][..], Vec::as_slice);
-            if items.is_empty() && (!self.may_close || flooded.contains(&page.origin)) {
+            let may_close = self.may_close && (self.may_close_inherited || !page.is_inherited());
+            if items.is_empty() && (!may_close || flooded.contains(&page.origin)) {
                 continue;
             }
 
@@ -202,15 +235,10 @@ impl Schedule {
     /// Keeps `item` urgent if it announces an alert that was cancelled while its page was open. The officer may have
     /// acted on the page without acknowledging it.
     pub(super) fn continue_after_cancellation(&self, item: &mut AttentionItem) {
-        if item.kind != AttentionKind::New || item.status != AlertStatus::Cancelled {
+        let Some(paging) = before_cancellation(item) else {
             return;
-        }
-
-        let paging = AttentionItem {
-            urgent: true,
-            escalates: true,
-            ..item.clone()
         };
+
         if self
             .pages
             .get(&item_id(&paging))
@@ -296,6 +324,18 @@ impl Schedule {
         !self.pages.is_empty()
     }
 
+    pub(super) fn open_pages(&self) -> OpenPages {
+        let mut open = OpenPages::default();
+        for (id, page) in &self.pages {
+            open.items.extend(page.items.keys().cloned());
+            if page.is_inherited() {
+                open.inherited.insert(id.clone());
+            }
+        }
+
+        open
+    }
+
     pub(super) fn has_failures(&self) -> bool {
         self.pages.values().any(|page| page.failures > 0)
     }
@@ -328,14 +368,7 @@ impl Schedule {
         let mut by_page = BTreeMap::<String, Vec<_>>::new();
         for item in items {
             let mut id = item_id(item);
-            let origin = hash(&format!(
-                "{} {} {} {} {}",
-                item.origin(),
-                item.urgent,
-                item.escalates,
-                item.exercise,
-                item.alert.is_some()
-            ));
+            let origin = shared_page_id(item);
             if !self.pages.contains_key(&id) {
                 if !item.is_due(WallMs(now)) {
                     continue;
@@ -383,6 +416,11 @@ impl Schedule {
 }
 
 impl Page {
+    /// Returns whether the page comes from a saved report, and has had no item since.
+    fn is_inherited(&self) -> bool {
+        self.subjects.is_empty()
+    }
+
     fn update(&mut self, items: &[&AttentionItem], is_full: bool, now: u64) {
         // The clock of this node, or of the one that opened the page, may have been ahead.
         self.opened_at = self.opened_at.min(now);
@@ -493,6 +531,28 @@ fn subjects_of<'a>(items: impl Iterator<Item = &'a AttentionItem>) -> BTreeSet<S
         .flat_map(AttentionItem::parts)
         .map(subject_of)
         .collect()
+}
+
+/// Returns `item` as it paged before its alert was cancelled, if it announces such an alert.
+fn before_cancellation(item: &AttentionItem) -> Option<AttentionItem> {
+    let is_cancelled = item.kind == AttentionKind::New && item.status == AlertStatus::Cancelled;
+    is_cancelled.then(|| AttentionItem {
+        urgent: true,
+        escalates: true,
+        ..item.clone()
+    })
+}
+
+/// Returns the ID of the page that `item` shares with others of its origin, if it gets none of its own.
+fn shared_page_id(item: &AttentionItem) -> String {
+    hash(&format!(
+        "{} {} {} {} {}",
+        item.origin(),
+        item.urgent,
+        item.escalates,
+        item.exercise,
+        item.alert.is_some()
+    ))
 }
 
 fn item_id(item: &AttentionItem) -> String {
@@ -664,6 +724,52 @@ mod tests {
             );
             saved = serde_json::to_string(&schedule.saved(32)).unwrap();
         }
+    }
+
+    #[test]
+    fn open_pages_contain_only_items_that_have_paged() {
+        let paged = Vec::from_iter((1..=5).map(|number| item(number, "UA", "a")));
+        let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+        events(&mut schedule, &paged, 1, true);
+
+        let open = schedule.open_pages();
+        assert!(paged.iter().all(|item| open.contains(item)));
+        assert!(
+            !open.contains(&item(6, "UA", "a")),
+            "not on the shared page"
+        );
+        assert!(open.contains(&AttentionItem {
+            status: AlertStatus::Cancelled,
+            urgent: false,
+            ..paged[0].clone()
+        }));
+
+        let mut inherited = after_failover(&schedule).open_pages();
+        assert!(paged.iter().all(|item| inherited.contains(item)));
+        assert!(!inherited.contains(&item(6, "PL", "a")));
+
+        inherited.remove_inherited();
+        assert!(!paged.iter().any(|item| inherited.contains(item)));
+    }
+
+    #[test]
+    fn inherited_page_is_not_closed_during_catch_up() {
+        let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+        events(&mut schedule, &[item(1, "UA", "a")], 1, true);
+
+        let mut schedule = after_failover(&schedule);
+        schedule.may_close_inherited = false;
+        events(&mut schedule, &[item(2, "PL", "a")], 2, true);
+        assert_eq!(
+            events(&mut schedule, &[], 3, true),
+            ["Closed PL+0 [Primary]"]
+        );
+
+        schedule.may_close_inherited = true;
+        assert_eq!(
+            events(&mut schedule, &[], 4, true),
+            ["Closed UA+0 [Primary]"]
+        );
     }
 
     #[test]

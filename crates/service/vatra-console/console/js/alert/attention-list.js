@@ -52,6 +52,7 @@ const SITE_PAGES = {
   page_failed: '#/integrations',
   feed_failed: '#/integrations',
   node_failed: '#/mesh',
+  pages_held: '#/mesh',
 };
 
 /**

@@ -142,6 +142,8 @@ export function headline(item) {
       return t('attention.feedFailed');
     case 'node_failed':
       return t('attention.nodeFailed');
+    case 'pages_held':
+      return t('attention.pagesHeld');
     case 'ended':
       return t('alert.inactive', { status });
     case 'reopened':

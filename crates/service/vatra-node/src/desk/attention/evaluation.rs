@@ -11,6 +11,7 @@ use vatra_projection::listing::ListRow;
 use vatra_protocol::{MemberCode, Position, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::AttentionLevel;
+use vatra_sinks::OpenPages;
 use vatra_stream::Filter;
 
 use super::Situation;
@@ -63,8 +64,15 @@ pub(in crate::desk) struct SinkScope {
     pub(super) filter: Filter,
     pub(super) clearance: Tlp,
     pub(super) is_urgent_only: bool,
-    /// The items whose cause is older than this are omitted.
-    pub(super) held_before: Option<WallMs>,
+    /// The pages that continue while others are held. Without these, as for a test page, nothing is held.
+    pub(super) open_pages: Option<OpenPages>,
+}
+
+/// The result of an [`Evaluation`].
+pub(super) struct Evaluated {
+    pub(super) attention: Attention,
+    /// The number of urgent items that were omitted because their pages are held.
+    pub(super) held: usize,
 }
 
 pub(super) struct Evaluation<'a> {
@@ -89,7 +97,7 @@ impl Evaluation<'_> {
         &self,
         index: &mut DeskIndex,
         cleared: &BTreeMap<String, WallMs>,
-    ) -> anyhow::Result<Attention> {
+    ) -> anyhow::Result<Evaluated> {
         let DeskIndex {
             unsettled,
             derived: cache,
@@ -102,6 +110,7 @@ impl Evaluation<'_> {
         let mut counts = BTreeMap::new();
         let mut efforts = BTreeMap::<_, Effort>::new();
         let mut exercises = None;
+        let mut held = 0;
 
         unsettled.walk(self.records, with_exercises, |queue, row| {
             let effort = efforts.entry(queue).or_default();
@@ -139,8 +148,20 @@ impl Evaluation<'_> {
             }
 
             let listed = attention.items.len();
+            let mut has_held_item = false;
             for item in due {
                 let urgent = item.urgent && !row.summary.is_expired;
+                let item = AttentionItem {
+                    urgent,
+                    escalates: urgent && item.escalates,
+                    ..item.clone()
+                };
+                if self.is_held(&item, derived) {
+                    has_held_item = true;
+                    held += usize::from(urgent && !item.exercise);
+                    continue;
+                }
+
                 let count = counts
                     .entry((
                         item.kind,
@@ -153,16 +174,12 @@ impl Evaluation<'_> {
                 if *count > ATTENTION_KIND_ITEMS_MAX {
                     attention.truncated = true;
                 } else {
-                    attention.items.push(AttentionItem {
-                        urgent,
-                        escalates: urgent && item.escalates,
-                        ..item.clone()
-                    });
+                    attention.items.push(item);
                 }
             }
 
             // The older alerts of such a queue have the same kinds of item.
-            let is_full = attention.items.len() == listed && !queue.has_activity;
+            let is_full = attention.items.len() == listed && !queue.has_activity && !has_held_item;
             Ok(if is_full {
                 Next::SkipQueue
             } else {
@@ -170,7 +187,7 @@ impl Evaluation<'_> {
             })
         })?;
 
-        Ok(attention)
+        Ok(Evaluated { attention, held })
     }
 
     pub(super) fn over_budget(&self, excess: &Excess) -> anyhow::Result<Option<AttentionItem>> {
@@ -300,7 +317,7 @@ impl Evaluation<'_> {
             items: vec![item],
             deliveries: Vec::new(),
             ends_at: Some(row.latest_at),
-            known_since: WallMs(0),
+            known_since: row.latest_at,
             exercise: None,
         }
     }
@@ -367,17 +384,17 @@ impl Evaluation<'_> {
             .filter(is_due)
             .chain(undelivered.clone());
 
-        // The time of these items is that of their arrival here, which says nothing about their age.
-        let held_before = self.sink.and_then(|sink| sink.held_before);
-        let is_held = |item: &AttentionItem| match item.kind {
-            AttentionKind::New | AttentionKind::Removed => Some(derived.known_since) < held_before,
-            _ => Some(item.at) < held_before,
+        // The label may have been raised since the row was read.
+        items.filter(|item| self.records.shows(item.tlp)).collect()
+    }
+
+    fn is_held(&self, item: &AttentionItem, derived: &Derived) -> bool {
+        let open_pages = self.sink.and_then(|sink| sink.open_pages.as_ref());
+        let (Some(catch_up), Some(open_pages)) = (&self.situation.catch_up, open_pages) else {
+            return false;
         };
 
-        // The label may have been raised since the row was read.
-        items
-            .filter(|item| self.records.shows(item.tlp) && !is_held(item))
-            .collect()
+        catch_up.predates_start(item, derived.known_since) && !open_pages.contains(item)
     }
 
     /// Returns whether the sink receives the items of an alert. One that `has_moved` since we acknowledged it may have

@@ -179,7 +179,7 @@ impl Desk {
         })
     }
 
-    fn site_item(&self, kind: AttentionKind, topic: &str, at: WallMs) -> AttentionItem {
+    pub(super) fn site_item(&self, kind: AttentionKind, topic: &str, at: WallMs) -> AttentionItem {
         let mut item = AttentionItem::new(kind, format!("{topic}="), self.context.member, at);
         item.code.clone_from(&self.context.name);
         item.set_urgent(true);
