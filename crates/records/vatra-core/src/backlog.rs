@@ -81,7 +81,7 @@ impl NodeCore {
             ("end grace periods", NodeCore::end_grace_periods),
             ("refetch deleted entries", NodeCore::refetch_missing),
             ("scan for alerts to prune", NodeCore::continue_pruning),
-            ("retry quarantined entries", NodeCore::retry_suppressed),
+            ("retry suppressed entries", NodeCore::retry_suppressed),
             ("apply pending changes", NodeCore::continue_projection),
             ("write follow-up changes", NodeCore::continue_follow_ups),
             ("re-emit events", NodeCore::reemit_events),
@@ -144,9 +144,9 @@ impl NodeCore {
             let log = location.log;
             let seq = location.seq.0;
             match self.retry_entry(now, &mut packer, location) {
-                Ok(()) => tracing::info!(%log, seq, "retried entry quarantined by another version"),
+                Ok(()) => tracing::info!(%log, seq, "retried entry suppressed by another version"),
                 Err(error) => {
-                    tracing::error!(%log, seq, error = error_chain(&error), "failed to retry entry; it remains quarantined")
+                    tracing::error!(%log, seq, error = error_chain(&error), "failed to retry entry; it remains suppressed")
                 }
             }
         }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_config::{NodeConfig, is_sibling};
-use vatra_core::NodeCore;
 use vatra_core::StreamPoint;
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_projection::origins::Origins;
@@ -17,7 +16,7 @@ use vatra_replica::{Now, Replica, ReplicaStatus, Trust};
 use vatra_runtime::audit::AuditWriter;
 use vatra_runtime::clock::Clock;
 use vatra_runtime::errors::{service_error, shutdown_error, store_read_error};
-use vatra_runtime::threads::driver::{DriverHandle, DriverInput, ROUND_CHANGES_MAX};
+use vatra_runtime::threads::driver::{CoreStatus, DriverHandle, DriverInput, ROUND_CHANGES_MAX};
 use vatra_runtime::threads::links::Links;
 use vatra_runtime::threads::mailbox::{Producer, Urgency, Weight};
 use vatra_runtime::threads::node_runtime::NodeRuntime;
@@ -196,7 +195,7 @@ impl Context {
     /// Runs `read` on the driver thread. Fails instead of waiting for a stalled disk, which can block the driver for hours.
     async fn query<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&NodeCore, Now) -> T + Send + 'static,
+        read: impl FnOnce(CoreStatus<'_>, Now) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         self.check_driver()?;
         let mut response = self.driver.query(read).ok_or_else(shutdown_error)?;

@@ -82,7 +82,7 @@ impl Bundles {
     fn inventory(&self, member: Option<MemberCode>) -> Result<LogInventory, ServiceError> {
         let response = self
             .shared
-            .query(move |core, _| core.inventory(member))
+            .query(move |core, _| core.0.inventory(member))
             .ok_or_else(shutdown_error)?;
         response.blocking_recv().map_err(|_| shutdown_error())
     }

@@ -1,5 +1,6 @@
 //! The driver thread, which owns the core, runs its rounds and carries out their outputs.
 
+mod core_status;
 mod neighbours;
 mod outputs;
 
@@ -25,6 +26,7 @@ use vatra_store::Commit;
 use vatra_stream::{EventType, NodeChangeCounts};
 use vatra_transport::{LinkId, Mesh};
 
+pub use self::core_status::CoreStatus;
 use self::neighbours::Neighbours;
 use crate::audit::AuditWriter;
 use crate::clock::Clock;
@@ -50,7 +52,7 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 const SHUTDOWN_ROUNDS_MAX: usize = 8;
 
 /// A read-only query that runs on the driver thread and sends its own result.
-type CoreQuery = Box<dyn FnOnce(&NodeCore, Now) + Send>;
+type CoreQuery = Box<dyn FnOnce(CoreStatus<'_>, Now) + Send>;
 
 /// A message in the driver's mailbox.
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
@@ -172,7 +174,7 @@ impl DriverHandle {
     /// Runs a read-only query on the driver thread. Returns `None` if the node is stopping or the mailbox is full.
     pub fn query<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&NodeCore, Now) -> T + Send + 'static,
+        read: impl FnOnce(CoreStatus<'_>, Now) -> T + Send + 'static,
     ) -> Option<oneshot::Receiver<T>> {
         let (reply, response) = oneshot::channel();
         let read = DriverInput::Query(Box::new(move |core, now| {
@@ -480,7 +482,7 @@ impl Driver {
                 return None;
             }
             DriverInput::Query(query) => {
-                query(&self.core, self.clock.now());
+                query(CoreStatus(&self.core), self.clock.now());
                 return None;
             }
         })
