@@ -90,7 +90,7 @@ impl Catalog {
             .is_some_and(|row| row.lowest_tlp < row.summary.tlp)
     }
 
-    /// Returns the time of arrival of each wanted record that was created after `cursor`, regardless of clearance, and
+    /// Returns the time of arrival of each wanted record of an exercise that was created after `cursor`, regardless of clearance, and
     /// advances `cursor`. Does not read from the disk.
     pub(crate) fn unchecked_arrivals(
         &self,
@@ -100,15 +100,18 @@ impl Catalog {
         let mut arrivals = Vec::new();
         for row in self.unscoped.listing.read().oldest_first(Some(*cursor)) {
             *cursor = row.created;
-            if !is_wanted(&row.summary) {
+            if !row.summary.is_exercise {
                 continue;
             }
 
-            // The row has only the time of the latest change, so prefer the creation event while it is cached.
+            // The row describes the latest change, so prefer the creation event while it is cached.
             let cached = self.unscoped.recent.after(Position(row.created.0 - 1), 1);
             let creation = cached.iter().flatten().next();
-            let at = creation.map_or(row.latest_at, |event| event.received_at);
-            arrivals.push((row.record, at));
+            let summary = creation.and_then(|event| event.summary);
+            if is_wanted(&summary.unwrap_or(row.summary)) {
+                let at = creation.map_or(row.latest_at, |event| event.received_at);
+                arrivals.push((row.record, at));
+            }
         }
 
         arrivals

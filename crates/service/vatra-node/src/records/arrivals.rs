@@ -44,7 +44,6 @@ impl Arrivals {
         let mut cursor = self.cursor.lock();
         let arrivals = catalog.unchecked_arrivals(&mut cursor, |summary| {
             summary.record_kind == RecordKind::Alert
-                && summary.is_exercise
                 && !summary.is_probe()
                 && !summary.is_expired
                 && summary.owner != context.member
