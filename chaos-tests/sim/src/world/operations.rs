@@ -49,6 +49,15 @@ impl World {
 
     /// Submits `ops` to a node as one call and returns its token, or `None` if the node is down or paused.
     pub fn submit(&mut self, index: usize, ops: Vec<LocalOp>) -> Option<u64> {
+        self.submit_with(index, ops, CallOptions::with_clearance(Tlp::Red))
+    }
+
+    fn submit_with(
+        &mut self,
+        index: usize,
+        ops: Vec<LocalOp>,
+        options: CallOptions,
+    ) -> Option<u64> {
         let node = &mut self.nodes[index];
         if !node.is_running() {
             return None;
@@ -63,11 +72,7 @@ impl World {
 
         let ops = self.misdirect_erasures(index, ops);
         let node = &mut self.nodes[index];
-        node.inputs.push(CoreInput::Call {
-            call,
-            ops,
-            options: CallOptions::with_clearance(Tlp::Red),
-        });
+        node.inputs.push(CoreInput::Call { call, ops, options });
 
         self.monitor.on_write_started(index, call, self.now_us);
         self.inbox.push_back((index, Input::Tick));
@@ -81,8 +86,18 @@ impl World {
     ///
     /// Panics if the node is not running or does not respond within a virtual minute.
     pub fn call(&mut self, node: usize, ops: Vec<LocalOp>) -> Vec<LocalResult> {
+        self.call_with(node, ops, CallOptions::with_clearance(Tlp::Red))
+    }
+
+    /// Like [`World::call`], with the permissions and the precondition in `options`.
+    pub fn call_with(
+        &mut self,
+        node: usize,
+        ops: Vec<LocalOp>,
+        options: CallOptions,
+    ) -> Vec<LocalResult> {
         let call = self
-            .submit(node, ops)
+            .submit_with(node, ops, options)
             .unwrap_or_else(|| panic!("node {node} is not running"));
         for _ in 0..CALL_MS_MAX {
             if let Some((_, results)) = self.nodes[node]

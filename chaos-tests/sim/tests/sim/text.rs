@@ -3,9 +3,10 @@
 //! `VATRA_SIM_MORE=50` runs 1,000 seeds.
 
 use serde_json::json;
-use vatra_core::local::LocalOp;
+use vatra_core::local::{CallOptions, LocalError, LocalOp};
 use vatra_protocol::RecordId;
 use vatra_schema::draft::{AlertPatch, Patched};
+use vatra_schema::enums::Tlp;
 use vatra_schema::view::{AlertView, View};
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Setup, World, seeds};
@@ -76,6 +77,7 @@ fn every_paragraph_survives_random_partitions() {
                 merges += shown.merged.len();
 
                 let mut text = paragraphs(&shown);
+                let before = expected.clone();
                 if rng.permille(500) {
                     expected[node] = format!("Site {node} has {round} outages.");
                     text[node].clone_from(&expected[node]);
@@ -89,8 +91,17 @@ fn every_paragraph_survives_random_partitions() {
                     body: Patched::To(text.join("\n\n")),
                     ..AlertPatch::default()
                 });
-                let results = world.call(node, vec![LocalOp::PatchAlert { record, patch }]);
-                assert!(results[0].is_ok(), "seed {seed}: {results:?}");
+
+                // Without the precondition, this edit would overwrite one that arrives at the same moment.
+                let options = CallOptions {
+                    versions: Some(vec![shown.version_tag()]),
+                    ..CallOptions::with_clearance(Tlp::Red)
+                };
+                let ops = vec![LocalOp::PatchAlert { record, patch }];
+                match world.call_with(node, ops, options).remove(0) {
+                    Err(LocalError::Stale(_)) => expected = before,
+                    result => assert!(result.is_ok(), "seed {seed}: {result:?}"),
+                }
             }
         }
 
