@@ -5,10 +5,8 @@ use parking_lot::RwLock;
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_api_types::{Role, Since};
 use vatra_projection::listing::Listing;
-use vatra_projection::testing::{LT, ProjectorFixture, UA, create, response_edit};
-use vatra_protocol::WallMs;
+use vatra_projection::testing::{LT, NOW, ProjectorFixture, UA, create, response_edit};
 use vatra_runtime::caller::Caller;
-use vatra_runtime::clock::wall;
 use vatra_runtime::threads::search_index::SearchIndex;
 use vatra_schema::Change;
 use vatra_schema::enums::Tlp;
@@ -257,7 +255,6 @@ fn cached_list_item_is_refreshed_after_change() {
 
 #[test]
 fn since_filters_by_position_or_time() {
-    let begun = wall();
     let (fixture, listing) = store_with_alerts(5);
     let total_since = |since: Since| {
         let query = ListQuery {
@@ -275,8 +272,8 @@ fn since_filters_by_position_or_time() {
         .latest;
     assert_eq!(total_since(Since::Position(Position(0))), 5);
     assert_eq!(total_since(Since::Position(Position(last.0 - 1))), 1);
-    assert_eq!(total_since(Since::Time(begun)), 5);
-    assert_eq!(total_since(Since::Time(WallMs(wall().0 + 60_000))), 0);
+    assert_eq!(total_since(Since::Time(NOW)), 5);
+    assert_eq!(total_since(Since::Time(NOW.plus(60_000))), 0);
 }
 
 #[test]
