@@ -271,8 +271,10 @@ impl WantClasses {
     #[must_use]
     pub fn response_class(self) -> Class {
         match self {
-            WantClasses::Expedited | WantClasses::Urgent | WantClasses::Flash => Class::Flash,
-            WantClasses::FollowUp => Class::FollowUp,
+            WantClasses::Expedited
+            | WantClasses::Urgent
+            | WantClasses::Flash
+            | WantClasses::FollowUp => Class::Flash,
             WantClasses::Priority => Class::Priority,
             WantClasses::Routine => Class::Routine,
             WantClasses::All | WantClasses::Rest | WantClasses::Bulk => Class::Bulk,

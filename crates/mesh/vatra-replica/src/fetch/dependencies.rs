@@ -11,7 +11,6 @@ use vatra_protocol::wire::{Want, WantClasses};
 use vatra_protocol::{CheckedEntry, LogId, MemberCode, MonoMs, NodeKey};
 
 use super::Fetcher;
-use crate::peer::BUDGET_MAX;
 use crate::{Effect, Now};
 
 /// Maximum number of awaited entries that one member can name. Ordinary catch-up fetches the others.
@@ -123,7 +122,7 @@ impl Fetcher<'_> {
             if dependency.due > now.mono {
                 continue;
             }
-            let Some(peer) = self.source_of(dependency, log, from) else {
+            let Some((peer, budget)) = self.source_of(dependency, log, from) else {
                 continue;
             };
 
@@ -144,7 +143,7 @@ impl Fetcher<'_> {
                 from,
                 to,
                 classes: WantClasses::Expedited,
-                budget: BUDGET_MAX,
+                budget,
             };
             self.peers.request(now, peer, want, effects);
         }
@@ -158,8 +157,9 @@ impl Fetcher<'_> {
         self.fetch.dependencies = Dependencies { awaited, due };
     }
 
-    /// Returns the peer to ask for a dependency, unless that peer is busy or the entry has been requested.
-    fn source_of(&self, dependency: &Dependency, log: LogId, seq: u64) -> Option<NodeKey> {
+    /// Returns the peer to ask for a dependency and the budget of the request, unless that peer is busy or the entry has
+    /// been requested.
+    fn source_of(&self, dependency: &Dependency, log: LogId, seq: u64) -> Option<(NodeKey, u32)> {
         let sender = self
             .peers
             .greeted()
@@ -182,7 +182,7 @@ impl Fetcher<'_> {
             in_flight += 1;
         }
 
-        (in_flight < WANTS_MAX).then_some(*key)
+        (in_flight < WANTS_MAX).then_some((*key, peer.requests.budget()))
     }
 
     fn is_missing(&self, log: &LogId, seq: u64) -> bool {

@@ -43,6 +43,8 @@ pub(crate) struct Coverage {
     /// Whether the urgent entries did not fit in one window. The two urgent classes are then requested separately, so
     /// that a flood of one does not bury the other.
     pub(super) has_urgent_backlog: bool,
+    /// Whether the last request for urgent entries that has ended was for follow-ups.
+    was_follow_up_last: bool,
     /// Whether a sweep has returned bulk entries. Routine entries are then requested ahead of them.
     pub(super) has_bulk: bool,
     /// Whether a served range may lack entries because this node did not accept them.
@@ -91,6 +93,10 @@ impl Coverage {
         }
 
         self.has_first_window = true;
+        if classes.response_class() == Class::Flash {
+            self.was_follow_up_last = classes == WantClasses::FollowUp;
+        }
+
         match completion {
             Completion::Whole { by: Some(by) }
                 if request.received == 0 && classes != WantClasses::Routine =>
@@ -200,7 +206,14 @@ impl Fetcher<'_> {
         let coverage = &self.fetch.states.get(log)?.coverage;
         let gap = SeqRange::new(accepted_height(self.logs.get(log)), top);
 
-        for class in CLASSES {
+        // A raised label or an erasure should arrive before the flash alert that it hides. The windows of the two classes
+        // alternate, so this delays a flash entry by at most one.
+        let mut order = CLASSES;
+        if coverage.has_urgent_backlog && !coverage.was_follow_up_last {
+            order[..2].copy_from_slice(&[Class::FollowUp, Class::Flash]);
+        }
+
+        for class in order {
             if !class.is_urgent() && coverage.awaits_first_window(gap) {
                 return None;
             }
