@@ -373,6 +373,7 @@ impl NodeCore {
         }
 
         let is_erasure = matches!(op, LocalOp::Erase { .. });
+        let is_response = matches!(op, LocalOp::Respond { .. });
         let outcome = match op {
             // An observer may resume its own deletions too.
             LocalOp::ConfirmDeletions => self.confirm_deletions(snapshot)?,
@@ -382,6 +383,10 @@ impl NodeCore {
         match outcome {
             Outcome::Writes(mut writes) => {
                 self.rebase_part_edits(snapshot, &mut writes.parts)?;
+                if writes.class == Class::FollowUp && !is_response {
+                    writes.class = self.class_of_restriction(snapshot, record);
+                }
+
                 let class = writes.class;
                 let needed = self.delayed_dependencies(snapshot, &writes);
                 self.submit_writes(now, id, record, writes, effects)?;
@@ -400,7 +405,7 @@ impl NodeCore {
             Outcome::Statements(written, statements) => {
                 self.calls.touched.insert(record);
                 let class = if is_erasure {
-                    Class::FollowUp
+                    self.class_of_restriction(snapshot, record)
                 } else {
                     Class::Priority
                 };

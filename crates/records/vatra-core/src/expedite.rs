@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_projection::views::all_positions;
 use vatra_protocol::erasure::{STATEMENT_ITEMS_MAX, Statement};
-use vatra_protocol::{Class, EntryHeader, LogId};
+use vatra_protocol::{Class, EntryHeader, LogId, RecordId};
 use vatra_replica::{Effect, Input, Now, is_full_batch};
 use vatra_schema::{Change, Edit, SectionId};
 use vatra_store::Snapshot;
@@ -50,6 +50,25 @@ impl NodeCore {
         }
 
         needed
+    }
+
+    /// Returns the class of a follow-up that hides `record` from readers, such as a raised label or an erasure.
+    ///
+    /// A node that has yet to receive a flash alert must not get it ahead of that change, so the change is then flash too.
+    pub(crate) fn class_of_restriction(&self, snapshot: &Snapshot, record: RecordId) -> Class {
+        let create = || {
+            let position = snapshot.id(record).ok()??.created;
+            let row = snapshot.stream_row(position).ok()??;
+            let entry = self.views().entry(snapshot, row.log, row.seq).ok()?;
+            Some(entry.entry.header)
+        };
+
+        match create() {
+            Some(header) if header.class != Class::Flash || self.is_everywhere(&header) => {
+                Class::FollowUp
+            }
+            _ => Class::Flash,
+        }
     }
 
     /// Publishes the dependencies and the requests for receipts that calls have collected.
