@@ -34,6 +34,9 @@ fn publish_subjects(mesh: &mut Mesh, owner: usize) -> Vec<RecordId> {
     }
 
     mesh.finish();
+
+    // A raised label is a follow-up only once its author knows that every node has the alert.
+    mesh.world.run_for(15_000);
     records
 }
 

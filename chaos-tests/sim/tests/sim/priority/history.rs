@@ -8,7 +8,10 @@ use vatra_schema::enums::AlertStatus;
 use vatra_schema::view::View;
 use vatra_sim::{Setup, Shape, World, seeds};
 
-use super::{AUTHOR, FEED_ITEM, FLASH, MINOR, Mesh, RESOLVE, SLOW, Sealing, Step, TRANSFER_MS_MAX};
+use super::{
+    ACKNOWLEDGE, AUTHOR, FEED_ITEM, FLASH, MINOR, MODERATE, Mesh, RESOLVE, SLOW, Sealing, Step,
+    TRANSFER_MS_MAX,
+};
 
 /// Returns a mesh whose last node has received nothing, and is cut off.
 fn before_joining(seed: u64, nodes: usize) -> Mesh {
@@ -101,6 +104,61 @@ fn ended_alerts_never_look_active_to_a_node_with_two_peers() {
         mesh.heal_for_catch_up();
         assert_never_active(&mut mesh.world, mesh.receiver, &ended);
         mesh.finish();
+    }
+}
+
+#[test]
+fn alert_never_arrives_before_its_raised_label() {
+    for (seed, rating) in [(926, FLASH), (927, MODERATE)] {
+        let mut mesh = Mesh::new(Setup::new(seed, 2), Sealing::Sealed);
+        let others = Vec::from_iter((0..250).map(|_| mesh.publish(mesh.receiver, FLASH)));
+        mesh.finish();
+        mesh.partition();
+
+        let record = mesh.publish(AUTHOR, rating);
+        mesh.perform(record, Step::RaiseLabel);
+        for other in others {
+            mesh.perform(other, ACKNOWLEDGE);
+        }
+
+        mesh.heal_for_catch_up();
+        let receiver = mesh.receiver;
+        mesh.world
+            .run_until(TRANSFER_MS_MAX, |world| {
+                world.view(receiver, record).is_some()
+            })
+            .expect("the alert arrives");
+        assert!(mesh.has_arrived(record), "seed {seed}");
+    }
+}
+
+#[test]
+fn catch_up_continues_where_a_failed_link_left_it() {
+    for seed in seeds(928, 1) {
+        let mut mesh = before_joining(seed, 2);
+        for _ in 0..100 {
+            write_ended_alerts(&mut mesh, 1, 3_000, RESOLVE);
+            mesh.publish(AUTHOR, MINOR);
+        }
+
+        let mut stored = 0;
+        for _ in 0..3 {
+            let receiver = mesh.receiver;
+            mesh.world.heal_all();
+            mesh.world
+                .run_until(30_000, |world| world.is_up(receiver, AUTHOR))
+                .expect("the nodes connect");
+            mesh.world.run_for(4_000);
+            mesh.partition();
+            mesh.world.run_for(20_000);
+
+            let now_stored = mesh.world.nodes[receiver].disk.durable().entries.len();
+            assert!(
+                now_stored >= stored + 5,
+                "seed {seed}: {stored}, then {now_stored}"
+            );
+            stored = now_stored;
+        }
     }
 }
 

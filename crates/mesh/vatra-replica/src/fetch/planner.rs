@@ -360,7 +360,7 @@ impl Fetcher<'_> {
         open
     }
 
-    /// Drops the catch-up state of changed logs that have nothing left to request.
+    /// Drops the catch-up state of changed logs that have nothing left to request, or no peer to ask.
     fn remove_completed(&mut self) {
         for log in std::mem::take(&mut self.fetch.changed) {
             let Some(fetch) = self
@@ -371,8 +371,18 @@ impl Fetcher<'_> {
             else {
                 continue;
             };
-            if fetch.fetch_below.min(self.target(&log)) <= accepted_height(self.logs.get(&log)) {
-                self.fetch.states.remove(&log);
+
+            let state = self.logs.get(&log);
+            let height = accepted_height(state);
+            if fetch.fetch_below.min(self.target(&log)) > height {
+                continue;
+            }
+
+            let has_gap = state.is_some_and(|state| state.ahead_count() > 0);
+            let removed = self.fetch.states.remove(&log).filter(|_| has_gap);
+            if let Some(coverage) = removed.and_then(|fetch| fetch.coverage.into_resumable(height))
+            {
+                self.fetch.states.entry(log).or_default().coverage = coverage;
             }
         }
     }
@@ -559,10 +569,7 @@ impl Fetcher<'_> {
             return (!is_in_flight && !probe.is_empty()).then(|| part(probe, WantClasses::All));
         }
 
-        if fetch
-            .coverage
-            .awaits_first_window(SeqRange::new(lowest, top))
-        {
+        if self.awaits_urgent(log, top, key) {
             return None;
         }
 

@@ -27,7 +27,7 @@ const CLASSES: [Class; 4] = [
     Class::Routine,
 ];
 /// Number of entries from which a gap's newest urgent entries arrive before anything else of it is requested.
-const LONG_GAP_ENTRIES: u64 = 256;
+const LONG_GAP_ENTRIES: u64 = 64;
 /// The least that an entry uses of a request's budget, in bytes.
 const ENTRY_BYTES_MIN: u64 = 200;
 /// Maximum number of empty responses kept for confirmation. On overflow, the oldest is trusted without it.
@@ -182,12 +182,22 @@ impl Coverage {
         unserved
     }
 
-    /// Returns whether nothing but the urgent entries of `gap` may be requested yet.
+    /// Returns what a later catch-up above `height` can build on, if anything.
     ///
-    /// Lanes order only what waits for the link. On a fast link, the backlog would arrive together with the urgent
-    /// entries, and compete with them for the processor and the disk.
-    pub(super) fn awaits_first_window(&self, gap: SeqRange) -> bool {
-        !self.has_first_window && gap.len() >= LONG_GAP_ENTRIES
+    /// Only the peers know the class of a missing entry. Without the served ranges, each new link would start by sending
+    /// the same newest entries again, and one that keeps failing would never get further.
+    pub(super) fn into_resumable(mut self, height: u64) -> Option<Coverage> {
+        let mut served = CLASSES.iter().flat_map(|class| self.served(*class));
+        if self.has_rejections || !served.any(|range| range.to > height) {
+            return None;
+        }
+
+        // The next link may be slower, and a frame that it cannot complete is lost.
+        for class in self.classes.values_mut() {
+            class.window_bytes = BUDGET_MIN;
+        }
+        self.unconfirmed.clear();
+        Some(self)
     }
 
     /// Returns the number of tracked ranges.
@@ -204,7 +214,6 @@ impl Fetcher<'_> {
     pub(super) fn prioritised_part(&self, log: &LogId, top: u64, key: &NodeKey) -> Option<Part> {
         let peer = self.peers.get(key)?;
         let coverage = &self.fetch.states.get(log)?.coverage;
-        let gap = SeqRange::new(accepted_height(self.logs.get(log)), top);
 
         // A raised label or an erasure should arrive before the flash alert that it hides. The windows of the two classes
         // alternate, so this delays a flash entry by at most one.
@@ -214,7 +223,7 @@ impl Fetcher<'_> {
         }
 
         for class in order {
-            if !class.is_urgent() && coverage.awaits_first_window(gap) {
+            if !class.is_urgent() && self.awaits_urgent(log, top, key) {
                 return None;
             }
             if class == Class::Routine && !self.may_request_routine(log, peer) {
@@ -264,6 +273,39 @@ impl Fetcher<'_> {
         }
 
         None
+    }
+
+    /// Returns whether nothing but the urgent entries below `top` may be requested from a peer yet.
+    ///
+    /// Lanes order only what waits for the link. On a fast link, the backlog would compete with the newest urgent entries
+    /// for the processor and the disk, and an alert could arrive before the follow-up that raises its label.
+    pub(super) fn awaits_urgent(&self, log: &LogId, top: u64, key: &NodeKey) -> bool {
+        let (Some(peer), Some(fetch)) = (self.peers.get(key), self.fetch.states.get(log)) else {
+            return false;
+        };
+        let coverage = &fetch.coverage;
+
+        if !coverage.has_first_window {
+            let gap = SeqRange::new(accepted_height(self.logs.get(log)), top);
+            return gap.len() >= LONG_GAP_ENTRIES;
+        }
+        if !coverage.has_urgent_backlog || self.room_beyond_gap(log, Class::FollowUp) == 0 {
+            return false;
+        }
+
+        // Newer follow-ups do not count, because a steady flow of them would block the backlog.
+        let Some(served) = coverage.served(Class::FollowUp).first() else {
+            return false;
+        };
+        let in_flight = self.blocking_requests(log, peer);
+        let requested = in_flight
+            .iter()
+            .filter(|want| want.classes == WantClasses::FollowUp);
+        let mut awaited =
+            requested
+                .map(Want::range)
+                .chain(self.unrequested(log, top, key, Class::FollowUp));
+        awaited.any(|range| range.from < served.from)
     }
 
     /// Returns the ranges below `top` for which a class has yet to be requested from a peer, ahead of the sweeps.
