@@ -43,8 +43,8 @@ pub(crate) struct Coverage {
     /// Whether the urgent entries did not fit in one window. The two urgent classes are then requested separately, so
     /// that a flood of one does not bury the other.
     pub(super) has_urgent_backlog: bool,
-    /// Whether the last request for urgent entries that has ended was for follow-ups.
-    was_follow_up_last: bool,
+    /// Whether the last request for urgent entries that has ended was for flash entries only.
+    was_flash_last: bool,
     /// Whether a sweep has returned bulk entries. Routine entries are then requested ahead of them.
     pub(super) has_bulk: bool,
     /// Whether a served range may lack entries because this node did not accept them.
@@ -94,7 +94,7 @@ impl Coverage {
 
         self.has_first_window = true;
         if classes.response_class() == Class::Flash {
-            self.was_follow_up_last = classes == WantClasses::FollowUp;
+            self.was_flash_last = classes == WantClasses::Flash;
         }
 
         match completion {
@@ -215,10 +215,9 @@ impl Fetcher<'_> {
         let peer = self.peers.get(key)?;
         let coverage = &self.fetch.states.get(log)?.coverage;
 
-        // A raised label or an erasure should arrive before the flash alert that it hides. The windows of the two classes
-        // alternate, so this delays a flash entry by at most one.
+        // The two urgent classes take turns, or one would keep all request slots while many logs have a backlog of it.
         let mut order = CLASSES;
-        if coverage.has_urgent_backlog && !coverage.was_follow_up_last {
+        if coverage.was_flash_last {
             order[..2].copy_from_slice(&[Class::FollowUp, Class::Flash]);
         }
 
