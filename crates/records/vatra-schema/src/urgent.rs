@@ -2,6 +2,9 @@
 //!
 //! The author applies it once, and signs the result as the class of the entry. Relays cannot read a sealed change, so
 //! push, catch-up and delivery all follow that class.
+//!
+//! One rule needs to know what other nodes have, and is therefore in `class_of_restriction` of `vatra-core`: a raised
+//! label or an erasure is flash while some node may lack the flash alert that it restricts.
 
 use vatra_protocol::Class;
 
