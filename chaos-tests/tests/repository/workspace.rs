@@ -327,7 +327,10 @@ fn http_clients_are_configured_by_egress() {
         .filter(|(name, used)| *name != "vatra-egress" && used.contains("reqwest"))
         .map(|(name, _)| name.as_str())
         .collect();
-    assert_eq!(users, ["vatra-api", "vatra-client", "vatra-sources"]);
+    assert_eq!(
+        users,
+        ["vatra-api", "vatra-client", "vatra-sinks", "vatra-sources"]
+    );
 
     for name in users {
         for path in rust_files(&crate_dir(name).join("src")) {

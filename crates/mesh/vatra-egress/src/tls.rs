@@ -63,10 +63,41 @@ impl ServerSettings<'_> {
     /// # Errors
     /// Fails with the name of the field if a certificate, key or fingerprint is malformed, or if no root is trusted.
     pub fn client_config(&self) -> Result<ClientConfig, FieldError> {
-        let verifier = match self.pin {
-            Some(pin) => Verifier::pinned(pin)?,
-            None => Verifier::trusting(self.ca)?,
-        };
+        self.config_with(self.verifier()?)
+    }
+
+    /// Builds the configuration for an HTTP client that reaches the host `server` through the HTTPS proxy at the host
+    /// `proxy`. `reqwest` uses one configuration for both, but the proxy is verified against the system's roots.
+    ///
+    /// # Errors
+    /// Fails like [`ServerSettings::client_config`].
+    pub fn client_config_with_proxy(
+        &self,
+        server: &str,
+        proxy: &str,
+    ) -> Result<ClientConfig, FieldError> {
+        // A verifier sees only the name. If the two share it, an exception for the proxy would void the server's pin.
+        let is_same_host = server
+            .trim_end_matches('.')
+            .eq_ignore_ascii_case(proxy.trim_end_matches('.'));
+        if is_same_host {
+            return self.client_config();
+        }
+
+        let verifier = self
+            .verifier()?
+            .with_proxy(proxy, Verifier::trusting(None)?);
+        self.config_with(verifier)
+    }
+
+    fn verifier(&self) -> Result<Verifier, FieldError> {
+        match self.pin {
+            Some(pin) => Verifier::pinned(pin),
+            None => Verifier::trusting(self.ca),
+        }
+    }
+
+    fn config_with(&self, verifier: Verifier) -> Result<ClientConfig, FieldError> {
         let builder = builder()
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));

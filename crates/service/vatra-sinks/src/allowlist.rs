@@ -6,7 +6,7 @@ use vatra_egress::address::host;
 use vatra_egress::allowlist::Destination;
 use vatra_protocol::FieldError;
 
-use crate::config::{SinkConfig, SinkKind, checked_url, own_proxy};
+use crate::config::{SinkConfig, SinkKind, checked_url, own_proxy, port};
 use crate::proxy::Proxy;
 
 /// Checks that `allowed` permits the sink's receiver, the proxy that the sink names and, for e-mail, every recipient.
@@ -16,22 +16,15 @@ use crate::proxy::Proxy;
 /// # Errors
 /// Fails with the field `url`, `proxy` or `to` if a destination is not permitted.
 pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Result<(), FieldError> {
-    let mut url = checked_url(config)?;
-    let default_port = match config.kind {
-        SinkKind::Syslog => Some(crate::syslog::default_port(&url)),
-        SinkKind::Nats => Some(4222),
-        SinkKind::Webhook | SinkKind::Email => None,
-    };
-    // Setting the port fails only for a URL without a host, which `checked_url` rejects.
-    let _ = url.set_port(url.port().or(default_port));
-    if !permits_host(allowed, &url) {
+    let url = checked_url(config)?;
+    if !permits_host(allowed, config.kind, &url) {
         return Err(forbidden("url", &config.receiver()));
     }
 
     if let Some(proxy) = own_proxy(config) {
-        let server = Proxy::parse(proxy)?.server;
-        if !permits_host(allowed, &server.url) {
-            return Err(forbidden("proxy", server.url.as_str()));
+        let server = Proxy::parse(proxy)?.url;
+        if !permits_host(allowed, config.kind, &server) {
+            return Err(forbidden("proxy", server.as_str()));
         }
     }
 
@@ -43,10 +36,10 @@ pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Resul
     Ok(())
 }
 
-fn permits_host(allowed: &[Destination], url: &Url) -> bool {
+fn permits_host(allowed: &[Destination], kind: SinkKind, url: &Url) -> bool {
     allowed
         .iter()
-        .any(|destination| destination.permits_host(host(url), effective_port(url)))
+        .any(|destination| destination.permits_host(host(url), port(kind, url)))
 }
 
 fn permits_recipient(allowed: &[Destination], recipient: &str) -> bool {
@@ -56,16 +49,6 @@ fn permits_recipient(allowed: &[Destination], recipient: &str) -> bool {
     allowed
         .iter()
         .any(|destination| destination.permits_recipient(email.user(), email.domain()))
-}
-
-/// Returns the port that a sink connects to.
-fn effective_port(url: &Url) -> u16 {
-    url.port_or_known_default().unwrap_or(match url.scheme() {
-        "smtps" => 465,
-        "starttls" => 587,
-        "smtp" => 25,
-        _ => 0,
-    })
 }
 
 fn forbidden(field: &str, destination: &str) -> FieldError {

@@ -4,6 +4,7 @@ use url::Url;
 use vatra_api_types::SinkPreset;
 pub use vatra_api_types::{SinkConfig, SinkKind};
 use vatra_egress::address::{has_credentials, is_loopback};
+use vatra_egress::tls::ServerSettings;
 use vatra_protocol::FieldError;
 use vatra_schema::enums::Tlp;
 
@@ -166,6 +167,29 @@ fn needs_tls(config: &SinkConfig, url: &Url) -> bool {
 /// Returns the URL of the proxy that the sink itself names.
 pub(crate) fn own_proxy(config: &SinkConfig) -> Option<&str> {
     config.proxy.as_deref().filter(|proxy| *proxy != "none")
+}
+
+/// Returns the port to which a sink of this kind connects for `url`.
+pub(crate) fn port(kind: SinkKind, url: &Url) -> u16 {
+    let default = match (kind, url.scheme()) {
+        (SinkKind::Webhook, "http") => 80,
+        (SinkKind::Webhook, _) => 443,
+        (SinkKind::Syslog, "tcp") => 514,
+        (SinkKind::Syslog, _) => 6514,
+        (SinkKind::Nats, _) => 4222,
+        (SinkKind::Email, "smtp") => 25,
+        (SinkKind::Email, "starttls") => 587,
+        (SinkKind::Email, _) => 465,
+    };
+    url.port().unwrap_or(default)
+}
+
+pub(crate) fn tls_settings(config: &SinkConfig) -> ServerSettings<'_> {
+    ServerSettings {
+        ca: config.ca.as_deref(),
+        pin: config.pin.as_deref(),
+        certificate: config.certificate.as_deref(),
+    }
 }
 
 pub(crate) fn is_encrypted(url: &Url) -> bool {

@@ -42,7 +42,7 @@ const WITHDRAWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 const REJECTION_DOUBT_MS: u64 = 60_000;
 /// Timeout of one delivery attempt. It is the lowest that Standard Webhooks recommends, because another node takes over
 /// only after a failed attempt.
-const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay between attempts. The maximum is short so that alerts flow again soon after the receiver recovers.
 const BACKOFF: Backoff = Backoff {
     min_ms: 250,
@@ -172,7 +172,7 @@ impl Sink {
             }
             SinkKind::Syslog => Transport::Syslog(endpoint),
             SinkKind::Nats => Transport::Nats(Box::new(Nats::new(config, endpoint)?)),
-            SinkKind::Email => Transport::Email(Box::new(Email::new(config, &endpoint.url)?)),
+            SinkKind::Email => Transport::Email(Box::new(Email::new(config, endpoint)?)),
         };
         Ok(Sink {
             transport,

@@ -1,24 +1,22 @@
 //! E-mail delivery through an SMTP relay (RFC 5321).
 
+mod relay;
+
 use std::collections::BTreeSet;
 
 use lettre::address::Envelope;
 use lettre::message::{Mailbox, SinglePart};
-use lettre::transport::smtp::client::{
-    Certificate, CertificateStore, Identity, Tls, TlsParameters,
-};
-use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
-use url::Url;
-use vatra_egress::address::host;
 use vatra_protocol::FieldError;
 use vatra_schema::alert_text::AlertText;
 
+use self::relay::Relay;
 use crate::config::SinkConfig;
+use crate::connect::Endpoint;
 use crate::defang::defang;
 use crate::message::{Message, SendError};
 
 pub(crate) struct Email {
-    relay: AsyncSmtpTransport<Tokio1Executor>,
+    relay: Relay,
     from: Mailbox,
     to: Vec<Mailbox>,
     /// ID of the event being sent.
@@ -36,7 +34,7 @@ struct Content {
 }
 
 impl Email {
-    pub(crate) fn new(config: &SinkConfig, url: &Url) -> Result<Email, FieldError> {
+    pub(crate) fn new(config: &SinkConfig, endpoint: Endpoint) -> Result<Email, FieldError> {
         let from = mailbox("from", config.from.as_deref().unwrap_or_default())?;
         if config.to.is_empty() {
             return Err(invalid_address("to"));
@@ -48,7 +46,7 @@ impl Email {
             .collect::<Result<_, _>>()?;
 
         Ok(Email {
-            relay: relay(config, url)?,
+            relay: Relay::new(config, endpoint)?,
             from,
             to,
             sending: String::new(),
@@ -104,6 +102,7 @@ impl Email {
             self.accepted.clear();
         }
 
+        let mut session = self.relay.session();
         let mut rejected = None;
         let mut failed = None;
         for (index, to) in self.to.iter().enumerate() {
@@ -114,17 +113,18 @@ impl Email {
             }
 
             let envelope = Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()])?;
-            match self.relay.send_raw(&envelope, &mail).await {
-                Ok(_) => {
+            match session.send(&envelope, &mail).await {
+                Ok(()) => {
                     self.accepted.insert(index);
                 }
-                Err(error) if error.is_permanent() => {
+                Err(SendError::Rejected(error)) => {
                     tracing::warn!(%to, %error, "SMTP relay rejected the message");
-                    rejected = Some(SendError::Rejected(error.to_string()));
+                    rejected = Some(SendError::Rejected(error));
                 }
-                Err(error) => failed = Some(error.into()),
+                Err(error) => failed = Some(error),
             }
         }
+        session.close().await;
 
         // A temporary failure is always retried. A permanent one counts only if no recipient accepted the message.
         match (failed, rejected) {
@@ -167,54 +167,6 @@ fn invalid_address(field: &str) -> FieldError {
         "requires a valid e-mail address",
         "use an address such as duty@cert.example",
     )
-}
-
-fn relay(config: &SinkConfig, url: &Url) -> Result<AsyncSmtpTransport<Tokio1Executor>, FieldError> {
-    let parameters = || {
-        tls(config, url).map_err(|error| {
-            FieldError::new(
-                "ca",
-                format!("is invalid: {error}"),
-                "provide certificates in PEM format",
-            )
-        })
-    };
-    let (default_port, tls) = match url.scheme() {
-        "smtps" => (465, Tls::Wrapper(parameters()?)),
-        "starttls" => (587, Tls::Required(parameters()?)),
-        _ => (25, Tls::None),
-    };
-    let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host(url))
-        .port(url.port().unwrap_or(default_port))
-        .tls(tls);
-
-    if let Some(secret) = config.secrets.first() {
-        let Some(credentials) = secret.split_once(':') else {
-            return Err(FieldError::new(
-                "secrets",
-                "must include a user name",
-                "use the form user:password",
-            ));
-        };
-        builder = builder.credentials(credentials.into());
-    }
-    Ok(builder.build())
-}
-
-/// Builds the TLS settings for the relay. `lettre` does not accept the `rustls` configuration of `vatra-egress`.
-fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transport::smtp::Error> {
-    let mut tls = TlsParameters::builder(host(url).to_owned());
-    if let Some(pem) = &config.ca {
-        tls = tls
-            .certificate_store(CertificateStore::None)
-            .add_root_certificate(Certificate::from_pem(pem.as_bytes())?);
-    }
-
-    if let Some(pem) = &config.certificate {
-        tls = tls.identify_with(Identity::from_pem(pem.as_bytes(), pem.as_bytes())?);
-    }
-
-    tls.build()
 }
 
 /// Returns the subject and body of the e-mail. TLP 2.0 requires the label at the start of both.

@@ -49,6 +49,7 @@ mod message;
 mod nats;
 mod paging;
 mod proxy;
+mod reuse;
 mod syslog;
 mod template;
 mod webhook;

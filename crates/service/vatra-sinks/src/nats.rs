@@ -2,11 +2,14 @@
 
 use async_nats::{Client, ConnectOptions, HeaderMap};
 use serde_json::Value;
+use tokio::time::Instant;
+use vatra_egress::address::host;
 use vatra_protocol::FieldError;
 
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;
 use crate::message::{Envelope, SendError};
+use crate::reuse::{Connection, Idle};
 
 /// JetStream error code for a message that exceeds the stream's size limit.
 const TOO_LARGE: u64 = 10_054;
@@ -17,7 +20,7 @@ pub(crate) struct Nats {
     endpoint: Endpoint,
     secret: Option<String>,
     prefix: String,
-    client: Option<Client>,
+    idle: Option<Idle<Client>>,
 }
 
 impl Nats {
@@ -41,7 +44,7 @@ impl Nats {
             endpoint,
             secret: config.secrets.first().cloned(),
             prefix,
-            client: None,
+            idle: None,
         })
     }
 
@@ -51,7 +54,10 @@ impl Nats {
             .max_reconnects(1)
             .ignore_discovered_servers();
         if let Some(tls) = &self.endpoint.tls {
-            options = options.require_tls(true).tls_client_config((**tls).clone());
+            options = options
+                .require_tls(true)
+                .tls_server_name(host(&self.endpoint.url))
+                .tls_client_config((**tls).clone());
         }
 
         let Some(secret) = &self.secret else {
@@ -65,11 +71,19 @@ impl Nats {
         }
     }
 
+    async fn connect(&self) -> Result<Connection<Client>, SendError> {
+        let opened_at = Instant::now();
+        let address = self.endpoint.select_address().await?;
+        let client = self.options().connect(format!("nats://{address}")).await?;
+        Ok(Connection::new(client, opened_at))
+    }
+
     pub(crate) async fn send(&mut self, message: &Envelope) -> Result<(), SendError> {
-        let client = match self.client.take() {
-            Some(client) => client,
-            None => self.options().connect(self.endpoint.url.as_str()).await?,
+        let connection = match self.idle.take().and_then(|idle| idle.reuse(Instant::now())) {
+            Some(connection) => connection,
+            None => self.connect().await?,
         };
+        let client = &connection.client;
 
         let body = message.event.to_string();
         if body.len() + HEADER_BYTES > client.server_info().max_payload {
@@ -92,7 +106,8 @@ impl Nats {
                     "no JetStream stream acknowledged the message: {error}"
                 ))
             })?;
-        self.client = Some(client);
+        self.endpoint.confirm();
+        self.idle = Some(connection.into_idle());
 
         let response: Value = serde_json::from_slice(&response.payload).unwrap_or_default();
         let error = &response["error"];

@@ -1,17 +1,18 @@
-//! Selection of the HTTP proxy of a webhook, and connections through it.
+//! Selection of the HTTP proxy of a webhook.
 
 use url::Url;
 use vatra_egress::address::is_loopback;
-use vatra_egress::proxy::{ProxyConfig, ProxyVariables, open_tunnel};
-use vatra_egress::tls::ServerSettings;
+use vatra_egress::http::ProxyPolicy;
+use vatra_egress::proxy::{ProxyConfig, ProxyVariables};
 use vatra_protocol::FieldError;
 
 use crate::config::{SinkConfig, is_encrypted, own_proxy};
-use crate::connect::{Endpoint, Stream, check_public};
-use crate::message::SendError;
 
 pub(crate) struct Proxy {
-    pub(crate) server: Endpoint,
+    /// The address of the proxy, without credentials.
+    pub(crate) url: Url,
+    /// The policy that sends every request to it.
+    pub(crate) policy: ProxyPolicy,
     config: ProxyConfig,
 }
 
@@ -34,8 +35,16 @@ impl Proxy {
             return None;
         }
 
-        let server = Endpoint::with_settings(url, ServerSettings::default()).ok()?;
-        Some(Proxy { server, config })
+        let mut server = reqwest::Proxy::all(url.clone()).ok()?;
+        if let Some(credentials) = config.authorization() {
+            server = server.custom_http_auth(credentials.clone());
+        }
+
+        Some(Proxy {
+            url,
+            policy: ProxyPolicy::Fixed(Box::new(server)),
+            config,
+        })
     }
 
     /// Returns the sink's own proxy, or else the one that the environment names for `receiver`.
@@ -62,39 +71,6 @@ impl Proxy {
             return Ok(None);
         }
         Ok(Some(proxy))
-    }
-
-    /// Connects to `receiver` through a tunnel. TLS is end to end.
-    pub(crate) async fn connect(
-        &self,
-        receiver: &Endpoint,
-        allow_private: bool,
-    ) -> Result<Box<dyn Stream>, SendError> {
-        // The proxy resolves the name again. It needs the name rather than an address to apply its own rules.
-        if !allow_private {
-            let Ok(addresses) = receiver.resolve(443).await else {
-                let reason =
-                    "cannot resolve the receiver to check that it is public; use --allow-private";
-                return Err(SendError::Unavailable(reason.to_owned()));
-            };
-            check_public(&addresses)?;
-        }
-
-        let tunnel = self.open_tunnel(&receiver.url).await?;
-        Ok(receiver.secure(tunnel).await?)
-    }
-
-    async fn open_tunnel(&self, receiver: &Url) -> Result<Box<dyn Stream>, SendError> {
-        let host = receiver.host_str().unwrap_or_default();
-        let port = receiver.port_or_known_default().unwrap_or(443);
-        let target = format!("{host}:{port}");
-
-        let mut stream =
-            self.server.connect(80, true).await.map_err(|error| {
-                SendError::Unavailable(format!("cannot reach the proxy: {error}"))
-            })?;
-        open_tunnel(&mut stream, &target, self.config.authorization()).await?;
-        Ok(stream)
     }
 }
 
@@ -132,7 +108,7 @@ mod tests {
                 proxy
                     .unwrap()
                     .as_ref()
-                    .and_then(|proxy| proxy.server.url.host_str()),
+                    .and_then(|proxy| proxy.url.host_str()),
                 expected,
                 "{url}"
             );

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout};
-use url::Url;
+use tokio::time::timeout;
 
 use crate::config::is_encrypted;
 use crate::connect::{Endpoint, Stream};
@@ -21,10 +20,6 @@ use crate::message::{Envelope, SendError};
 const FACILITY: u8 = 16;
 /// Time that a receiver has to refuse a batch, in addition to a round trip. It delays the next batch, but not this one.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
-
-pub(crate) fn default_port(url: &Url) -> u16 {
-    if is_encrypted(url) { 6514 } else { 514 }
-}
 
 pub(crate) async fn send(
     endpoint: &Endpoint,
@@ -44,9 +39,9 @@ pub(crate) async fn send(
         .map(|message| frame(line(node, message)))
         .collect();
 
-    let started = Instant::now();
-    let mut stream = endpoint.connect(default_port(&endpoint.url), true).await?;
-    let round_trip = started.elapsed();
+    let winner = endpoint.connect().await?;
+    let mut stream = endpoint.secure(winner.stream).await?;
+    let round_trip = winner.started.elapsed();
     stream.write_all(frames.as_bytes()).await?;
     stream.flush().await?;
 
@@ -60,7 +55,9 @@ pub(crate) async fn send(
     }
 
     stream.shutdown().await?;
-    wait_for_close(&mut stream).await
+    wait_for_close(&mut stream).await?;
+    endpoint.confirm();
+    Ok(())
 }
 
 async fn wait_for_close(stream: &mut Box<dyn Stream>) -> Result<(), SendError> {

@@ -1,29 +1,22 @@
 //! Webhook delivery of a CloudEvent or a templated body, optionally signed according to Standard Webhooks 1.0.
 
+mod client;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
-use bytes::Bytes;
 use ed25519_dalek::{Signer, SigningKey};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{HeaderName, HeaderValue};
-use hyper::{HeaderMap, Request, StatusCode};
-use hyper_util::rt::TokioIo;
+use reqwest::StatusCode;
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use ring::hmac;
-use url::Position;
 use vatra_api_types::SinkPreset;
-use vatra_egress::address::{host, is_public};
-use vatra_egress::proxy::ProxyVariables;
 use vatra_protocol::FieldError;
 
+use self::client::HttpClient;
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;
 use crate::delivery::now;
 use crate::message::{Envelope, SendError};
-use crate::proxy::Proxy;
 use crate::template::Template;
 
-/// Maximum size of a response body that is drained so that the connection can be reused.
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of additional headers.
 const HEADERS_MAX: usize = 20;
 /// Headers that control the connection or the framing of a request.
@@ -134,14 +127,11 @@ fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
 }
 
 pub(crate) struct Webhook {
-    endpoint: Endpoint,
-    proxy: Option<Proxy>,
+    client: HttpClient,
     headers: HeaderMap,
     template: Option<Template>,
     keys: Vec<Key>,
-    allow_private: bool,
     binary: bool,
-    connection: Option<SendRequest<Full<Bytes>>>,
 }
 
 impl Webhook {
@@ -171,76 +161,37 @@ impl Webhook {
             ));
         };
 
-        if !config.allow_private
-            && let Ok(address) = host(&endpoint.url).parse()
-            && !is_public(address)
-        {
-            return Err(FieldError::new(
-                "url",
-                "is a private address",
-                "pass --allow-private if this is intended",
-            ));
-        }
-
         Ok(Webhook {
-            proxy: Proxy::select(config, &endpoint.url, ProxyVariables::read())?,
+            client: HttpClient::new(config, endpoint)?,
             headers: parse_headers(&config.headers)?,
             template: Template::new(config, node)?,
-            endpoint,
             keys,
-            allow_private: config.allow_private,
             binary: config.binary,
-            connection: None,
         })
     }
 
     pub(crate) async fn send(&mut self, message: &Envelope) -> Result<(), SendError> {
-        let request = self.request(message)?;
-
-        // The receiver may have closed the idle connection, so fall back to a new one on any error.
-        if let Some(connection) = self.connection.take()
-            && let Ok(status) = self.post(connection, request.clone()).await
-        {
-            return outcome(status);
-        }
-
-        let stream = match &self.proxy {
-            Some(proxy) => proxy.connect(&self.endpoint, self.allow_private).await?,
-            None => self.endpoint.connect(443, self.allow_private).await?,
-        };
-        let (connection, driver) = handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(driver);
-
-        outcome(self.post(connection, request).await?)
-    }
-
-    async fn post(
-        &mut self,
-        mut connection: SendRequest<Full<Bytes>>,
-        request: Request<Full<Bytes>>,
-    ) -> Result<StatusCode, SendError> {
-        connection.ready().await?;
-        let (head, body) = connection.send_request(request).await?.into_parts();
-        let drained = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        if drained.is_ok() {
-            self.connection = Some(connection);
-        }
-        Ok(head.status)
-    }
-
-    fn request(&self, message: &Envelope) -> Result<Request<Full<Bytes>>, SendError> {
         let (body, media_type) = self.body(message)?;
+        let headers = self.headers(message, &body, media_type)?;
+        outcome(self.client.post(&headers, &body).await?)
+    }
+
+    fn headers(
+        &self,
+        message: &Envelope,
+        body: &str,
+        media_type: &str,
+    ) -> Result<HeaderMap, SendError> {
         // Dots separate the fields of the signed content, so the ID must not contain any.
         let id = message.attribute("id").replace('.', "_");
         let seconds = now().0 / 1000;
 
-        let url = &self.endpoint.url;
-        let mut request = Request::post(&url[Position::BeforePath..Position::AfterQuery])
-            .header("host", &url[Position::BeforeHost..Position::AfterPort])
-            .header("user-agent", concat!("vatra/", env!("CARGO_PKG_VERSION")))
-            .header("content-type", media_type)
-            .header("webhook-id", &id)
-            .header("webhook-timestamp", seconds);
+        let mut headers = HeaderMap::new();
+        let user_agent = concat!("vatra/", env!("CARGO_PKG_VERSION"));
+        headers.insert("user-agent", HeaderValue::from_static(user_agent));
+        headers.insert("content-type", media_type.parse()?);
+        headers.insert("webhook-id", id.parse()?);
+        headers.insert("webhook-timestamp", seconds.into());
 
         if !self.keys.is_empty() {
             let content = format!("{id}.{seconds}.{body}");
@@ -249,7 +200,7 @@ impl Webhook {
                 .iter()
                 .map(|key| key.sign(content.as_bytes()))
                 .collect();
-            request = request.header("webhook-signature", signatures.join(" "));
+            headers.insert("webhook-signature", signatures.join(" ").parse()?);
         }
 
         // In the binary mode of CloudEvents, the attributes travel as headers.
@@ -260,15 +211,15 @@ impl Webhook {
                 if name != "datacontenttype"
                     && let Some(value) = value.as_str()
                 {
-                    request = request.header(format!("ce-{name}"), value);
+                    let name: HeaderName = format!("ce-{name}").parse()?;
+                    headers.insert(name, value.parse()?);
                 }
             }
         }
 
-        let mut request = request.body(Full::from(body))?;
         // These replace a default of the same name, such as the content type.
-        request.headers_mut().extend(self.headers.clone());
-        Ok(request)
+        headers.extend(self.headers.clone());
+        Ok(headers)
     }
 
     /// Returns the body for `message`, and its media type.

@@ -154,6 +154,8 @@ fn filter(level: LogLevel) -> Targets {
     // The indexer reports the failures of tantivy itself.
     Targets::new()
         .with_default(level)
+        // A NATS sink connects for each burst of events, and every connection would be logged.
+        .with_target("async_nats", level.min(LevelFilter::WARN))
         .with_target("openraft", raft)
         .with_target("tantivy", raft)
         .with_target("quinn", level.min(LevelFilter::WARN))

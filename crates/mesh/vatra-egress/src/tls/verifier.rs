@@ -23,6 +23,8 @@ enum Trust {
 #[derive(Debug)]
 pub(super) struct Verifier {
     trust: Trust,
+    /// The host of a proxy, to which `trust` does not apply, and its verifier.
+    proxy: Option<(String, Box<Verifier>)>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -40,6 +42,7 @@ impl Verifier {
 
         Ok(Verifier {
             trust: Trust::Pin(fingerprint),
+            proxy: None,
             provider: provider(),
         })
     }
@@ -63,8 +66,17 @@ impl Verifier {
         let named = parse_certificates(ca.unwrap_or_default().as_bytes());
         Ok(Verifier {
             trust: Trust::Roots(verifier, named),
+            proxy: None,
             provider: provider(),
         })
+    }
+
+    /// Leaves the certificates of `host` to `verifier`.
+    pub(super) fn with_proxy(self, host: &str, verifier: Verifier) -> Verifier {
+        Verifier {
+            proxy: Some((host.to_owned(), Box::new(verifier))),
+            ..self
+        }
     }
 }
 
@@ -77,6 +89,12 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if let Some((host, proxy)) = &self.proxy
+            && name.to_str().eq_ignore_ascii_case(host)
+        {
+            return proxy.verify_server_cert(certificate, intermediates, name, ocsp, now);
+        }
+
         match &self.trust {
             Trust::Pin(pin) if Sha256::digest(certificate)[..] == pin[..] => {
                 Ok(ServerCertVerified::assertion())
@@ -132,5 +150,29 @@ impl ServerCertVerifier for Verifier {
         self.provider
             .signature_verification_algorithms
             .supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_and_proxy_are_each_verified_by_their_own_rule() {
+        let pinned = |certificate: &str| {
+            Verifier::pinned(&hex::encode(Sha256::digest(certificate))).unwrap()
+        };
+        let verifier = pinned("server").with_proxy("proxy.example", pinned("proxy"));
+        let accepts = |host: &str, certificate: &str| {
+            let certificate = CertificateDer::from(certificate.as_bytes());
+            let name = ServerName::try_from(host).unwrap();
+            let now = UnixTime::now();
+            verifier
+                .verify_server_cert(&certificate, &[], &name, &[], now)
+                .is_ok()
+        };
+
+        assert!(accepts("soar.example", "server") && !accepts("soar.example", "proxy"));
+        assert!(accepts("proxy.example", "proxy") && !accepts("proxy.example", "server"));
     }
 }

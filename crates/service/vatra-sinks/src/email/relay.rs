@@ -1,0 +1,154 @@
+//! Connections to an SMTP relay. Each carries one message, so none is ever idle.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use lettre::address::Envelope;
+use lettre::transport::smtp::Error;
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
+use lettre::transport::smtp::client::{
+    AsyncSmtpConnection, AsyncTokioStream, Certificate, CertificateStore, Identity, TlsParameters,
+};
+use lettre::transport::smtp::extension::ClientId;
+use tokio::time::timeout;
+use url::Url;
+use vatra_egress::address::host;
+use vatra_protocol::FieldError;
+
+use crate::config::SinkConfig;
+use crate::connect::{Endpoint, Stream};
+use crate::message::SendError;
+
+/// Time that the relay has to respond to `QUIT`. It has accepted the message by then.
+const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct Relay {
+    endpoint: Endpoint,
+    /// The TLS settings, if the connection starts without TLS and is then upgraded.
+    starttls: Option<TlsParameters>,
+    credentials: Option<Credentials>,
+}
+
+/// The delivery of one message to its recipients.
+pub(super) struct Session<'a> {
+    relay: &'a Relay,
+    connection: Option<AsyncSmtpConnection>,
+}
+
+impl Relay {
+    pub(super) fn new(config: &SinkConfig, endpoint: Endpoint) -> Result<Relay, FieldError> {
+        let mut starttls = None;
+        if endpoint.url.scheme() == "starttls" {
+            let parameters = starttls_parameters(config, &endpoint.url).map_err(|error| {
+                FieldError::new(
+                    "ca",
+                    format!("is invalid: {error}"),
+                    "provide certificates in PEM format",
+                )
+            })?;
+            starttls = Some(parameters);
+        }
+
+        let mut credentials = None;
+        if let Some(secret) = config.secrets.first() {
+            let Some(user_and_password) = secret.split_once(':') else {
+                return Err(FieldError::new(
+                    "secrets",
+                    "must include a user name",
+                    "use the form user:password",
+                ));
+            };
+            credentials = Some(user_and_password.into());
+        }
+
+        Ok(Relay {
+            endpoint,
+            starttls,
+            credentials,
+        })
+    }
+
+    pub(super) fn session(&self) -> Session<'_> {
+        Session {
+            relay: self,
+            connection: None,
+        }
+    }
+
+    async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
+        let stream = self.endpoint.connect().await?.stream;
+        let stream: Box<dyn Stream> = match self.starttls {
+            Some(_) => Box::new(stream),
+            None => self.endpoint.secure(stream).await?,
+        };
+
+        self.greet(stream).await.map_err(classify)
+    }
+
+    async fn greet(&self, stream: Box<dyn Stream>) -> Result<AsyncSmtpConnection, Error> {
+        let name = ClientId::default();
+        let mut connection =
+            AsyncSmtpConnection::connect_with_transport(Box::new(stream), &name).await?;
+        if let Some(parameters) = &self.starttls {
+            connection.starttls(parameters.clone(), &name).await?;
+        }
+
+        if let Some(credentials) = &self.credentials {
+            connection.auth(DEFAULT_MECHANISMS, credentials).await?;
+        }
+        Ok(connection)
+    }
+}
+
+impl Session<'_> {
+    /// Sends `mail` in one envelope. A failure closes the connection, and the next envelope opens a new one.
+    pub(super) async fn send(&mut self, envelope: &Envelope, mail: &[u8]) -> Result<(), SendError> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.relay.connect().await?,
+        };
+        connection.send(envelope, mail).await.map_err(classify)?;
+
+        self.relay.endpoint.confirm();
+        self.connection = Some(connection);
+        Ok(())
+    }
+
+    pub(super) async fn close(self) {
+        if let Some(mut connection) = self.connection {
+            let _ = timeout(QUIT_TIMEOUT, connection.abort()).await;
+        }
+    }
+}
+
+impl AsyncTokioStream for Box<dyn Stream> {
+    /// Fails, because `lettre` only offers the address to its caller.
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+fn classify(error: Error) -> SendError {
+    if error.is_permanent() {
+        SendError::Rejected(error.to_string())
+    } else {
+        error.into()
+    }
+}
+
+/// Builds the TLS settings for `STARTTLS`. `lettre` does not accept the `rustls` configuration of `vatra-egress`.
+fn starttls_parameters(config: &SinkConfig, url: &Url) -> Result<TlsParameters, Error> {
+    let mut tls = TlsParameters::builder(host(url).to_owned());
+    if let Some(pem) = &config.ca {
+        tls = tls
+            .certificate_store(CertificateStore::None)
+            .add_root_certificate(Certificate::from_pem(pem.as_bytes())?);
+    }
+
+    if let Some(pem) = &config.certificate {
+        tls = tls.identify_with(Identity::from_pem(pem.as_bytes(), pem.as_bytes())?);
+    }
+
+    tls.build()
+}
