@@ -9,6 +9,7 @@ mod scheduler;
 mod sink_changes;
 mod sinks;
 mod subscriptions;
+mod test_pages;
 mod turn;
 
 use std::collections::BTreeMap;

@@ -156,6 +156,11 @@ pub(crate) struct OpenedSink {
 }
 
 impl OpenedSink {
+    /// Returns a value that only a node which can decrypt these settings knows, because it covers their signature.
+    pub(crate) fn proof_of_access(&self) -> [u8; 32] {
+        vatra_protocol::Sha256::digest(&self.signed)
+    }
+
     pub(crate) fn connector(&self) -> &Connector {
         &self.config
     }

@@ -48,6 +48,7 @@ mod log_store;
 mod messages;
 mod network;
 mod policy;
+mod sink_tests;
 mod site;
 mod snapshot_transfer;
 mod state;
@@ -61,6 +62,7 @@ mod tests;
 pub use self::election::Deliverer;
 pub use self::ledger::SavedLedger;
 pub use self::log_store::{Row, RowChange};
+pub use self::sink_tests::{SinkTest, SinkTestError};
 pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory};
 pub use self::state::{
     CLAIM_MS, CLAIMS_MAX, CLIENT_SUBSCRIPTIONS_MAX, CURSOR_BYTES_MAX, Claim, Command,

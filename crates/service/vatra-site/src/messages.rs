@@ -82,6 +82,8 @@ pub(crate) enum Request {
     Offers(Vec<String>),
     /// Asks the receiver to save these revocations. It responds only once they are durable.
     Revoke(Revocations),
+    /// Asks the receiver to test the sink `name`, which it delivers.
+    TestSink { name: String, proof: [u8; 32] },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -100,6 +102,8 @@ pub(crate) enum Response {
     Install(SnapshotResponse<Types>),
     Offers(Offers),
     Revoked,
+    /// The result of the test of a sink, or `None` if it was declined.
+    Tested(Option<String>),
 }
 
 /// A node's Raft ID and group membership.

@@ -8,7 +8,7 @@ use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use thiserror::Error;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use vatra_protocol::{Incarnation, NodeKey, WallMs, codec};
@@ -19,6 +19,7 @@ use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
 use crate::policy;
+use crate::sink_tests::{SINK_TEST_TIMEOUT, SinkTest, SinkTestError, SinkTests};
 use crate::snapshot_transfer::{IncomingSnapshot, Received};
 use crate::state::{
     Command, Outcome, QuarantineRule, QuarantinedOrigin, Revocations, Scope, SiteState,
@@ -169,6 +170,7 @@ pub(crate) struct Shared {
     member: Mutex<Option<Member>>,
     incoming_snapshot: Mutex<IncomingSnapshot>,
     request_slots: Arc<Semaphore>,
+    sink_tests: SinkTests,
 }
 
 impl Shared {
@@ -293,6 +295,14 @@ impl Shared {
             return Some(Response::Offers(self.election.offers(self, names)));
         }
 
+        if let Request::TestSink { name, proof } = incoming {
+            return match self.sink_tests.run(&name, proof).await {
+                Ok(result) => Some(Response::Tested(Some(result))),
+                Err(SinkTestError::Declined) => Some(Response::Tested(None)),
+                Err(SinkTestError::NoResponse) => None,
+            };
+        }
+
         let member = self.member()?;
         let raft = &member.raft;
         Some(match incoming {
@@ -344,6 +354,7 @@ impl Shared {
             | Request::PreVote { .. }
             | Request::Install { .. }
             | Request::Offers(_)
+            | Request::TestSink { .. }
             | Request::Revoke(_) => return None,
         })
     }
@@ -395,6 +406,7 @@ impl Site {
             member: Mutex::default(),
             incoming_snapshot: Mutex::default(),
             request_slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            sink_tests: SinkTests::default(),
         });
 
         let mut tasks = JoinSet::new();
@@ -706,6 +718,30 @@ impl Site {
     #[must_use]
     pub fn deliverer(&self, name: &str) -> Deliverer {
         self.shared.election.deliverer(self.shared.me, name)
+    }
+
+    /// Returns the requests to test the sink `name`, for the task that delivers it. Earlier tasks get no more of them.
+    #[must_use]
+    pub fn sink_tests(&self, name: &str) -> mpsc::Receiver<SinkTest> {
+        self.shared.sink_tests.register(name)
+    }
+
+    /// Has the task that delivers the sink `name` test it, and returns the result. Needs no quorum.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no task is ready, or if there is no result within 20 seconds.
+    pub async fn test_sink(&self, name: &str, proof: [u8; 32]) -> Result<String, SinkTestError> {
+        let Deliverer::Sibling(node) = self.deliverer(name) else {
+            return self.shared.sink_tests.run(name, proof).await;
+        };
+
+        let name = name.to_owned();
+        let request = Request::TestSink { name, proof };
+        match self.shared.rpc.call(node, request, SINK_TEST_TIMEOUT).await {
+            Some(Response::Tested(result)) => result.ok_or(SinkTestError::Declined),
+            _ => Err(SinkTestError::NoResponse),
+        }
     }
 
     /// Returns a receiver that is notified when the siblings have been polled for their offers.

@@ -26,7 +26,7 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 pub(crate) enum SinkCommand {
     /// Add a sink. The site stores its settings in encrypted form, and one of the site's nodes delivers the events.
     Add(Box<AddArgs>),
-    /// Send a test page to the people on shift.
+    /// Send a test page to the people on shift, from the node that delivers the sink.
     Test {
         /// Name of the sink.
         name: String,

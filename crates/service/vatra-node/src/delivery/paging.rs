@@ -1,17 +1,16 @@
-//! The task of a sink that receives attention events, and its test page.
+//! The task of a sink that receives attention events.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use vatra_api_types::{AttentionKind, Failure, ServiceError, ServiceErrorKind, TestPage};
-use vatra_runtime::caller::Caller;
+use vatra_api_types::{AttentionKind, Failure};
 use vatra_runtime::clock::wall;
 use vatra_sinks::{Attempt, DeskState, Pager, PagerReport, Sink, SinkConfig};
 use vatra_site::{REPORT_BYTES_MAX, StreamPosition};
 use vatra_stream::{Filter, Origin};
 
-use super::{Subscriptions, Turn, forbidden};
+use super::{Subscriptions, Turn};
 
 /// Interval at which the attention list is evaluated.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -19,41 +18,6 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Subscriptions {
-    /// Sends a test page from this node to the people on shift, and returns the outcome for each.
-    ///
-    /// Fails with `Conflict` if the sink does not page, or if this node may not deliver it.
-    pub async fn test_page(
-        &self,
-        caller: &Caller,
-        name: &str,
-    ) -> Result<Vec<TestPage>, ServiceError> {
-        let known = self.connectors.find(name)?;
-        self.connectors.check_may_change(caller, name, &known)?;
-
-        let inspection = self.connectors.inspect(name, &known);
-        let config = inspection
-            .opened
-            .as_ref()
-            .and_then(|opened| opened.config());
-        let Some(config) =
-            config.filter(|config| config.attention.is_some() && inspection.rank > 0)
-        else {
-            let detail = format!("{name} is not a sink through which this node can page");
-            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy("check with `vatra sink list` that it is running, and was added with --attention"));
-        };
-
-        let sink =
-            Sink::new(config, &self.context.name).map_err(|error| forbidden(error.to_string()))?;
-        let desk = self
-            .desk
-            .state_for_sink(config, Filter::default(), None)
-            .await?;
-        Ok(self
-            .pager(sink, config, PagerReport::default())
-            .test(&desk)
-            .await)
-    }
-
     /// Pages until the future is dropped, and keeps the state of the pages in the sink's report.
     ///
     /// Once another node has taken over, it only closes its own pages. That node may not know them, after a split.
@@ -77,10 +41,14 @@ impl Subscriptions {
             serde_json::from_str(&saved).unwrap_or_default(),
         );
 
+        let mut tests = self.context.site().sink_tests(name);
         let mut unfinished_read = None;
         let mut desk = DeskState::default();
         let mut read_failure: Option<Failure> = None;
         loop {
+            // A test is taken before the desk is read, so that it sees every earlier change to the roster.
+            let test = tests.try_recv().ok();
+
             // An unfinished read is continued, because a new one would block another thread.
             let read = unfinished_read.get_or_insert_with(|| {
                 let open_pages = Some(pager.open_pages());
@@ -119,6 +87,7 @@ impl Subscriptions {
             let is_removed = |alert| self.catalog.unchecked_summary(alert).is_none();
             let is_busy = pager.step(desk.clone(), is_removed).await;
             if turn.is_displaced() && !pager.has_open_pages() {
+                drop((test, tests));
                 return std::future::pending().await;
             }
 
@@ -137,7 +106,12 @@ impl Subscriptions {
                 saved = report;
             }
 
-            if !is_busy {
+            if let Some(test) = test
+                && !turn.is_displaced()
+            {
+                self.run_test(name, generation, test, &mut pager, &desk)
+                    .await;
+            } else if !is_busy {
                 sleep(INTERVAL).await;
             }
         }
