@@ -14,6 +14,8 @@ use super::Client;
 #[derive(Clone)]
 pub struct Receiver {
     address: SocketAddr,
+    /// The host in the URL of its sinks.
+    host: String,
     state: Arc<Mutex<State>>,
 }
 
@@ -34,6 +36,7 @@ impl Receiver {
         let listener = TcpListener::bind((address, 0))?;
         let receiver = Receiver {
             address: listener.local_addr()?,
+            host: address.to_string(),
             state: Arc::new(Mutex::new(State {
                 status_of: |_| 200,
                 keeps_connections: true,
@@ -48,6 +51,13 @@ impl Receiver {
             }
         });
         Ok(receiver)
+    }
+
+    /// Makes its sinks use the host name `host`, which must resolve to its address.
+    #[must_use]
+    pub fn named(self, host: &str) -> Receiver {
+        let host = host.to_owned();
+        Receiver { host, ..self }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -92,7 +102,7 @@ impl Receiver {
 
     /// Returns the configuration of a webhook sink that delivers to this receiver.
     pub fn sink(&self) -> Value {
-        let url = format!("http://{}/", self.address);
+        let url = format!("http://{}:{}/", self.host, self.address.port());
         let secret = format!("whsec_{}", "A".repeat(32));
         json!({"kind": "webhook", "url": url, "tlp": "green", "secrets": [secret], "allow_private": true})
     }

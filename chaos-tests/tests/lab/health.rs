@@ -1,5 +1,6 @@
 //! A node that cannot do its job says so, and hands the job over.
 
+mod connections;
 mod matrix;
 
 use std::fs;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use chaos_tests::lab::faults::{FLUSHES, FailingCalls, set_writable};
+use chaos_tests::lab::hosts::isolated;
 use chaos_tests::lab::prometheus::Prometheus;
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream_consumer::StreamConsumer;
@@ -16,6 +17,7 @@ use chaos_tests::prerequisites::{has_programs, skip};
 
 use self::Fault::*;
 use self::Outcome::*;
+use super::connections::{resolve_gateway, start_gateway};
 use super::{add_pager, deliverer};
 use crate::site_lab::{SiteLab, alert, has_seen};
 
@@ -32,6 +34,8 @@ enum Fault {
     FailingDisk,
     FrozenProcess,
     LostRoute,
+    /// The first address of the receivers' name does not respond.
+    DeadAddress,
     Isolation,
     /// All nodes but one die. A site of one node loses that.
     LostQuorum,
@@ -63,6 +67,7 @@ matrix! {
     one_node_with_failing_disk: 1, FailingDisk => [Page("node_failed")];
     one_node_frozen: 1, FrozenProcess => [Rule("VatraNodeDown")];
     one_node_without_route: 1, LostRoute => [Rule("VatraDeliveryStopped")];
+    one_node_with_dead_address: 1, DeadAddress => [Delivered];
     one_node_isolated: 1, Isolation => [Page("isolated"), Rule("VatraIsolated")];
     one_node_dead: 1, LostQuorum => [Rule("VatraNodeDown")];
     one_node_restored: 1, Restore => [Delivered];
@@ -91,12 +96,26 @@ fn scrape_without_findings_is_detected_as_a_silent_failure() {
 }
 
 fn run(size: usize, fault: Fault, expected: &[Outcome], dropped_metrics: &str) -> Result<()> {
+    let test = || observe(size, fault, expected, dropped_metrics);
+    match fault {
+        DeadAddress => isolated(&["mount", "prometheus", "strace"], test),
+        _ => test(),
+    }
+}
+
+fn observe(size: usize, fault: Fault, expected: &[Outcome], dropped_metrics: &str) -> Result<()> {
     if !has_programs(&["prometheus", "strace"]) {
         return Ok(());
     }
 
     let mut site = SiteLab::start(size)?;
-    let watchers = Watchers::start(&site, dropped_metrics)?;
+    let mut start_receiver: fn() -> Result<Receiver> = Receiver::start;
+    if matches!(fault, DeadAddress) {
+        resolve_gateway(site.lab.dir(), 0)?;
+        start_receiver = start_gateway;
+    }
+
+    let watchers = Watchers::start(&site, start_receiver, dropped_metrics)?;
     let first = site.client(size).publish(&alert("Before", "green"))?.id;
     site.wait("the first delivery", || Ok(watchers.have("Before", &first)))?;
 
@@ -162,6 +181,7 @@ fn inject(site: &mut SiteLab, victim: usize, fault: Fault) -> Result<Option<Fail
         FailingDisk => return FailingCalls::begin(pid, FLUSHES, "error=EIO").map(Some),
         // The mesh uses UDP, and is not affected.
         LostRoute => return FailingCalls::begin(pid, "connect", "error=ENETUNREACH").map(Some),
+        DeadAddress => resolve_gateway(site.lab.dir(), 1)?,
         FullDisk => set_writable(Some(pid), false)?,
         FrozenProcess => site.lab.node(victim).pause()?,
         Isolation => drop(site.run(site.size, "link cut all --for 5m --reason test")?),
@@ -188,13 +208,17 @@ struct Watchers {
 }
 
 impl Watchers {
-    fn start(site: &SiteLab, dropped_metrics: &str) -> Result<Watchers> {
+    fn start(
+        site: &SiteLab,
+        start_receiver: fn() -> Result<Receiver>,
+        dropped_metrics: &str,
+    ) -> Result<Watchers> {
         let nodes = Vec::from_iter(0..site.size);
         let integrator = &site.token_on(&nodes, "integrator", "admin", "red")?[0];
 
         // A lost route does not affect a connection that is open already.
-        let webhook = Receiver::start()?;
-        let pager = Receiver::start()?;
+        let webhook = start_receiver()?;
+        let pager = start_receiver()?;
         webhook.close_after_each_response();
         pager.close_after_each_response();
         site.add_sink(integrator, "webhook", &webhook, "green")?;
