@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 use vatra_protocol::{Class, Position};
 use vatra_schema::enums::Tlp;
 
+use crate::backlog::Backlog;
 use crate::cursor::{ResumePoint, StoreId};
 use crate::event::{EncodedEvent, Origin};
 use crate::filter::Filter;
@@ -255,6 +256,12 @@ impl Hub {
             _ if is_reset => subscription.after_failover(),
             _ => subscription,
         }
+    }
+
+    /// Starts to watch the urgent events that wait for one consumer.
+    #[must_use]
+    pub fn backlog(&self) -> Backlog {
+        Backlog::new(Arc::clone(&self.shared.provider))
     }
 
     /// Returns the maximum number of concurrent subscribers.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vatra_schema::enums::Tlp;
+use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::Summary;
 
 use crate::Doubt;
@@ -68,6 +68,12 @@ impl Interest {
         event.summary().is_some_and(|now| self.matches_summary(now))
             || event.earlier().any(|earlier| self.matches_summary(earlier))
             || (event.doubt() != Doubt::NONE && self.was_eligible(event, None))
+    }
+
+    /// Returns whether a record is in force and may match.
+    pub(crate) fn wants(&self, summary: &Summary) -> bool {
+        let is_active = summary.status == AlertStatus::Active && !summary.is_expired;
+        is_active && self.matches_summary(summary)
     }
 
     pub(crate) fn matches_summary(&self, summary: &Summary) -> bool {

@@ -13,6 +13,7 @@
 //!   as checkpoints.
 //! - [`EncodedEvent`] is an event as shared bytes, ready to send as SSE or NDJSON.
 //! - [`Cursor`] and [`ResumePoint`] identify where a subscriber resumes after a disconnect.
+//! - [`Backlog`] finds the oldest urgent event that a consumer has not received.
 //!
 //! # Call sequence
 //!
@@ -47,6 +48,7 @@
 //! assert!(cursor.resolve(StoreId([8; 16]), Position(100)).is_err());
 //! ```
 
+mod backlog;
 mod cursor;
 mod dedup;
 mod doubt;
@@ -59,6 +61,7 @@ mod provider;
 mod ring;
 mod subscription;
 
+pub use backlog::{Backlog, Consumption, WaitingEvent};
 pub use cursor::{
     CURSOR_BYTES_MAX, CURSOR_PARTS_MAX, Cursor, CursorError, CursorPart, KeyTag, ResumePoint,
     StoreId,
@@ -70,5 +73,5 @@ pub use event::{
 pub use filter::{FILTER_CONDITIONS_MAX, FILTER_KEYS, FILTER_VALUE_BYTES_MAX, Filter, FilterError};
 pub use hub::{Hub, HubConfig, HubStats, SubscribeError};
 pub use interest::Interest;
-pub use provider::{EventBatch, EventProvider, UrgentEvent};
-pub use subscription::{Item, Start, StreamError, Subscription};
+pub use provider::{Arrival, EventBatch, EventProvider, UrgentEvent};
+pub use subscription::{Item, Receipts, Start, StreamError, Subscription};

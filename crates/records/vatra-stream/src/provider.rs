@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use tokio::sync::watch;
-use vatra_protocol::{Class, Position, RecordId};
+use vatra_protocol::{Class, Position, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::{ItemTag, Summary};
 use vatra_store::ReadError;
@@ -53,6 +53,17 @@ pub struct UrgentEvent {
     pub summary: Option<Summary>,
 }
 
+/// How an event came to this node.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    /// Time at which this node stored the event, by its own clock.
+    pub stored_at: WallMs,
+    /// Whether the frontier in question covers the event's entry.
+    pub is_covered: bool,
+    /// See [`StoredEvent::is_notice`].
+    pub is_notice: bool,
+}
+
 /// Provider of a store's durable events.
 ///
 /// Methods may read from disk. They are called on the blocking thread pool, except for short reads at the end of the
@@ -89,6 +100,17 @@ pub trait EventProvider: Send + Sync + 'static {
 
     /// Calls `visit` with each urgent event after the given position, newest first. Must not read from disk.
     fn visit_urgent(&self, _after: Position, _visit: &mut dyn FnMut(UrgentEvent)) {}
+
+    /// Returns the first urgent event after the given position. Must not read from disk.
+    fn next_urgent(&self, _after: Position) -> Option<UrgentEvent> {
+        None
+    }
+
+    /// Returns the arrival of the event at the given position, or `None` if it cannot be read. The frontier includes the
+    /// logs that it implies.
+    fn arrival(&self, _position: Position, _frontier: &[CursorPart]) -> Option<Arrival> {
+        None
+    }
 
     /// Calls `visit` with each event of a record after the position `after`, oldest first, until it breaks or has seen
     /// the record's event at `last`.

@@ -2,6 +2,7 @@
 
 mod flow_control;
 mod overtaking;
+mod receipts;
 mod redelivery;
 mod undelivered;
 
@@ -19,6 +20,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use vatra_protocol::{Position, WallMs};
 use vatra_store::ReadError;
 
+pub use self::receipts::Receipts;
 use crate::cursor::{CursorError, CursorPart, ResumePoint};
 use crate::dedup::ItemDeduplicator;
 use crate::event::{EncodedEvent, LocalEvent, NodeChange, NodeChangeCounts};
@@ -177,6 +179,8 @@ pub struct Subscription {
     overtaking: overtaking::Overtaking,
     /// The unacknowledged events, if [`Subscription::with_ack_window`] is enabled.
     ack_window: Option<flow_control::AckWindow>,
+    /// The subscriber's progress, if [`Subscription::with_receipts`] is enabled.
+    receipts: Option<Receipts>,
     /// The last position at subscription time. The subscriber is caught up once it has passed it.
     opened_at: Position,
     /// Whether a checkpoint has been sent since then.
@@ -200,6 +204,7 @@ impl Subscription {
         Subscription {
             overtaking: overtaking::Overtaking::default(),
             ack_window: None,
+            receipts: None,
             opened_at,
             has_announced_catch_up: false,
             replay: 0,
@@ -399,12 +404,20 @@ impl Subscription {
         let item = if self.admit_next_event()
             && let Some(event) = self.buffer.pop_front()
         {
+            let has_overtaken = event.position() == self.at;
             self.at = event.position();
+            if !has_overtaken {
+                self.note_sent(self.at);
+            }
+
+            self.note_position();
             Item::Event(event)
         } else {
             if self.buffer.is_empty() {
                 self.at = self.at.max(self.scanned_to);
             }
+            self.note_position();
+
             let has_caught_up = self.at >= self.opened_at && !self.has_announced_catch_up;
             let pruned_to = self.shared.provider.pruned_to();
             if self.at < pruned_to || self.cursor_error.is_some() {
@@ -588,7 +601,7 @@ impl Subscription {
 
         self.scanned_to = self.undelivered.skip_from(end);
         self.needs_replacement_check = self.dedup.is_some();
-        self.overtaking.forget_up_to(self.at);
+        self.forget_passed_records();
 
         let mut bytes = 0;
         for event in events {
@@ -679,6 +692,11 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.shared.unsubscribe(self.id);
+
+        // Another node may deliver the rejected records from now on.
+        if let Some(receipts) = &self.receipts {
+            receipts.forget_rejections();
+        }
     }
 }
 

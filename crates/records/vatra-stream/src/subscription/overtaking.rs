@@ -12,7 +12,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use vatra_protocol::{Class, Position, RecordId};
-use vatra_schema::enums::AlertStatus;
 use vatra_store::ReadError;
 
 use super::undelivered::UndeliveredRanges;
@@ -255,8 +254,14 @@ impl Subscription {
         }
 
         let Some(event) = advance.event.filter(|event| self.passes_dedup(event)) else {
+            self.note_ahead(queued.record, advance.to);
             return;
         };
+
+        // In this order, so that the event never appears to have been skipped.
+        self.note_sent(advance.to);
+        self.note_ahead(queued.record, advance.to);
+
         if let Some(dedup) = &self.dedup
             && let Some(item) = event.summary().and_then(|summary| summary.item)
         {
@@ -376,10 +381,8 @@ impl Reader {
 
         let mut is_moot = false;
         if let Some(summary) = &event.summary {
-            let is_active = summary.status == AlertStatus::Active && !summary.is_expired;
-            let is_wanted = is_active && self.interest.matches_summary(summary);
             let is_unseen = event.created > self.at && self.undelivered.contains(event.created);
-            is_moot = is_unseen && !is_wanted;
+            is_moot = is_unseen && !self.interest.wants(summary);
 
             let is_moot_creation = is_moot && event.position == event.created;
             if is_moot_creation || !self.interest.filter.can_ever_match(summary, None) {

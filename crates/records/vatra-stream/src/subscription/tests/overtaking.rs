@@ -6,10 +6,12 @@ use std::sync::atomic::AtomicUsize;
 use vatra_schema::view::ItemTag;
 
 use super::*;
-use crate::provider::UrgentEvent;
+use crate::provider::{Arrival, UrgentEvent};
 use crate::subscription::overtaking::{
     FLASH_ESCORTS_MAX, QUEUED_MAX, RECORDS_AHEAD_MAX, STORED_MOOT_MAX, UNACKNOWLEDGED_MIN,
 };
+
+mod backlog;
 
 /// Length of a backlog of ordinary alerts, which exceeds what a subscription buffers.
 const BACKLOG: usize = 200;
@@ -188,6 +190,32 @@ impl EventProvider for Records {
                 summary: Some(stream.state(record).1),
             });
         }
+    }
+
+    fn next_urgent(&self, after: Position) -> Option<UrgentEvent> {
+        let stream = self.stream.lock();
+        let mut later = stream.events[after.0 as usize..].iter();
+        let event = later.find(|event| event.urgent_class.is_some())?;
+
+        self.examined.fetch_add(1, Ordering::Relaxed);
+        let record = number_of(event.record);
+        Some(UrgentEvent {
+            position: event.position,
+            record: event.record,
+            class: event.urgent_class?,
+            created: Position(record),
+            summary: Some(stream.state(record).1),
+        })
+    }
+
+    /// All events are in one log, and each is stored at the millisecond of its position.
+    fn arrival(&self, position: Position, frontier: &[CursorPart]) -> Option<Arrival> {
+        let mut heights = frontier.iter().flat_map(|part| part.heights.values());
+        Some(Arrival {
+            stored_at: WallMs(position.0),
+            is_covered: heights.any(|height| position.0 <= *height),
+            is_notice: false,
+        })
     }
 
     fn visit_record(
