@@ -143,6 +143,20 @@ tests:
           - {labels: '{alertname="VatraFeedStopped", severity="warning", instance="pl-1", code="feed-stopped"}', value: 1}
       - {expr: *firing, eval_time: 20m, exp_samples: *delivery}
 
+  - name: a late event fires only its own rule, at once and with the severity of the finding
+    interval: 1m
+    input_series:
+      - {series: 'up{job="vatra", instance="pl-1"}', values: '1x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="delivery-late", severity="critical"}', values: '1x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="delivery-late", severity="warning"}', values: '1x25'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 0m
+        exp_samples: &late
+          - {labels: '{alertname="VatraDeliveryLate", severity="critical", instance="pl-1", code="delivery-late"}', value: 1}
+          - {labels: '{alertname="VatraDeliveryLate", severity="warning", instance="pl-1", code="delivery-late"}', value: 1}
+      - {expr: *firing, eval_time: 20m, exp_samples: *late}
+
   - name: a divergence fires only its own rule
     interval: 1m
     input_series:

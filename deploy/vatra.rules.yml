@@ -32,13 +32,13 @@ groups:
           description: "Check the last ERROR in its log: `journalctl -u vatra@NAME -p err`."
 
       - alert: VatraCritical
-        expr: vatra_finding{severity="critical", code!~"store-read-only|store-stalled|disk-low|api-certificate.*|isolated|pager-stopped|feed-stopped"} > 0
+        expr: vatra_finding{severity="critical", code!~"store-read-only|store-stalled|disk-low|api-certificate.*|isolated|pager-stopped|delivery-late|feed-stopped"} > 0
         for: 30s
         annotations:
           summary: "{{ $labels.instance }} is not accepting, storing or replicating alerts, or soon will not be: {{ $labels.code }}"
           description: "Run `vatra doctor --dir DIR` on its host for the cause and the remedy."
       - alert: VatraWarning
-        expr: vatra_finding{severity="warning", code!~"disk-low|api-certificate.*|clock|peer-clock|member-unreachable|behind|diverged|sink-.*|dead-letters|paused|feed-stopped"} > 0
+        expr: vatra_finding{severity="warning", code!~"disk-low|api-certificate.*|clock|peer-clock|member-unreachable|behind|diverged|sink-.*|dead-letters|paused|delivery-late|feed-stopped"} > 0
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} needs operator attention, but is still processing alerts: {{ $labels.code }}"
@@ -57,6 +57,12 @@ groups:
         annotations:
           summary: "A {{ if eq $labels.code \"pager-stopped\" }}pager{{ else }}sink{{ end }} at the site of {{ $labels.instance }} is receiving no alerts"
           description: "Run `vatra sink list --dir DIR` for the cause. Undelivered alerts remain in the store."
+      # The finding appears after 45 seconds, which leaves no time for a `for`.
+      - alert: VatraDeliveryLate
+        expr: vatra_finding{code="delivery-late"} > 0
+        annotations:
+          summary: "An urgent alert has been waiting for a sink, pager or subscription of {{ $labels.instance }} for more than 45 seconds"
+          description: "Run `vatra doctor --dir DIR` on its host to see which one. Until it has caught up, follow urgent alerts in the console."
       - alert: VatraDeliveryIncomplete
         expr: vatra_finding{code=~"dead-letters|paused"} > 0
         for: 30s

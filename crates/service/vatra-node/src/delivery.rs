@@ -2,6 +2,7 @@
 
 mod audit_sinks;
 mod connectors;
+mod lateness;
 mod ownership;
 mod paging;
 mod portable_cursors;
@@ -23,6 +24,7 @@ pub(crate) use self::connectors::{
 pub use self::subscriptions::{OpenedSubscription, SubscriptionAction};
 pub(crate) use self::turn::Turn;
 use crate::context::Context;
+use crate::delivery::lateness::Lateness;
 use crate::delivery::portable_cursors::PortableCursors;
 use crate::desk::Desk;
 use crate::read::Catalog;
@@ -38,6 +40,8 @@ pub struct Subscriptions {
     cursors: PortableCursors,
     /// The named subscriptions that were opened on this node.
     opened: Mutex<BTreeMap<String, subscriptions::Consumer>>,
+    /// How long urgent events have been waiting.
+    lateness: Lateness,
 }
 
 impl Subscriptions {
@@ -54,6 +58,7 @@ impl Subscriptions {
             desk,
             cursors: PortableCursors::default(),
             opened: Mutex::default(),
+            lateness: Lateness::default(),
         }
     }
 }

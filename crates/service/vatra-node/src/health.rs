@@ -45,6 +45,7 @@ pub(crate) use self::published::{NodeHealth, failed_check, prevents_storing};
 pub(crate) use self::quota::QuotaFacts;
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
+pub use self::sinks::DeliveryDelay;
 pub use self::stopped::diagnose_offline;
 
 /// Maximum number of findings in a diagnosis. A large outage produces more, but they are repetitive.
@@ -70,6 +71,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     roster::check(facts, &mut findings);
     sealing::check(&facts.sealing, &mut findings);
     sinks::check(&facts.subscriptions, &mut findings);
+    sinks::check_delays(&facts.delays, &mut findings);
     sinks::check_site_state(facts, &mut findings);
     sources::check(&facts.sources, facts.at, &mut findings);
     alarms::check(&facts.webhook_refusals, facts.at, &mut findings);

@@ -258,6 +258,7 @@ impl Sink {
             let batch = self.messages(&items);
             self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
+            subscription.confirm_all(progress.borrow().report.dead_letters.keys().copied());
 
             for record in progress.borrow().report.dead_letters.keys() {
                 redeliver_at

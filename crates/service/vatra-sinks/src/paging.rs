@@ -122,6 +122,11 @@ impl Pager {
         self.schedule.has_pages()
     }
 
+    /// Returns the IDs of the urgent pages that had something to deliver after the last step.
+    pub fn unsent_pages(&self) -> impl Iterator<Item = &String> {
+        self.schedule.unsent.iter()
+    }
+
     /// Returns the pages that are open now.
     #[must_use]
     pub fn open_pages(&self) -> OpenPages {

@@ -6,6 +6,8 @@
 //!
 //! A node that fails to deliver goes to the back of the queue for that sink, and stays there until the others have failed
 //! too (ADR 0111). The queue is ordered by a Lamport counter, so it needs no clocks.
+//!
+//! For a subscription that a client consumes, the same election selects the node that reports its lateness.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -223,21 +225,16 @@ impl Election {
     }
 }
 
-/// Polls the siblings for their offers while the site has sinks. Never returns.
+/// Polls the siblings for their offers while the site has subscriptions. Never returns.
 ///
 /// If a node that `is_just_restored` from a backup cannot join a group, its sinks become unconfirmed.
 pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_just_restored: bool) {
     let started = Instant::now();
     let mut changes = shared.ledger.subscriptions.subscribe();
     loop {
-        let names: Vec<String> = shared.ledger.read(|state| {
-            state
-                .subscriptions
-                .iter()
-                .filter(|(_, known)| known.is_sink())
-                .map(|(name, _)| name.clone())
-                .collect()
-        });
+        let names = shared
+            .ledger
+            .read(|state| Vec::from_iter(state.subscriptions.keys().cloned()));
         if names.is_empty() {
             // The sender lives as long as `shared`.
             let _ = changes.changed().await;

@@ -61,6 +61,7 @@ finding_codes! {
     DeadLetters = "dead-letters",
     DeletedEntriesMissing = "deleted-entries-missing",
     DeletionSuspended = "deletion-suspended",
+    DeliveryLate = "delivery-late",
     DiskLow = "disk-low",
     Diverged = "diverged",
     Drill = "drill",

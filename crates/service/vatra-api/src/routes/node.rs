@@ -16,7 +16,7 @@ use vatra_api_types::{
 use vatra_node::admin::LogsQuery;
 use vatra_protocol::Seq;
 
-use self::metrics::{Format, sink_metrics, source_metrics, status_metrics};
+use self::metrics::{Format, delivery_metrics, sink_metrics, source_metrics, status_metrics};
 use crate::context::Call;
 use crate::response::{Handled, JSON, Reply};
 
@@ -117,8 +117,9 @@ pub(crate) async fn metrics(call: Call, _: ReadMetrics) -> Handled<Raw> {
     let status = status_metrics(&call.node().admin().status(&call.caller).await?);
     let format = Format::negotiate(call.request.headers());
     let sinks = sink_metrics(call.node().subscriptions().list());
+    let delays = delivery_metrics(call.node().subscriptions().delays());
     let sources = source_metrics(call.node().sources().list());
-    let text = format.encode(&[&shared.registry, &status, &sinks, &sources]);
+    let text = format.encode(&[&shared.registry, &status, &sinks, &delays, &sources]);
     Ok(Reply::encoded(
         format.media_type(),
         text.map_err(|_| Problem::fault("failed to encode metrics"))?,

@@ -70,6 +70,7 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
         changed = opened.changed;
         options.incomplete = opened.incomplete;
         options.ack_window = Some((pending_max, opened.acknowledged));
+        options.receipts = Some(opened.receipts);
         options.may_have_failed_over = opened.has_siblings;
         options.is_urgent_first = true;
     }

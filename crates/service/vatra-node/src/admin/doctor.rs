@@ -164,6 +164,7 @@ impl Admin {
             records_near_limit: Vec::new(),
             search_problem: self.catalog.search_problem(),
             subscriptions: self.subscriptions.list(),
+            delays: self.subscriptions.delays(),
             sources: self.sources.list(),
             webhook_refusals,
             sealing: SealingFacts::of(&config, trust.charter()),

@@ -69,6 +69,8 @@ impl Admin {
             .cloned()
             .map(incarnation_status)
             .collect();
+
+        self.subscriptions.measure_delays(&self.logs);
         let diagnosis = health::diagnose(&self.facts(replica, health, incarnations));
 
         let status = Status {

@@ -83,14 +83,19 @@ impl Connectors {
     }
 
     /// Inspects all sinks and sources, applies the automatic changes that they need, and offers to run those that this
-    /// node can.
-    pub(super) async fn offer(&self) -> Vec<(String, Subscription, Arc<Inspection>)> {
+    /// node can. `rank_as_judge` returns its rank for a subscription that a client consumes.
+    pub(super) async fn offer(
+        &self,
+        rank_as_judge: impl Fn(&Subscription) -> u8,
+    ) -> Vec<(String, Subscription, Arc<Inspection>)> {
         let site = self.context.site();
         let authority = self.authority();
 
+        let mut offers = BTreeMap::new();
         let mut inspected = Vec::new();
         for (name, mut sink) in site.read(|state| state.subscriptions.clone()) {
             if !sink.is_sink() {
+                offers.insert(name, (sink.version, rank_as_judge(&sink)));
                 continue;
             }
 
@@ -105,7 +110,6 @@ impl Connectors {
 
         // A node that cannot store misses new alerts. It still offers, because the last node must page about its failure.
         let is_ready = self.context.health().is_ready();
-        let mut offers = BTreeMap::new();
         for (name, sink, inspection) in &inspected {
             let bonus = if is_ready && inspection.rank > 0 {
                 READY_BONUS

@@ -10,6 +10,7 @@ use vatra_sinks::{Attempt, DeskState, Pager, PagerReport, Sink, SinkConfig};
 use vatra_site::{REPORT_BYTES_MAX, StreamPosition};
 use vatra_stream::{Filter, Origin};
 
+use super::lateness::PagerProgress;
 use super::{Subscriptions, Turn};
 
 /// Interval at which the attention list is evaluated.
@@ -42,6 +43,7 @@ impl Subscriptions {
         );
 
         let mut tests = self.context.site().sink_tests(name);
+        let mut progress = PagerProgress::default();
         let mut unfinished_read = None;
         let mut desk = DeskState::default();
         let mut read_failure: Option<Failure> = None;
@@ -51,6 +53,7 @@ impl Subscriptions {
 
             // An unfinished read is continued, because a new one would block another thread.
             let read = unfinished_read.get_or_insert_with(|| {
+                progress.begin_read(self.context.last_position(), Instant::now());
                 let open_pages = Some(pager.open_pages());
                 Box::pin(self.desk.state_for_sink(config, filter.clone(), open_pages))
             });
@@ -93,6 +96,11 @@ impl Subscriptions {
 
             let mut report = pager.report();
             report.failing = report.failing.or(read_failure.clone());
+            if !turn.is_displaced() {
+                progress.finish_step(pager.unsent_pages(), report.failing.is_some());
+                self.lateness.note_pager(name, generation, &progress);
+            }
+
             let report = report.encode(REPORT_BYTES_MAX);
             if report != saved && !turn.is_displaced() {
                 let place = StreamPosition {

@@ -46,7 +46,8 @@ impl Subscriptions {
             let mut stale = std::mem::take(&mut running);
             let mut earlier_displaced = std::mem::take(&mut displaced);
             let mut earlier_turns = std::mem::take(&mut turns);
-            for (name, sink, inspection) in self.connectors.offer().await {
+            let offered = self.connectors.offer(|it| self.rank_as_judge(it)).await;
+            for (name, sink, inspection) in offered {
                 // A changed sink has a new generation, so it gets a new task.
                 let generation = sink.version.generation;
                 let id = (name.clone(), generation);
@@ -125,7 +126,7 @@ impl Subscriptions {
             earlier_displaced.values().for_each(AbortHandle::abort);
             while tasks.try_join_next().is_some() {}
 
-            // While there are sinks, the site polls for offers continuously, which also covers changes to the charter,
+            // While there are subscriptions, the site polls for offers continuously, which also covers changes to the charter,
             // to the health of this node and to its turns.
             tokio::select! {
                 Ok(()) = changes.changed() => {}

@@ -148,7 +148,9 @@ impl SinkTask<'_> {
             match paging.await {}
         }
 
-        let mut events = self.reader.subscribe_sink(start, self.filter()?);
+        let receipts = self.subscriptions.lateness.open(self.name, self.generation);
+        let events = self.reader.subscribe_sink(start, self.filter()?);
+        let mut events = events.with_receipts(receipts);
         if self.subscriptions.context.site().has_siblings() {
             events = events.after_failover();
         }

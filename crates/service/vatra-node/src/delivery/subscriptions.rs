@@ -11,7 +11,7 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_sinks::Report;
 use vatra_site::{StreamPosition, Subscription, Version};
-use vatra_stream::{Cursor, KeyTag, ResumePoint, Start};
+use vatra_stream::{Cursor, KeyTag, Receipts, ResumePoint, Start};
 
 use super::Subscriptions;
 use super::connectors::{Update, not_found_error, source_name, successor};
@@ -29,6 +29,8 @@ pub struct OpenedSubscription {
     pub incomplete: Option<String>,
     /// The position that the consumer has acknowledged at this node.
     pub acknowledged: watch::Receiver<Position>,
+    /// Where the stream must record its progress.
+    pub receipts: Receipts,
     /// Whether other nodes can serve the subscription too.
     pub has_siblings: bool,
 }
@@ -211,6 +213,7 @@ impl Subscriptions {
             ));
         }
 
+        let receipts = self.lateness.open(&name, generation);
         let changed = Box::pin(async move {
             let mut changes = site.subscription_changes();
             while site.read(|state| state.version(&name).generation) == generation {
@@ -226,6 +229,7 @@ impl Subscriptions {
             changed,
             incomplete,
             acknowledged,
+            receipts,
             has_siblings,
         })
     }
@@ -378,7 +382,7 @@ impl Subscriptions {
             == (&request.filter, &request.token, request.sink.as_ref())
     }
 
-    fn local_cursor(&self, progress: &StreamPosition) -> Option<Cursor> {
+    pub(super) fn local_cursor(&self, progress: &StreamPosition) -> Option<Cursor> {
         progress
             .cursor
             .parse::<Cursor>()
@@ -508,6 +512,8 @@ impl Subscriptions {
                 .acknowledged
                 .send_modify(|at| *at = cursor.position.max(*at));
         }
+
+        self.lateness.acknowledge(name, cursor.position);
 
         // Never move the cursor backwards, even with two consumers under one name or a delayed acknowledgement.
         if self.local_cursor(&subscription.place) >= Some(cursor) {

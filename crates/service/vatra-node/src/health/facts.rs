@@ -86,6 +86,8 @@ pub(crate) struct Facts {
     pub quota: super::QuotaFacts,
     /// The site's named subscriptions. Empty for a stopped node.
     pub subscriptions: Vec<vatra_api_types::NamedSubscription>,
+    /// How long urgent events have been waiting for them.
+    pub delays: Vec<super::DeliveryDelay>,
     /// The site's sources. Empty for a stopped node.
     pub sources: Vec<vatra_api_types::SourceStatus>,
     /// The notifications from Alertmanager that were refused. Empty for a stopped node.

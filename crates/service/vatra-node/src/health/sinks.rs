@@ -1,5 +1,7 @@
 //! Diagnostic rules for subscriptions, sinks and the rest of the site's state.
 
+use std::time::Duration;
+
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{Failure, Finding, NamedSubscription, SinkStatus};
 
@@ -9,6 +11,49 @@ use super::{Code, Facts, FindingExt, Findings, finding};
 const LOSS_WARNING_MS: u64 = 24 * 3_600_000;
 /// Time for which it is reported at all, in milliseconds.
 const LOSS_NOTE_MS: u64 = 30 * LOSS_WARNING_MS;
+/// Time after which an urgent event is late. It leaves half of the 90 seconds of guarantee P11 for Prometheus.
+const LATE_AFTER: Duration = Duration::from_secs(45);
+
+/// How long urgent events have been waiting for a sink, a pager or a named subscription.
+#[derive(Clone, Debug)]
+pub struct DeliveryDelay {
+    /// The name of the consumer.
+    pub name: String,
+    /// The age of the oldest waiting event. It is zero if none waits, or if a sibling reports the delay.
+    pub waited: Duration,
+    /// Whether the site delivers the events, and no client fetches them.
+    pub is_sink: bool,
+    /// Whether a client has created the subscription for itself.
+    pub is_created_by_client: bool,
+    /// Whether the consumer is accepting events at a high rate.
+    pub is_busy: bool,
+}
+
+pub(super) fn check_delays(delays: &[DeliveryDelay], findings: &mut Findings) {
+    for delay in delays.iter().filter(|it| it.waited >= LATE_AFTER) {
+        let name = &delay.name;
+        let seconds = delay.waited.as_secs();
+        let kind = if delay.is_sink {
+            "sink"
+        } else {
+            "subscription"
+        };
+        let message = format!("an urgent event has been waiting for {kind} {name} for {seconds} s");
+
+        let remedy = if delay.is_busy {
+            "its consumer works, and gets the newest urgent events first; wait until it has caught up, or narrow its filter"
+        } else if delay.is_sink {
+            "check with `vatra sink list` that it is running, and that its receiver accepts events quickly"
+        } else {
+            "check that its client is connected and acknowledges events, or remove it with `vatra subscription remove`"
+        };
+
+        // Any subscriber can abandon a subscription, and a large import outruns any receiver. Neither is worth a page.
+        let is_expected = delay.is_created_by_client || delay.is_busy;
+        let severity = if is_expected { Warning } else { Critical };
+        findings.add(finding(severity, Code::DeliveryLate, message, remedy).about(name));
+    }
+}
 
 pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
     if let Some(at) = facts
@@ -104,4 +149,31 @@ fn failing_finding(name: &str, sink: &SinkStatus) -> Option<Finding> {
 fn resumable_warning(name: &str, code: Code, message: String, remedy: &str) -> Finding {
     let remedy = format!("{remedy} `vatra subscription resume {name}`");
     finding(Warning, code, message, remedy).about(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lateness_is_critical_unless_a_client_or_a_flood_is_the_cause() {
+        for (seconds, is_created_by_client, is_busy, expected) in [
+            (44, false, false, None),
+            (45, false, false, Some(Critical)),
+            (45, true, false, Some(Warning)),
+            (45, false, true, Some(Warning)),
+        ] {
+            let delay = DeliveryDelay {
+                name: "siem".to_owned(),
+                waited: Duration::from_secs(seconds),
+                is_sink: false,
+                is_created_by_client,
+                is_busy,
+            };
+
+            let mut findings = Findings::default();
+            check_delays(&[delay], &mut findings);
+            assert_eq!(findings.0.first().map(|it| it.severity), expected);
+        }
+    }
 }

@@ -185,6 +185,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         quota: Default::default(),
         sealing: SealingFacts::default(),
         subscriptions: Vec::new(),
+        delays: Vec::new(),
         sources: Vec::new(),
         webhook_refusals: Default::default(),
     }

@@ -131,6 +131,7 @@ fn healthy() -> Facts {
         sealing: SealingFacts::default(),
         configuration: Vec::new(),
         subscriptions: Vec::new(),
+        delays: Vec::new(),
         sources: Vec::new(),
         webhook_refusals: Default::default(),
     }

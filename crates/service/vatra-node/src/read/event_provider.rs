@@ -18,7 +18,7 @@ use vatra_schema::view::ItemTag;
 use vatra_store::engine::EngineError;
 use vatra_store::{ReadError, StreamRow};
 use vatra_stream::{
-    CursorPart, EventBatch, EventProvider, EventType, KeyTag, NodeChangeCounts, StoreId,
+    Arrival, CursorPart, EventBatch, EventProvider, EventType, KeyTag, NodeChangeCounts, StoreId,
     StoredEvent, UrgentEvent,
 };
 
@@ -181,6 +181,26 @@ impl NodeEvents {
         }
     }
 
+    /// Returns whether a part of the expanded `frontier` has the entry of `row`, from a node that could read it.
+    fn covers(&self, frontier: &[CursorPart], row: &StreamRow) -> bool {
+        let key = row.key.and_then(|id| self.views.origins.keys.get(id));
+        let was_readable = |part: &CursorPart| {
+            let (Some(key), Some(tags)) = (&key, &part.keys) else {
+                return true;
+            };
+            key.readers()
+                .keys()
+                .any(|public| tags.contains(&KeyTag::of(public)))
+        };
+
+        let has_entry = |part: &&CursorPart| {
+            part.heights
+                .get(&row.log)
+                .is_some_and(|height| row.seq.0 < *height)
+        };
+        frontier.iter().filter(has_entry).any(was_readable)
+    }
+
     fn event_at(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
         let batch = self.events_after(Position(position.0.saturating_sub(1)), 1)?;
         Ok(batch
@@ -290,6 +310,20 @@ impl EventProvider for NodeEvents {
             .for_each(visit);
     }
 
+    fn next_urgent(&self, after: Position) -> Option<UrgentEvent> {
+        self.listing.read().urgent_after(after).next()
+    }
+
+    fn arrival(&self, position: Position, frontier: &[CursorPart]) -> Option<Arrival> {
+        let snapshot = self.views.reader.snapshot().ok()?;
+        let row = snapshot.stream_row(position).ok()??;
+        Some(Arrival {
+            stored_at: row.received,
+            is_covered: self.covers(frontier, &row),
+            is_notice: row.is_notice(),
+        })
+    }
+
     fn visit_record(
         &self,
         record: RecordId,
@@ -347,24 +381,9 @@ impl EventProvider for NodeEvents {
         while at < to {
             let page = snapshot.stream_after(at, PAGE_ROWS)?;
             for row in page.rows.iter().filter(|row| row.position <= to) {
-                let key = row.key.and_then(|id| self.views.origins.keys.get(id));
-                let was_readable = |part: &CursorPart| {
-                    let (Some(key), Some(tags)) = (&key, &part.keys) else {
-                        return true;
-                    };
-                    key.readers()
-                        .keys()
-                        .any(|public| tags.contains(&KeyTag::of(public)))
-                };
-
-                let has_entry = |part: &&CursorPart| {
-                    part.heights
-                        .get(&row.log)
-                        .is_some_and(|height| row.seq.0 < *height)
-                };
                 // A replay may coalesce a missed event into any later one of its record.
-                let is_received = !missed_records.contains(&row.record)
-                    && frontier.iter().filter(has_entry).any(was_readable);
+                let is_received =
+                    !missed_records.contains(&row.record) && self.covers(&frontier, row);
                 if !is_received {
                     missed_records.insert(row.record);
                 }

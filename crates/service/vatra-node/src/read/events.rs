@@ -9,7 +9,9 @@ use vatra_protocol::{Position, RecordId};
 use vatra_runtime::audit::{AuditEvent, is_restricted};
 use vatra_schema::enums::Tlp;
 use vatra_sinks::Sink;
-use vatra_stream::{EncodedEvent, Filter, Item, Start, StreamError, SubscribeError, Subscription};
+use vatra_stream::{
+    Backlog, EncodedEvent, Filter, Item, Receipts, Start, StreamError, SubscribeError, Subscription,
+};
 
 use super::catalog::Catalog;
 use super::reader::RecordReader;
@@ -27,6 +29,8 @@ pub struct StreamOptions {
     pub incomplete: Option<String>,
     /// The maximum number of unacknowledged events, and the acknowledged position.
     pub ack_window: Option<(usize, watch::Receiver<Position>)>,
+    /// Where the progress of a named subscription is recorded.
+    pub receipts: Option<Receipts>,
     /// Whether the subscriber may have followed another node since it last acknowledged an event here.
     pub may_have_failed_over: bool,
 }
@@ -111,6 +115,9 @@ impl RecordReader {
         if let Some((pending_max, acknowledged)) = options.ack_window {
             subscription = subscription.with_ack_window(pending_max, acknowledged);
         }
+        if let Some(receipts) = options.receipts {
+            subscription = subscription.with_receipts(receipts);
+        }
         if options.may_have_failed_over {
             subscription = subscription.after_failover();
         }
@@ -157,6 +164,11 @@ impl RecordReader {
 }
 
 impl Catalog {
+    /// Starts to watch the urgent events that wait for one consumer. It reveals only their positions and times.
+    pub(crate) fn unchecked_backlog(&self) -> Backlog {
+        self.hub.backlog()
+    }
+
     /// Returns the position of the last event that a subscriber may have received.
     pub(crate) fn last_streamed_position(&self) -> Position {
         self.hub.last_position()

@@ -146,6 +146,8 @@ pub(super) struct Schedule {
     pub(super) informed: BTreeMap<RecordId, Informed>,
     /// The origin and the opening time of recently closed pages.
     closed: Vec<(String, u64)>,
+    /// The IDs of the urgent pages whose news has not been delivered.
+    pub(super) unsent: BTreeSet<String>,
 }
 
 /// Who has been paged about an alert.
@@ -176,6 +178,7 @@ impl Schedule {
             pages,
             informed: BTreeMap::new(),
             closed: Vec::new(),
+            unsent: BTreeSet::new(),
         }
     }
 
@@ -206,6 +209,7 @@ impl Schedule {
             .filter(|item| item.urgent && item.is_due(WallMs(now)));
         let waiting = subjects_of(waiting);
 
+        self.unsent.clear();
         let mut due = Vec::new();
         for (id, page) in &mut self.pages {
             let items = by_page.get(id).map_or(&[][..], Vec::as_slice);
@@ -215,6 +219,10 @@ impl Schedule {
             }
 
             page.update(items, is_full(items), now);
+            if self.may_open && page.is_urgent && page.has_news() {
+                self.unsent.insert(id.clone());
+            }
+
             if let Some(mut notice) = page.notice(id, items, self.interval_ms, now)
                 && (self.may_open || notice.action == Action::Closed)
             {
@@ -291,6 +299,10 @@ impl Schedule {
 
     /// Records the result of sending `notice`.
     pub(super) fn finish(&mut self, notice: &Notice, is_delivered: bool, WallMs(now): WallMs) {
+        if is_delivered {
+            self.unsent.remove(&notice.page);
+        }
+
         let page = self.page(notice);
         page.attempted_at = now;
         page.failures = page.failures.saturating_add(1);
@@ -453,6 +465,22 @@ impl Page {
         subjects.contains(&self.reference) || !subjects.is_disjoint(&self.subjects)
     }
 
+    fn version(&self) -> u16 {
+        self.items.values().fold(0, |all, version| all ^ version)
+    }
+
+    /// Returns whether the page has something that was not delivered.
+    fn has_news(&self) -> bool {
+        if self.announced.is_empty() {
+            return self.sent.is_none_or(|(_, sent)| sent != self.version());
+        }
+
+        // That someone has reacted to one of several items is not news.
+        self.items
+            .iter()
+            .any(|(id, version)| self.announced.get(id) != Some(version))
+    }
+
     fn notice(
         &self,
         id: &str,
@@ -471,16 +499,8 @@ impl Page {
         } else {
             sent_level.unwrap_or(0)
         };
-        let version = self.items.values().fold(0, |all, version| all ^ version);
-
-        // That someone has reacted to one of several items is not news.
-        let has_news = if self.announced.is_empty() {
-            self.sent.is_none_or(|(_, sent)| sent != version)
-        } else {
-            self.items
-                .iter()
-                .any(|(id, version)| self.announced.get(id) != Some(version))
-        };
+        let version = self.version();
+        let has_news = self.has_news();
         let paged = if level == 0 { PRIMARY } else { BOTH };
         let (action, duties) = match sent_level {
             _ if items.is_empty() => (Action::Closed, paged),

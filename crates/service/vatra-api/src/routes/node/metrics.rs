@@ -11,6 +11,25 @@ use prometheus_client::registry::Registry;
 use vatra_api_types::{
     NamedSubscription, NoticeKind, Reachability, ReplicationLag, SourceStatus, Status,
 };
+use vatra_node::health::DeliveryDelay;
+
+/// Builds a registry with the delays of the site's sinks, pagers and named subscriptions.
+pub(crate) fn delivery_metrics(delays: Vec<DeliveryDelay>) -> Registry {
+    let family = Family::<[(&str, String); 1], Gauge>::default();
+    for delay in delays {
+        family
+            .get_or_create(&[("subscription", delay.name)])
+            .set(delay.waited.as_secs().cast_signed());
+    }
+
+    let mut registry = Registry::with_prefix("vatra_delivery");
+    registry.register(
+        "oldest_waiting_seconds",
+        "Age of the oldest urgent event that waits for the sink, pager or subscription, in seconds",
+        family,
+    );
+    registry
+}
 
 /// Builds a registry with the current state of the site's sinks.
 pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
