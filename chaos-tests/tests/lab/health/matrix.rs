@@ -41,6 +41,10 @@ enum Fault {
     LostQuorum,
     Restore,
     RemovedToken,
+    /// The webhook accepts every event, but too slowly for a storm of warnings.
+    SlowWebhook,
+    /// The client of an administrator's subscription never connects.
+    AbsentSubscriber,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +76,8 @@ matrix! {
     one_node_dead: 1, LostQuorum => [Rule("VatraNodeDown")];
     one_node_restored: 1, Restore => [Delivered];
     one_node_with_removed_token: 1, RemovedToken => [Rule("VatraDeliveryStopped")];
+    one_node_with_slow_webhook: 1, SlowWebhook => [Rule("VatraDeliveryLate")];
+    one_node_with_absent_subscriber: 1, AbsentSubscriber => [Rule("VatraDeliveryLate")];
 
     three_nodes_with_hung_disk: 3, HungDisk => [Delivered];
     three_nodes_with_full_disk: 3, FullDisk => [Delivered];
@@ -82,6 +88,7 @@ matrix! {
     three_nodes_without_quorum: 3, LostQuorum => [Delivered];
     three_nodes_with_one_restored: 3, Restore => [Delivered];
     three_nodes_with_removed_token: 3, RemovedToken => [Rule("VatraDeliveryStopped")];
+    three_nodes_with_slow_webhook: 3, SlowWebhook => [Rule("VatraDeliveryLate")];
 }
 
 #[test]
@@ -194,6 +201,15 @@ fn inject(site: &mut SiteLab, victim: usize, fault: Fault) -> Result<Option<Fail
             site.while_stopped(victim, |site| site.run(victim, &restore).map(drop))?;
         }
         RemovedToken => drop(site.run(victim, "token remove integrator")?),
+        SlowWebhook => {
+            let webhook = Receiver::start()?;
+            webhook.respond_with(super::lateness::slowly);
+            site.add_sink(site.client(victim), "sirens", &webhook, "green")?;
+            for _ in 0..20 {
+                site.client(site.size).publish(&alert("Storm", "green"))?;
+            }
+        }
+        AbsentSubscriber => drop(site.run(victim, "subscription add siem --for service")?),
     }
 
     Ok(None)
