@@ -122,6 +122,7 @@ mod sealer;
 mod writes;
 
 mod broadcast;
+mod clock;
 mod confirmation;
 mod divergence;
 mod fetch;
@@ -137,6 +138,7 @@ mod status;
 mod workers;
 
 pub use broadcast::UNSOLICITED;
+pub use clock::{CLOCK_GRACE_MS, ClockDoubt, ClockOffset, ClockVerdict};
 pub use confirmation::Unconfirmed;
 pub use gossip::Cost;
 pub use input::{Batch, Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};

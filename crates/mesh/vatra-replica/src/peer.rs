@@ -40,10 +40,6 @@ pub(crate) struct Peer {
     pub(crate) since: MonoMs,
     /// Whether the peer's hello was accepted.
     pub(crate) greeted: bool,
-    /// The peer's clock minus ours at the time of its hello, in milliseconds.
-    pub(crate) clock_ahead_ms: i64,
-    /// The peer's clock in its hello, and our monotonic time then. A later step of our clock does not affect these.
-    hello_time: Option<Now>,
     pub(crate) path: Path,
     pub(crate) heights: ReportedHeights,
     pub(crate) requests: Requests,
@@ -68,8 +64,6 @@ impl Peer {
         Peer {
             since,
             greeted: false,
-            clock_ahead_ms: 0,
-            hello_time: None,
             path: Path::new(cost),
             heights: ReportedHeights::default(),
             requests: Requests::new(cost, since),

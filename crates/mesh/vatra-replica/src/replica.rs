@@ -8,6 +8,7 @@ use vatra_protocol::{
 };
 
 use crate::broadcast::{RecentFlash, SecondRouteBudget, StrandedEntries};
+use crate::clock::ClockWatch;
 use crate::divergence::Divergence;
 use crate::fetch::Fetch;
 use crate::fork::Forks;
@@ -73,6 +74,7 @@ pub struct Replica {
     pub(crate) has_compared_own_log: bool,
     pub(crate) second_route_budget: SecondRouteBudget,
     pub(crate) divergence: Divergence,
+    pub(crate) clocks: ClockWatch,
     /// The time of the next full anti-entropy pass.
     backstop: MonoMs,
     /// The reasons why stored logs were skipped at startup.
@@ -109,6 +111,7 @@ impl Replica {
             has_compared_own_log: false,
             second_route_budget: SecondRouteBudget::default(),
             divergence: Divergence::default(),
+            clocks: ClockWatch::new(now),
             backstop: now.mono,
             skipped_logs: Vec::new(),
         };
@@ -264,6 +267,7 @@ impl Replica {
             Input::Tick => {}
         }
 
+        self.judge_clock(now);
         self.run_timers(now, effects);
         if self.fetch.repair.begin_poll(now.mono) && self.writes.can_write() {
             let lost = self.fetcher().request_repairs(now, effects);

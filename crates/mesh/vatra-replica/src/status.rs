@@ -165,7 +165,7 @@ impl Replica {
             charter_epoch: self.trust.charter().current().epoch,
             charter_hash: self.trust.charter().hash(),
             frontier_hash: self.frontier().hash(),
-            links: self.links(),
+            links: self.links(now),
             nodes: self.nodes(),
             behind: self.behind(now),
             logs: Self::log_statuses(self.logs.iter()),
@@ -177,14 +177,14 @@ impl Replica {
         }
     }
 
-    fn links(&self) -> Vec<LinkStatus> {
+    fn links(&self, now: Now) -> Vec<LinkStatus> {
         let link = |(key, peer): (&NodeKey, &crate::peer::Peer)| LinkStatus {
             node: *key,
             rtt_ms: peer.path.rtt_ms(),
             cost: peer.path.cost(),
             since: peer.since,
             greeted: peer.greeted,
-            clock_ahead_ms: peer.clock_ahead_ms,
+            clock_ahead_ms: self.clocks.ahead_ms(key, now),
         };
         self.peers.iter().map(link).collect()
     }

@@ -111,10 +111,11 @@ impl NodeCore {
             return None;
         }
 
+        let expiry_time = self.replica.clock_verdict().expiry_time(now);
         let expiry = self
             .projector
-            .notices_due_at(now.wall)
-            .map(|due| now.mono.plus(due.0.saturating_sub(now.wall.0)));
+            .notices_due_at(expiry_time)
+            .map(|due| now.mono.plus(due.0.saturating_sub(expiry_time.0)));
         let has_work = self.projector.has_due_work()
             || self.backlog.reemit_cursor.is_some()
             || self.backlog.quarantine.is_some();
@@ -212,11 +213,12 @@ impl NodeCore {
         Ok(())
     }
 
-    /// Emits events for records that have expired since the last call, according to the wall clock.
+    /// Emits events for records that have expired since the last call.
     fn emit_expiry_events(&mut self, now: Now) -> Result<(), CoreError> {
-        let Some(notices) = self
-            .projector
-            .notices(now.wall, self.disk.next_position())?
+        let expiry_time = self.replica.clock_verdict().expiry_time(now);
+        let Some(notices) =
+            self.projector
+                .notices(expiry_time, now.wall, self.disk.next_position())?
         else {
             return Ok(());
         };

@@ -1,8 +1,8 @@
 //! Expiry index and watermark for alerts and contacts.
 //!
 //! Views do not depend on a clock. Instead, each node keeps a watermark: the point in the expiry index up to which it
-//! has notified subscribers, by its own clock. Lists, views and events treat a record as expired if it is at or below
-//! the watermark. Queries for the present moment compare with the clock directly.
+//! has notified subscribers, by the time that it trusts. Lists, views and events treat a record as expired if it is at or below
+//! the watermark. Queries for the present moment compare with that time directly.
 
 use std::sync::Arc;
 

@@ -67,7 +67,7 @@ impl Projector {
     /// # Errors
     /// Fails if the store cannot be read or written.
     pub fn write_notices(&mut self, store: &mut Store, now: WallMs) -> Result<()> {
-        while let Some(notices) = self.notices(now, store.next_position())? {
+        while let Some(notices) = self.notices(now, now, store.next_position())? {
             if !notices.commit.is_empty() {
                 store
                     .commit(&notices.commit)

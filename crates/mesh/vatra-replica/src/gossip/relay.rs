@@ -283,7 +283,14 @@ impl Replica {
             self.compare_charter(peer, &checked.beacon, effects);
         }
 
+        let clock = checked.beacon.clock;
         if self.gossiper().accept_beacon(now, peer, checked, effects) {
+            // After a pulse that has overtaken the beacon, its earlier time would look like a jump.
+            let latest = self.gossip.beacons.get(&node);
+            if latest.is_some_and(|latest| latest.pulse.is_none()) {
+                self.record_clock(now, node, peer, clock);
+            }
+
             let listed = self
                 .gossip
                 .beacons
@@ -335,6 +342,7 @@ impl Replica {
 
         for signed in pulses {
             if let Some(pulse) = self.gossiper().handle_pulse(now, peer, signed, effects)? {
+                self.record_clock(now, pulse.node, peer, pulse.clock);
                 self.learn_heights(now, pulse.node, &pulse.heights, effects);
             }
         }

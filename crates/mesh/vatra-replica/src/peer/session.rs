@@ -46,16 +46,14 @@ impl Replica {
         }
     }
 
-    /// Returns what the clock of each linked peer showed at our monotonic time `at`, judging by its hello.
-    ///
-    /// The result is too early by the time that the hello took to arrive.
+    /// Returns what the clock of each linked peer showed at our monotonic time `at`.
     #[must_use]
     pub fn peer_clocks(&self, at: MonoMs) -> Vec<(MemberCode, WallMs)> {
         let mut clocks = Vec::new();
-        for (key, peer) in self.peers.greeted() {
-            if let (Some(member), Some(hello)) = (self.trust.member(key), peer.hello_time) {
-                let clock_ms = hello.wall.0.saturating_add(at.0);
-                clocks.push((member, WallMs(clock_ms.saturating_sub(hello.mono.0))));
+        for (key, _) in self.peers.greeted() {
+            if let (Some(member), Some(clock)) = (self.trust.member(key), self.clocks.clock_of(key))
+            {
+                clocks.push((member, clock.at(at)));
             }
         }
 
@@ -259,10 +257,11 @@ impl Replica {
             Err(error) => return Err(error.into()),
         }
 
-        let ahead_ms = signed_difference(hello.clock, now.wall);
-        self.greet(now, peer, &hello, ahead_ms, effects);
+        self.greet(now, peer, &hello, effects);
         self.reconcile_charters(peer, &hello, effects);
 
+        self.record_clock(now, peer, peer, hello.clock);
+        let ahead_ms = self.clocks.ahead_ms(&peer, now);
         if ahead_ms.unsigned_abs() > CLOCK_SKEW_FLAG_MS {
             effects.push(Effect::Event(Event::ClockSkew { peer, ahead_ms }));
         }
@@ -299,14 +298,7 @@ impl Replica {
     }
 
     /// Marks an admitted peer as greeted, and exchanges frontiers unless both sides know them to be equal.
-    fn greet(
-        &mut self,
-        now: Now,
-        peer: NodeKey,
-        hello: &Hello,
-        ahead_ms: i64,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn greet(&mut self, now: Now, peer: NodeKey, hello: &Hello, effects: &mut Vec<Effect>) {
         let frontier = self.frontier();
         let state = self
             .peers
@@ -316,11 +308,6 @@ impl Replica {
         state.greeted = true;
         self.peers.unlinked.remove(&peer);
         self.fetch.repair.reset_peer(&peer);
-        state.clock_ahead_ms = ahead_ms;
-        state.hello_time = Some(Now {
-            wall: hello.clock,
-            ..now
-        });
         let known = self.peers.cache.entry(peer, now.mono);
 
         // A peer that cannot name a frontier that we sent has restarted, and has lost its beacons too.
@@ -536,9 +523,4 @@ impl Replica {
         self.gossip.schedule.charter_changed();
         self.gossip.links_changed();
     }
-}
-
-fn signed_difference(theirs: WallMs, ours: WallMs) -> i64 {
-    let ahead = i128::from(theirs.0) - i128::from(ours.0);
-    i64::try_from(ahead).unwrap_or(if ahead > 0 { i64::MAX } else { i64::MIN })
 }

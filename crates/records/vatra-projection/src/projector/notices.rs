@@ -42,7 +42,8 @@ impl Notices {
 }
 
 impl Projector {
-    /// Builds the notices that are due at `now`, with stream positions starting at `first`.
+    /// Builds the notices that are due at `now`, with stream positions starting at `first`. They are dated `at`,
+    /// the time of the wall clock, which is later than `now` while that clock is suspect.
     ///
     /// Returns `None` if no notice is due. If the clock has stepped back, emits an update for each record that was
     /// reported as expired but no longer is, latest expiry first. Call [`Projector::after_notices`] once the commit is
@@ -50,7 +51,7 @@ impl Projector {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn notices(&mut self, now: WallMs, first: Position) -> Result<Option<Notices>> {
+    pub fn notices(&mut self, now: WallMs, at: WallMs, first: Position) -> Result<Option<Notices>> {
         let has_stepped_back = self.has_clock_stepped_back(now);
         if !has_stepped_back && self.expiry.next.is_none_or(|next| next.at > now) {
             // Advance even without a notice, so that a record that arrives after its expiry is emitted as expired.
@@ -63,7 +64,7 @@ impl Projector {
             commit: Commit::default(),
             events: Vec::new(),
             list_updates: Vec::new(),
-            at: now,
+            at,
             first,
             watermark: self.expiry.watermark,
             next: None,

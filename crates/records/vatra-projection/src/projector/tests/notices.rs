@@ -38,7 +38,7 @@ impl ProjectorFixture {
         for _ in 0..100 {
             let notices = self
                 .projector
-                .notices(WallMs(now), self.store.next_position())
+                .notices(WallMs(now), WallMs(now), self.store.next_position())
                 .expect("store should be readable");
             let Some(notices) = notices else {
                 return events;
