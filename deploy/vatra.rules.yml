@@ -32,7 +32,7 @@ groups:
           description: "Check the last ERROR in its log: `journalctl -u vatra@NAME -p err`."
 
       - alert: VatraCritical
-        expr: vatra_finding{severity="critical", code!~"store-read-only|store-stalled|disk-low|api-certificate.*|isolated|pager-stopped|delivery-late|feed-stopped"} > 0
+        expr: vatra_finding{severity="critical", code!~"clock|store-read-only|store-stalled|disk-low|api-certificate.*|isolated|pager-stopped|delivery-late|feed-stopped"} > 0
         for: 30s
         annotations:
           summary: "{{ $labels.instance }} is not accepting, storing or replicating alerts, or soon will not be: {{ $labels.code }}"
@@ -81,11 +81,17 @@ groups:
         annotations:
           summary: "The API certificate of {{ $labels.instance }} {{ if eq $labels.code \"api-certificate\" }}cannot be used{{ else }}expires soon or has expired{{ end }}"
           description: "Renew the certificate and replace the file; the node reloads it automatically. Remote consoles cannot connect without it."
+      # The finding appears 45 seconds after the clock became suspect.
+      - alert: VatraWrongClock
+        expr: vatra_finding{code="clock", severity="critical"} > 0
+        annotations:
+          summary: "The clock of {{ $labels.instance }} has jumped, or disagrees with most other members"
+          description: "Run `vatra doctor --dir DIR` on its host for the difference, and check that NTP is running: `timedatectl`."
       - alert: VatraClock
-        expr: vatra_finding{code=~"clock|peer-clock"} > 0
+        expr: vatra_finding{code=~"clock|peer-clock", severity="warning"} > 0
         for: 15m
         annotations:
-          summary: "{{ if eq $labels.code \"clock\" }}The clock of {{ $labels.instance }} is wrong{{ else }}The clocks of {{ $labels.instance }} and of another node differ{{ end }} by more than 5 minutes"
+          summary: "The clocks of {{ $labels.instance }} and of {{ if eq $labels.code \"clock\" }}a sibling{{ else }}another node{{ end }} differ by more than 5 minutes"
           description: "Check that NTP is running: `timedatectl`. Alerts are still accepted, but their timestamps are wrong."
 
       # The finding appears 30 seconds after the last member was lost, unless a drill on this node is the cause.

@@ -15,16 +15,22 @@ const DAY_MS: u64 = 86_400_000;
 
 /// Makes the clock of `node` adjustable from its next start. Returns `false` if libfaketime is not installed.
 fn use_adjustable_clock(lab: &mut Lab, node: usize) -> Result<bool> {
-    let file = lab.dir().join(format!("clock-{node}"));
-    fs::write(&file, "+0\n")?;
-    let is_installed = set_clock(lab.node_mut(node), "");
-    lab.node_mut(node)
-        .set_environment("FAKETIME_TIMESTAMP_FILE", &file.to_string_lossy());
     lab.node_mut(node).set_environment("FAKETIME_NO_CACHE", "1");
-    Ok(is_installed)
+    use_cached_clock(lab, node)
 }
 
-fn set_offset(lab: &Lab, node: usize, offset: &str) -> Result<()> {
+/// Like [`use_adjustable_clock`], but costs less CPU, because a new offset takes up to a second to apply.
+pub(crate) fn use_cached_clock(lab: &mut Lab, node: usize) -> Result<bool> {
+    let file = lab.dir().join(format!("clock-{node}"));
+    fs::write(&file, "+0\n")?;
+
+    let node = lab.node_mut(node);
+    node.set_environment("FAKETIME_TIMESTAMP_FILE", &file.to_string_lossy());
+    node.set_environment("FAKETIME_CACHE_DURATION", "1");
+    Ok(set_clock(node, ""))
+}
+
+pub(crate) fn set_offset(lab: &Lab, node: usize, offset: &str) -> Result<()> {
     let next = lab.dir().join("clock-next");
     fs::write(&next, format!("{offset}\n"))?;
     Ok(fs::rename(next, lab.dir().join(format!("clock-{node}")))?)

@@ -3,6 +3,7 @@
 mod connections;
 mod lateness;
 mod matrix;
+mod wrong_clock;
 
 use std::fs;
 use std::net::TcpListener;

@@ -18,7 +18,9 @@ use chaos_tests::prerequisites::{has_programs, skip};
 use self::Fault::*;
 use self::Outcome::*;
 use super::connections::{resolve_gateway, start_gateway};
+use super::wrong_clock::{self, valid_for_an_hour};
 use super::{add_pager, deliverer};
+use crate::clock_faults::set_offset;
 use crate::site_lab::{SiteLab, alert, has_seen};
 
 const GUARANTEE_SECONDS: u64 = 90;
@@ -41,6 +43,8 @@ enum Fault {
     LostQuorum,
     Restore,
     RemovedToken,
+    /// The wall clock jumps past the expiry of the alerts.
+    ClockAhead,
     /// The webhook accepts every event, but too slowly for a storm of warnings.
     SlowWebhook,
     /// The client of an administrator's subscription never connects.
@@ -74,6 +78,7 @@ matrix! {
     one_node_with_dead_address: 1, DeadAddress => [Delivered];
     one_node_isolated: 1, Isolation => [Page("isolated"), Rule("VatraIsolated")];
     one_node_dead: 1, LostQuorum => [Rule("VatraNodeDown")];
+    one_node_with_clock_ahead: 1, ClockAhead => [Delivered, Page("wrong_clock"), Rule("VatraWrongClock")];
     one_node_restored: 1, Restore => [Delivered];
     one_node_with_removed_token: 1, RemovedToken => [Rule("VatraDeliveryStopped")];
     one_node_with_slow_webhook: 1, SlowWebhook => [Rule("VatraDeliveryLate")];
@@ -86,6 +91,7 @@ matrix! {
     three_nodes_with_one_without_route: 3, LostRoute => [Delivered];
     three_nodes_isolated: 3, Isolation => [Page("isolated")];
     three_nodes_without_quorum: 3, LostQuorum => [Delivered];
+    three_nodes_with_one_clock_ahead: 3, ClockAhead => [Delivered, Page("wrong_clock")];
     three_nodes_with_one_restored: 3, Restore => [Delivered];
     three_nodes_with_removed_token: 3, RemovedToken => [Rule("VatraDeliveryStopped")];
     three_nodes_with_slow_webhook: 3, SlowWebhook => [Rule("VatraDeliveryLate")];
@@ -115,7 +121,16 @@ fn observe(size: usize, fault: Fault, expected: &[Outcome], dropped_metrics: &st
         return Ok(());
     }
 
-    let mut site = SiteLab::start(size)?;
+    let is_clock_fault = matches!(fault, ClockAhead);
+    let site = if is_clock_fault {
+        wrong_clock::start_site(size, "+0")?
+    } else {
+        Some(SiteLab::start(size)?)
+    };
+    let Some(mut site) = site else {
+        return Ok(());
+    };
+
     let mut start_receiver: fn() -> Result<Receiver> = Receiver::start;
     if matches!(fault, DeadAddress) {
         resolve_gateway(site.lab.dir(), 0)?;
@@ -123,7 +138,7 @@ fn observe(size: usize, fault: Fault, expected: &[Outcome], dropped_metrics: &st
     }
 
     let watchers = Watchers::start(&site, start_receiver, dropped_metrics)?;
-    let first = site.client(size).publish(&alert("Before", "green"))?.id;
+    let first = site.client(size).publish(&valid_for_an_hour("Before"))?.id;
     site.wait("the first delivery", || Ok(watchers.have("Before", &first)))?;
 
     let victim = deliverer(&site, "pager")?;
@@ -138,7 +153,10 @@ fn observe(size: usize, fault: Fault, expected: &[Outcome], dropped_metrics: &st
     };
 
     let began = Instant::now();
-    let id = site.client(size).publish(&alert("Evacuate", "green"))?.id;
+    let id = site
+        .client(size)
+        .publish(&valid_for_an_hour("Evacuate"))?
+        .id;
     let observed = |outcome: &Outcome| -> Result<bool> {
         Ok(match outcome {
             Delivered => watchers.have("Evacuate", &id),
@@ -173,6 +191,10 @@ fn observe(size: usize, fault: Fault, expected: &[Outcome], dropped_metrics: &st
         expected != [Delivered] || elapsed <= MOVE_TIME_MAX,
         "the work took {elapsed:?} to move"
     );
+
+    if is_clock_fault {
+        wrong_clock::check_and_correct(&site, victim, &watchers.pager)?;
+    }
     Ok(())
 }
 
@@ -200,6 +222,7 @@ fn inject(site: &mut SiteLab, victim: usize, fault: Fault) -> Result<Option<Fail
             let restore = site.back_up(victim, "backup")?;
             site.while_stopped(victim, |site| site.run(victim, &restore).map(drop))?;
         }
+        ClockAhead => set_offset(&site.lab, victim, "+3h")?,
         RemovedToken => drop(site.run(victim, "token remove integrator")?),
         SlowWebhook => {
             let webhook = Receiver::start()?;

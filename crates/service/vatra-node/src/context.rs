@@ -14,7 +14,7 @@ use vatra_projection::suppression::Suppressions;
 use vatra_protocol::{MemberCode, NodeKey, Position};
 use vatra_replica::{Now, Replica, ReplicaStatus, Trust};
 use vatra_runtime::audit::AuditWriter;
-use vatra_runtime::clock::Clock;
+use vatra_runtime::clock::{Clock, JudgedClock};
 use vatra_runtime::errors::{service_error, shutdown_error, store_read_error};
 use vatra_runtime::threads::driver::{CoreStatus, DriverHandle, DriverInput, ROUND_CHANGES_MAX};
 use vatra_runtime::threads::links::Links;
@@ -83,6 +83,11 @@ impl Context {
     /// Returns the current charter and the admitted nodes.
     pub(crate) fn trust(&self) -> Arc<Trust> {
         self.driver.trust.read().clone()
+    }
+
+    /// Returns the clock with the verdict on it.
+    pub(crate) fn judged_clock(&self) -> &JudgedClock {
+        &self.driver.clock
     }
 
     pub(crate) fn site(&self) -> &Arc<Site> {

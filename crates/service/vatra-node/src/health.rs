@@ -8,6 +8,7 @@
 
 mod alarms;
 mod audit;
+mod clocks;
 mod configuration;
 pub(crate) mod deletions;
 mod facts;
@@ -34,6 +35,7 @@ use vatra_projection::incarnations::IncarnationInfo;
 use vatra_protocol::WallMs;
 
 pub(crate) use self::alarms::WebhookRefusals;
+pub(crate) use self::clocks::SuspectClock;
 pub use self::configuration::exposed_root_keys;
 pub(crate) use self::configuration::review;
 pub(crate) use self::facts::{
@@ -63,6 +65,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     deletions::check(&facts.store.deletions, facts.member, &mut findings);
     network::check(facts, &mut findings);
     peers::check(facts, &mut findings);
+    clocks::check(facts, &mut findings);
     quota::check(&facts.quota, facts.member, &mut findings);
 
     limits::check(&facts.limits, &mut findings);

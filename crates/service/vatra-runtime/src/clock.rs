@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::RwLock;
 use vatra_protocol::{MonoMs, WallMs};
-use vatra_replica::Now;
+use vatra_replica::{ClockVerdict, Now};
 
 /// Source of [`Now`] values. Monotonic time is measured from the clock's creation.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +47,41 @@ impl Clock {
     pub fn wall_of(&self, at: MonoMs) -> WallMs {
         let now = self.now();
         WallMs((now.wall.0 + at.0).saturating_sub(now.mono.0))
+    }
+}
+
+/// The clock with the core's latest verdict on it. Reading it does not wait for the driver.
+#[derive(Debug)]
+pub struct JudgedClock {
+    clock: Clock,
+    verdict: RwLock<ClockVerdict>,
+}
+
+impl JudgedClock {
+    pub(crate) fn new(clock: Clock, verdict: ClockVerdict) -> JudgedClock {
+        JudgedClock {
+            clock,
+            verdict: RwLock::new(verdict),
+        }
+    }
+
+    pub(crate) fn set_verdict(&self, verdict: ClockVerdict) {
+        *self.verdict.write() = verdict;
+    }
+
+    /// Returns the verdict of the core's last round.
+    pub fn verdict(&self) -> ClockVerdict {
+        *self.verdict.read()
+    }
+
+    /// Returns the current [`ClockVerdict::trusted_time`].
+    pub fn trusted_time(&self) -> WallMs {
+        self.verdict().trusted_time(self.clock.now())
+    }
+
+    /// Returns the current [`ClockVerdict::expiry_time`].
+    pub fn expiry_time(&self) -> WallMs {
+        self.verdict().expiry_time(self.clock.now())
     }
 }
 

@@ -151,6 +151,7 @@ impl Pager {
                 || (wants_all && item.kind != AttentionKind::Corrected && item.tlp <= config.tlp)
         });
 
+        self.schedule.follow_clock(now(), std::time::Instant::now());
         self.schedule.may_close = !desk.is_partial;
         self.schedule.may_close_inherited = !desk.is_catching_up;
         let Some(mut notice) = self.schedule.next(&desk.items, now()) else {

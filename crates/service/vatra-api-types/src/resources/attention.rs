@@ -79,6 +79,8 @@ pub enum AttentionKind {
     NodeFailed,
     /// This node is catching up, and holds its pages about what happened before it started.
     PagesHeld,
+    /// The clock of the node that `title` names is suspect, or differs from that of its sibling.
+    WrongClock,
 }
 
 /// The action that closes an attention item.
@@ -141,7 +143,7 @@ impl AttentionKind {
             (Kind::Isolated, _) => (Escalating, Call),
             (Kind::Uncovered | Kind::NoPagerAddress, _) => (Never, Clear),
             (Kind::PageFailed | Kind::FeedFailed | Kind::NodeFailed, _) => (Escalating, Clear),
-            (Kind::PagesHeld, _) => (Escalating, Clear),
+            (Kind::PagesHeld | Kind::WrongClock, _) => (Escalating, Clear),
         }
     }
 }
@@ -298,7 +300,7 @@ impl AttentionItem {
     pub fn is_due(&self, now: WallMs) -> bool {
         let has_grace_period = matches!(
             self.kind,
-            AttentionKind::Isolated | AttentionKind::NodeFailed
+            AttentionKind::Isolated | AttentionKind::NodeFailed | AttentionKind::WrongClock
         );
         !has_grace_period || self.at <= now
     }
@@ -331,6 +333,7 @@ impl AttentionItem {
             AttentionKind::FeedFailed => "Public warnings are not being imported".to_owned(),
             AttentionKind::NodeFailed => "This node cannot store alerts".to_owned(),
             AttentionKind::PagesHeld => "Pages are held while this node catches up".to_owned(),
+            AttentionKind::WrongClock => "The clock of a node is wrong".to_owned(),
             AttentionKind::Ended => format!("Alert {}", self.status),
             AttentionKind::Reopened => "Alert is active despite its ending".to_owned(),
             AttentionKind::Question => format!("Message from {member}"),

@@ -152,6 +152,10 @@ impl Admin {
             cuts: self.active_drills(),
             warnings: [config.warnings.clone(), self.catalog.blocklists.warnings()].concat(),
             unapplied: Ok(Vec::new()),
+            suspect_clock: health::SuspectClock::of(
+                context.judged_clock().verdict(),
+                context.clock.now(),
+            ),
             hlc_time: self.driver.state.borrow().hlc.wall(),
             contacts: Vec::new(),
             limits: health::LimitUsage::collect(

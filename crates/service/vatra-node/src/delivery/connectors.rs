@@ -24,6 +24,8 @@ use crate::sink_trust::{Connector, Inspection, Settings, SinkAuthority, SinkInsp
 const ATTEMPTS_MAX: usize = 5;
 /// What being ready adds to the rank of a node. It outweighs any difference in [`Inspection::rank`].
 const READY_BONUS: u8 = 2;
+/// What a clock that is not suspect adds to the rank of a ready node. It outweighs such a difference too.
+const CLOCK_BONUS: u8 = 2;
 /// Prefix of the keys of sources among the site's subscriptions.
 const KEY_PREFIX: &str = "source:";
 /// Remedy for a request that needs the member's sealing key.
@@ -109,13 +111,18 @@ impl Connectors {
         }
 
         // A node that cannot store misses new alerts. It still offers, because the last node must page about its failure.
-        let is_ready = self.context.health().is_ready();
+        let health = self.context.health();
+        let bonus = if !health.is_ready() {
+            0
+        } else if health.has_suspect_clock() {
+            READY_BONUS
+        } else {
+            READY_BONUS + CLOCK_BONUS
+        };
+
+        let mut offers = BTreeMap::new();
         for (name, sink, inspection) in &inspected {
-            let bonus = if is_ready && inspection.rank > 0 {
-                READY_BONUS
-            } else {
-                0
-            };
+            let bonus = if inspection.rank > 0 { bonus } else { 0 };
             offers.insert(name.clone(), (sink.version, inspection.rank + bonus));
         }
         site.offer(offers);

@@ -4,6 +4,7 @@
 //! restore. They are cached until the alert changes. Conditions on the clock or the mesh are applied per request.
 
 mod calls;
+mod clock;
 mod diff;
 mod evaluation;
 mod history;
@@ -134,6 +135,7 @@ impl Desk {
             open_pages,
         };
         let is_whole = config.whole;
+        let awaits_clock = self.awaits_verdict_on_clock();
 
         self.catalog
             .fully_cleared_reader()
@@ -148,17 +150,18 @@ impl Desk {
                     contact.tlp <= scope.clearance && (is_whole || contact.audience.is_none())
                 };
 
+                let now = desk.context.judged_clock().trusted_time();
                 let people = MemberRoster::new(own, contacts.clone())
-                    .on_call(wall())
+                    .on_call(now)
                     .value
                     .people;
                 let sendable = MemberRoster::new(own, contacts.filter(may_send));
-                let may_name_people = sendable.on_call(wall()).value.people == people;
+                let may_name_people = sendable.on_call(now).value.people == people;
                 Ok(DeskState {
                     items: attention.items,
                     // A backlog that is too large to read at once can hide the item of an open page.
                     is_partial: !situation.is_known || (is_catching_up && attention.truncated),
-                    is_catching_up,
+                    is_catching_up: is_catching_up || awaits_clock,
                     people,
                     may_name_people,
                 })
@@ -226,6 +229,7 @@ impl Desk {
             config: self.context.config().attention,
             own: self.context.member,
             now,
+            disputed_time: self.disputed_time(),
         };
 
         let mut index = self.current_index(records);

@@ -207,7 +207,7 @@ impl Desk {
     }
 }
 
-/// The offsets of the linked nodes' clocks from this node's, in milliseconds. Each node reports its time in its hello.
+/// The offsets of the linked nodes' clocks from this node's, in milliseconds.
 #[derive(Debug, Default)]
 struct Clocks {
     /// The other reading nodes of the site.

@@ -25,6 +25,8 @@ pub(super) struct DeskIndex {
     mark: JournalMark,
     /// The charter epoch and the deadlines that the index is valid for.
     inputs: Option<(u64, AttentionConfig)>,
+    /// Whether the other members disputed the clock. Alerts that were settled by a wrong clock must be examined again.
+    is_clock_disputed: bool,
     /// The alerts that may have attention items.
     pub(super) unsettled: Queues,
     /// What the rules have derived from them.
@@ -45,10 +47,12 @@ impl Desk {
             self.context.trust().charter().current().epoch,
             self.context.config().attention,
         ));
+        let is_clock_disputed = self.context.judged_clock().verdict().disputed_by.is_some();
 
         let mut index = self.index.lock();
+        let is_valid = index.inputs == inputs && index.is_clock_disputed == is_clock_disputed;
         match records.changed_since(&mut index.mark) {
-            Some(changed) if index.inputs == inputs => {
+            Some(changed) if is_valid => {
                 for created in changed {
                     index.derived.remove(&created);
                     index.notes.remove(created);
@@ -65,6 +69,7 @@ impl Desk {
                 *index = DeskIndex {
                     mark: index.mark.clone(),
                     inputs,
+                    is_clock_disputed,
                     ..DeskIndex::default()
                 };
                 records.unchecked_scan(|row| index.insert(row, own));

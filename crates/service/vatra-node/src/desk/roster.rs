@@ -56,8 +56,8 @@ impl Desk {
         };
         for member in members {
             let contacts = self.contacts(records, member)?;
-            let call =
-                MemberRoster::new(member, contacts.iter().map(AsRef::as_ref)).on_call(wall());
+            let now = self.context.judged_clock().trusted_time();
+            let call = MemberRoster::new(member, contacts.iter().map(AsRef::as_ref)).on_call(now);
             calls.value.push(OnCall {
                 unreachable: situation.unreachable.contains(&member),
                 ..call.value

@@ -98,6 +98,8 @@ pub(crate) struct Facts {
     pub warnings: Vec<String>,
     /// Configuration changes on disk that the running node has not applied, or the error that makes the file unusable.
     pub unapplied: Result<Vec<Change>, String>,
+    /// The state of the clock, if it is suspect. `None` for a stopped node.
+    pub suspect_clock: Option<super::SuspectClock>,
     /// Wall-clock component of the store's highest HLC timestamp. These timestamps order changes and never decrease.
     pub hlc_time: WallMs,
     /// Contacts on the member's own roster. Empty for a stopped node.

@@ -282,7 +282,7 @@ fn check_shared_keys(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Compares the HLC with this node's wall clock. Skew between nodes is checked in the `peers` module.
+/// Compares the HLC with this node's wall clock. Skew between nodes is checked in the `clocks` module.
 fn check_clock(facts: &Facts, findings: &mut Findings) {
     let ahead_ms = facts.hlc_time.0.saturating_sub(facts.at.0);
     if ahead_ms > CLOCK_SKEW_FLAG_MS {

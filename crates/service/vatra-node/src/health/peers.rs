@@ -1,5 +1,4 @@
-//! Diagnostic rules for other nodes and members: reachability, replication lag, forks, clocks, charters and
-//! certificates.
+//! Diagnostic rules for other nodes and members: reachability, replication lag, forks, charters and certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +9,6 @@ use vatra_api_types::{
 use vatra_config::is_sibling;
 use vatra_projection::incarnations::REVEALED;
 use vatra_protocol::certificate::NodeCertificate;
-use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_protocol::{LogId, MemberCode};
 use vatra_runtime::maintenance::revoked::RevokedEntries;
 
@@ -24,7 +22,6 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_forks(facts, findings);
     check_revoked_entries(facts, findings);
     check_suppressions(facts, findings);
-    check_clock_skew(facts, findings);
     check_certificates(facts, findings);
     check_charters(facts, findings);
 
@@ -410,56 +407,6 @@ fn check_suppressions(facts: &Facts, findings: &mut Findings) {
 
 /// Age after which a suppressed change no longer causes a finding, in milliseconds. The node status still counts it.
 const SUPPRESSION_FRESH_MS: u64 = 24 * 3_600_000;
-
-fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
-    let skews: Vec<(String, i64)> = facts
-        .members
-        .iter()
-        .flat_map(|member| member.nodes.iter().map(move |node| (member, node)))
-        .filter_map(|(member, node)| {
-            Some((
-                format!("{}/{}", member.member, node.name),
-                node.clock_ahead_ms?,
-            ))
-        })
-        .collect();
-
-    let flagged = |ahead: i64| ahead.unsigned_abs() > CLOCK_SKEW_FLAG_MS;
-    let ahead = skews
-        .iter()
-        .filter(|(_, ahead)| flagged(*ahead) && *ahead > 0)
-        .count();
-    let behind = skews
-        .iter()
-        .filter(|(_, ahead)| flagged(*ahead) && *ahead < 0)
-        .count();
-    if skews.len() >= 2 && (ahead == skews.len() || behind == skews.len()) {
-        // Every peer is skewed in the same direction, so the local clock is probably the wrong one.
-        let typical = skews
-            .iter()
-            .map(|(_, ahead)| *ahead / 1000)
-            .min_by_key(|seconds| seconds.unsigned_abs());
-        let direction = if ahead > 0 { "behind" } else { "ahead of" };
-        let seconds = typical.unwrap_or(0).unsigned_abs();
-        let message = format!(
-            "this node's clock is at least {seconds} s {direction} the clocks of all its peers, so the records \
-                 that it publishes have wrong times"
-        );
-        let remedy = "correct the clock and enable NTP; entries are still accepted";
-        findings.add(finding(Warning, Code::Clock, message, remedy));
-        return;
-    }
-
-    for (name, ahead) in skews.into_iter().filter(|(_, ahead)| flagged(*ahead)) {
-        let direction = if ahead > 0 { "ahead of" } else { "behind" };
-        let message = format!(
-            "the clock of {name} is {} s {direction} this node's",
-            ahead.unsigned_abs() / 1000
-        );
-        let remedy = "check NTP on both nodes; entries are still accepted";
-        findings.add(finding(Warning, Code::PeerClock, message, remedy).about(name));
-    }
-}
 
 /// Reports certificates that are not yet valid or have been superseded. Node certificates never expire, so expiry
 /// cannot partition the mesh.

@@ -65,6 +65,12 @@ impl NodeHealth {
         self.storage_failure().is_none()
     }
 
+    /// Returns whether the node's own clock has been suspect for longer than the grace period.
+    pub(crate) fn has_suspect_clock(&self) -> bool {
+        let is_about_own = |it: &Finding| it.code == Code::Clock && it.subject.is_none();
+        self.0.read().iter().any(is_about_own)
+    }
+
     /// Returns whether the federation has other members, and the node reaches none of them.
     pub(crate) fn is_isolated(&self) -> bool {
         self.0

@@ -171,6 +171,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         cuts: Vec::new(),
         warnings: config.warnings.clone(),
         unapplied: Ok(Vec::new()),
+        suspect_clock: None,
         hlc_time: stored.hlc_time,
         contacts: Vec::new(),
         records_near_limit: Vec::new(),

@@ -121,6 +121,7 @@ fn healthy() -> Facts {
         unapplied: Ok(Vec::new()),
         shared_keys: Vec::new(),
         api_certificate: None,
+        suspect_clock: None,
         hlc_time: ago(5),
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
@@ -874,7 +875,7 @@ fn suppressed_changes_are_reported_per_member() {
 }
 
 #[test]
-fn clock_skew_is_attributed_to_outlier() {
+fn skewed_peer_is_reported_unless_own_clock_is_suspect() {
     let ahead = |facts: &mut Facts, ms: [i64; 2]| {
         for (member, ms) in facts.members.iter_mut().zip(ms) {
             member.nodes[0].clock_ahead_ms = Some(ms);
@@ -888,15 +889,18 @@ fn clock_skew_is_attributed_to_outlier() {
         |facts| ahead(facts, [-400_000, 5]),
         &[(Warning, Code::PeerClock)],
     );
-    check(
-        |facts| ahead(facts, [400_000, 300_001]),
-        &[(Warning, Code::Clock)],
-    );
-    check(
-        |facts| ahead(facts, [400_000, -400_000]),
-        &[(Warning, Code::PeerClock), (Warning, Code::PeerClock)],
-    );
     check(|facts| ahead(facts, [300_000, -300_000]), &[]);
+
+    let suspect = |facts: &mut Facts, duration_ms| {
+        ahead(facts, [400_000, 400_000]);
+        facts.suspect_clock = Some(SuspectClock {
+            doubt: vatra_replica::ClockDoubt::Outvoted,
+            duration_ms,
+            ahead_ms: -400_000,
+        });
+    };
+    check(|facts| suspect(facts, 44_999), &[]);
+    check(|facts| suspect(facts, 45_000), &[(Critical, Code::Clock)]);
 }
 
 #[test]

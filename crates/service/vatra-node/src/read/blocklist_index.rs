@@ -16,7 +16,6 @@ use vatra_formats::export::blocklist::{Excess, Policy, Segment, Selection, Value
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::caller::Caller;
-use vatra_runtime::clock::wall;
 use vatra_runtime::threads::driver::UnscopedRecords;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
@@ -264,7 +263,7 @@ impl State {
         policy: Policy,
         deadline: Instant,
     ) -> anyhow::Result<bool> {
-        let now = wall();
+        let now = records.expiry_time;
         if *self.policy != policy || now.plus(CLOCK_STEP_MS) < self.updated_at {
             *self = State {
                 policy: Arc::new(policy),

@@ -7,7 +7,6 @@ use vatra_api_types::{Blocking, Problem, ServiceError, ServiceErrorKind, ValueLi
 use vatra_formats::export::blocklist::{Decision, File, Format, Policy, Reason, Selection};
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{RecordId, WallMs};
-use vatra_runtime::clock::wall;
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::Observable;
@@ -84,7 +83,7 @@ impl BlocklistSnapshot {
         } = self;
         let file = reader
             .read_unaudited(move |records| {
-                File::new(selection.clone(), format, wall(), |alert| {
+                File::new(selection.clone(), format, records.expiry_time, |alert| {
                     is_match(records, &filter, alert)
                 })
             })
@@ -171,7 +170,7 @@ pub(super) fn listings(
     };
 
     let policy = index.policy();
-    let decide = policy.decider(alert, wall());
+    let decide = policy.decider(alert, records.expiry_time);
     let mut listings = BTreeMap::new();
     for indicator in indicators {
         let values = decide(indicator).into_iter().map(describe);

@@ -290,7 +290,7 @@ impl List<'_> {
             }
         };
 
-        let view = ViewJson::of(&list_item);
+        let view = ViewJson::of(&list_item, self.records.expiry_time);
         if !self.query.filter.matches_summary(&view.summary) {
             return Ok(None);
         }

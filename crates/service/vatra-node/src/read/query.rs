@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use vatra_api_types::{IndicatorCursor, Problem, Since};
 use vatra_projection::views::ListItem;
-use vatra_protocol::{Position, RecordId, RecordPrefix};
-use vatra_runtime::clock::wall;
+use vatra_protocol::{Position, RecordId, RecordPrefix, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
 use vatra_stream::{Filter, FilterError};
@@ -26,9 +25,9 @@ pub struct ViewJson {
 }
 
 impl ViewJson {
-    /// Renders a list item as of the current time.
-    pub(super) fn of(item: &ListItem) -> ViewJson {
-        let (summary, json) = item.at(wall());
+    /// Renders a list item, which is marked as expired if it is at `expiry_time`.
+    pub(super) fn of(item: &ListItem, expiry_time: WallMs) -> ViewJson {
+        let (summary, json) = item.at(expiry_time);
         ViewJson {
             id: item.record,
             same_item: Vec::new(),

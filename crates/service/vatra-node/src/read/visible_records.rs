@@ -35,6 +35,8 @@ pub(crate) struct VisibleRecords<'a> {
     pub(super) listing: &'a RwLock<Listing>,
     pub(super) listing_changes: &'a AtomicU64,
     pub(super) search: &'a SearchIndex,
+    /// The time by which records expire for this read. Use it instead of the wall clock, which may be suspect.
+    pub(crate) expiry_time: WallMs,
     /// Taken on first use, and again after the listing has been read, so that it is never older than a row.
     pub(super) snapshot: RefCell<Option<Rc<Snapshot>>>,
 }
@@ -58,6 +60,7 @@ impl<'a> VisibleRecords<'a> {
             listing: &unscoped.listing,
             listing_changes: &unscoped.listing_changes,
             search: &unscoped.search,
+            expiry_time: unscoped.clock.expiry_time(),
             snapshot: RefCell::default(),
         }
     }
@@ -106,7 +109,7 @@ impl<'a> VisibleRecords<'a> {
             return Ok(None);
         };
 
-        let view = ViewJson::of(&item);
+        let view = ViewJson::of(&item, self.expiry_time);
         let is_shown = view.summary.record_kind == kind && self.shows(view.summary.tlp);
         Ok(is_shown.then_some(view))
     }

@@ -204,7 +204,7 @@ pub(crate) fn announced_exercises(
     };
     for record in advisories {
         if let Some(alert) = records.alert(record)?
-            && let Some(exercise) = ExerciseStatus::announced_by(&alert, wall())
+            && let Some(exercise) = ExerciseStatus::announced_by(&alert, records.expiry_time)
         {
             exercises.value.push(exercise);
             exercises.records.push((alert.id, alert.tlp));

@@ -29,7 +29,7 @@ use vatra_transport::{LinkId, Mesh};
 pub use self::core_status::CoreStatus;
 use self::neighbours::Neighbours;
 use crate::audit::AuditWriter;
-use crate::clock::Clock;
+use crate::clock::{Clock, JudgedClock};
 use crate::metrics::Metrics;
 use crate::metrics::disk_wait::DiskWait;
 use crate::threads::address_book::AddressBook;
@@ -118,12 +118,16 @@ pub struct UnscopedRecords {
     pub served: Arc<ServedFile>,
     /// The latest events, which subscribers read without the store.
     pub recent: Arc<RecentEvents>,
+    /// The source of the time by which records expire.
+    pub clock: Arc<JudgedClock>,
 }
 
 /// State that the driver shares with the other threads and with the API service.
 pub struct DriverHandle {
     /// The driver's queue of inputs.
     pub mailbox: Arc<Mailbox<DriverInput>>,
+    /// The clock, with the core's verdict on it.
+    pub clock: Arc<JudgedClock>,
     pub(crate) serve_queue: Arc<ServeQueue>,
     /// The links that are up, and the reasons why others were closed.
     pub links: Arc<Links>,
@@ -389,7 +393,10 @@ impl Driver {
             inputs.extend(self.input_of(item));
         }
         let outputs = self.core.round(self.clock.now(), inputs);
+        let verdict = self.core.replica().clock_verdict();
+        self.shared.clock.set_verdict(verdict);
         self.handle_outputs(outputs);
+
         let outputs = self.core.work_on_backlog(self.clock.now());
         self.handle_outputs(outputs);
 

@@ -31,7 +31,7 @@ use super::serve_queue::ServeQueue;
 use super::served::ServedFile;
 use super::supervisor::start_threads;
 use crate::audit::AuditWriter;
-use crate::clock::Clock;
+use crate::clock::{Clock, JudgedClock};
 use crate::metrics::disk_wait::DiskWait;
 use crate::metrics::{Metrics, mesh as mesh_metrics};
 use crate::startup::{fence_path, start_core, start_workers};
@@ -119,6 +119,7 @@ impl NodeRuntime {
             search: shared.search.clone(),
             served: shared.served.clone(),
             recent: shared.recent.clone(),
+            clock: shared.clock.clone(),
         };
         let runtime = NodeRuntime {
             shared,
@@ -202,6 +203,7 @@ impl NodeRuntime {
         };
         let shared = Arc::new(DriverHandle {
             mailbox,
+            clock: Arc::new(JudgedClock::new(clock, core.replica().clock_verdict())),
             serve_queue: Arc::new(ServeQueue::default()),
             links,
             drills: Arc::new(Drills::new(mesh.clone(), trust.clone())),

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
@@ -18,6 +19,8 @@ const PAGES_PER_ORIGIN_MAX: usize = 3;
 const UPDATE_INTERVAL_MS: u64 = 30_000;
 /// Number of failures after which the delay before a retry, which starts at two seconds, stops doubling.
 const BACKOFF_STEPS_MAX: u32 = 5;
+/// Smallest difference between the progress of the wall clock and of the monotonic clock that counts as a jump.
+const CLOCK_JUMP_MS_MIN: u64 = 10_000;
 /// Number of attempts to close a page.
 const CLOSE_ATTEMPTS_MAX: u32 = 100;
 /// Time for which someone who was paged about an alert may still be acting on it: a shift of 12 hours.
@@ -146,6 +149,8 @@ pub(super) struct Schedule {
     pub(super) informed: BTreeMap<RecordId, Informed>,
     /// The origin and the opening time of recently closed pages.
     closed: Vec<(String, u64)>,
+    /// The last reading of both clocks.
+    clocks: Option<(WallMs, Instant)>,
     /// The IDs of the urgent pages whose news has not been delivered.
     pub(super) unsent: BTreeSet<String>,
 }
@@ -178,7 +183,26 @@ impl Schedule {
             pages,
             informed: BTreeMap::new(),
             closed: Vec::new(),
+            clocks: None,
             unsent: BTreeSet::new(),
+        }
+    }
+
+    /// Keeps the age of the open pages if the wall clock has jumped since the last call, so that a jump escalates none.
+    pub(super) fn follow_clock(&mut self, now: WallMs, instant: Instant) {
+        let Some((before, instant_before)) = self.clocks.replace((now, instant)) else {
+            return;
+        };
+
+        let elapsed = instant.saturating_duration_since(instant_before);
+        let expected = before.plus(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
+        if now.0.abs_diff(expected.0) < CLOCK_JUMP_MS_MIN {
+            return;
+        }
+
+        for page in self.pages.values_mut() {
+            let age_ms = expected.0.saturating_sub(page.opened_at);
+            page.opened_at = now.0.saturating_sub(age_ms);
         }
     }
 
@@ -638,6 +662,26 @@ mod tests {
             key: format!("changed={version}"),
             fields: vec!["instruction".to_owned()],
             ..item(number, "PL", version)
+        }
+    }
+
+    #[test]
+    fn jump_of_the_clock_neither_escalates_a_page_nor_delays_that() {
+        for jumped in [10 * MINUTE, 1_000 * MINUTE] {
+            let mut schedule = Schedule::new(10 * MINUTE, BTreeMap::new());
+            let items = [item(1, "PL", "1")];
+            let start = Instant::now();
+            let mut step = |wall_ms, minutes: u64| {
+                let now = WallMs(wall_ms);
+                schedule.follow_clock(now, start + std::time::Duration::from_secs(minutes * 60));
+                let notice = schedule.next(&items, now)?;
+                schedule.finish(&notice, true, now);
+                Some(notice.action)
+            };
+
+            assert_eq!(step(500 * MINUTE, 0), Some(Action::Opened));
+            assert_eq!(step(jumped, 9), None);
+            assert_eq!(step(jumped + MINUTE, 10), Some(Action::Escalated));
         }
     }
 

@@ -53,6 +53,7 @@ const SITE_PAGES = {
   feed_failed: '#/integrations',
   node_failed: '#/mesh',
   pages_held: '#/mesh',
+  wrong_clock: '#/mesh',
 };
 
 /**

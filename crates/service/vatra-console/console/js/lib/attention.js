@@ -144,6 +144,8 @@ export function headline(item) {
       return t('attention.nodeFailed');
     case 'pages_held':
       return t('attention.pagesHeld');
+    case 'wrong_clock':
+      return t('attention.wrongClock');
     case 'ended':
       return t('alert.inactive', { status });
     case 'reopened':

@@ -722,6 +722,7 @@ export const MESSAGES = {
   'attention.pageFailed': 'Pages are not being delivered',
   'attention.feedFailed': 'Public warnings are not being imported',
   'attention.nodeFailed': 'This node cannot store alerts',
+  'attention.wrongClock': 'The clock of a node is wrong',
   'attention.pagesHeld': 'Pages are held while this node catches up',
   'attention.requestUndelivered': 'Our request has not reached {member}',
   'attention.reopened': 'Active despite its ending',

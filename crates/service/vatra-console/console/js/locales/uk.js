@@ -802,6 +802,7 @@ export const MESSAGES = {
   'attention.pageFailed': 'Виклики черговому не доставляються',
   'attention.feedFailed': 'Публічні попередження не імпортуються',
   'attention.nodeFailed': 'Цей вузол не може зберігати оповіщення',
+  'attention.wrongClock': 'Годинник вузла показує хибний час',
   'attention.pagesHeld': 'Виклики відкладено, доки вузол синхронізується',
   'attention.requestUndelivered': 'Наш запит не доставлено до {member}',
   'attention.reopened': 'Активне попри завершення',

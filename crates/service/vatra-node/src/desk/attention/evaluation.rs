@@ -2,6 +2,7 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{Attention, AttentionItem, AttentionKind, ExerciseStatus};
@@ -15,6 +16,7 @@ use vatra_sinks::OpenPages;
 use vatra_stream::Filter;
 
 use super::Situation;
+use super::clock::missed_validity;
 use super::history::History;
 use super::rules::{Delivery, Rules};
 use crate::desk::index::{DeskIndex, Next};
@@ -40,6 +42,8 @@ pub(in crate::desk) struct Derived {
     ends_at: Option<WallMs>,
     /// The time since which its content has been known, by the clock of its author.
     known_since: WallMs,
+    /// The period in which it is valid by the clock of another member, its author, if it arrived as expired.
+    missed_validity: Option<Range<WallMs>>,
     /// The name of its exercise.
     exercise: Option<String>,
 }
@@ -82,6 +86,8 @@ pub(super) struct Evaluation<'a> {
     pub(super) config: AttentionConfig,
     pub(super) own: MemberCode,
     pub(super) now: WallMs,
+    /// The time of the other members, if none of them agrees with this node's clock.
+    pub(super) disputed_time: Option<WallMs>,
 }
 
 /// The work that has been spent on one queue.
@@ -150,7 +156,7 @@ impl Evaluation<'_> {
             let listed = attention.items.len();
             let mut has_held_item = false;
             for item in due {
-                let urgent = item.urgent && !row.summary.is_expired;
+                let urgent = item.urgent && !self.is_expired(row, derived);
                 let item = AttentionItem {
                     urgent,
                     escalates: urgent && item.escalates,
@@ -284,6 +290,8 @@ impl Evaluation<'_> {
             deliveries: rules.deliveries(&readers),
             ends_at,
             known_since,
+            missed_validity: missed_validity(&alert, rules.received_at)
+                .filter(|_| alert.owner != self.own),
             exercise: alert.exercise.as_ref().map(|it| it.name.clone()),
         }))
     }
@@ -318,8 +326,19 @@ impl Evaluation<'_> {
             deliveries: Vec::new(),
             ends_at: Some(row.latest_at),
             known_since: row.latest_at,
+            missed_validity: None,
             exercise: None,
         }
+    }
+
+    /// Returns whether the alert of `row` has expired for the desk.
+    fn is_expired(&self, row: &ListRow, derived: &Derived) -> bool {
+        let may_be_valid = match (&derived.missed_validity, self.disputed_time) {
+            (Some(validity), Some(time)) => validity.contains(&time),
+            _ => false,
+        };
+
+        row.summary.is_expired && !may_be_valid
     }
 
     /// Removes what can never apply again unless the alert changes.
@@ -331,8 +350,8 @@ impl Evaluation<'_> {
     ) -> anyhow::Result<()> {
         let is_old = derived
             .ends_at
-            .is_some_and(|end| end.plus(ENDED_MS) <= self.now);
-        let is_over = row.summary.is_expired || row.summary.status.is_terminal();
+            .is_some_and(|end| end.plus(ENDED_MS) <= self.records.expiry_time);
+        let is_over = self.is_expired(row, derived) || row.summary.status.is_terminal();
         derived.items.retain(|item| match item.kind {
             AttentionKind::New => !(is_old && is_over),
             AttentionKind::Removed => {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use vatra_api_types::{AttentionItem, AttentionKind, Finding, FindingCode, IssueSeverity};
 use vatra_protocol::WallMs;
+use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
+use vatra_replica::CLOCK_GRACE_MS;
 use vatra_schema::view::ContactView;
 
 use super::Situation;
@@ -29,8 +31,7 @@ impl Desk {
         cleared: &BTreeMap<String, WallMs>,
         now: WallMs,
     ) -> Vec<AttentionItem> {
-        let is_open =
-            |item: &AttentionItem, since| cleared.get(item.topic()).is_none_or(|at| *at < since);
+        let is_open = |item: &AttentionItem, since| !is_cleared(item, cleared, since, now);
 
         let mut items = Vec::new();
         let findings = self.context.health().findings();
@@ -75,7 +76,7 @@ impl Desk {
         let since = self.isolated_since().or(has_just_begun.then_some(now))?;
 
         let mut item = self.isolation_item(since);
-        item.set_urgent(cleared.get(item.topic()).is_none_or(|at| *at < since));
+        item.set_urgent(!is_cleared(&item, cleared, since, now));
         Some(item)
     }
 
@@ -145,7 +146,7 @@ impl Desk {
         is_storage_failure: bool,
         since: WallMs,
     ) -> Option<AttentionItem> {
-        let name = finding.subject.clone().unwrap_or_default();
+        let mut name = finding.subject.clone().unwrap_or_default();
         let item = match finding.code {
             FindingCode::PagerStopped => self.site_item(
                 AttentionKind::PageFailed,
@@ -160,6 +161,20 @@ impl Desk {
                 );
                 item.set_urgent(finding.severity == IssueSeverity::Critical);
                 item
+            }
+            FindingCode::Clock => {
+                // The finding about our own clock has had its grace period. A sibling that takes over the pager
+                // continues the same page, because the topic names the other node.
+                let (node, at) = match &finding.subject {
+                    Some(sibling) => (sibling, since.plus(CLOCK_GRACE_MS)),
+                    None => (&self.context.name, since),
+                };
+                name.clone_from(node);
+                self.site_item(
+                    AttentionKind::WrongClock,
+                    &format!("wrong_clock:{node}"),
+                    at,
+                )
             }
             _ if is_storage_failure => {
                 let topic = format!("node_failed:{}", self.context.name);
@@ -185,6 +200,20 @@ impl Desk {
         item.set_urgent(true);
         item
     }
+}
+
+/// Returns whether the topic of `item` has been `cleared` since its cause began.
+fn is_cleared(
+    item: &AttentionItem,
+    cleared: &BTreeMap<String, WallMs>,
+    since: WallMs,
+    now: WallMs,
+) -> bool {
+    // A clearing in the future is from before the clock was set back, and so precedes the cause.
+    let latest = now.plus(CLOCK_SKEW_FLAG_MS);
+    cleared
+        .get(item.topic())
+        .is_some_and(|at| (since..=latest).contains(at))
 }
 
 /// Rounds down, which keeps an item the same from one request to the next.

@@ -8,7 +8,6 @@ use vatra_projection::views::exports::{ContentRows, Residue, RevisionRow};
 use vatra_protocol::exercise::Exercise;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::audit::is_restricted;
-use vatra_runtime::clock::wall;
 use vatra_runtime::errors::{disk_error, store_read_error};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::{AlertStatus, Tlp};
@@ -255,7 +254,7 @@ impl StoredRecord<'_> {
             revisions: self.revision_times(&rows, residue.as_ref()),
             is_expired: entry.summary.is_expired && self.content.is_some(),
             is_sealed: entry.summary.is_sealed,
-            now: wall(),
+            now: records.expiry_time,
             ..History::default()
         };
 

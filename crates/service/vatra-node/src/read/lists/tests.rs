@@ -32,6 +32,7 @@ pub(in crate::read) fn with_records<T>(
         listing,
         listing_changes: &AtomicU64::default(),
         search: &SearchIndex::default(),
+        expiry_time: vatra_runtime::clock::wall(),
         snapshot: RefCell::default(),
     })
 }
