@@ -133,6 +133,7 @@ tests:
       - {series: 'vatra_finding{job="vatra", instance="pl-1", code="sink-failing", severity="warning"}', values: '1x25'}
       - {series: 'vatra_finding{job="vatra", instance="pl-1", code="dead-letters", severity="warning"}', values: '1x25'}
       - {series: 'vatra_finding{job="vatra", instance="pl-1", code="feed-stopped", severity="warning"}', values: '1x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="alarms-refused", severity="critical"}', values: '1x25'}
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
@@ -141,6 +142,7 @@ tests:
           - {labels: '{alertname="VatraDeliveryStopped", severity="critical", instance="pl-1", code="sink-failing"}', value: 1}
           - {labels: '{alertname="VatraDeliveryIncomplete", severity="warning", instance="pl-1", code="dead-letters"}', value: 1}
           - {labels: '{alertname="VatraFeedStopped", severity="warning", instance="pl-1", code="feed-stopped"}', value: 1}
+          - {labels: '{alertname="VatraFeedStopped", severity="critical", instance="pl-1", code="alarms-refused"}', value: 1}
       - {expr: *firing, eval_time: 20m, exp_samples: *delivery}
 
   - name: a late event fires only its own rule, at once and with the severity of the finding

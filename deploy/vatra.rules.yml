@@ -32,13 +32,13 @@ groups:
           description: "Check the last ERROR in its log: `journalctl -u vatra@NAME -p err`."
 
       - alert: VatraCritical
-        expr: vatra_finding{severity="critical", code!~"clock|store-read-only|store-stalled|disk-low|api-certificate.*|isolated|pager-stopped|delivery-late|feed-stopped"} > 0
+        expr: vatra_finding{severity="critical", code!~"clock|store-read-only|store-stalled|disk-low|api-certificate.*|isolated|pager-stopped|delivery-late|feed-stopped|alarms-refused"} > 0
         for: 30s
         annotations:
           summary: "{{ $labels.instance }} is not accepting, storing or replicating alerts, or soon will not be: {{ $labels.code }}"
           description: "Run `vatra doctor --dir DIR` on its host for the cause and the remedy."
       - alert: VatraWarning
-        expr: vatra_finding{severity="warning", code!~"disk-low|api-certificate.*|clock|peer-clock|member-unreachable|behind|diverged|sink-.*|dead-letters|paused|delivery-late|feed-stopped"} > 0
+        expr: vatra_finding{severity="warning", code!~"disk-low|api-certificate.*|clock|peer-clock|member-unreachable|behind|diverged|sink-.*|dead-letters|paused|delivery-late|feed-stopped|alarms-refused"} > 0
         for: 15m
         annotations:
           summary: "{{ $labels.instance }} needs operator attention, but is still processing alerts: {{ $labels.code }}"
@@ -70,11 +70,11 @@ groups:
           summary: "A sink or subscription at the site of {{ $labels.instance }} {{ if eq $labels.code \"paused\" }}is paused{{ else }}has rejected some alerts{{ end }}"
           description: "Run `vatra subscription list --dir DIR` for the cause. Undelivered alerts remain in the store."
       - alert: VatraFeedStopped
-        expr: vatra_finding{code="feed-stopped"} > 0
+        expr: vatra_finding{code=~"feed-stopped|alarms-refused"} > 0
         for: 30s
         annotations:
-          summary: "The site of {{ $labels.instance }} is not importing a feed of public warnings"
-          description: "Run `vatra source list --dir DIR` for the cause."
+          summary: "The site of {{ $labels.instance }} is not importing {{ if eq $labels.code \"alarms-refused\" }}some alarms from Alertmanager{{ else }}a feed of public warnings{{ end }}"
+          description: "Run `vatra doctor --dir DIR` for the cause and the remedy."
       - alert: VatraCertificate
         expr: vatra_finding{code=~"api-certificate.*"} > 0
         for: 5m

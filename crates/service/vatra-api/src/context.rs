@@ -223,11 +223,15 @@ impl Api {
             .set_max(shared.node.subscribers_max());
     }
 
-    /// Closes the streams of expired tokens and sessions, and saves the [`AccessState`], every second. Never returns.
+    /// Closes the streams of expired tokens and sessions, reports the use of tokens to the health check, and saves the
+    /// [`AccessState`], every second. Never returns.
     pub async fn maintain_access(self) {
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
         loop {
             ticks.tick().await;
+            let last_used = self.shared.authenticator.token_use(wall());
+            self.shared.node.admin().set_token_use(last_used);
+
             self.shared.authenticator.remove_expired(wall());
             self.shared.save_access_state().await;
         }
@@ -368,15 +372,13 @@ impl Call {
 
         check_content_encoding(self.request.headers())?;
         check_content_length(&self.request, bytes_max as u64)?;
-        let body = std::mem::take(self.request.body_mut());
         let memory = self.api.shared.pools.memory.acquire(&self.caller, 0)?;
 
         // A larger body gets proportionally more time.
         let timeout =
             self.api.shared.config.body_timeout * bytes_max.div_ceil(BODY_BYTES_MAX) as u32;
-        let Ok(collected) =
-            tokio::time::timeout(timeout, collect_body(body, bytes_max, memory)).await
-        else {
+        let collecting = collect_body(self.request.body_mut(), bytes_max, memory);
+        let Ok(collected) = tokio::time::timeout(timeout, collecting).await else {
             let detail = format!(
                 "request body was not received within {} s",
                 timeout.as_secs()

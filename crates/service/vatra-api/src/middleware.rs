@@ -7,5 +7,6 @@ pub(crate) mod connections;
 pub(crate) mod cors;
 pub(crate) mod login_codes;
 pub(crate) mod metrics;
+pub(crate) mod notifications;
 pub(crate) mod oidc;
 pub(crate) mod pool;

@@ -47,6 +47,8 @@ node_files! {
     SITE_STATE_FILE = "site-state", IfNeverRun;
     /// The tags of the sinks that the node has verified.
     ACCEPTED_SINKS_FILE = "accepted-sinks", IfNeverRun;
+    /// The tokens that have delivered alarms to the site, and their refused notifications.
+    ALARM_SENDERS_FILE = "alarm-senders.json", IfNeverRun;
     /// The progress of each audit sink.
     AUDIT_CURSORS_DIR = "audit-cursors", IfNeverRun;
     /// The latest version timestamp that TAXII or a feed has served.

@@ -14,11 +14,13 @@ mod reload;
 mod status;
 mod token_revocations;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
+use vatra_protocol::WallMs;
 use vatra_runtime::bundles::Bundles;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::errors::{read_store, shutdown_error};
@@ -53,6 +55,8 @@ pub struct Admin {
     pub(crate) reloads: mpsc::Sender<ReloadReply>,
     /// Software version and build.
     pub(crate) version: &'static str,
+    /// The time at which each API token was last presented, by its hexadecimal hash.
+    pub(crate) token_use: Mutex<BTreeMap<String, WallMs>>,
     /// The last health check that has succeeded.
     pub(crate) last_report: Mutex<Option<Report>>,
     /// Held while a health check reads from the disk.
@@ -60,6 +64,11 @@ pub struct Admin {
 }
 
 impl Admin {
+    /// Tells the health check when each API token was last presented, by its hexadecimal hash.
+    pub fn set_token_use(&self, last_used: BTreeMap<String, WallMs>) {
+        *self.token_use.lock() = last_used;
+    }
+
     /// Reloads the node's configuration. An invalid configuration fails with `Invalid` and changes nothing.
     pub async fn reload(&self) -> Result<ReloadResult, ServiceError> {
         let (reply, response) = oneshot::channel();

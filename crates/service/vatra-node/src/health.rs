@@ -25,6 +25,7 @@ mod sealing;
 mod sinks;
 mod sources;
 mod stopped;
+mod tokens;
 
 use vatra_api_types::IssueSeverity::{Note, Warning};
 use vatra_api_types::{
@@ -34,7 +35,7 @@ use vatra_api_types::{
 use vatra_projection::incarnations::IncarnationInfo;
 use vatra_protocol::WallMs;
 
-pub(crate) use self::alarms::WebhookRefusals;
+pub(crate) use self::alarms::{AlarmSenders, Backoffs, Notification};
 pub(crate) use self::clocks::SuspectClock;
 pub use self::configuration::exposed_root_keys;
 pub(crate) use self::configuration::review;
@@ -49,6 +50,7 @@ pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
 pub use self::sinks::DeliveryDelay;
 pub use self::stopped::diagnose_offline;
+pub(crate) use self::tokens::TokenFacts;
 
 /// Maximum number of findings in a diagnosis. A large outage produces more, but they are repetitive.
 const FINDINGS_MAX: usize = 200;
@@ -77,7 +79,8 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sinks::check_delays(&facts.delays, &mut findings);
     sinks::check_site_state(facts, &mut findings);
     sources::check(&facts.sources, facts.at, &mut findings);
-    alarms::check(&facts.webhook_refusals, facts.at, &mut findings);
+    alarms::check(&facts.alarm_senders, facts.at, &mut findings);
+    tokens::check(facts, &mut findings);
 
     // Raft stops while the store rejects writes, which has its own finding.
     let is_writable = facts.store.read_only_reason.is_none();

@@ -3,6 +3,7 @@
 //! All three convert their documents with [`admit`], and pass the items to the `pipeline`. `plan` decides what an item
 //! changes (ADR 0105).
 
+mod alarm_watch;
 mod alarms;
 mod inbox;
 mod intake;

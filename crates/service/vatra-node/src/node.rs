@@ -123,6 +123,7 @@ impl Node {
 
         let mut tasks = JoinSet::new();
         tasks.spawn(handle.0.admin.clone().monitor());
+        tasks.spawn(handle.0.imports.alarm_watch.clone().synchronise());
         tasks.spawn(reloader.clone().run(reload_requests, revocations));
         tasks.spawn_on(
             handle.0.subscriptions.clone().run_connectors(poll_source),
@@ -299,6 +300,7 @@ impl NodeHandle {
             sources: sources.clone(),
             reloads,
             version,
+            token_use: Mutex::default(),
             last_report: Mutex::default(),
             check_lock: Arc::default(),
         });

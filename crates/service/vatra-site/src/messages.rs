@@ -51,6 +51,8 @@ pub(crate) enum Packet {
     Response { number: u64, response: Response },
     /// The sender's token revocations and quarantine rules.
     Policy(Box<SiteState>),
+    /// What the node knows about the tokens that deliver alarms. Opaque to this crate.
+    AlarmSenders(Vec<u8>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

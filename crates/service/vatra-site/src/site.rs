@@ -169,6 +169,8 @@ pub(crate) struct Shared {
     pub(crate) voters_deadline: Mutex<Option<Instant>>,
     member: Mutex<Option<Member>>,
     incoming_snapshot: Mutex<IncomingSnapshot>,
+    /// The latest [`Packet::AlarmSenders`] of each sibling, until the node takes it.
+    alarm_senders: Mutex<BTreeMap<NodeKey, Vec<u8>>>,
     request_slots: Arc<Semaphore>,
     sink_tests: SinkTests,
 }
@@ -405,6 +407,7 @@ impl Site {
             voters_deadline: Mutex::default(),
             member: Mutex::default(),
             incoming_snapshot: Mutex::default(),
+            alarm_senders: Mutex::default(),
             request_slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
             sink_tests: SinkTests::default(),
         });
@@ -437,6 +440,9 @@ impl Site {
             }
             Packet::Policy(policy) => {
                 self.shared.ledger.merge(&policy);
+            }
+            Packet::AlarmSenders(senders) => {
+                self.shared.alarm_senders.lock().insert(from, senders);
             }
             Packet::Request { number, request } => {
                 let Ok(permit) = self.shared.request_slots.clone().try_acquire_owned() else {
@@ -648,6 +654,23 @@ impl Site {
             }
         }
         confirmations
+    }
+
+    /// Sends what this node knows about the tokens that deliver alarms to the linked siblings. Delivery is not confirmed,
+    /// so the caller must repeat it.
+    pub fn send_alarm_senders(&self, senders: &[u8]) {
+        let host = &self.shared.host;
+        let packet = codec::encode_serde(&Packet::AlarmSenders(senders.to_vec()));
+        for sibling in host.siblings().iter().filter(|it| it.is_linked) {
+            host.send(sibling.key, packet.clone());
+        }
+    }
+
+    /// Returns the latest bytes that each sibling has passed to [`Site::send_alarm_senders`] since the last call.
+    #[must_use]
+    pub fn take_alarm_senders(&self) -> Vec<Vec<u8>> {
+        let received = std::mem::take(&mut *self.shared.alarm_senders.lock());
+        received.into_values().collect()
     }
 
     /// Returns a receiver that is notified when a token or a person is revoked.

@@ -73,7 +73,7 @@ pub enum AttentionKind {
     NoPagerAddress,
     /// The sink that `title` names is paused, or cannot deliver its pages.
     PageFailed,
-    /// The source of public warnings that `title` names is paused or failing.
+    /// The source of public warnings that `title` names is paused or failing, or the alarms of that token are refused.
     FeedFailed,
     /// This node cannot store alerts, so it may be missing some.
     NodeFailed,
@@ -330,7 +330,7 @@ impl AttentionItem {
             AttentionKind::Uncovered => "A shift is not covered".to_owned(),
             AttentionKind::NoPagerAddress => "A person on shift has no pager address".to_owned(),
             AttentionKind::PageFailed => "Pages are not being delivered".to_owned(),
-            AttentionKind::FeedFailed => "Public warnings are not being imported".to_owned(),
+            AttentionKind::FeedFailed => "Warnings or alarms are not being imported".to_owned(),
             AttentionKind::NodeFailed => "This node cannot store alerts".to_owned(),
             AttentionKind::PagesHeld => "Pages are held while this node catches up".to_owned(),
             AttentionKind::WrongClock => "The clock of a node is wrong".to_owned(),

@@ -164,7 +164,7 @@ struct TokenEntry {
     last_used: AtomicU64,
     bucket: Mutex<TokenBucket>,
     /// Dropped with the entry, which notifies the client's streams that the token was revoked.
-    _token: watch::Sender<()>,
+    validity: watch::Sender<()>,
 }
 
 /// Returns the time for token buckets.
@@ -393,6 +393,45 @@ impl Authenticator {
         }
     }
 
+    /// Returns the last use of each token and session by its hexadecimal hash. One that has an open stream is in use at
+    /// `now`.
+    pub(crate) fn token_use(&self, now: WallMs) -> BTreeMap<String, WallMs> {
+        let state = self.state.read();
+        for entry in state.entries.values() {
+            // The entry's own caller has one receiver, and each request in progress has another.
+            if entry.validity.receiver_count() > 1 {
+                self.record_use(entry, now);
+            }
+        }
+
+        state.last_used()
+    }
+
+    fn record_use(&self, entry: &TokenEntry, now: WallMs) {
+        if entry.last_used.load(Ordering::Relaxed).abs_diff(now.0) >= LAST_USED_STEP_MS {
+            entry.last_used.store(now.0, Ordering::Relaxed);
+            self.has_changed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that the client of an expired token still presents it.
+    fn record_expired_use(&self, sha256: [u8; 32], now: WallMs) {
+        let hash = hex::encode(sha256);
+        let is_recent = |at: &WallMs| at.0.abs_diff(now.0) < LAST_USED_STEP_MS;
+        if self
+            .state
+            .read()
+            .last_used
+            .get(&hash)
+            .is_some_and(is_recent)
+        {
+            return;
+        }
+
+        self.state.write().last_used.insert(hash, now);
+        self.has_changed.store(true, Ordering::Relaxed);
+    }
+
     /// Returns the state to save, unless it is unchanged since the last call.
     pub(crate) fn take_changed_state(&self) -> Option<AccessState> {
         self.has_changed.swap(false, Ordering::Relaxed).then(|| {
@@ -438,19 +477,18 @@ impl Authenticator {
             .get(&sha256)
             .filter(|entry| !entry.token.has_expired(now))
         else {
-            return Err(match state.expiry(sha256) {
-                Some(at) => Problem::unauthorized(format!("the token expired at {at}"))
-                    .with_remedy("ask an administrator for a new token"),
-                None => Problem::unauthorized("unknown token"),
-            });
+            let Some(at) = state.expiry(sha256) else {
+                return Err(Problem::unauthorized("unknown token"));
+            };
+
+            drop(state);
+            self.record_expired_use(sha256, now);
+            return Err(Problem::unauthorized(format!("the token expired at {at}"))
+                .with_remedy("ask an administrator for a new token"));
         };
 
         entry.check_rate(self.rate)?;
-        if entry.last_used.load(Ordering::Relaxed).abs_diff(now.0) >= LAST_USED_STEP_MS {
-            entry.last_used.store(now.0, Ordering::Relaxed);
-            self.has_changed.store(true, Ordering::Relaxed);
-        }
-
+        self.record_use(entry, now);
         Ok(entry.caller.clone())
     }
 
@@ -485,7 +523,7 @@ impl TokenEntry {
             caller,
             last_used: 0.into(),
             bucket: Mutex::default(),
-            _token: sender,
+            validity: sender,
         }
     }
 

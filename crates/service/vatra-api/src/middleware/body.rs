@@ -12,7 +12,7 @@ use crate::middleware::pool::Reservation;
 
 /// Reads `body` to the end, reserving memory for the bytes actually received rather than for the declared length.
 pub(crate) async fn collect_body(
-    mut body: Body,
+    body: &mut Body,
     bytes_max: usize,
     mut memory: Reservation,
 ) -> Result<(Bytes, Reservation), Problem> {

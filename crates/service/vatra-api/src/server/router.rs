@@ -33,6 +33,7 @@ use crate::context::{Api, ApiState, Call, Pools};
 use crate::middleware::audit::audit_failed_authentication;
 use crate::middleware::auth::{basic_as_bearer, parameter_as_bearer};
 use crate::middleware::connections::Connection;
+use crate::middleware::notifications::{ObservedNotification, skip_body};
 use crate::response::{Handled, problem_response};
 use crate::routes::*;
 use crate::server::audit_guard::AuditGuard;
@@ -122,12 +123,27 @@ impl Api {
             basic_as_bearer(request.headers_mut());
         }
 
+        let notification = match route.operation {
+            Operation::ImportAlarms => ObservedNotification::begin(&mut request),
+            _ => None,
+        };
+
         let started = Instant::now();
         let shared = Arc::clone(&self.shared);
         let cors_headers = shared.origins.response_headers(request.headers());
         let outcome = AssertUnwindSafe(self.authenticate_and_execute(route, params, request))
             .catch_unwind()
             .await;
+
+        // The handler never sees a request that is refused for its token, its parameters or its size.
+        if let Some(notification) = notification {
+            let problem = match &outcome {
+                Ok(result) => result.as_ref().err().cloned(),
+                Err(_panic) => Some(Problem::fault("the handler has panicked")),
+            };
+            notification.end(&shared.node, problem).await;
+        }
+
         let mut response = match outcome {
             Ok(Ok(response)) => response,
             Ok(Err(mut problem)) => {
@@ -228,18 +244,8 @@ impl Api {
             body: None,
         };
 
-        // A token that may not publish must not be able to make the node unhealthy.
-        let is_notification =
-            route.operation == Operation::ImportAlarms && call.caller.role() >= Role::Contributor;
-        let alertmanager = is_notification.then(|| call.caller.clone());
         let audit = AuditGuard::begin(&shared, route, &call);
         let mut result = with_address(address, Api::execute(&shared, route, call)).await;
-
-        // The handler never sees a request that is refused for its parameters or its size.
-        if let (Some(caller), Err(problem)) = (&alertmanager, &result) {
-            shared.node.imports().note_refused_alarms(caller, problem);
-        }
-
         audit.end(&mut result).await;
         result
     }
@@ -264,7 +270,14 @@ impl Api {
             RequestClass::Probe => None,
             RequestClass::Standard => {
                 // Read the whole body before taking a request slot, so that slow uploads cannot exhaust the pool.
-                while_valid(&caller, call.receive_body()).await?;
+                if let Err(problem) = while_valid(&caller, call.receive_body()).await {
+                    if route.operation == Operation::ImportAlarms
+                        && problem.status == StatusCode::PAYLOAD_TOO_LARGE
+                    {
+                        skip_body(call.request.body_mut(), shared.config.body_timeout).await;
+                    }
+                    return Err(problem);
+                }
                 Some(shared.pools.requests.acquire(&caller, 1)?)
             }
             RequestClass::Slow => {

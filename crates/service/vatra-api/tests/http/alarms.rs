@@ -3,11 +3,14 @@
 
 use serde_json::{Value, json};
 use vatra_api_types::Role;
-use vatra_protocol::WallMs;
+use vatra_api_types::limits::BODY_BYTES_MAX;
+use vatra_config::{TokenConfig, TokenRole};
+use vatra_protocol::{Sha256, WallMs};
 use vatra_runtime::clock::wall;
+use vatra_schema::enums::Tlp;
 
 use crate::client::{Client, Response, alert};
-use crate::harness::{Server, TestConfig};
+use crate::harness::{Server, TestConfig, wait_until};
 
 const WEBHOOK: &str = "/api/v1/imports/alertmanager";
 const LINK: &str = "/api/v1/alerts/by-external-id/link";
@@ -22,7 +25,24 @@ struct Site {
 
 impl Site {
     fn start() -> Site {
-        let server = Server::start(&TestConfig::default());
+        let token = |name: &str, role| TokenConfig {
+            name: name.to_owned(),
+            sha256: Sha256::digest(format!("token-{name}")),
+            role,
+            tlp: Tlp::Green,
+            may_address: None,
+            exercises: false,
+            created: None,
+            expires: None,
+        };
+        let server = Server::start(&TestConfig {
+            node_tokens: vec![
+                token("subscriber", TokenRole::Subscriber),
+                token("contributor", TokenRole::Contributor),
+            ],
+            ..TestConfig::default()
+        });
+
         Site {
             monitor: server.client(Role::Contributor),
             officer: server.red_admin(),
@@ -47,8 +67,11 @@ impl Site {
     }
 
     fn notify(&self, alarms: &[Value]) -> Response {
-        self.monitor
-            .json("POST", WEBHOOK, &json!({"alerts": alarms}))
+        self.monitor.json(
+            "POST",
+            WEBHOOK,
+            &json!({"alerts": alarms, "groupKey": "all"}),
+        )
     }
 
     /// Returns a version of the item `link` whose source changed it at `minute`.
@@ -174,6 +197,37 @@ fn refused_notification_of_a_token_is_a_finding_without_its_content() {
     // The notification of another group says nothing about the refused one.
     assert_eq!(site.notify(&[site.firing("Disk", 1)]).status, 200);
     site.assert_refusal("are not allowed");
+}
+
+#[test]
+fn oversized_group_is_an_urgent_item_until_that_group_is_accepted() {
+    let site = Site::start();
+    let notify = |group: &str, padding: usize| {
+        let alarms = json!([site.firing(group, 1)]);
+        let padding = " ".repeat(padding);
+        let body = format!(r#"{{"alerts":{alarms}{padding},"groupKey":"{group}"}}"#);
+
+        let headers = [("Content-Type", "application/json")];
+        let response = site
+            .monitor
+            .send("POST", WEBHOOK, &headers, body.as_bytes());
+        response.status
+    };
+    let has_item = || {
+        let attention = site.officer.get("/api/v1/attention").json();
+        let mut items = attention["items"].as_array().unwrap().iter();
+        items.any(|item| item["kind"] == "feed_failed" && item["urgent"] == true)
+    };
+
+    assert_eq!(notify("Fan", 0), 200);
+    assert_eq!(notify("Disk", BODY_BYTES_MAX), 413);
+    assert_eq!(notify("Fan", 0), 200);
+    site.assert_refusal("a group of alarms is too large");
+    wait_until("the item is listed", has_item);
+
+    assert_eq!(notify("Disk", 0), 200);
+    assert!(site.refusals().is_empty());
+    wait_until("the item is closed", || !has_item());
 }
 
 #[test]

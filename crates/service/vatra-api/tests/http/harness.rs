@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use vatra_api::{Api, ApiConfig, ApiMetrics, ServerConfig, Token, serve};
 use vatra_api_types::Role;
-use vatra_config::{NodeConfig, PeerConfig};
+use vatra_config::{NodeConfig, PeerConfig, TokenConfig};
 use vatra_node::Node;
 use vatra_protocol::Sha256;
 use vatra_schema::enums::Tlp;
@@ -34,6 +34,8 @@ pub(crate) struct TestConfig {
     pub(crate) server: ServerConfig,
     /// The nodes that the server dials.
     pub(crate) peers: Vec<PeerConfig>,
+    /// The tokens that the node's health check knows, besides the API.
+    pub(crate) node_tokens: Vec<TokenConfig>,
 }
 
 impl Default for TestConfig {
@@ -54,6 +56,7 @@ impl Default for TestConfig {
             hub: HubConfig::default(),
             server: ServerConfig::default(),
             peers: Vec::new(),
+            node_tokens: Vec::new(),
         }
     }
 }
@@ -120,6 +123,7 @@ impl Server {
         let home = tempfile::tempdir().unwrap();
         let mut node_config = federation.create_node(&home.path().join("node"), member, site);
         node_config.peers = config.peers.clone();
+        node_config.api.tokens.extend(config.node_tokens.clone());
         node_config.hub = config.hub;
         node_config.limits.subscribers = config.hub.subscribers_max;
 

@@ -111,7 +111,10 @@ impl Admin {
             wall(),
         );
 
-        let webhook_refusals = self.imports.refusals.lock().clone();
+        let tokens = health::TokenFacts {
+            defined: config.api.tokens.clone(),
+            last_used: self.token_use.lock().clone(),
+        };
 
         Facts {
             at: wall(),
@@ -170,7 +173,8 @@ impl Admin {
             subscriptions: self.subscriptions.list(),
             delays: self.subscriptions.delays(),
             sources: self.sources.list(),
-            webhook_refusals,
+            alarm_senders: self.imports.alarm_watch.senders(),
+            tokens,
             sealing: SealingFacts::of(&config, trust.charter()),
             configuration: health::review(&config, wall()),
         }

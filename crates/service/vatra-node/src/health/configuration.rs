@@ -1,4 +1,4 @@
-//! Diagnostic rules for a node's configuration: exposed root keys, backups and the expiry of tokens.
+//! Diagnostic rules for a node's configuration: exposed root keys and backups.
 
 use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::{Note, Warning};
@@ -9,8 +9,6 @@ use vatra_runtime::maintenance::LatestBackup;
 
 use super::{Code, FindingExt, finding};
 
-/// Time before its expiry from which a token is reported: 14 days.
-const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3_600_000;
 /// Age from which the latest backup is reported: 2 days, like the rule `VatraBackupOld`. The timer runs daily.
 const BACKUP_AGE_MAX_MS: u64 = 2 * 24 * 3_600_000;
 
@@ -60,20 +58,6 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
             let message = format!("the latest backup, from {made_at}, is more than two days old");
             findings.push(finding(Note, Code::BackupOld, message, remedy));
         }
-    }
-
-    for token in &config.api.tokens {
-        let Some(at) = token.expires.filter(|at| *at <= now.plus(EXPIRY_NOTICE_MS)) else {
-            continue;
-        };
-
-        let message = format!(
-            "token {:?} {} at {at}",
-            token.name,
-            if at <= now { "expired" } else { "expires" }
-        );
-        let remedy = "give its client a new token from `vatra token add`, and remove this one";
-        findings.push(finding(Note, Code::TokenExpiry, message, remedy).about(&token.name));
     }
 
     findings

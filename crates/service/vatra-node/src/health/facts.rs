@@ -90,8 +90,10 @@ pub(crate) struct Facts {
     pub delays: Vec<super::DeliveryDelay>,
     /// The site's sources. Empty for a stopped node.
     pub sources: Vec<vatra_api_types::SourceStatus>,
-    /// The notifications from Alertmanager that were refused. Empty for a stopped node.
-    pub webhook_refusals: super::WebhookRefusals,
+    /// The tokens that send alarms to the site, and their refusals. Empty for a stopped node.
+    pub alarm_senders: super::AlarmSenders,
+    /// The node's API tokens.
+    pub tokens: super::TokenFacts,
     /// Active drills.
     pub cuts: Vec<CutStatus>,
     /// Configuration warnings.

@@ -188,7 +188,11 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         subscriptions: Vec::new(),
         delays: Vec::new(),
         sources: Vec::new(),
-        webhook_refusals: Default::default(),
+        alarm_senders: Default::default(),
+        tokens: super::TokenFacts {
+            defined: config.api.tokens,
+            last_used: Default::default(),
+        },
     }
 }
 

@@ -134,7 +134,8 @@ fn healthy() -> Facts {
         subscriptions: Vec::new(),
         delays: Vec::new(),
         sources: Vec::new(),
-        webhook_refusals: Default::default(),
+        alarm_senders: Default::default(),
+        tokens: Default::default(),
     }
 }
 

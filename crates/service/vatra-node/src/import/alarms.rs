@@ -107,9 +107,16 @@ impl Imports {
         }
     }
 
-    /// Records for the health check that a notification of `caller` was refused with `problem`.
-    pub fn note_refused_alarms(&self, caller: &Caller, problem: &Problem) {
-        self.refusals.lock().add(caller.name(), problem, wall());
+    /// Records for the health check that a notification was accepted, or else refused with `problem`.
+    ///
+    /// `sha256` is the hash of its token, which need not be valid, and `group` identifies its `groupKey`.
+    pub async fn record_notification(
+        &self,
+        sha256: [u8; 32],
+        group: Option<u64>,
+        problem: Option<Problem>,
+    ) {
+        self.alarm_watch.record(sha256, group, problem).await;
     }
 
     /// Creates or updates the alert that has the external ID of `draft`. If that has ended, this updates the item's

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use vatra_api_types::limits::{BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT};
 use vatra_api_types::{
@@ -22,10 +21,10 @@ use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::foreign::alert_id;
 use vatra_schema::view::AlertView;
 
+use super::alarm_watch::AlarmWatch;
 use super::plan::{Doubt, INDICATORS, Plan, Planner, Step, related_items};
 use super::report::ItemName;
 use crate::context::Context;
-use crate::health::WebhookRefusals;
 use crate::read::{Catalog, ImportScope, RecordReader};
 use crate::records::{CloseAction, NewAlert, OnExisting, Records};
 
@@ -39,7 +38,7 @@ pub struct Imports {
     pub(super) context: Arc<Context>,
     pub(super) catalog: Arc<Catalog>,
     pub(super) records: Arc<Records>,
-    pub(crate) refusals: Mutex<WebhookRefusals>,
+    pub(crate) alarm_watch: Arc<AlarmWatch>,
 }
 
 /// Where items come from. The default is a file or a TAXII client.
@@ -86,10 +85,10 @@ impl Imports {
         records: Arc<Records>,
     ) -> Imports {
         Imports {
+            alarm_watch: Arc::new(AlarmWatch::load(context.clone())),
             context,
             catalog,
             records,
-            refusals: Mutex::default(),
         }
     }
 

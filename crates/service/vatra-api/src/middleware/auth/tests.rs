@@ -211,6 +211,32 @@ fn expiry_ends_tokens_sessions_and_their_streams() {
 }
 
 #[test]
+fn open_stream_and_request_after_the_expiry_count_as_use() {
+    let authenticator = authenticator(100);
+    let last_use = |secret: &str, now| {
+        let hash = hex::encode(Sha256::digest(secret));
+        authenticator.token_use(now).get(&hash).copied()
+    };
+
+    let later = wall().plus(HOUR);
+    let stream = admit(&authenticator, "r").unwrap();
+    assert_eq!(last_use("r", later), Some(later));
+    drop(stream);
+    assert_eq!(last_use("r", later.plus(HOUR)), Some(later));
+
+    authenticator.configure(config(&[Token {
+        expires: Some(WallMs(1)),
+        ..token("boss", "b", Role::Admin)
+    }]));
+    assert_eq!(last_use("b", later), None);
+    assert_eq!(admit(&authenticator, "b").unwrap_err(), 401);
+    assert!(last_use("b", later).is_some() && authenticator.take_changed_state().is_some());
+
+    assert_eq!(admit(&authenticator, "b").unwrap_err(), 401);
+    assert!(authenticator.take_changed_state().is_none());
+}
+
+#[test]
 fn session_survives_a_restart_but_not_its_token() {
     let before = authenticator(100);
     let (secret, _) = before.open_session("boss", of_token("b")).unwrap().unwrap();

@@ -720,7 +720,7 @@ export const MESSAGES = {
   'attention.uncovered': 'A shift is not covered',
   'attention.noPagerAddress': 'A person on shift has no pager address',
   'attention.pageFailed': 'Pages are not being delivered',
-  'attention.feedFailed': 'Public warnings are not being imported',
+  'attention.feedFailed': 'Warnings or alarms are not being imported',
   'attention.nodeFailed': 'This node cannot store alerts',
   'attention.wrongClock': 'The clock of a node is wrong',
   'attention.pagesHeld': 'Pages are held while this node catches up',

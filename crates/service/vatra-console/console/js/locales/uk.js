@@ -800,7 +800,8 @@ export const MESSAGES = {
   'attention.uncovered': 'На зміну нікого не призначено',
   'attention.noPagerAddress': 'Для чергового не вказано адресу виклику',
   'attention.pageFailed': 'Виклики черговому не доставляються',
-  'attention.feedFailed': 'Публічні попередження не імпортуються',
+  'attention.feedFailed':
+    'Попередження або сигнали моніторингу не імпортуються',
   'attention.nodeFailed': 'Цей вузол не може зберігати оповіщення',
   'attention.wrongClock': 'Годинник вузла показує хибний час',
   'attention.pagesHeld': 'Виклики відкладено, доки вузол синхронізується',

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_api_types::{AttentionItem, AttentionKind, Finding, FindingCode, IssueSeverity};
-use vatra_protocol::WallMs;
+use vatra_protocol::{Sha256, WallMs};
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_replica::CLOCK_GRACE_MS;
 use vatra_schema::view::ContactView;
@@ -175,6 +175,12 @@ impl Desk {
                     &format!("wrong_clock:{node}"),
                     at,
                 )
+            }
+            FindingCode::AlarmsRefused if finding.severity == IssueSeverity::Critical => {
+                // The name of a token can contain characters that a key cannot.
+                let token = hex::encode(&Sha256::digest(&name)[..8]);
+                let topic = format!("feed_failed:token:{token}");
+                self.site_item(AttentionKind::FeedFailed, &topic, since)
             }
             _ if is_storage_failure => {
                 let topic = format!("node_failed:{}", self.context.name);

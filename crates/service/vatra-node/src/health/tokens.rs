@@ -1,0 +1,102 @@
+//! Diagnostic rule for API tokens that are about to expire.
+
+use std::collections::BTreeMap;
+
+use vatra_api_types::IssueSeverity::{Note, Warning};
+use vatra_config::TokenConfig;
+use vatra_protocol::WallMs;
+
+use super::{Code, Facts, FindingExt, Findings, finding};
+
+const HOUR_MS: u64 = 3_600_000;
+/// Maximum time before its expiry from which a token is reported: 14 days.
+const NOTICE_MAX_MS: u64 = 14 * 24 * HOUR_MS;
+/// Time after a request for which a valid token counts as in use. It covers a monthly job.
+const VALID_USE_MS: u64 = 32 * 24 * HOUR_MS;
+/// The same time for an expired token, whose client may have been given a new one. It covers a daily job.
+const EXPIRED_USE_MS: u64 = 25 * HOUR_MS;
+
+/// The tokens of a node, and their use.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TokenFacts {
+    pub(crate) defined: Vec<TokenConfig>,
+    /// The time at which each token was last presented, by its hexadecimal hash. Empty for a stopped node.
+    pub(crate) last_used: BTreeMap<String, WallMs>,
+}
+
+pub(super) fn check(facts: &Facts, findings: &mut Findings) {
+    let now = facts.at;
+    for token in &facts.tokens.defined {
+        let Some(expires) = token.expires else {
+            continue;
+        };
+        if now.plus(notice_ms(token.created, expires)) < expires {
+            continue;
+        }
+
+        let sha256 = hex::encode(token.sha256);
+        let last_used = facts.tokens.last_used.get(&sha256).copied();
+
+        // Alertmanager sends nothing for as long as all is well.
+        let awaits_alarms = now < expires && facts.alarm_senders.has_delivered(&sha256);
+        let severity = if awaits_alarms || is_in_use(last_used, expires, now) {
+            Warning
+        } else {
+            Note
+        };
+
+        let verb = if now < expires { "expires" } else { "expired" };
+        let message = format!("token {:?} {verb} at {expires}", token.name);
+        let remedy = "give its client a new token from `vatra token add`, and remove this one";
+        findings.add(finding(severity, Code::TokenExpiry, message, remedy).about(&token.name));
+    }
+}
+
+/// Returns the time before its expiry from which a token is reported: the last tenth of its life, up to the maximum.
+fn notice_ms(created: Option<WallMs>, expires: WallMs) -> u64 {
+    let Some(created) = created else {
+        return NOTICE_MAX_MS;
+    };
+
+    let life_ms = expires.0.saturating_sub(created.0);
+    NOTICE_MAX_MS.min(life_ms / 10)
+}
+
+fn is_in_use(last_used: Option<WallMs>, expires: WallMs, now: WallMs) -> bool {
+    let use_ms = if now < expires {
+        VALID_USE_MS
+    } else {
+        EXPIRED_USE_MS
+    };
+    last_used.is_some_and(|at| now < at.plus(use_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_MS: u64 = 24 * HOUR_MS;
+
+    fn day(number: u64) -> WallMs {
+        WallMs(number * DAY_MS)
+    }
+
+    #[test]
+    fn notice_is_the_last_tenth_of_the_life_and_at_most_14_days() {
+        assert_eq!(notice_ms(Some(day(10)), day(40)), 3 * DAY_MS);
+        assert_eq!(notice_ms(Some(day(10)), day(375)), 14 * DAY_MS);
+        assert_eq!(notice_ms(None, day(40)), 14 * DAY_MS);
+    }
+
+    #[test]
+    fn expired_token_is_in_use_only_while_it_is_presented() {
+        let expires = day(100);
+        assert!(!is_in_use(None, expires, day(99)));
+        assert!(!is_in_use(Some(day(60)), expires, day(99)));
+        assert!(is_in_use(Some(day(70)), expires, day(99)));
+
+        assert!(is_in_use(Some(day(99)), expires, day(100)));
+        assert!(!is_in_use(Some(day(99)), expires, day(101)));
+        assert!(is_in_use(Some(day(499)), expires, day(500)));
+    }
+}
