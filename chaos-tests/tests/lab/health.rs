@@ -3,6 +3,7 @@
 mod connections;
 mod lateness;
 mod matrix;
+mod refused_alarms;
 mod wrong_clock;
 
 use std::fs;

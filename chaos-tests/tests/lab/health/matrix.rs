@@ -18,6 +18,7 @@ use chaos_tests::prerequisites::{has_programs, skip};
 use self::Fault::*;
 use self::Outcome::*;
 use super::connections::{resolve_gateway, start_gateway};
+use super::refused_alarms::{expire, notify};
 use super::wrong_clock::{self, valid_for_an_hour};
 use super::{add_pager, deliverer};
 use crate::clock_faults::set_offset;
@@ -43,6 +44,8 @@ enum Fault {
     LostQuorum,
     Restore,
     RemovedToken,
+    /// Alertmanager's token expires. If the site has siblings, its alarms go to one that does not deliver.
+    ExpiredAlarmToken,
     /// The wall clock jumps past the expiry of the alerts.
     ClockAhead,
     /// The webhook accepts every event, but too slowly for a storm of warnings.
@@ -80,6 +83,7 @@ matrix! {
     one_node_dead: 1, LostQuorum => [Rule("VatraNodeDown")];
     one_node_with_clock_ahead: 1, ClockAhead => [Delivered, Page("wrong_clock"), Rule("VatraWrongClock")];
     one_node_restored: 1, Restore => [Delivered];
+    one_node_with_expired_alarm_token: 1, ExpiredAlarmToken => [Page("feed_failed"), Rule("VatraFeedStopped")];
     one_node_with_removed_token: 1, RemovedToken => [Rule("VatraDeliveryStopped")];
     one_node_with_slow_webhook: 1, SlowWebhook => [Rule("VatraDeliveryLate")];
     one_node_with_absent_subscriber: 1, AbsentSubscriber => [Rule("VatraDeliveryLate")];
@@ -93,6 +97,7 @@ matrix! {
     three_nodes_without_quorum: 3, LostQuorum => [Delivered];
     three_nodes_with_one_clock_ahead: 3, ClockAhead => [Delivered, Page("wrong_clock")];
     three_nodes_with_one_restored: 3, Restore => [Delivered];
+    three_nodes_with_expired_alarm_token: 3, ExpiredAlarmToken => [Page("feed_failed")];
     three_nodes_with_removed_token: 3, RemovedToken => [Rule("VatraDeliveryStopped")];
     three_nodes_with_slow_webhook: 3, SlowWebhook => [Rule("VatraDeliveryLate")];
 }
@@ -223,6 +228,13 @@ fn inject(site: &mut SiteLab, victim: usize, fault: Fault) -> Result<Option<Fail
             site.while_stopped(victim, |site| site.run(victim, &restore).map(drop))?;
         }
         ClockAhead => set_offset(&site.lab, victim, "+3h")?,
+        ExpiredAlarmToken => {
+            let node = (victim + 1) % site.size;
+            let monitoring = site.token(node, "monitoring", "contributor", "amber")?;
+            ensure!(notify(&monitoring, "Disk")? == 200);
+            expire(site, node)?;
+            ensure!(notify(&monitoring, "Disk")? == 401);
+        }
         RemovedToken => drop(site.run(victim, "token remove integrator")?),
         SlowWebhook => {
             let webhook = Receiver::start()?;
