@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod auth;
 pub(crate) mod body;
 pub(crate) mod connections;
+pub(crate) mod cookies;
 pub(crate) mod cors;
 pub(crate) mod login_codes;
 pub(crate) mod metrics;

@@ -83,6 +83,7 @@ declare global {
       'If-Match'?: string | null;
       'Idempotency-Key'?: string;
       Authorization?: string;
+      'vatra-session'?: string;
     };
     timeoutMs?: number;
   };

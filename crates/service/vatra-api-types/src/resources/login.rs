@@ -27,7 +27,8 @@ pub struct LoginBody {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LoginToken {
     /// Secret of the new session. It is sent like a bearer token, and has the permissions of the token that requested
-    /// the code.
+    /// the code. If the request has the header `Vatra-Session`, this is only half of the secret, which is sent in that
+    /// header. The other half is in a cookie.
     pub token: String,
     /// Time at which the session ends.
     pub expires: WallMs,

@@ -4,6 +4,7 @@
 
 mod sessions;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,13 +28,12 @@ use vatra_schema::enums::Tlp;
 
 pub(crate) use self::sessions::Credential;
 pub use self::sessions::{AccessState, Session};
+use crate::middleware::cookies::{SESSION_HEADER, StoredHalf};
 use crate::middleware::oidc::Cookie;
 
 /// Maximum length of a token, in bytes.
 const TOKEN_BYTES_MAX: usize = 512;
 
-/// Header that must accompany a session cookie. Other origins cannot send it, which prevents cross-site request forgery.
-const SESSION_HEADER: &str = "vatra-session";
 /// Resolution of the last-used time, in milliseconds.
 const LAST_USED_STEP_MS: u64 = 60_000;
 
@@ -252,19 +252,19 @@ impl State {
         times
     }
 
-    /// Returns the token of a request or, if it has none, its session cookie.
-    fn secret<'h>(&self, headers: &'h HeaderMap) -> Result<&'h [u8], Problem> {
+    /// Returns the token of a request or, if it has none, the secret of its browser's session.
+    fn secret<'h>(&self, headers: &'h HeaderMap) -> Result<Cow<'h, [u8]>, Problem> {
         if headers.contains_key(AUTHORIZATION) || !headers.contains_key(SESSION_HEADER) {
-            return bearer(headers);
+            return bearer(headers).map(Cow::Borrowed);
         }
 
-        let cookie = self
-            .config
-            .oidc
-            .as_ref()
-            .and_then(|oidc| Cookie::Session.read(oidc, headers));
-        cookie
-            .map(str::as_bytes)
+        let secret = match (StoredHalf::of(headers), &self.config.oidc) {
+            (Some(half), _) => half.join(headers),
+            (None, Some(oidc)) => Cookie::Session.read(oidc, headers).map(str::to_owned),
+            (None, None) => None,
+        };
+        secret
+            .map(|secret| Cow::Owned(secret.into_bytes()))
             .ok_or_else(|| Problem::unauthorized("the session has ended"))
     }
 

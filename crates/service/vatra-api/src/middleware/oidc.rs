@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use axum::http::header::{ACCEPT, AUTHORIZATION, COOKIE, HeaderMap};
+use axum::http::header::{ACCEPT, AUTHORIZATION, HeaderMap};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreProviderMetadata};
@@ -31,6 +31,8 @@ use vatra_config::OidcConfig;
 use vatra_egress::http::{ProxyPolicy, client_builder};
 use vatra_egress::tls::ServerSettings;
 use vatra_protocol::Sha256;
+
+use super::cookies;
 
 /// Timeout for one request to the provider.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,16 +64,11 @@ impl Cookie {
         } else {
             ""
         };
-        format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Strict{secure}")
+        format!("{name}={value}; {}{secure}", cookies::attributes(seconds))
     }
 
     pub(crate) fn read<'h>(self, config: &OidcConfig, headers: &'h HeaderMap) -> Option<&'h str> {
-        let prefix = format!("{}=", self.name(config));
-
-        let lines = headers.get_all(COOKIE).iter();
-        let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        let value = pairs.find_map(|pair| pair.trim_ascii().strip_prefix(prefix.as_bytes()))?;
-        str::from_utf8(value).ok()
+        cookies::read(headers, &self.name(config))
     }
 
     /// Browsers share cookies between the ports of a host, so the name depends on the console's URL.
@@ -445,6 +442,7 @@ fn unavailable(error: &dyn Error) -> SignInError {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::header::COOKIE;
     use serde_json::json;
 
     use super::*;

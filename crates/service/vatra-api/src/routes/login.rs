@@ -12,13 +12,14 @@ use vatra_api_types::{
     TokenRevocation,
 };
 use vatra_config::{NAME_CHARS_MAX, OidcConfig, SSO_PREFIX, is_valid_name};
-use vatra_protocol::Sha256;
+use vatra_protocol::{Sha256, WallMs};
 use vatra_runtime::audit::{AuditClass, AuditEvent};
 use vatra_runtime::clock::wall;
 
 use crate::context::Call;
 use crate::middleware::audit::audit_failed_authentication;
 use crate::middleware::auth::{Credential, bearer, random_secret};
+use crate::middleware::cookies::{SESSION_HEADER, StoredHalf};
 use crate::middleware::login_codes::CODE_TTL;
 use crate::middleware::oidc::{Cookie, SignInError};
 use crate::response::{Handled, Reply};
@@ -77,7 +78,16 @@ pub(crate) async fn exchange_code(
     };
 
     shared.save_access_state().await;
-    Ok(Reply::json(&LoginToken { token, expires }))
+
+    let headers = call.request.headers();
+    if !headers.contains_key(SESSION_HEADER) {
+        return Ok(Reply::json(&LoginToken { token, expires }));
+    }
+
+    let (stored, other) = StoredHalf::split(&token);
+    let cookie = stored.set_cookie(headers, other, seconds_until(expires));
+    let token = stored.0.to_owned();
+    Ok(Reply::json(&LoginToken { token, expires }).with_header(SET_COOKIE, cookie))
 }
 
 pub(crate) async fn options(call: Call, _: ReadLoginOptions) -> Handled<LoginOptions> {
@@ -204,8 +214,7 @@ pub(crate) async fn complete_sso(
         .audit_request(event, AuditClass::Essential, address);
     shared.save_access_state().await;
 
-    let lifetime_seconds = expires.0.saturating_sub(wall().0) / 1000;
-    let cookie = Cookie::Session.set(&oidc, &secret, lifetime_seconds);
+    let cookie = Cookie::Session.set(&oidc, &secret, seconds_until(expires));
     let reply = Reply::json(&SessionEnd {
         expires: Some(expires),
     })
@@ -229,9 +238,11 @@ pub(crate) async fn sign_out(call: Call, _: SignOut) -> Handled<SessionEnd> {
     let reply = Reply::json(&SessionEnd {
         expires: has_ended.then(wall),
     });
-    match oidc {
-        Some(oidc) => Ok(reply.with_header(SET_COOKIE, Cookie::Session.set(&oidc, "", 0))),
-        None => Ok(reply),
+    let headers = call.request.headers();
+    match (oidc, StoredHalf::of(headers)) {
+        (Some(oidc), _) => Ok(reply.with_header(SET_COOKIE, Cookie::Session.set(&oidc, "", 0))),
+        (None, Some(half)) => Ok(reply.with_header(SET_COOKIE, half.set_cookie(headers, "", 0))),
+        (None, None) => Ok(reply),
     }
 }
 
@@ -256,6 +267,10 @@ pub(crate) async fn revoke(
     call.api.shared.save_access_state().await;
 
     Ok(Reply::json(&revocation).with_audit_detail(name))
+}
+
+fn seconds_until(at: WallMs) -> u64 {
+    at.0.saturating_sub(wall().0) / 1000
 }
 
 fn oidc(call: &Call) -> Result<Arc<OidcConfig>, Problem> {

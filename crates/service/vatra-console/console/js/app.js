@@ -116,6 +116,7 @@ const search = h('input', {
  * @type {View | null}
  */
 let view = null;
+let isSigningIn = false;
 let hasShortcuts = getPreference('keys') !== 'off';
 
 /** @param {string} theme */
@@ -398,6 +399,7 @@ function onExpired() {
  * @param {Promise<void>} signingIn
  */
 async function open(signingIn) {
+  isSigningIn = true;
   try {
     await signingIn;
   } catch (error) {
@@ -407,6 +409,8 @@ async function open(signingIn) {
     }
 
     return;
+  } finally {
+    isSigningIn = false;
   }
 
   renderHeader();
@@ -414,10 +418,11 @@ async function open(signingIn) {
   route();
 }
 
-/** Retries the saved token after a reload during an outage, unless the user has started to enter another. */
+/** Tries the saved session, as after a reload during an outage, unless the user has started to enter another. */
 function retrySignIn() {
   const token = savedToken();
-  if (token && !state.me && !main.querySelector('input')?.value) {
+  const field = main.querySelector('input');
+  if (token && !state.me && !isSigningIn && !field?.value) {
     open(signIn(token, onExpired));
   }
 }
@@ -504,8 +509,11 @@ window.addEventListener('hashchange', () => {
   const code = takeLoginCode();
   if (code) {
     open(signInWithCode(code, onExpired));
-  } else {
+  } else if (state.me) {
     route();
+  } else {
+    // A link can open in a tab that shows the form, while another tab has signed in.
+    retrySignIn();
   }
 });
 

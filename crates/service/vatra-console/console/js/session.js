@@ -1,9 +1,11 @@
 // Sign-in with a token, a one-time login code or an identity provider. Each opens a session that expires.
-// A token is only exchanged for a session, and is never stored.
+// A token is only exchanged for a session, and is never stored. The console gets half of a session's secret, which all
+// tabs share, so that the link of a page needs no sign-in. The other half is in a cookie that scripts cannot read.
 
 import { ApiError, COOKIE, authorize, request } from './lib/api.js';
 import { t } from './lib/i18n.js';
 import { start, stop } from './lib/live-updates.js';
+import { getPreference, setPreference } from './lib/preferences.js';
 import {
   clearItems,
   loadItem,
@@ -13,6 +15,8 @@ import {
 import state from './lib/state.js';
 
 const TOKEN_KEY = 'token';
+/** The preference with the latest sign-in of any tab. */
+const SHARED_KEY = 'session';
 const VIEW_KEY = 'view';
 const AUTHOR_KEY = 'author';
 
@@ -34,9 +38,20 @@ function returnToView() {
   history.replaceState(null, '', `${location.pathname}${view}`);
 }
 
-/** Returns the session that this tab used before it was reloaded, or null. */
+/** Returns the session that this tab used before it was reloaded, or else the browser's latest one, or null. */
 export const savedToken = () =>
-  /** @type {string | null} */ (loadItem(TOKEN_KEY));
+  /** @type {string | null} */ (loadItem(TOKEN_KEY)) ||
+  getPreference(SHARED_KEY) ||
+  null;
+
+/**
+ * Forgets a session that the node has rejected. Another tab may have signed in since.
+ * @param {unknown} token
+ */
+function forget(token) {
+  removeItem(TOKEN_KEY);
+  if (getPreference(SHARED_KEY) === token) setPreference(SHARED_KEY, '');
+}
 
 /** Drafts outlast an expired session, but return only to the same person with the same clearance. */
 function discardForeignDrafts() {
@@ -57,10 +72,11 @@ export async function signIn(token, onExpired) {
     discardForeignDrafts();
     authorize(token, onExpired);
     saveItem(TOKEN_KEY, token);
+    setPreference(SHARED_KEY, token);
   } catch (error) {
     authorize(null);
     if (!(error instanceof ApiError && error.status === 401)) throw error;
-    removeItem(TOKEN_KEY);
+    forget(token);
     throw new Error(t('login.expired'), { cause: error });
   }
 }
@@ -135,7 +151,10 @@ export async function signInWithSso(response, onExpired) {
 export async function signInWithCode(code, onExpired) {
   let token;
   try {
-    const { data } = await request('POST', '/login', { body: { code } });
+    const { data } = await request('POST', '/login', {
+      body: { code },
+      headers: { 'vatra-session': '1' },
+    });
     token = data.token;
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
@@ -153,6 +172,9 @@ export function signOut() {
   authorize(null);
   clearItems();
 
+  // Whoever uses the browser next must not get the session of another tab either.
+  setPreference(SHARED_KEY, '');
+
   return ended;
 }
 
@@ -160,5 +182,5 @@ export function signOut() {
 export function expireSession() {
   stop();
   authorize(null);
-  removeItem(TOKEN_KEY);
+  forget(loadItem(TOKEN_KEY));
 }

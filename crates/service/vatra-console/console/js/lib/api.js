@@ -1,4 +1,4 @@
-// HTTP client for the node's API. The session secret is sent in a header or a cookie, never in a URL.
+// HTTP client for the node's API. The session secret is sent in a header and a cookie, never in a URL.
 
 import { t } from './i18n.js';
 import { setClock } from './time.js';
@@ -40,8 +40,8 @@ export function authorize(value, onRejected = () => {}) {
 
 /** @returns {Record<string, string>} */
 function authHeaders() {
-  if (token === COOKIE) return { 'vatra-session': '1' };
-  return token ? { Authorization: `Bearer ${token}` } : {};
+  if (!token) return {};
+  return { 'vatra-session': token === COOKIE ? '1' : token };
 }
 
 /**

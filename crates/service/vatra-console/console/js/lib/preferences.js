@@ -1,4 +1,4 @@
-// Per-browser preferences (theme, shortcuts, alarms) in localStorage, which a locked-down browser may disable.
+// Per-browser preferences (theme, shortcuts, alarms) and the latest sign-in, in localStorage, which a locked-down browser may disable.
 
 /** @param {string} name */
 export function getPreference(name) {

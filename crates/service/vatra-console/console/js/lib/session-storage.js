@@ -1,4 +1,4 @@
-// JSON values in sessionStorage: the session secret and drafts. They survive a reload and are deleted when the tab closes.
+// JSON values in sessionStorage: the session of this tab, and drafts. They survive a reload and are deleted when the tab closes.
 
 /**
  * @param {string} name
