@@ -3,6 +3,7 @@
 mod alarms;
 mod night;
 mod paging;
+mod storm;
 
 use std::fs;
 

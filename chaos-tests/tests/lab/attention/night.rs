@@ -190,5 +190,14 @@ fn night_with_13_members_pages_as_the_table_says() -> Result<()> {
         "new Morning",
     ];
     assert_eq!(woken, expected);
+
+    for reason in [
+        "Acknowledged",
+        "Answered",
+        "The alert was resolved",
+        "Cleared",
+    ] {
+        gateway.wait_for(&lab, "closed", reason)?;
+    }
     Ok(())
 }

@@ -504,6 +504,24 @@ fn page_continues_if_its_alert_is_cancelled_before_anybody_reacts() -> Result<()
     acknowledge(lab.client(LT), &id)?;
     gateway.wait_until_quiet(&lab)?;
 
+    gateway.wait_for(&lab, "closed", "Acknowledged\n> by admin as \"desk\"")?;
+
+    let id = lab.client(UA).publish(&alert("Rail", "green"))?.id;
+    gateway.wait_for(&lab, "opened", "Rail")?;
+    vatra(&lab, UA, &format!("alert resolve {id}"))?;
+    gateway.wait_for(&lab, "closed", "The alert was resolved")?;
+
+    // The label that counts is the one at the closing, and not the one with which the page was opened.
+    let sealed = with(alert("Port", "green"), json!({"audience": ["UA", "LT"]}));
+    let id = lab.client(UA).publish(&sealed)?.id;
+    let code = text(&lab.client(UA).alert(&id)?, "code");
+    gateway.wait_for(&lab, "opened", &code)?;
+    lab.client(UA).update(&id, &json!({"tlp": "amber"}))?;
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+    acknowledge(lab.client(LT), &id)?;
+    let closing = gateway.wait_for(&lab, "closed", "No longer waits")?;
+    assert!(!closing.to_string().contains("desk"), "{closing}");
+
     let id = lab.client(UA).publish(&alert("Grid", "green"))?.id;
     gateway.wait_for(&lab, "opened", "Grid")?;
     vatra(&lab, UA, &format!("erase {id} --reason mistake"))?;

@@ -55,6 +55,8 @@ json_bodies! {
     required RevokeTokenBody => parse, {"name": "sso:olena"};
     required CommentBody => parse, {"text": "Do you see these logins too?", "to": "LT"};
     required ClearBody => parse, {"keys": ["ended=cancelled"]};
+    required AcknowledgeItemsBody => parse,
+        {"seen": [{"alert": "5f0c2a91d4e7b3860a1f9c2e7d5b4a38", "key": "ended=cancelled"}]};
     required VcardBody => parse, {"text": "BEGIN:VCARD\r\nVERSION:4.0\r\nFN:Duty desk\r\nEND:VCARD\r\n"};
     required LookupBody => parse, {"values": ["203.0.113.7", "bad[.]example"]};
     required ExtractBody => parse, {"text": "The loader contacts hxxps://bad[.]example/login and 203.0.113[.]7."};

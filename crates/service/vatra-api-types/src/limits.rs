@@ -34,8 +34,12 @@ pub const PAGE_ITEMS_DEFAULT: usize = 100;
 pub const PAGE_ITEMS_MAX: usize = 1000;
 /// Maximum number of one member's alerts in a duty report. Those that have responses are counted separately.
 pub const DUTY_ALERTS_MAX: usize = 100;
-/// Maximum number of attention items of one kind about one member. Urgent ones are counted separately.
+/// Maximum number of attention items of one kind about one member. Urgent and extreme ones are counted separately.
 pub const ATTENTION_KIND_ITEMS_MAX: usize = 50;
+/// Maximum number of attention items that are listed for one acknowledgement, and that it may name.
+pub const ACKNOWLEDGED_ITEMS_MAX: usize = 2_000;
+/// Maximum number of attention items that a reply or a call may name.
+pub const SEEN_ITEMS_MAX: usize = 10_000;
 /// Maximum number of values in one indicator lookup.
 pub const LOOKUP_VALUES_MAX: usize = 10_000;
 /// Maximum number of alerts that a lookup lists for one value.

@@ -190,7 +190,14 @@ routes! {
     } -> PageResponse<BoardAlert> => desk::board;
 
     /// List this member's open attention items
-    GET "/api/v1/attention" READ ReadAttention {} -> Attention => incidents::attention;
+    GET "/api/v1/attention" READ ReadAttention {
+        /// List only the items that an acknowledgement closes, and up to 2,000 of them whatever their kind and member
+        unacknowledged: bool,
+    } -> Attention => incidents::attention;
+
+    /// Acknowledge the listed versions of several alerts
+    POST "/api/v1/attention/acknowledge" WRITE AcknowledgeAttention { body: AcknowledgeItemsBody }
+        -> AcknowledgedAlerts => incidents::acknowledge;
 
     /// Clear attention items of an alert for the whole member
     POST "/api/v1/alerts/{id}/attention/clear" WRITE ClearAttention { id: RecordId, body: ClearBody }

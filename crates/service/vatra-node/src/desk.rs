@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 use self::attention::Hold;
+pub use self::attention::Selection;
 pub use self::claims::ClaimRequest;
 use self::index::DeskIndex;
 pub use self::roster::Roster;

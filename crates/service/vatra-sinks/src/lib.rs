@@ -58,4 +58,4 @@ pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
 pub use delivery::{Attempt, DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};
 
-pub use paging::{DeskState, OpenPages, Pager, PagerReport};
+pub use paging::{Closing, DeskState, OpenPages, Outcome, PagedItem, Pager, PagerReport};

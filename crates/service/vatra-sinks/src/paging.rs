@@ -3,6 +3,7 @@
 //! A pager compares the open items with the pages that it has sent. It needs no other node, and after a loss of its
 //! state it pages again.
 
+mod closing;
 mod content;
 mod recipients;
 mod schedule;
@@ -14,6 +15,7 @@ use vatra_api_types::{AttentionItem, AttentionKind, Failure, OnShift, TestPage};
 use vatra_protocol::{RecordId, WallMs};
 use vatra_stream::Origin;
 
+pub use self::closing::{Closing, Outcome, PagedItem};
 use self::content::Composer;
 pub(crate) use self::recipients::check_policy;
 use self::recipients::{BOTH, recipients};
@@ -135,11 +137,11 @@ impl Pager {
 
     /// Sends the most important event that is due, and returns whether there was one. A failed event becomes due again.
     ///
-    /// `is_removed` tells whether an alert has been erased, retracted or quarantined.
-    pub async fn step(
+    /// `explain` tells what has become of the items of a page that closes, as far as that is known.
+    pub async fn step<F: Future<Output = Vec<Closing>>>(
         &mut self,
         mut desk: DeskState,
-        is_removed: impl Fn(RecordId) -> bool,
+        explain: impl FnOnce(Vec<PagedItem>) -> F,
     ) -> bool {
         let config = &self.composer.config;
         let wants_all = config.attention.as_ref().is_some_and(|policy| policy.all);
@@ -158,9 +160,14 @@ impl Pager {
             return false;
         };
 
-        // The officer may have acted on the page without acknowledging it, and then gets no item about the removal.
-        if let (Action::Closed, &[alert]) = (notice.action, &notice.alerts[..]) {
-            notice.is_withdrawal = notice.is_announcement && is_removed(alert);
+        if notice.action == Action::Closed {
+            let closings = explain(self.schedule.last_items(&notice)).await;
+
+            // The officer may have acted on the page without acknowledging it, and then gets no item about the removal.
+            let is_removed = closings.iter().any(|it| it.outcome == Outcome::Removed);
+            notice.is_withdrawal = notice.is_announcement && notice.alerts.len() == 1 && is_removed;
+            notice.closings = closings;
+            notice.may_name_people = desk.may_name_people;
         }
 
         // An earlier failure is over, so a new one must be reported even if that has been cleared.
@@ -223,6 +230,8 @@ impl Pager {
             is_announcement: false,
             is_withdrawal: false,
             is_continued: false,
+            closings: Vec::new(),
+            may_name_people: false,
             others: 0,
             level: 0,
             version: 0,

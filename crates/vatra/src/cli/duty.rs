@@ -1,5 +1,6 @@
 //! `vatra duty`: the duty desk summary, as terminal tables or as a Markdown shift handover.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
@@ -8,10 +9,10 @@ use vatra_api_types::routes::{
 };
 use vatra_api_types::{
     Attention, AttentionAction, AttentionItem, AttentionKind, CallOutcome, ClearBody, DeskNote,
-    DutyAlert, DutyReport, NoteBody, OnCall, WaitingDrafts,
+    DutyAlert, DutyReport, NoteBody, OnCall, SeenItem, WaitingDrafts,
 };
 use vatra_formats::export::tlp_label;
-use vatra_protocol::{MemberCode, RecordPrefix, WallMs};
+use vatra_protocol::{MemberCode, RecordPrefix, Sha256, WallMs};
 use vatra_schema::response_elements::attribution;
 
 use super::alert::short_minutes;
@@ -29,6 +30,10 @@ const LINES_MAX: usize = 25;
 const DETAIL_CHARS: usize = 400;
 /// Width of the title column in characters.
 const TITLE_CHARS: usize = 46;
+
+const OVERVIEW: ReadAttention = ReadAttention {
+    unacknowledged: false,
+};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = false)]
@@ -70,6 +75,61 @@ pub(crate) struct NoteArgs {
     /// The note records a call that this member did not answer.
     #[arg(long, value_name = "MEMBER", conflicts_with = "reached")]
     not_reached: Option<MemberCode>,
+    #[command(flatten)]
+    seen: SeenArgs,
+}
+
+/// The attention items that the author of a reply or a call has seen.
+#[derive(Debug, Args)]
+pub(crate) struct SeenArgs {
+    /// Close only the attention items with these tags (comma-separated), which `vatra duty` prints in its commands.
+    #[arg(long = "seen", value_name = "TAG", value_delimiter = ',')]
+    tags: Vec<String>,
+}
+
+impl SeenArgs {
+    /// Returns the open items that have the tags, or `None` if there are no tags.
+    pub(super) fn resolve(&self, api: &Api) -> anyhow::Result<Option<Vec<SeenItem>>> {
+        if self.tags.is_empty() {
+            return Ok(None);
+        }
+
+        let items = api.call(OVERVIEW)?.items;
+        let mut unknown = BTreeSet::from_iter(&self.tags);
+        let mut seen = Vec::new();
+        for item in items.iter().flat_map(with_calls) {
+            let tag = tag_of(item);
+            if self.tags.contains(&tag) {
+                unknown.remove(&tag);
+                seen.push(item.as_seen());
+            }
+        }
+
+        for tag in unknown {
+            print::warning(&format!(
+                "no open item has the tag {}; it may have changed, so run `vatra duty` again",
+                print::sanitize(tag)
+            ));
+        }
+
+        Ok(Some(seen))
+    }
+}
+
+fn with_calls(item: &AttentionItem) -> impl Iterator<Item = &AttentionItem> {
+    std::iter::once(item).chain(&item.calls)
+}
+
+/// Returns a short name for one version of an item.
+fn tag_of(item: &AttentionItem) -> String {
+    // The command names the member. An isolation would otherwise have a tag for each alert and member.
+    let key = match item.member {
+        Some(member) => item.key.replacen(&format!(":{member}"), "", 1),
+        None => item.key.clone(),
+    };
+
+    let alert = item.alert.map(|id| id.to_string()).unwrap_or_default();
+    hex::encode(&Sha256::digest(alert + &key)[..4])
 }
 
 pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -94,7 +154,7 @@ fn clear(
     out: &mut Printer,
 ) -> anyhow::Result<()> {
     let id = id.map(|id| api.alert_id(id)).transpose()?;
-    let mut attention = api.call(ReadAttention {})?;
+    let mut attention = api.call(OVERVIEW)?;
     attention.inbox.clear();
     if id.is_some() {
         attention.items = attention
@@ -145,6 +205,7 @@ fn add_note(args: &NoteArgs, api: &Api, out: &mut Printer) -> anyhow::Result<()>
             member,
             reached: args.reached.is_some(),
         }),
+        seen: args.seen.resolve(api)?,
     };
     let may_close = body.call.is_some();
     let written = show_closed(may_close, api, out, || api.call(AddNote { body }))?;
@@ -162,9 +223,9 @@ pub(super) fn show_closed<T>(
         return Ok(write()?);
     }
 
-    let before = api.call(ReadAttention {})?.items;
+    let before = api.call(OVERVIEW)?.items;
     let written = write()?;
-    let after = api.call(ReadAttention {})?.items;
+    let after = api.call(OVERVIEW)?.items;
 
     let open = Vec::from_iter(
         after
@@ -280,17 +341,22 @@ fn closing_command(item: &AttentionItem) -> String {
     let member = item
         .member
         .map_or("MEMBER".to_owned(), |member| member.to_string());
+    let tags = BTreeSet::from_iter(with_calls(item).map(tag_of));
+    let tags = Vec::from_iter(tags).join(",");
+
     match item.action {
         AttentionAction::Acknowledge => format!("vatra alert ack {code}"),
-        AttentionAction::Reply => format!("vatra alert comment {code} TEXT --ask {member}"),
-        AttentionAction::Call => format!("vatra duty note TEXT --reached {member}"),
+        AttentionAction::Reply => {
+            format!("vatra alert comment {code} TEXT --ask {member} --seen {tags}")
+        }
+        AttentionAction::Call => format!("vatra duty note TEXT --reached {member} --seen {tags}"),
         AttentionAction::Settle => format!("vatra alert update {code}"),
         AttentionAction::Clear if item.has_content() => format!("vatra duty clear {code}"),
         AttentionAction::Clear => "vatra duty clear".to_owned(),
     }
 }
 
-fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
+pub(super) fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
     let title = truncate(
         &print::sanitize(&labelled(item.tlp, &item.title)),
         TITLE_CHARS,
@@ -363,6 +429,20 @@ fn show_attention(attention: &Attention, out: &mut Printer) -> anyhow::Result<()
     let more = attention.items.len().saturating_sub(LINES_MAX);
     if more > 0 {
         out.line(&format!("and {more} more; use --json to list all"))?;
+    }
+
+    let awaits_acknowledgement =
+        |item: &&AttentionItem| item.action == AttentionAction::Acknowledge;
+    if attention
+        .items
+        .iter()
+        .filter(awaits_acknowledgement)
+        .count()
+        > 1
+    {
+        out.line(
+            "To list all unacknowledged alerts and acknowledge them at once: vatra alert ack --all",
+        )?;
     }
 
     for waiting in &attention.inbox {

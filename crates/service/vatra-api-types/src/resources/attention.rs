@@ -7,13 +7,16 @@ use serde::{Deserialize, Serialize};
 use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_schema::enums::{AlertStatus, Severity, Tlp};
 use vatra_schema::fields::ELEMENTS_MAX;
+use vatra_schema::string_schemas::Line;
+
+use crate::limits::ACKNOWLEDGED_ITEMS_MAX;
 
 /// The open attention items of this member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Attention {
     /// The items, urgent ones first, and then by the severity and recency of their alerts.
     pub items: Vec<AttentionItem>,
-    /// Whether there may be more items. At most 50 of each kind are listed for each member.
+    /// Whether there may be more items. Their number is limited for each kind and member.
     pub truncated: bool,
     /// The drafts in this node's inbox that the client may review. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -227,6 +230,48 @@ pub struct ClearBody {
     pub keys: Vec<String>,
 }
 
+/// One version of an attention item, which a person has seen.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SeenItem {
+    /// The `alert` of the item.
+    pub alert: Option<RecordId>,
+    /// The `key` of the item.
+    pub key: String,
+}
+
+/// The attention items whose alerts to acknowledge.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AcknowledgeItemsBody {
+    /// The items, in the order in which the node listed them. An alert is skipped if the acknowledgement would also
+    /// close an item or a version that is not among them.
+    #[schemars(length(max = ACKNOWLEDGED_ITEMS_MAX))]
+    pub seen: Vec<SeenItem>,
+    /// Person or desk that acknowledges the alerts. Defaults to the name of the token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Line>")]
+    pub by: Option<String>,
+}
+
+/// The result of acknowledging several alerts. An alert that no longer needed an acknowledgement is not counted.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct AcknowledgedAlerts {
+    /// Number of alerts that were acknowledged.
+    pub acknowledged: usize,
+    /// The alerts that were not.
+    pub skipped: Vec<SkippedAlert>,
+}
+
+/// An alert that was not acknowledged.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SkippedAlert {
+    /// Id of the alert.
+    pub alert: RecordId,
+    /// Human-readable explanation.
+    pub reason: String,
+}
+
 impl AttentionItem {
     /// Creates an item of `owner` that has no alert and no text.
     #[must_use]
@@ -262,6 +307,23 @@ impl AttentionItem {
         let (paging, _) = self.kind.rule(self.status);
         self.urgent = is_urgent && paging != Paging::Never;
         self.escalates = is_urgent && paging == Paging::Escalating;
+    }
+
+    /// Returns whether the item urgently announces an extreme alert, or a change of one.
+    #[must_use]
+    pub fn is_extreme(&self) -> bool {
+        self.urgent
+            && self.severity == Severity::Extreme
+            && self.action == AttentionAction::Acknowledge
+    }
+
+    /// Returns the name by which a request refers to this version of the item.
+    #[must_use]
+    pub fn as_seen(&self) -> SeenItem {
+        SeenItem {
+            alert: self.alert,
+            key: self.key.clone(),
+        }
     }
 
     /// Returns the items that this one stands for: its `calls`, or else itself.

@@ -278,6 +278,10 @@ pub struct NoteBody {
     pub alert: Option<RecordId>,
     /// The telephone call that it records. One that was answered closes the attention items that ask for it.
     pub call: Option<CallOutcome>,
+    /// The attention items that the caller saw, including those in their `calls`. The call then affects no others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = crate::limits::SEEN_ITEMS_MAX))]
+    pub seen: Option<Vec<crate::SeenItem>>,
 }
 
 /// The outcome of a telephone call.

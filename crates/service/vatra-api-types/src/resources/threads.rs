@@ -22,6 +22,10 @@ pub struct CommentBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Line>")]
     pub by: Option<String>,
+    /// The attention items that the author saw. A comment with `to` then closes no others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = crate::limits::SEEN_ITEMS_MAX))]
+    pub seen: Option<Vec<crate::SeenItem>>,
 }
 
 /// The comment thread of an alert.

@@ -5,13 +5,14 @@ use axum::http::header::{
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use vatra_api_types::routes::{
-    AddComment, ClearAttention, ClearSiteAttention, DownloadAttachment, ListAttachments,
-    ListComments, ListRelatedAlerts, ReadAttention, UploadAttachment,
+    AcknowledgeAttention, AddComment, ClearAttention, ClearSiteAttention, DownloadAttachment,
+    ListAttachments, ListComments, ListRelatedAlerts, ReadAttention, UploadAttachment,
 };
 use vatra_api_types::{
-    Attachments, Attention, CommentBody, Comments, IfMatch, Problem, Raw, RelatedAlerts,
-    WriteResult,
+    AcknowledgedAlerts, Attachments, Attention, CommentBody, Comments, IfMatch, Problem, Raw,
+    RelatedAlerts, WriteResult,
 };
+use vatra_node::desk::Selection;
 use vatra_node::records::{File, idempotent_nonce};
 use vatra_protocol::Sha256;
 use vatra_schema::draft::{CommentDraft, ResponseDraft};
@@ -24,11 +25,38 @@ use crate::routes::alerts::require_alert;
 
 const OCTET_STREAM: &str = "application/octet-stream";
 
-pub(crate) async fn attention(call: Call, _: ReadAttention) -> Handled<Attention> {
+pub(crate) async fn attention(
+    call: Call,
+    ReadAttention { unacknowledged }: ReadAttention,
+) -> Handled<Attention> {
+    let selection = if unacknowledged {
+        Selection::Unacknowledged
+    } else {
+        Selection::Overview
+    };
+
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let mut attention = call.node().desk().attention(&call.caller).await?;
-    attention.inbox = call.node().inbox().waiting(&call.caller).await;
+    let mut attention = call
+        .node()
+        .desk()
+        .attention(&call.caller, selection)
+        .await?;
+    if selection == Selection::Overview {
+        attention.inbox = call.node().inbox().waiting(&call.caller).await;
+    }
+
     Ok(Reply::json(&attention))
+}
+
+pub(crate) async fn acknowledge(
+    call: Call,
+    AcknowledgeAttention { body }: AcknowledgeAttention,
+) -> Handled<AcknowledgedAlerts> {
+    let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    let result = call.node().desk().acknowledge(&call.caller, body).await?;
+
+    let detail = format!("alerts={}", result.acknowledged);
+    Ok(Reply::json(&result).with_audit_detail(detail))
 }
 
 pub(crate) async fn clear(
@@ -55,7 +83,7 @@ pub(crate) async fn add_comment(
     call: Call,
     AddComment { id, key, body }: AddComment,
 ) -> Handled<WriteResult> {
-    let CommentBody { text, to, by } = body;
+    let CommentBody { text, to, by, seen } = body;
     if text.trim().is_empty() {
         return Err(Problem::field("text", "text is empty").with_remedy("write a comment"));
     }
@@ -75,7 +103,7 @@ pub(crate) async fn add_comment(
     let written = call
         .node()
         .desk()
-        .add_comment(&call.caller, id, draft)
+        .add_comment(&call.caller, id, draft, seen)
         .await?;
     Ok(Reply::json(&written))
 }

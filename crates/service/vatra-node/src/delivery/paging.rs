@@ -87,8 +87,8 @@ impl Subscriptions {
             if turn.is_displaced() {
                 pager.step_down();
             }
-            let is_removed = |alert| self.catalog.unchecked_summary(alert).is_none();
-            let is_busy = pager.step(desk.clone(), is_removed).await;
+            let explain = |items| self.desk.closings(items);
+            let is_busy = pager.step(desk.clone(), explain).await;
             if turn.is_displaced() && !pager.has_open_pages() {
                 drop((test, tests));
                 return std::future::pending().await;

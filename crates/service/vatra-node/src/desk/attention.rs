@@ -3,22 +3,28 @@
 //! The items of an alert are derived from replicated state, so all nodes of a member agree on them and they survive a
 //! restore. They are cached until the alert changes. Conditions on the clock or the mesh are applied per request.
 
+mod acknowledgements;
 mod calls;
 mod clock;
 mod diff;
 mod evaluation;
 mod history;
 mod hold;
+mod outcomes;
 mod rules;
 mod site_items;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_api_types::{Attention, AttentionItem, IfMatch, ServiceError, WriteResult};
+use vatra_api_types::limits::SEEN_ITEMS_MAX;
+use vatra_api_types::{
+    Attention, AttentionAction, AttentionItem, IfMatch, SeenItem, ServiceError, WriteResult,
+};
 use vatra_protocol::{MemberCode, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
+use vatra_schema::check;
 use vatra_schema::draft::ResponseDraft;
 use vatra_schema::view::ContactView;
 use vatra_sinks::{DeskState, OpenPages, SinkConfig};
@@ -44,15 +50,52 @@ pub(super) struct Situation {
     catch_up: Option<CatchUp>,
 }
 
+/// Which of the open items are listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Selection {
+    /// The most important ones of each kind and member.
+    Overview,
+    /// Those that an acknowledgement closes, as many as one request can acknowledge.
+    Unacknowledged,
+}
+
+impl Selection {
+    fn includes(self, item: &AttentionItem) -> bool {
+        self == Selection::Overview || item.action == AttentionAction::Acknowledge
+    }
+}
+
+/// The items that a reply or a call may close: those that its author has named, or else all.
+pub(super) struct Seen(Option<BTreeSet<SeenItem>>);
+
+impl Seen {
+    pub(super) const ALL: Seen = Seen(None);
+
+    pub(super) fn new(named: Option<Vec<SeenItem>>) -> Result<Seen, ServiceError> {
+        check::count("seen", named.as_ref().map_or(0, Vec::len), SEEN_ITEMS_MAX)?;
+        Ok(Seen(named.map(BTreeSet::from_iter)))
+    }
+
+    fn contains(&self, item: &AttentionItem) -> bool {
+        self.0
+            .as_ref()
+            .is_none_or(|named| named.contains(&item.as_seen()))
+    }
+}
+
 impl Desk {
     /// Returns this member's open attention items that the caller sees.
-    pub async fn attention(&self, caller: &Caller) -> Result<Attention, ServiceError> {
+    pub async fn attention(
+        &self,
+        caller: &Caller,
+        selection: Selection,
+    ) -> Result<Attention, ServiceError> {
         let situation = self.situation_if_known().await;
         let desk = self.clone();
         let reader = self.catalog.reader(caller);
         reader
             .read("readAttention", move |records| {
-                let mut attention = desk.open_items(records, &situation, None)?;
+                let mut attention = desk.open_items(records, &situation, None, selection)?;
                 let members = calls::members_to_call(&attention.items);
                 let on_call = desk.on_call_at(records, &situation, members)?;
                 add_phones(&mut attention.items, &on_call.value);
@@ -69,13 +112,15 @@ impl Desk {
     }
 
     /// Adds the comment of `draft` to an alert. If it is addressed to a member, the same write closes that member's open
-    /// questions and its request for assistance.
+    /// questions and its request for assistance, as far as the author has `seen` them.
     pub async fn add_comment(
         &self,
         caller: &Caller,
         id: RecordId,
         mut draft: ResponseDraft,
+        seen: Option<Vec<SeenItem>>,
     ) -> Result<WriteResult, ServiceError> {
+        let seen = Seen::new(seen)?;
         if let Some(to) = draft.comment.as_ref().and_then(|comment| comment.to) {
             let own = self.context.member;
             let mut items = self
@@ -84,7 +129,7 @@ impl Desk {
                 .read_unaudited(move |records| evaluation::requests(records, id, own))
                 .await?;
 
-            items.retain(|item| item.member == Some(to));
+            items.retain(|item| item.member == Some(to) && seen.contains(item));
             let keys = items.iter().filter_map(|item| item.key.split_once('='));
             draft.cleared = keys
                 .map(|(topic, value)| (topic.to_owned(), value.to_owned()))
@@ -102,7 +147,11 @@ impl Desk {
         let desk = self.clone();
         self.catalog
             .reader(caller)
-            .read_unaudited(move |records| Ok(desk.open_items(records, &situation, None)?.items))
+            .read_unaudited(move |records| {
+                Ok(desk
+                    .open_items(records, &situation, None, Selection::Overview)?
+                    .items)
+            })
             .await
     }
 
@@ -140,7 +189,8 @@ impl Desk {
         self.catalog
             .fully_cleared_reader()
             .read_unaudited(move |records| {
-                let attention = desk.open_items(records, &situation, Some(&scope))?;
+                let attention =
+                    desk.open_items(records, &situation, Some(&scope), Selection::Overview)?;
                 let is_catching_up = situation.catch_up.is_some();
 
                 let own = desk.context.member;
@@ -213,6 +263,7 @@ impl Desk {
         records: &VisibleRecords<'_>,
         situation: &Situation,
         sink: Option<&SinkScope>,
+        selection: Selection,
     ) -> anyhow::Result<Attention> {
         let now = wall();
 
@@ -226,6 +277,7 @@ impl Desk {
             records,
             situation,
             sink,
+            selection,
             config: self.context.config().attention,
             own: self.context.member,
             now,
@@ -259,7 +311,7 @@ impl Desk {
         // A sink also gets the items that are not due yet, so that a restart does not look like the end of their cause.
         attention
             .items
-            .retain(|item| item.is_due(now) || sink.is_some());
+            .retain(|item| selection.includes(item) && (item.is_due(now) || sink.is_some()));
         attention
             .items
             .sort_by_key(|item| Reverse((item.urgent, item.alert.is_none(), item.severity)));

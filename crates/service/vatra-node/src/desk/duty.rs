@@ -12,7 +12,7 @@ use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 
 use super::Desk;
-use super::attention::{Situation, add_phones};
+use super::attention::{Selection, Situation, add_phones};
 use super::index::{Next, is_open_incident};
 use super::notes::load_notes;
 use crate::read::{Disclosed, VisibleRecords};
@@ -45,7 +45,7 @@ impl Desk {
     ) -> anyhow::Result<Disclosed<DutyReport>> {
         let at = wall();
         let since = since.unwrap_or(WallMs(at.0.saturating_sub(SHIFT_MS)));
-        let mut attention = self.open_items(records, situation, None)?;
+        let mut attention = self.open_items(records, situation, None, Selection::Overview)?;
 
         // No limit applies to the alerts that have an item or an assignee.
         let mut named = BTreeSet::from_iter(

@@ -18,6 +18,7 @@ use vatra_schema::fields::NOTE_BYTES_MAX;
 use vatra_schema::view::AlertView;
 
 use super::Desk;
+use super::attention::Seen;
 use crate::read::VisibleRecords;
 use crate::records::{NewAlert, OnExisting};
 
@@ -61,6 +62,8 @@ impl Desk {
         note: NoteBody,
     ) -> Result<WriteResult, ServiceError> {
         check::text("text", &note.text, NOTE_BYTES_MAX)?;
+        let seen = Seen::new(note.seen)?;
+
         let mut text = note.text;
         let mut tlp = caller.clearance().min(Tlp::Amber);
         if let Some(id) = note.alert {
@@ -85,7 +88,7 @@ impl Desk {
 
         let written = self.store_note(caller, draft).await?;
         if let Some(call) = note.call {
-            self.record_call(caller, call, note.alert).await?;
+            self.record_call(caller, call, note.alert, &seen).await?;
         }
 
         Ok(written)
@@ -99,9 +102,18 @@ impl Desk {
     ) -> Result<WriteResult, ServiceError> {
         ResponseDraft::clearing(&keys)?;
         if keys.iter().any(|key| key.starts_with("isolated=")) {
-            self.silence_calls(caller).await?;
+            self.silence_calls(caller, &Seen::ALL).await?;
         }
 
+        self.store_clearing(caller, &keys).await
+    }
+
+    /// Stores the note that clears the items with these `keys`.
+    pub(super) async fn store_clearing(
+        &self,
+        caller: &Caller,
+        keys: &[String],
+    ) -> Result<WriteResult, ServiceError> {
         let mut draft = self.note_draft(keys.join("\n"), Tlp::Green);
         draft.classification.push(CLEARED.to_owned());
         self.store_note(caller, draft).await

@@ -8,14 +8,18 @@ use vatra_formats::indicators::observables;
 use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
+use vatra_runtime::threads::mailbox::{Producer, Urgency};
 use vatra_schema::alert_elements::TimelineEntry;
-use vatra_schema::draft::{AlertPatch, CommentDraft, Patched, ResponseDraft, SetPatch};
+use vatra_schema::draft::{
+    AcknowledgementDraft, AlertPatch, CommentDraft, Patched, ResponseDraft, SetPatch,
+};
 use vatra_schema::enums::{AlertStatus, SightingKind};
 use vatra_schema::fields::ELEMENTS_MAX;
 use vatra_schema::observable::Observable;
 use vatra_schema::response_elements::Sighting;
 
 use super::Records;
+use crate::context::Queue;
 
 /// The way in which an alert is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +97,37 @@ impl Records {
             draft: Box::new(response),
         };
         self.submit(caller, op, if_match).await
+    }
+
+    /// Acknowledges `alerts` in their order, and returns one result for each. An alert fails with `Stale` unless its
+    /// version tag is among `versions`.
+    pub(crate) async fn acknowledge_all(
+        &self,
+        caller: &Caller,
+        by: &str,
+        alerts: &[RecordId],
+        versions: Vec<String>,
+    ) -> Vec<Result<WriteResult, ServiceError>> {
+        let draft = ResponseDraft {
+            credential: Some(caller.name().to_owned()),
+            acknowledged: Patched::To(AcknowledgementDraft {
+                by: by.to_owned(),
+                at: None,
+            }),
+            ..ResponseDraft::default()
+        };
+        let ops = alerts.iter().map(|&record| LocalOp::Respond {
+            record,
+            draft: Box::new(draft.clone()),
+        });
+
+        // So many responses must not delay an urgent alert.
+        let queue = Queue {
+            urgency: Urgency::Local,
+            producer: Producer::LOCAL,
+        };
+        self.submit_all(caller, ops.collect(), IfMatch(Some(versions)), queue)
+            .await
     }
 
     /// Copies into each false-positive report the values that its indicator has now, and the caller's clearance.

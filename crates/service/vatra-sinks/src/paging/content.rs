@@ -6,6 +6,7 @@ use vatra_protocol::{RecordId, Sha256, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_stream::Origin;
 
+use super::closing::{Closing, Outcome};
 use super::recipients::Recipient;
 use super::schedule::{Action, Notice};
 use crate::SinkConfig;
@@ -14,6 +15,8 @@ use crate::message::Envelope;
 
 /// Maximum length of a message in characters. It fits PagerDuty's 1,024 characters, and ntfy's 4,096 bytes in any script.
 const MESSAGE_CHARS_MAX: usize = 900;
+/// Maximum number of different reasons that the closing of a shared page gives.
+const REASONS_MAX: usize = 3;
 
 pub(super) struct Composer {
     pub(super) config: SinkConfig,
@@ -40,6 +43,10 @@ impl Composer {
             };
             lines.extend(text.lines().map(|line| format!("> {line}")));
         }
+        lines.extend(
+            self.acknowledger(notice)
+                .map(|(_, by)| format!("> by {by}")),
+        );
         lines.retain(|line| !line.is_empty());
 
         let mut message = defang(&lines.join("\n"));
@@ -79,7 +86,9 @@ impl Composer {
         let is_urgent = notice.action == Action::Test
             || notice.is_withdrawal
             || notice.item.as_ref().is_some_and(|item| item.urgent);
-        let label = item.as_ref().map_or(Tlp::Green, |item| item.tlp);
+        let label = item
+            .as_ref()
+            .map_or(self.closing_label(notice), |item| item.tlp);
 
         let event = json!({
             "specversion": "1.0",
@@ -122,8 +131,77 @@ impl Composer {
 
     /// Returns the alert of which the event for `notice` has any content.
     pub(super) fn disclosed(&self, notice: &Notice) -> Option<(RecordId, Tlp)> {
-        let item = self.sendable(notice.item.as_ref()?)?;
+        let Some(item) = &notice.item else {
+            let named = self.acknowledger(notice).map(|(closing, _)| closing);
+            let closing = named.or(self.sendable_closings(notice).next())?;
+            return Some((closing.alert?, closing.tlp));
+        };
+
+        let item = self.sendable(item)?;
         Some((item.alert?, item.tlp))
+    }
+
+    /// Returns the reasons for a closing that the sink may receive.
+    fn sendable_closings<'n>(&self, notice: &'n Notice) -> impl Iterator<Item = &'n Closing> {
+        // A withdrawal has a fixed text. An item that has moved to another page has no outcome yet.
+        let applies = |closing: &Closing| {
+            !notice.is_withdrawal && (!notice.is_continued || closing.outcome.is_reaction())
+        };
+
+        let clearance = self.config.tlp;
+        notice
+            .closings
+            .iter()
+            .filter(move |closing| closing.tlp <= clearance && applies(closing))
+    }
+
+    fn closing_label(&self, notice: &Notice) -> Tlp {
+        let labels = self.sendable_closings(notice).map(|closing| closing.tlp);
+        labels.fold(Tlp::Green, Tlp::max)
+    }
+
+    /// Returns the first acknowledgement whose author the sink may know, and that name.
+    fn acknowledger<'n>(&self, notice: &'n Notice) -> Option<(&'n Closing, &'n str)> {
+        for closing in self.sendable_closings(notice) {
+            if let Outcome::Acknowledged { by } = &closing.outcome
+                && notice.may_name_people
+                && (self.config.whole || !closing.is_sealed)
+            {
+                return Some((closing, by));
+            }
+        }
+
+        None
+    }
+
+    fn closing_headline(&self, notice: &Notice) -> String {
+        let mut reasons = Vec::new();
+        for closing in self.sendable_closings(notice) {
+            let reason = closing.outcome.to_string();
+            if reasons.len() < REASONS_MAX && !reasons.contains(&reason) {
+                reasons.push(reason);
+            }
+        }
+
+        let state = if notice.is_withdrawal {
+            reasons.push(Outcome::Removed.to_string());
+            "WITHDRAWN"
+        } else if notice.is_continued {
+            reasons.insert(0, "Another page waits for a reaction".to_owned());
+            "STILL OPEN"
+        } else {
+            "CLOSED"
+        };
+        if reasons.is_empty() {
+            reasons.push("No longer waits for a reaction".to_owned());
+        }
+
+        let label = label_text(self.closing_label(notice));
+        format!(
+            "{label} {state} {} {}",
+            notice.reference,
+            reasons.join("; ")
+        )
     }
 
     /// Returns one line in ASCII without any text of the alert. Label, severity and reference come first, because a
@@ -134,17 +212,7 @@ impl Composer {
             None if notice.action == Action::Test => {
                 return "TLP:GREEN TEST Test page from Vatra. No action is needed.".to_owned();
             }
-            None if notice.is_withdrawal => {
-                return format!(
-                    "TLP:GREEN WITHDRAWN {reference} The alert was erased, retracted or quarantined"
-                );
-            }
-            None if notice.is_continued => {
-                return format!(
-                    "TLP:GREEN STILL OPEN {reference} Another page waits for a reaction"
-                );
-            }
-            None => return format!("TLP:GREEN CLOSED {reference} No longer waits for a reaction"),
+            None => return self.closing_headline(notice),
             Some(item) if item.alert.is_none() => format!(
                 "{} SITE {reference} {}",
                 label_text(item.tlp),
@@ -263,6 +331,8 @@ mod tests {
             is_announcement: false,
             is_withdrawal: false,
             is_continued: false,
+            closings: Vec::new(),
+            may_name_people: false,
             others: 0,
             level: 0,
             version: 0,

@@ -10,11 +10,14 @@ use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{RecordId, Sha256, WallMs};
 use vatra_schema::enums::{AlertStatus, ShiftDuty};
 
+use super::closing::{Closing, PagedItem};
 use super::recipients::{BACKUP, BOTH, Officer, PRIMARY, Recipient};
 use crate::SinkConfig;
 
 /// Number of an origin's items that get a page of their own at a time. The others share one.
 const PAGES_PER_ORIGIN_MAX: usize = 3;
+/// The same for its [extreme](AttentionItem::is_extreme) items, which are counted separately and share another page.
+const EXTREME_PAGES_PER_ORIGIN_MAX: usize = 10;
 /// Minimum time between two events about changes to one page, and the period over which closed pages still count.
 const UPDATE_INTERVAL_MS: u64 = 30_000;
 /// Number of failures after which the delay before a retry, which starts at two seconds, stops doubling.
@@ -60,6 +63,10 @@ pub(super) struct Notice {
     pub(super) is_withdrawal: bool,
     /// Whether the page is closed although another urgent item is open about one of its subjects.
     pub(super) is_continued: bool,
+    /// For a closing, what has become of the items. The sink may not be cleared for it.
+    pub(super) closings: Vec<Closing>,
+    /// For a closing, whether the sink may receive the names of this member's people.
+    pub(super) may_name_people: bool,
     /// The number of its other items.
     pub(super) others: usize,
     /// The number of escalation intervals that have passed.
@@ -75,12 +82,20 @@ pub(super) struct Notice {
 pub(super) struct Page {
     /// The ID of the page that the excess items of the same origin share.
     origin: String,
+    /// The same for the latest version of its item, which may have become extreme.
+    #[serde(skip)]
+    latest_origin: String,
     reference: String,
     opened_at: u64,
     /// The level and the version of the last delivered event. A version is too short to confirm a guessed text.
     sent: Option<(u64, u16)>,
     #[serde(skip)]
     is_urgent: bool,
+    #[serde(skip)]
+    is_extreme: bool,
+    /// Whether an event has been delivered while it was extreme.
+    #[serde(skip)]
+    has_announced_extreme: bool,
     #[serde(skip)]
     escalates: bool,
     #[serde(skip)]
@@ -94,6 +109,9 @@ pub(super) struct Page {
     items: BTreeMap<String, u16>,
     #[serde(skip)]
     alerts: Vec<RecordId>,
+    /// The items that it had last, with their calls.
+    #[serde(skip)]
+    last_items: Vec<PagedItem>,
     /// The subjects of all its items and their calls.
     #[serde(skip)]
     subjects: BTreeSet<String>,
@@ -149,10 +167,10 @@ pub(super) struct Schedule {
     pub(super) informed: BTreeMap<RecordId, Informed>,
     /// The origin and the opening time of recently closed pages.
     closed: Vec<(String, u64)>,
-    /// The last reading of both clocks.
-    clocks: Option<(WallMs, Instant)>,
     /// The IDs of the urgent pages whose news has not been delivered.
     pub(super) unsent: BTreeSet<String>,
+    /// The last reading of both clocks.
+    clocks: Option<(WallMs, Instant)>,
 }
 
 /// Who has been paged about an alert.
@@ -183,8 +201,8 @@ impl Schedule {
             pages,
             informed: BTreeMap::new(),
             closed: Vec::new(),
-            clocks: None,
             unsent: BTreeSet::new(),
+            clocks: None,
         }
     }
 
@@ -214,7 +232,8 @@ impl Schedule {
 
         // An item can be missing from a full list although it is open.
         let is_full = |items: &[&AttentionItem]| {
-            items.len() + PAGES_PER_ORIGIN_MAX >= ATTENTION_KIND_ITEMS_MAX
+            let own_pages = items.first().map_or(0, |item| own_pages_max(item));
+            items.len() + own_pages >= ATTENTION_KIND_ITEMS_MAX
         };
         let flooded = BTreeSet::from_iter(
             by_page
@@ -238,7 +257,8 @@ impl Schedule {
         for (id, page) in &mut self.pages {
             let items = by_page.get(id).map_or(&[][..], Vec::as_slice);
             let may_close = self.may_close && (self.may_close_inherited || !page.is_inherited());
-            if items.is_empty() && (!may_close || flooded.contains(&page.origin)) {
+            let is_flooded = flooded.contains(page.current_origin());
+            if items.is_empty() && (!may_close || is_flooded) {
                 continue;
             }
 
@@ -252,10 +272,8 @@ impl Schedule {
             {
                 // Calls move to another page when an isolation begins or ends. The matter is not over then.
                 notice.is_continued = notice.action == Action::Closed && page.is_about(&waiting);
-                due.push((
-                    (page.failures, Reverse(page.is_urgent), page.attempted_at),
-                    notice,
-                ));
+                let importance = Reverse((page.is_urgent, page.is_extreme));
+                due.push(((page.failures, importance, page.attempted_at), notice));
             }
         }
 
@@ -317,6 +335,37 @@ impl Schedule {
         (item.urgent && has_new_orders && !informed.officers.is_empty()).then_some(informed)
     }
 
+    /// Returns the items that the page of `notice` had last.
+    pub(super) fn last_items(&mut self, notice: &Notice) -> Vec<PagedItem> {
+        let page = self.page(notice);
+        if !page.is_inherited() {
+            return page.last_items.clone();
+        }
+
+        // A report has no items, but it lists the alerts, and the ID of a page is a hash of its alert and topic.
+        for &alert in self.informed.keys() {
+            for (kind, topic) in [
+                (AttentionKind::New, "new"),
+                (AttentionKind::Changed, "changed"),
+                (AttentionKind::Ended, "ended"),
+            ] {
+                if alert_item_id(alert, topic, true) == notice.page {
+                    return vec![PagedItem {
+                        alert: Some(alert),
+                        kind,
+                        topic: topic.to_owned(),
+                        value: String::new(),
+                        member: None,
+                        tlp: None,
+                        open_at: WallMs(notice.opened_at),
+                    }];
+                }
+            }
+        }
+
+        Vec::new()
+    }
+
     pub(super) fn page(&mut self, notice: &Notice) -> &mut Page {
         self.pages.entry(notice.page.clone()).or_default()
     }
@@ -334,6 +383,7 @@ impl Schedule {
             page.failures = 0;
             page.sent = Some((notice.level, notice.version));
             page.announced = page.items.clone();
+            page.has_announced_extreme |= page.is_extreme;
             page.accepted.clear();
         }
 
@@ -379,7 +429,7 @@ impl Schedule {
     /// Returns up to `count_max` pages, preferring urgent ones.
     pub(super) fn saved(&self, count_max: usize) -> BTreeMap<String, Page> {
         let mut pages = Vec::from_iter(self.pages.clone());
-        pages.sort_by_key(|(_, page)| Reverse((page.is_urgent, page.opened_at)));
+        pages.sort_by_key(|(_, page)| Reverse((page.is_urgent, page.is_extreme, page.opened_at)));
         pages.into_iter().take(count_max).collect()
     }
 
@@ -412,11 +462,12 @@ impl Schedule {
 
                 let shared_version = self.pages.get(&origin).and_then(|page| page.items.get(&id));
                 let is_excess = shared_version.is_some()
-                    || self.recent_pages(&origin, item.urgent, now) >= PAGES_PER_ORIGIN_MAX;
+                    || self.recent_pages(&origin, item.urgent, now) >= own_pages_max(item);
 
-                // A shared page shows only its first item. A flood cannot use this, as it needs our acknowledgements.
-                let replaces_orders =
-                    item.kind != AttentionKind::New && self.acting_on(item).is_some();
+                // A shared page shows only its first item. One action can acknowledge a flood, so this has a limit too.
+                let replaces_orders = item.kind != AttentionKind::New
+                    && self.acting_on(item).is_some()
+                    && self.recent_pages(&origin, item.urgent, now) < ATTENTION_KIND_ITEMS_MAX;
 
                 // Those whom the shared page has told of this version are not following earlier orders.
                 let stays_shared = shared_version == Some(&version_of(item));
@@ -457,6 +508,15 @@ impl Page {
         self.subjects.is_empty()
     }
 
+    /// Returns the ID of the shared page whose flood could hide the item of this one.
+    fn current_origin(&self) -> &String {
+        if self.is_inherited() {
+            &self.origin
+        } else {
+            &self.latest_origin
+        }
+    }
+
     fn update(&mut self, items: &[&AttentionItem], is_full: bool, now: u64) {
         // The clock of this node, or of the one that opened the page, may have been ahead.
         self.opened_at = self.opened_at.min(now);
@@ -465,6 +525,7 @@ impl Page {
             .map(|item| (item_id(item), version_of(item)))
             .collect();
         self.is_urgent = items.iter().any(|item| item.urgent);
+        self.is_extreme = items.iter().any(|item| item.is_extreme());
         self.escalates = items.iter().any(|item| item.escalates);
 
         // A shared page can get its next item before it is closed. Nobody has been asked to react to that one yet.
@@ -481,6 +542,20 @@ impl Page {
             self.is_announcement = first.kind == AttentionKind::New && first.urgent;
             self.reference = reference_of(first);
             self.subjects = subjects_of(items.iter().copied());
+            self.latest_origin = shared_page_id(first);
+
+            // The calls of an isolation stop paging with it, whatever becomes of their alerts.
+            self.last_items.clear();
+            for &item in items {
+                let parts = match item.alert {
+                    Some(_) => item.parts(),
+                    None => std::slice::from_ref(item),
+                };
+                let paged = parts.iter().filter(|part| part.urgent == item.urgent);
+                let opened_at = WallMs(self.opened_at);
+                self.last_items
+                    .extend(paged.map(|part| PagedItem::new(part, opened_at)));
+            }
         }
     }
 
@@ -525,18 +600,19 @@ impl Page {
         };
         let version = self.version();
         let has_news = self.has_news();
+
+        // An alert that becomes extreme does not wait. This applies once, so that a flapping severity is no flood.
+        let may_update = self.failures > 0
+            || waited_ms >= UPDATE_INTERVAL_MS.min(interval_ms)
+            || (self.is_extreme && !self.has_announced_extreme);
+
         let paged = if level == 0 { PRIMARY } else { BOTH };
         let (action, duties) = match sent_level {
             _ if items.is_empty() => (Action::Closed, paged),
             None => (Action::Opened, paged),
             Some(0) if level == 1 && !has_news => (Action::Escalated, BACKUP),
             Some(sent) if sent != level => (Action::Escalated, BOTH),
-            Some(_)
-                if has_news
-                    && (self.failures > 0 || waited_ms >= UPDATE_INTERVAL_MS.min(interval_ms)) =>
-            {
-                (Action::Opened, paged)
-            }
+            Some(_) if has_news && may_update => (Action::Opened, paged),
             Some(_) => return None,
         };
 
@@ -548,6 +624,8 @@ impl Page {
             is_announcement: self.is_announcement,
             is_withdrawal: false,
             is_continued: false,
+            closings: Vec::new(),
+            may_name_people: false,
             others: items.len().saturating_sub(1),
             level,
             version,
@@ -555,6 +633,15 @@ impl Page {
             duties,
             reference: self.reference.clone(),
         })
+    }
+}
+
+/// Returns the number of items like `item` that get a page of their own at a time.
+fn own_pages_max(item: &AttentionItem) -> usize {
+    if item.is_extreme() {
+        EXTREME_PAGES_PER_ORIGIN_MAX
+    } else {
+        PAGES_PER_ORIGIN_MAX
     }
 }
 
@@ -590,9 +677,10 @@ fn before_cancellation(item: &AttentionItem) -> Option<AttentionItem> {
 /// Returns the ID of the page that `item` shares with others of its origin, if it gets none of its own.
 fn shared_page_id(item: &AttentionItem) -> String {
     hash(&format!(
-        "{} {} {} {} {}",
+        "{} {} {} {} {} {}",
         item.origin(),
         item.urgent,
+        item.is_extreme(),
         item.escalates,
         item.exercise,
         item.alert.is_some()
@@ -611,8 +699,12 @@ fn item_id(item: &AttentionItem) -> String {
             item.topic(),
             item.urgent
         )),
-        (_, Some(alert)) => hash(&format!("{alert} {} {}", item.topic(), item.urgent)),
+        (_, Some(alert)) => alert_item_id(alert, item.topic(), item.urgent),
     }
+}
+
+fn alert_item_id(alert: RecordId, topic: &str, is_urgent: bool) -> String {
+    hash(&format!("{alert} {topic} {is_urgent}"))
 }
 
 fn version_of(item: &AttentionItem) -> u16 {
@@ -633,11 +725,12 @@ fn hash(text: &str) -> String {
 mod tests {
     use serde_json::json;
     use vatra_protocol::NodeKey;
+    use vatra_schema::enums::{Severity, Tlp};
     use vatra_stream::Origin;
 
     use super::*;
-    use crate::paging::PagerReport;
     use crate::paging::content::Composer;
+    use crate::paging::{Outcome, PagerReport};
 
     const MINUTE: u64 = 60_000;
 
@@ -653,6 +746,14 @@ mod tests {
                 owner.parse().unwrap(),
                 WallMs(0),
             )
+        }
+    }
+
+    fn extreme(number: u8, version: &str) -> AttentionItem {
+        AttentionItem {
+            severity: Severity::Extreme,
+            code: format!("X{number}"),
+            ..item(number, "PL", version)
         }
     }
 
@@ -706,6 +807,17 @@ mod tests {
         (serde_json::from_value(config).unwrap(), olena)
     }
 
+    fn composer(config: SinkConfig) -> Composer {
+        Composer {
+            config,
+            origin: Origin {
+                member: "UA".parse().unwrap(),
+                node: NodeKey([1; 32]),
+            },
+            console_url: String::new(),
+        }
+    }
+
     /// Returns the schedule of a sibling that takes over from `schedule`.
     fn after_failover(schedule: &Schedule) -> Schedule {
         let report = PagerReport {
@@ -725,14 +837,7 @@ mod tests {
     /// Sends all due events at `minute`, and returns the headlines of the closings.
     fn closings(schedule: &mut Schedule, items: &[AttentionItem], minute: u64) -> Vec<String> {
         let (config, olena) = pager_of_olena();
-        let composer = Composer {
-            config,
-            origin: Origin {
-                member: "UA".parse().unwrap(),
-                node: NodeKey([1; 32]),
-            },
-            console_url: String::new(),
-        };
+        let composer = composer(config);
 
         let now = WallMs(minute * MINUTE);
         let mut headlines = Vec::new();
@@ -1036,6 +1141,109 @@ mod tests {
             events(&mut schedule, &items, 6, true),
             ["Opened UA+0 [Primary, Backup]"]
         );
+    }
+
+    #[test]
+    fn extreme_alert_has_its_own_page_in_a_storm() {
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        let storm = Vec::from_iter((0..50).map(|number| item(number, "PL", "a")));
+        events(&mut schedule, &storm, 1, true);
+
+        // No time passes. One alert is new, one was on the shared page, and one had its own.
+        let mut items = storm.clone();
+        items.push(extreme(99, "a"));
+        items[20] = extreme(20, "b");
+        items[0] = extreme(0, "b");
+        assert_eq!(
+            events(&mut schedule, &items, 1, true),
+            [
+                "Opened X0+0 [Primary]",
+                "Opened X20+0 [Primary]",
+                "Opened X99+0 [Primary]"
+            ]
+        );
+
+        items[0] = extreme(0, "c");
+        assert_eq!(events(&mut schedule, &items, 1, true), [""; 0]);
+
+        // The storm does not keep the page of an extreme alert open.
+        items[20] = item(50, "PL", "a");
+        assert_eq!(
+            events(&mut schedule, &items, 1, true),
+            ["Closed X20+0 [Primary]"]
+        );
+    }
+
+    #[test]
+    fn storm_of_extreme_alerts_is_bounded_and_sent_first() {
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        let mut items = Vec::from_iter((0..50).map(|number| extreme(number, "a")));
+        items.push(item(200, "PL", "a"));
+
+        let now = WallMs(MINUTE);
+        let mut sent = Vec::new();
+        while let Some(notice) = schedule.next(&items, now) {
+            schedule.finish(&notice, true, now);
+            sent.push(notice.reference);
+        }
+        assert_eq!(sent.len(), EXTREME_PAGES_PER_ORIGIN_MAX + 2);
+        assert_eq!(sent.last().unwrap(), "PL");
+
+        // Newer ones push these out of the list, which neither closes their pages nor opens others.
+        items.splice(..50, (50..100).map(|number| extreme(number, "a")));
+        assert_eq!(
+            events(&mut schedule, &items, 2, true),
+            ["Opened X50+49 [Primary]"]
+        );
+    }
+
+    #[test]
+    fn inherited_page_knows_its_alert_when_it_closes() {
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        events(&mut schedule, &[new_instruction(7, "a")], 1, true);
+
+        let mut sibling = after_failover(&schedule);
+        let notice = sibling.next(&[], WallMs(2 * MINUTE)).unwrap();
+        let items = sibling.last_items(&notice);
+        assert_eq!(items[0].alert, Some(RecordId([7; 16])));
+        assert_eq!(items[0].kind, AttentionKind::Changed);
+    }
+
+    #[test]
+    fn closing_gives_its_reason_within_the_clearance() {
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        events(&mut schedule, &[item(1, "UA", "a")], 1, true);
+        let mut notice = schedule.next(&[], WallMs(2 * MINUTE)).unwrap();
+
+        let named = "TLP:AMBER CLOSED UA Acknowledged\n> by Olena";
+        let unnamed = "TLP:AMBER CLOSED UA Acknowledged";
+        let withheld = "TLP:GREEN CLOSED UA No longer waits for a reaction";
+        for (tlp, is_whole, may_name_people, expected) in [
+            (Tlp::Amber, true, true, named),
+            (Tlp::Amber, false, true, unnamed),
+            (Tlp::Amber, true, false, unnamed),
+            (Tlp::Red, true, true, withheld),
+        ] {
+            notice.may_name_people = may_name_people;
+            notice.closings = vec![Closing {
+                alert: Some(RecordId([1; 16])),
+                outcome: Outcome::Acknowledged {
+                    by: "Olena".to_owned(),
+                },
+                tlp,
+                is_sealed: true,
+            }];
+
+            let (mut config, olena) = pager_of_olena();
+            config.tlp = Tlp::Amber;
+            config.whole = is_whole;
+            let composer = composer(config);
+
+            let event = composer.compose(&notice, &olena, WallMs(0)).event;
+            assert_eq!(event["data"]["message"], expected);
+            assert_eq!(event.to_string().contains("Olena"), expected == named);
+            assert_eq!(composer.disclosed(&notice).is_some(), expected != withheld);
+        }
     }
 
     #[test]

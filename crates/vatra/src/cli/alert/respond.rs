@@ -1,16 +1,24 @@
 //! `vatra alert respond` and `vatra alert ack`: record this member's response to an alert.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use anyhow::ensure;
 use clap::Args;
 use serde_json::{Map, Value, json};
-use vatra_api_types::routes::{ReadAlert, ReadMe, RespondToAlert};
-use vatra_api_types::{AlertDetail, IfMatch};
+use vatra_api_types::routes::{
+    AcknowledgeAttention, ReadAlert, ReadAttention, ReadMe, RespondToAlert,
+};
+use vatra_api_types::{
+    AcknowledgeItemsBody, AcknowledgedAlerts, AlertDetail, Attention, AttentionItem, IfMatch,
+};
 use vatra_protocol::RecordPrefix;
 use vatra_schema::draft::{AcknowledgementDraft, Patched, ResponseDraft};
 use vatra_schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
 
 use super::print_write_result;
+use crate::cli::api::Api;
+use crate::cli::duty::show_item;
 use crate::cli::exit::Exit;
 use crate::cli::fields::{enum_parser, insert, json_object, url_or_object};
 use crate::cli::input;
@@ -73,8 +81,11 @@ pub(crate) struct RespondArgs {
 #[derive(Debug, Args)]
 pub(crate) struct AckArgs {
     /// Reference codes or IDs of the alerts.
-    #[arg(required = true, value_name = "ID")]
+    #[arg(required_unless_present = "all", value_name = "ID")]
     ids: Vec<RecordPrefix>,
+    /// List all unacknowledged alerts, ask for confirmation on standard input, and acknowledge the listed versions.
+    #[arg(long, conflicts_with = "ids")]
+    all: bool,
     /// Name of the person who acknowledges. Default: the name of the token.
     #[arg(long, value_name = "WHO")]
     by: Option<String>,
@@ -87,6 +98,10 @@ pub(crate) fn acknowledge(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     let api = target.connect()?;
+    if args.all {
+        return acknowledge_listed(args.by.clone(), &api, out);
+    }
+
     let by = match &args.by {
         Some(by) => by.clone(),
         None => api.call(ReadMe {})?.name,
@@ -132,6 +147,79 @@ pub(crate) fn acknowledge(
         out.json(&json!({"items": items}))?;
     }
     Ok(Exit::Success)
+}
+
+/// Lists the alerts that wait for an acknowledgement, and acknowledges exactly those versions if the officer agrees.
+fn acknowledge_listed(by: Option<String>, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
+    let Attention {
+        items, truncated, ..
+    } = api.call(ReadAttention {
+        unacknowledged: true,
+    })?;
+    if items.is_empty() {
+        out.json_or_line(
+            &AcknowledgedAlerts::default(),
+            "no alert waits for an acknowledgement",
+        )?;
+        return Ok(Exit::Success);
+    }
+
+    // The most important items come last, next to the question.
+    for item in items.iter().rev() {
+        if out.is_json() {
+            let title = tlp::labelled(item.tlp, &item.title);
+            print::note(&format!("{} {}: {title}", item.code, item.headline()));
+        } else {
+            show_item(item, out)?;
+        }
+    }
+    if truncated {
+        print::warning(
+            "there are more alerts than the node lists; repeat the command for the others",
+        );
+    }
+
+    let question = format!("Acknowledge these alerts ({})?", severity_counts(&items));
+    ensure!(
+        input::confirm(&question, std::io::stdin())?,
+        "not confirmed; nothing was acknowledged"
+    );
+
+    let seen = items.iter().map(AttentionItem::as_seen).collect();
+    let body = AcknowledgeItemsBody { seen, by };
+    let result = api.call(AcknowledgeAttention { body })?;
+    for skipped in &result.skipped {
+        let reason = print::sanitize(&skipped.reason);
+        print::warning(&format!(
+            "did not acknowledge {}: {reason}",
+            skipped.alert.code()
+        ));
+    }
+
+    out.json_or_line(
+        &result,
+        &format!("alerts acknowledged: {}", result.acknowledged),
+    )?;
+    Ok(match (result.acknowledged, result.skipped.len()) {
+        (_, 0) => Exit::Success,
+        (0, _) => Exit::Failure,
+        _ => Exit::Partial,
+    })
+}
+
+/// Returns the number of alerts of each severity, such as `1 extreme, 999 severe`.
+fn severity_counts(items: &[AttentionItem]) -> String {
+    let alerts = BTreeMap::from_iter(items.iter().map(|item| (item.alert, item.severity)));
+    let mut counts = BTreeMap::<_, usize>::new();
+    for severity in alerts.into_values() {
+        *counts.entry(severity).or_default() += 1;
+    }
+
+    let parts = counts
+        .iter()
+        .rev()
+        .map(|(severity, count)| format!("{count} {severity}"));
+    Vec::from_iter(parts).join(", ")
 }
 
 /// Creates or updates this member's response to an alert.

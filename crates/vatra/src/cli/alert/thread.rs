@@ -8,7 +8,7 @@ use vatra_schema::response_elements::attribution;
 
 use super::view::minutes;
 use super::{IdArgs, print_write_result};
-use crate::cli::duty::show_closed;
+use crate::cli::duty::{SeenArgs, show_closed};
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
@@ -26,6 +26,8 @@ pub(crate) struct CommentArgs {
     /// Name of the author (default: the name of the token).
     #[arg(long, value_name = "WHO")]
     by: Option<String>,
+    #[command(flatten)]
+    seen: SeenArgs,
 }
 
 pub(super) fn comment(
@@ -39,6 +41,7 @@ pub(super) fn comment(
         text: args.text,
         to: args.ask,
         by: args.by,
+        seen: args.seen.resolve(&api)?,
     };
     let key = Some(IdempotencyKey(uuid::Uuid::new_v4().to_string()));
     let written = show_closed(args.ask.is_some(), &api, out, || {

@@ -13,17 +13,19 @@ use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_schema::draft::ResponseDraft;
 
+use super::Seen;
 use super::rules::ATTEMPT_PREFIX;
 use crate::desk::Desk;
 
 impl Desk {
-    /// Closes the items that ask for a call to a member, either about one `alert` or about all. If nobody answered, they
-    /// stay listed but stop paging.
+    /// Closes the items that ask for a call to a member, either about one `alert` or about all, as far as the caller
+    /// has `seen` them. If nobody answered, they stay listed but stop paging.
     pub(in crate::desk) async fn record_call(
         &self,
         caller: &Caller,
         call: CallOutcome,
         alert: Option<RecordId>,
+        seen: &Seen,
     ) -> Result<(), ServiceError> {
         let items = self.current_items(caller).await?;
 
@@ -33,6 +35,7 @@ impl Desk {
                 AttentionKind::Overdue | AttentionKind::Undelivered
             ) && item.member == Some(call.member)
                 && alert.is_none_or(|alert| item.alert == Some(alert))
+                && seen.contains(item)
         };
         let prefix = if call.reached { "" } else { ATTEMPT_PREFIX };
         let concerned = items
@@ -45,22 +48,27 @@ impl Desk {
         let isolation = items
             .iter()
             .find(|item| item.kind == AttentionKind::Isolated && item.urgent);
-        if let Some(isolation) = isolation {
-            self.clear_site_items(caller, vec![isolation.key.clone()])
+        if let Some(isolation) = isolation.filter(|item| seen.contains(item)) {
+            self.silence_calls(caller, seen).await?;
+            self.store_clearing(caller, std::slice::from_ref(&isolation.key))
                 .await?;
         }
 
         Ok(())
     }
 
-    /// Stops the calls of an isolated node from paging. They stay listed, because nobody has made them.
-    pub(in crate::desk) async fn silence_calls(&self, caller: &Caller) -> Result<(), ServiceError> {
+    /// Stops the `seen` calls of an isolated node from paging. They stay listed, because nobody has made them.
+    pub(in crate::desk) async fn silence_calls(
+        &self,
+        caller: &Caller,
+        seen: &Seen,
+    ) -> Result<(), ServiceError> {
         let mut items = self.current_items(caller).await?;
         items.retain(|item| item.kind == AttentionKind::Isolated);
 
         let calls = items.iter().flat_map(|item| &item.calls);
-        self.clear_in_alerts(caller, ATTEMPT_PREFIX, calls.filter(|call| call.urgent))
-            .await
+        let silenced = calls.filter(|call| call.urgent && seen.contains(call));
+        self.clear_in_alerts(caller, ATTEMPT_PREFIX, silenced).await
     }
 
     /// Stores the key of each item, after `prefix`, in our response to its alert.

@@ -4,7 +4,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
-use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
+use vatra_api_types::limits::{ACKNOWLEDGED_ITEMS_MAX, ATTENTION_KIND_ITEMS_MAX};
 use vatra_api_types::{Attention, AttentionItem, AttentionKind, ExerciseStatus};
 use vatra_config::AttentionConfig;
 use vatra_formats::export::blocklist::Excess;
@@ -15,10 +15,10 @@ use vatra_schema::view::AttentionLevel;
 use vatra_sinks::OpenPages;
 use vatra_stream::Filter;
 
-use super::Situation;
 use super::clock::missed_validity;
 use super::history::History;
 use super::rules::{Delivery, Rules};
+use super::{Selection, Situation};
 use crate::desk::index::{DeskIndex, Next};
 use crate::read::VisibleRecords;
 use crate::records::announced_exercises;
@@ -83,6 +83,7 @@ pub(super) struct Evaluation<'a> {
     pub(super) records: &'a VisibleRecords<'a>,
     pub(super) situation: &'a Situation,
     pub(super) sink: Option<&'a SinkScope>,
+    pub(super) selection: Selection,
     pub(super) config: AttentionConfig,
     pub(super) own: MemberCode,
     pub(super) now: WallMs,
@@ -147,7 +148,8 @@ impl Evaluation<'_> {
             }
 
             effort.examined += 1;
-            let due = self.due_items(row, derived);
+            let mut due = self.due_items(row, derived);
+            due.retain(|item| self.selection.includes(item));
             let has_moved = due.iter().any(|item| is_change_of_place(item));
             if due.is_empty() || !self.is_selected(row, has_moved)? {
                 return Ok(Next::Continue);
@@ -172,12 +174,18 @@ impl Evaluation<'_> {
                     .entry((
                         item.kind,
                         urgent,
+                        item.is_extreme(),
                         item.exercise,
                         item.member.unwrap_or(item.owner),
                     ))
                     .or_insert(0);
                 *count += 1;
-                if *count > ATTENTION_KIND_ITEMS_MAX {
+
+                let is_excess = match self.selection {
+                    Selection::Overview => *count > ATTENTION_KIND_ITEMS_MAX,
+                    Selection::Unacknowledged => attention.items.len() == ACKNOWLEDGED_ITEMS_MAX,
+                };
+                if is_excess {
                     attention.truncated = true;
                 } else {
                     attention.items.push(item);
@@ -462,7 +470,7 @@ pub(super) fn requests(
     Ok(rules.requests())
 }
 
-fn removal_topic(row: &ListRow) -> String {
+pub(super) fn removal_topic(row: &ListRow) -> String {
     format!("removed:{}", row.record)
 }
 

@@ -233,6 +233,12 @@ impl History {
         siblings.any(|other| other.field.starts_with(&question) || other.field == request)
     }
 
+    /// Returns whether the change that made `write` has also added a comment.
+    pub(super) fn has_comment(&self, write: &Write) -> bool {
+        let mut siblings = self.0.iter().filter(|other| other.order == write.order);
+        siblings.any(|other| other.field.starts_with("comments:"))
+    }
+
     /// Returns the entry with `request`, and the earlier entries of its log that change the same response.
     ///
     /// A node can store the request beyond a gap, but shows it only together with those.

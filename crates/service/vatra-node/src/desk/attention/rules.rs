@@ -633,11 +633,11 @@ impl Rules<'_> {
         is_unattended && (self.last_seen().is_some() || self.has_urgent_orders())
     }
 
-    fn response(&self) -> Option<&ResponseView> {
+    pub(super) fn response(&self) -> Option<&ResponseView> {
         self.alert.responses.get(&self.own)
     }
 
-    fn cleared(&self, topic: &str) -> Option<&str> {
+    pub(super) fn cleared(&self, topic: &str) -> Option<&str> {
         self.response()?.cleared.get(topic).map(String::as_str)
     }
 

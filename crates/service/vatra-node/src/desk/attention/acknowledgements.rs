@@ -1,0 +1,195 @@
+//! One acknowledgement for all the alerts that were listed to an officer, in the versions that were listed.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use vatra_api_types::limits::ACKNOWLEDGED_ITEMS_MAX;
+use vatra_api_types::{
+    AcknowledgeItemsBody, AcknowledgedAlerts, SeenItem, ServiceError, ServiceErrorKind,
+    SkippedAlert,
+};
+use vatra_protocol::{RecordId, WallMs};
+use vatra_runtime::caller::Caller;
+use vatra_schema::check;
+
+use super::evaluation::removal_topic;
+use super::history::History;
+use super::rules::Rules;
+use crate::desk::Desk;
+use crate::read::VisibleRecords;
+
+/// Number of alerts that are checked and committed together.
+const BATCH_ALERTS: usize = 200;
+/// Number of attempts for an alert that gets an edit between its check and its acknowledgement.
+const ATTEMPTS_MAX: usize = 3;
+
+const CHANGED: &str = "it has changed since it was listed";
+
+/// An alert, and the keys of its items that the officer has seen.
+#[derive(Clone)]
+struct ListedAlert {
+    id: RecordId,
+    keys: BTreeSet<String>,
+}
+
+/// How an alert compares with what was listed.
+enum Comparison {
+    /// An acknowledgement of the version with this tag closes only listed items.
+    AsListed(String),
+    /// It needs no acknowledgement any more.
+    Closed,
+    /// It must not be acknowledged, for this reason.
+    Refused(&'static str),
+}
+
+impl Desk {
+    /// Acknowledges each alert of `body`, unless that would close an item or a version that `body` does not name.
+    ///
+    /// After an error, some alerts may have been acknowledged. The request can be repeated.
+    pub async fn acknowledge(
+        &self,
+        caller: &Caller,
+        body: AcknowledgeItemsBody,
+    ) -> Result<AcknowledgedAlerts, ServiceError> {
+        let by = body.by.unwrap_or_else(|| caller.name().to_owned());
+        check::line("by", &by)?;
+        check::count("seen", body.seen.len(), ACKNOWLEDGED_ITEMS_MAX)?;
+
+        // A pager sees only the head of a long list. If that were closed first, the next items would take its place and
+        // page. A sibling receives the acknowledgements in the same order.
+        let mut result = AcknowledgedAlerts::default();
+        for batch in by_alert(body.seen).chunks(BATCH_ALERTS).rev() {
+            let mut pending = Vec::from_iter(batch.iter().rev().cloned());
+            for _ in 0..ATTEMPTS_MAX {
+                if !pending.is_empty() {
+                    pending = self
+                        .acknowledge_batch(caller, &by, pending, &mut result)
+                        .await?;
+                }
+            }
+
+            let skipped = pending.iter().map(|alert| skipped(alert.id, CHANGED));
+            result.skipped.extend(skipped);
+        }
+
+        Ok(result)
+    }
+
+    /// Makes one attempt, and returns the alerts that were edited during it.
+    async fn acknowledge_batch(
+        &self,
+        caller: &Caller,
+        by: &str,
+        mut batch: Vec<ListedAlert>,
+        result: &mut AcknowledgedAlerts,
+    ) -> Result<Vec<ListedAlert>, ServiceError> {
+        let desk = self.clone();
+        let listed = batch.clone();
+        let compare_all = move |records: &VisibleRecords<'_>| {
+            let cleared = desk.current_index(records).notes.cleared_topics(records);
+            let comparisons = listed.iter().map(|it| desk.compare(records, it, &cleared));
+            Ok(Vec::from_iter(comparisons))
+        };
+        let comparisons = self
+            .catalog
+            .reader(caller)
+            .read_unaudited(compare_all)
+            .await?;
+
+        let mut alerts = Vec::new();
+        let mut versions = Vec::new();
+        for (listed, comparison) in batch.iter().zip(comparisons) {
+            match comparison {
+                Comparison::AsListed(version) => {
+                    alerts.push(listed.id);
+                    versions.push(version);
+                }
+                Comparison::Closed => {}
+                Comparison::Refused(reason) => result.skipped.push(skipped(listed.id, reason)),
+            }
+        }
+        if alerts.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let written = self
+            .records
+            .acknowledge_all(caller, by, &alerts, versions)
+            .await;
+        let mut edited = BTreeSet::new();
+        for (id, written) in alerts.into_iter().zip(written) {
+            match written {
+                Ok(_) => result.acknowledged += 1,
+                Err(error) if error.kind == ServiceErrorKind::Stale => {
+                    edited.insert(id);
+                }
+                Err(error) => result.skipped.push(skipped(id, &error.detail)),
+            }
+        }
+
+        batch.retain(|listed| edited.contains(&listed.id));
+        Ok(batch)
+    }
+
+    /// Compares keys and not versions, so that an edit which nobody need read, such as a later expiry, skips no alert.
+    fn compare(
+        &self,
+        records: &VisibleRecords<'_>,
+        listed: &ListedAlert,
+        cleared: &BTreeMap<String, WallMs>,
+    ) -> Comparison {
+        let row = records
+            .row(listed.id)
+            .filter(|row| !row.summary.is_exercise);
+        let (Some(row), Ok(Some(alert))) = (row, records.alert(listed.id)) else {
+            return Comparison::Refused("it is unknown or can no longer be read");
+        };
+
+        let read_history: &dyn Fn() -> History = &|| History::read(records, &alert);
+        let rules = Rules {
+            alert: &alert,
+            own: self.context.member,
+            received_at: row.latest_at,
+            history: LazyCell::new(read_history),
+        };
+        let mut open = rules.changes();
+        if let Some(&at) = cleared.get(&removal_topic(&row)) {
+            open.extend(rules.return_after_removal(at));
+        }
+
+        if open.is_empty() {
+            Comparison::Closed
+        } else if open.iter().all(|item| listed.keys.contains(&item.key)) {
+            Comparison::AsListed(alert.version_tag())
+        } else {
+            Comparison::Refused(CHANGED)
+        }
+    }
+}
+
+/// Groups `items` by alert, in the order of each alert's first item.
+fn by_alert(items: Vec<SeenItem>) -> Vec<ListedAlert> {
+    let mut alerts = Vec::new();
+    let mut indexes = BTreeMap::new();
+    for SeenItem { alert, key } in items {
+        let Some(id) = alert else {
+            continue;
+        };
+
+        let index = *indexes.entry(id).or_insert(alerts.len());
+        if index == alerts.len() {
+            let keys = BTreeSet::new();
+            alerts.push(ListedAlert { id, keys });
+        }
+        alerts[index].keys.insert(key);
+    }
+
+    alerts
+}
+
+fn skipped(alert: RecordId, reason: &str) -> SkippedAlert {
+    SkippedAlert {
+        alert,
+        reason: reason.to_owned(),
+    }
+}
