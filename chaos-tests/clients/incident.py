@@ -10,6 +10,7 @@ import json
 import re
 import sys
 import tempfile
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -220,9 +221,49 @@ def feeds_do_not_bury_the_incident(alert):
     )
 
 
+def link_of_a_page_uses_the_sign_in(alert):
+    """A link opens in a new tab, from another site, and after the tab that signed in has been closed."""
+    first = lt.browser.current_window_handle
+    lt.browser.switch_to.new_window("tab")
+    second = lt.browser.current_window_handle
+    lt.browser.switch_to.window(first)
+    lt.browser.close()
+    lt.browser.switch_to.window(second)
+    lt.resize(1366, 768)
+
+    lt.browser.get(f"data:text/html,<a href='{lt.url}/%23/alert/{alert}'>Page</a>")
+    lt.click("a")
+    lt.find(".alert h1", TITLE)
+
+    # Neither a script nor another port of the host, which gets the cookie, has a credential.
+    stored = lt.run("return localStorage['vatra.session']")
+    (cookie,) = lt.browser.get_cookies()
+    assert cookie["httpOnly"] and cookie["sameSite"] == "Strict", cookie
+    sent = {"Cookie": f"{cookie['name']}={cookie['value']}"}
+
+    def is_accepted(headers):
+        try:
+            request = urllib.request.Request(f"{lt.url}/api/v1/me", headers=headers)
+            urllib.request.urlopen(request).close()
+            return True
+        except urllib.error.HTTPError:
+            return False
+
+    assert is_accepted(sent | {"Vatra-Session": stored})
+    for headers in (
+        sent,
+        sent | {"Vatra-Session": "1"},
+        {"Vatra-Session": stored},
+        {"Authorization": f"Bearer {stored}"},
+        {"Authorization": f"Bearer {cookie['value']}"},
+    ):
+        assert not is_accepted(headers), headers
+
+
 def link_of_a_page_survives_signing_in(alert):
     for use_code in (False, True):
-        lt.run("sessionStorage.clear()")
+        lt.click("header button", "Sign out")
+        lt.until("the end of the session", lambda: not lt.browser.get_cookies())
         lt.browser.get("about:blank")
         lt.browser.get(f"{lt.url}/#/alert/{alert}")
         field = lt.find("#token")
@@ -430,6 +471,25 @@ def handover_is_complete():
     check_view(lt, "the handover")
 
 
+def storm_is_acknowledged_at_once():
+    def unacknowledged():
+        items = lt.call("GET", "/attention?unacknowledged=true")["items"]
+        return {item["alert"] for item in items}
+
+    listed = unacknowledged()
+    assert len(listed) > 50, "the list beside the board must be truncated"
+    lt.go("#/board")
+    lt.click("#acknowledge-all")
+    lt.find("dialog[open]", f"Acknowledge {len(listed)} alerts?")
+    lt.check_width("the alerts to acknowledge")
+
+    late = ua.publish("After the listing")
+    lt.until("the late alert", lambda: late in unacknowledged())
+    lt.click("dialog button.primary")
+    lt.find("#toast", f"done for {len(listed)} of {len(listed)} alerts")
+    assert unacknowledged() == {late}
+
+
 def ukrainian_on_a_phone(alert):
     lt.resize(390, 844)
     lt.click("#language")
@@ -474,6 +534,7 @@ with tempfile.TemporaryDirectory() as directory:
         maintain_roster()
         incident = publish_with_indicators_and_a_file()
         feeds_do_not_bury_the_incident(incident)
+        link_of_a_page_uses_the_sign_in(incident)
         link_of_a_page_survives_signing_in(incident)
         question_and_reply(incident)
         correction_across_the_partition(incident)
@@ -481,6 +542,7 @@ with tempfile.TemporaryDirectory() as directory:
         outdated_translation_and_removed_file()
         actions_apply_only_to_selected_rows()
         handover_is_complete()
+        storm_is_acknowledged_at_once()
         ukrainian_on_a_phone(incident)
 
         for desk in (ua, lt):

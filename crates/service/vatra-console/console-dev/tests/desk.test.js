@@ -2,11 +2,7 @@ import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
 import { NOW, addAlert, minutesAgo, signIn } from './fixtures.js';
 import { addedItems } from '../../console/js/lib/attention.js';
-import { recordCall, storeNotes } from '../../console/js/alert/calls.js';
-import {
-  messagesToUs,
-  unseenMessages,
-} from '../../console/js/alert/comments.js';
+import { recordCall } from '../../console/js/alert/calls.js';
 import { setChanges } from '../../console/js/roster/contact-dialogs.js';
 import {
   boardHash,
@@ -39,95 +35,31 @@ const callTo = (member, alert, version = 'a') =>
     member,
   });
 
-/** Makes `fetch` answer a GET from `resources`, by path. Returns the list to which the bodies of writes are added. */
-function serve(context, resources) {
-  const written = [];
-  context.mock.method(globalThis, 'fetch', async (url, { method, body }) => {
-    if (method !== 'GET') written.push(JSON.parse(body));
-    return Response.json(resources[url.replace('/api/v1', '')] ?? {});
-  });
-  return written;
-}
-
 beforeEach(signIn);
 
-test('a call is recorded only for the alerts that its row showed', async context => {
-  const shown = [callTo('LT', 'grid'), callTo('LT', 'water')];
-  const calls = [...shown, callTo('LT', 'rail'), callTo('PL', 'grid')];
-  const items = [item(null, { kind: 'isolated', action: 'call', calls })];
-  const written = serve(context, { '/attention': { items } });
-
-  await recordCall(shown, { member: 'LT', reached: true }, 'Told');
-  assert.deepEqual(alertsOf(written), ['grid', 'water']);
-});
-
-test('a call about all that a member must be told is one note', async context => {
-  const shown = [callTo('LT', 'grid'), callTo('LT', 'water')];
-  const items = [...shown, callTo('PL', 'rail')];
-  const written = serve(context, { '/attention': { items } });
-  const call = { member: 'LT', reached: true };
-
-  await recordCall(shown, call, 'Told');
-  assert.deepEqual(written, [{ text: 'Told', call }]);
-});
-
-test('a call reports the items that arrived while it was stored', async context => {
-  const shown = [callTo('LT', 'grid'), callTo('LT', 'water')];
-  const changed = Object.entries({
-    grid: { 'undelivered:LT': 'a', 'overdue:LT': 'earlier' },
-    water: { 'undelivered:LT': 'b' },
-    rail: { 'undelivered:LT': 'a' },
-    port: { 'undelivered:PL': 'a' },
-  }).map(([id, cleared]) => ({ id, code: id, responses: { UA: { cleared } } }));
-  serve(context, {
-    '/attention': { items: shown },
-    '/duty/notes': { position: 7 },
-    '/alerts?since=7': { items: changed },
+test('a call names the items that were shown with it', async context => {
+  const written = [];
+  context.mock.method(globalThis, 'fetch', async (_, { body }) => {
+    written.push(JSON.parse(body));
+    return Response.json({});
   });
 
-  const call = { member: 'LT', reached: true };
-  const warning = await recordCall(shown, call, 'Told');
-  assert.match(warning, /but water and rail changed/);
-});
-
-test('a call that would close an unseen alert or version is not recorded', async context => {
-  const shown = [callTo('LT', 'grid')];
-  const items = [callTo('LT', 'grid', 'b'), callTo('LT', 'rail')];
-  const written = serve(context, { '/attention': { items } });
-  const call = { member: 'LT', reached: true };
-
-  await assert.rejects(recordCall(shown, call, 'Told'), /about grid\./);
-  await assert.rejects(storeNotes([{ text: 'Told', call }], shown), /rail/);
-  assert.deepEqual(written, []);
-
-  await storeNotes([{ text: 'Told', call }], items);
-  assert.equal(written.length, 1);
-});
-
-test('a reply finds the questions and requests that arrived while it was typed', async context => {
-  const first = { member: 'LT', id: '1', to: 'UA', text: 'Which firmware?' };
-  const seen = messagesToUs({}, [first]);
-  const request = { assistance: 'requested', assistance_text: 'Need help' };
-  const comments = [
-    first,
-    { member: 'LT', id: '2', to: 'UA', text: 'Shall we disconnect?' },
-    { member: 'LT', id: '3', text: 'We run 4.1.' },
-    { member: 'PL', id: '1', to: 'UA', text: 'Any news?' },
+  const calls = [
+    callTo('LT', 'grid'),
+    callTo('LT', 'dam'),
+    callTo('PL', 'dam'),
   ];
-  serve(context, {
-    '/alerts/grid': { responses: { LT: request } },
-    '/alerts/grid/comments': { items: comments },
-  });
+  const isolation = item(null, { key: 'isolated=', action: 'call', calls });
+  const seen = [isolation, ...calls].map(({ alert, key }) => ({ alert, key }));
+  const toLT = { member: 'LT', reached: true };
+  const toPL = { member: 'PL', reached: false };
 
-  const unseen = await unseenMessages('grid', 'LT', seen);
-  assert.deepEqual(
-    unseen.map(message => message.text),
-    ['Shall we disconnect?', 'Need help'],
-  );
-  assert.deepEqual(
-    await unseenMessages('grid', 'LT', [...seen, ...unseen]),
-    [],
-  );
+  await recordCall(isolation, calls.slice(0, 2), toLT, 'Told');
+  await recordCall(isolation, calls.slice(2), toPL, 'Tried');
+  assert.deepEqual(written, [
+    { text: 'Told', call: toLT, seen },
+    { text: 'Tried', alert: 'dam', call: toPL, seen },
+  ]);
 });
 
 test('an item is news if its key is, unless it only moved into a truncated list', () => {

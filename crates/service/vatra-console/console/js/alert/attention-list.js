@@ -3,6 +3,7 @@
 import { SEVERITIES } from '../lib/enums.js';
 import state, { isObserver, ownMember, readOnlyReason } from '../lib/state.js';
 import { required, h, patch } from '../lib/dom.js';
+import { acknowledgeAll, unacknowledgedCount } from './acknowledge-all.js';
 import { recordCall, referencesOf } from './calls.js';
 import { acknowledgement, respondIfUnchanged } from './dialogs.js';
 import { messageOf, request } from '../lib/api.js';
@@ -41,6 +42,8 @@ export function clearItems(items) {
     : request('POST', '/attention/clear', { body });
 }
 
+const canRespond = () => !readOnlyReason() && !isObserver(ownMember());
+
 /** @param {AttentionItem} item */
 const groupOf = ({ alert, key }) => alert ?? key;
 
@@ -64,8 +67,6 @@ const SITE_PAGES = {
  * @param {boolean} isOnAlertPage That page has its own controls to acknowledge and to settle a conflict.
  */
 function itemList(items, container, onReply, isOnAlertPage) {
-  const canRespond = !readOnlyReason() && !isObserver(ownMember());
-
   /**
    * @param {string} text
    * @param {AttentionItem[]} targets
@@ -77,7 +78,7 @@ function itemList(items, container, onReply, isOnAlertPage) {
       'button',
       {
         'aria-label': `${text}: ${[targets[0].member, targets[0].code].join(' ').trim()}`,
-        'data-items': targets.map(identityOf).join(),
+        'data-items': [...new Set(targets.map(identityOf))].join(),
         // The second click of a double click may hit the button of the next item.
         onclick: event => {
           if (event.detail < 2) action();
@@ -120,9 +121,10 @@ function itemList(items, container, onReply, isOnAlertPage) {
 
   /**
    * Renders the buttons that record a call to the member of `calls`.
+   * @param {AttentionItem} item
    * @param {AttentionItem[]} calls
    */
-  const callButtons = calls =>
+  const callButtons = (item, calls) =>
     [true, false].map(reached => {
       const member = required(calls[0].member);
       const outcome = reached
@@ -131,12 +133,14 @@ function itemList(items, container, onReply, isOnAlertPage) {
 
       // The row can have gained an alert during the call, so the confirmation says what was recorded.
       const confirmation = `${outcome}: ${referencesOf(calls)}`;
-      const record = async () =>
-        (await recordCall(calls, { member, reached }, outcome)) ?? confirmation;
+      const record = async () => {
+        await recordCall(item, calls, { member, reached }, outcome);
+        return confirmation;
+      };
 
       return button(
         reached ? t('attention.reached') : t('attention.notReached'),
-        calls,
+        [...calls, item, ...(item.calls ?? [])],
         () => act(record()),
       );
     });
@@ -163,20 +167,23 @@ function itemList(items, container, onReply, isOnAlertPage) {
     }
   };
 
-  /** @param {AttentionItem[]} calls */
-  const callRow = calls =>
+  /**
+   * @param {AttentionItem} item
+   * @param {AttentionItem[]} calls
+   */
+  const callRow = (item, calls) =>
     h(
       'div',
       { class: 'call-row', 'data-member': calls[0].member },
       h('p', callDetail(calls)),
-      canRespond && h('p', { class: 'buttons' }, callButtons(calls)),
+      canRespond() && h('p', { class: 'buttons' }, callButtons(item, calls)),
     );
 
   /** @param {AttentionItem} item */
   const row = item => {
     const isCall = item.action === 'call';
     const detail = !isCall && itemDetail(item);
-    const action = canRespond && !isCall && closingButton(item);
+    const action = canRespond() && !isCall && closingButton(item);
 
     return h(
       'li',
@@ -188,7 +195,7 @@ function itemList(items, container, onReply, isOnAlertPage) {
         ' ',
         h('small', formatTime(item.at)),
       ),
-      isCall && callsByMember(item).map(callRow),
+      isCall && callsByMember(item).map(calls => callRow(item, calls)),
       detail && h('p', { class: 'detail' }, detail),
       action && h('p', { class: 'buttons' }, action),
     );
@@ -251,6 +258,18 @@ export function attentionPanel() {
   /** @type {string[]} */
   let order = [];
   let isPointerInside = false;
+  let isAcknowledging = false;
+
+  async function onAcknowledgeAll() {
+    if (isAcknowledging) return;
+
+    isAcknowledging = true;
+    const message = await acknowledgeAll().catch(messageOf);
+    isAcknowledging = false;
+
+    if (message) toast(message);
+    refreshAttention();
+  }
 
   /** @param {AttentionItem[]} items */
   function group(items) {
@@ -316,6 +335,13 @@ export function attentionPanel() {
       ),
       h(
         'div',
+        canRespond() &&
+          unacknowledgedCount(items) > 1 &&
+          h(
+            'button',
+            { id: 'acknowledge-all', onclick: onAcknowledgeAll },
+            t('attention.acknowledgeAll'),
+          ),
         state.attentionError &&
           h(
             'p',

@@ -1,6 +1,6 @@
 // The comment thread of an alert. The form is built once, so that live updates cannot disturb typing.
 
-import {
+import state, {
   isObserver,
   nameOf,
   otherMembers,
@@ -9,6 +9,7 @@ import {
 } from '../lib/state.js';
 import { h, kbd, patch, setChildren } from '../lib/dom.js';
 import { messageOf, request } from '../lib/api.js';
+import { asSeen, identityOf, itemsOf } from '../lib/attention.js';
 import { errorLine } from '../lib/dialog.js';
 import { newKey } from './draft.js';
 import { formatAuthor, t } from '../lib/i18n.js';
@@ -21,47 +22,6 @@ import { toast } from '../lib/toast.js';
 const COMMENTS_STEP = 50;
 
 /** @typedef {{ text: string, to: string, key: string }} CommentDraft */
-/** @typedef {{ member: string, key: string, text: string }} Message */
-
-/**
- * Returns what a reply to a member can close: the comments that are addressed to us, and the requests for assistance.
- * @param {Pick<ReceivedAlert, 'responses'>} alert
- * @param {Api<'ThreadComment'>[]} comments
- * @returns {Message[]}
- */
-export function messagesToUs(alert, comments) {
-  const messages = comments
-    .filter(comment => comment.to === ownMember())
-    .map(({ member, id, text }) => ({ member, key: `comment:${id}`, text }));
-
-  for (const [member, response] of Object.entries(alert.responses ?? {})) {
-    if (response.assistance === 'requested') {
-      const text =
-        response.assistance_text ?? t('attention.assistance', { member });
-      messages.push({ member, key: 'assistance', text });
-    }
-  }
-
-  return messages;
-}
-
-/**
- * Returns the messages of `member` about the alert `id` that the node has now, except those `seen`.
- * @param {string} id
- * @param {string} member
- * @param {Message[]} seen
- */
-export async function unseenMessages(id, member, seen) {
-  const [alert, thread] = await Promise.all([
-    request('GET', '/alerts/{id}', { id }),
-    request('GET', '/alerts/{id}/comments', { id }),
-  ]);
-
-  const known = new Set(seen.map(message => JSON.stringify(message)));
-  return messagesToUs(alert.data, thread.data.items).filter(
-    message => message.member === member && !known.has(JSON.stringify(message)),
-  );
-}
 
 /** @param {string} id */
 export function commentThread(id) {
@@ -74,8 +34,8 @@ export function commentThread(id) {
   let limit = COMMENTS_STEP;
   let isSending = false;
   /**
-   * The messages that the page showed when the user began the comment.
-   * @type {Message[] | undefined}
+   * The items that the page showed when the user began the comment. A reply closes no others.
+   * @type {AttentionItem[] | undefined}
    */
   let seen;
 
@@ -131,32 +91,11 @@ export function commentThread(id) {
     }
   }
 
-  /**
-   * Quotes below the form what `member` has written since the user began the comment. Returns whether there is any.
-   * @param {string} member
-   * @param {string} warning
-   */
-  async function showUnseen(member, warning) {
-    const unseen = await unseenMessages(id, member, seen ?? []);
-    if (!unseen.length) return false;
-
-    seen = [...(seen ?? []), ...unseen];
-    setChildren(
-      problem,
-      warning,
-      unseen.map(message => [h('br'), h('q', h('bdi', message.text))]),
-    );
-    return true;
-  }
-
   /** @param {CommentDraft} sent */
   async function post(sent) {
-    // A reply closes all open questions of its addressee, including one that arrived while the user was typing.
     const member = sent.to;
-    const refusal = t('comments.unseen', { member });
-    if (member && (await showUnseen(member, refusal))) return;
-
-    const body = { text: sent.text, to: member || undefined };
+    const named = asSeen(seen ?? []);
+    const body = { text: sent.text, to: member || undefined, seen: named };
     await request('POST', '/alerts/{id}/comments', {
       id,
       body,
@@ -172,11 +111,14 @@ export function commentThread(id) {
 
     saveDraft();
 
-    // A question can also arrive between the two requests. The comment is stored, so a failure here is not reported.
-    if (member) {
-      const warning = t('comments.crossed', { member });
-      await showUnseen(member, warning).catch(() => {});
-    }
+    const identities = new Set(named.map(identityOf));
+    const hasWrittenAgain = itemsOf(id).some(
+      item =>
+        item.action === 'reply' &&
+        item.member === member &&
+        !identities.has(identityOf(item)),
+    );
+    if (hasWrittenAgain) setChildren(problem, t('comments.unseen', { member }));
   }
 
   /** @param {Event} event */
@@ -277,7 +219,7 @@ export function commentThread(id) {
     },
     /** @param {Alert} alert */
     render(alert) {
-      if (!text.value || !seen) seen = messagesToUs(alert, comments);
+      if (state.attention && (!text.value || !seen)) seen = itemsOf(id);
 
       if (!to.options.length) {
         const readers = otherMembers().filter(

@@ -49,6 +49,15 @@ export function callsByMember(item) {
   return members.map(member => calls.filter(call => call.member === member));
 }
 
+/**
+ * Returns the names of `items` and of their calls, for a request that must close no others.
+ * @param {AttentionItem[]} items
+ */
+export const asSeen = items =>
+  items
+    .flatMap(item => [item, ...(item.calls ?? [])])
+    .map(({ alert, key }) => ({ alert, key }));
+
 /** @param {Pick<AttentionItem, 'alert' | 'key'>} item */
 export const identityOf = ({ alert, key }) => `${alert} ${key}`;
 

@@ -737,10 +737,14 @@ export const MESSAGES = {
     '{member} does not know of the status “{status}”',
   'attention.reached': 'Reached',
   'attention.notReached': 'No answer',
-  'attention.unseenCalls':
-    'Not recorded: {member} must also be told the latest about {codes}. Then record the call again.',
-  'attention.crossedCalls':
-    'Recorded, but {codes} changed at that moment. {member} may still need to be told.',
+  'attention.acknowledgeAll': 'Acknowledge all…',
+  'attention.acknowledgeTitle': {
+    one: 'Acknowledge {count} alert?',
+    other: 'Acknowledge {count} alerts?',
+  },
+  'attention.acknowledgeHint':
+    'An alert that arrives or changes after this list was shown stays unacknowledged.',
+  'attention.skipped': '{code} was skipped: {reason}.',
   'attention.settle': 'Choose a value',
   'attention.removed': 'Removed:',
   'attention.added': 'Added:',
@@ -783,9 +787,7 @@ export const MESSAGES = {
   'comments.required': 'Enter a comment.',
   'comments.sent': 'Comment added',
   'comments.unseen':
-    'Not sent: {member} has written again. Read this, then send your comment:',
-  'comments.crossed':
-    '{member} wrote this while your comment was being sent. It may still need a reply:',
+    '{member} wrote again while you were typing. That message still needs a reply.',
   'comments.earlier': 'Show earlier comments ({count})',
   'files.attach': 'Attach files',
   'files.limit': 'Up to {limit} each',

@@ -817,10 +817,16 @@ export const MESSAGES = {
   'attention.endingUndelivered': '{member} не знає про стан «{status}»',
   'attention.reached': 'Додзвонилися',
   'attention.notReached': 'Немає відповіді',
-  'attention.unseenCalls':
-    'Не записано: {member} треба також повідомити останнє щодо {codes}. Потім запишіть дзвінок ще раз.',
-  'attention.crossedCalls':
-    'Записано, але саме тоді з’явилися зміни щодо {codes}. Можливо, про них ще треба повідомити {member}.',
+  'attention.acknowledgeAll': 'Підтвердити всі…',
+  'attention.acknowledgeTitle': {
+    one: 'Підтвердити {count} оповіщення?',
+    few: 'Підтвердити {count} оповіщення?',
+    many: 'Підтвердити {count} оповіщень?',
+    other: 'Підтвердити {count} оповіщення?',
+  },
+  'attention.acknowledgeHint':
+    'Оповіщення, яке надійде або зміниться після показу цього списку, залишиться непідтвердженим.',
+  'attention.skipped': '{code} пропущено: {reason}.',
   'attention.settle': 'Вибрати значення',
   'attention.removed': 'Вилучено:',
   'attention.added': 'Додано:',
@@ -867,9 +873,7 @@ export const MESSAGES = {
   'comments.required': 'Введіть коментар.',
   'comments.sent': 'Коментар додано',
   'comments.unseen':
-    'Не надіслано: є нове повідомлення від {member}. Прочитайте його, а потім надішліть коментар:',
-  'comments.crossed':
-    'Поки ваш коментар надсилався, надійшло повідомлення від {member}. Воно може потребувати відповіді:',
+    'Поки ви писали, надійшло нове повідомлення від {member}. Воно ще потребує відповіді.',
   'comments.earlier': 'Показати давніші коментарі ({count})',
   'files.attach': 'Додати файли',
   'files.limit': 'До {limit} кожен',

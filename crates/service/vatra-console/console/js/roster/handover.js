@@ -2,9 +2,9 @@
 
 import state, { hasRole, otherMembers, nameOf } from '../lib/state.js';
 import { h, patch, separated, setChildren } from '../lib/dom.js';
-import { UnseenCallsError, callsIn, storeNotes } from '../alert/calls.js';
 import { messageOf, request } from '../lib/api.js';
 import {
+  asSeen,
   hasContent,
   draftCount,
   headline,
@@ -123,7 +123,7 @@ function noteForm(onSaved) {
   const problem = h('p', { class: 'problem', role: 'alert' });
 
   /**
-   * The calls that the page listed when the user began the note.
+   * The items about calls that the page listed when the user began the note. It closes no others.
    * @type {AttentionItem[] | undefined}
    */
   let seen;
@@ -133,25 +133,20 @@ function noteForm(onSaved) {
     event.preventDefault();
     patch(problem);
 
-    const note = {
+    const body = {
       text: text.value,
       alert: alert.value || undefined,
       call: calls[call.selectedIndex - 1],
+      seen: asSeen(seen ?? []),
     };
 
     try {
-      const warning = await storeNotes([note], seen ?? []);
-      patch(problem, warning);
+      await request('POST', '/duty/notes', { body });
       text.value = '';
       call.selectedIndex = 0;
       saveItem('handover', '');
       onSaved();
     } catch (error) {
-      // The message names these calls, so the next attempt may close them.
-      if (error instanceof UnseenCallsError) {
-        seen = [...(seen ?? []), ...error.calls];
-      }
-
       patch(problem, messageOf(error));
     }
   }
@@ -161,7 +156,9 @@ function noteForm(onSaved) {
    * @param {Api<'DutyReport'>} report
    */
   function offer({ incidents, attention }) {
-    if (!text.value || !seen) seen = callsIn(attention.items);
+    if (!text.value || !seen) {
+      seen = attention.items.filter(item => item.action === 'call');
+    }
 
     const known = new Set([...alert.options].map(option => option.value));
     for (const { id, code, owner } of incidents) {
