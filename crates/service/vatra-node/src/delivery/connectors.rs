@@ -120,7 +120,6 @@ impl Connectors {
             READY_BONUS + CLOCK_BONUS
         };
 
-        let mut offers = BTreeMap::new();
         for (name, sink, inspection) in &inspected {
             let bonus = if inspection.rank > 0 { bonus } else { 0 };
             offers.insert(name.clone(), (sink.version, inspection.rank + bonus));

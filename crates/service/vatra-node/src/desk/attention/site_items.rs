@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_api_types::{AttentionItem, AttentionKind, Finding, FindingCode, IssueSeverity};
-use vatra_protocol::{Sha256, WallMs};
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
+use vatra_protocol::{Sha256, WallMs};
 use vatra_replica::CLOCK_GRACE_MS;
 use vatra_schema::view::ContactView;
 
