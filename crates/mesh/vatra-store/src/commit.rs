@@ -106,7 +106,9 @@ impl From<EngineError> for CommitError {
                 CommitError::Poisoned(error)
             }
             EngineError::Io(_)
-            | EngineError::ReadOnly(ReadOnlyReason::Io | ReadOnlyReason::ReadOnly)
+            | EngineError::ReadOnly(
+                ReadOnlyReason::Io | ReadOnlyReason::ReadOnly | ReadOnlyReason::Missing,
+            )
             | EngineError::Reopened
             | EngineError::Closed => CommitError::Io(error),
         }

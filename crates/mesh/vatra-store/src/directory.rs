@@ -18,7 +18,8 @@ use thiserror::Error;
 pub(crate) use self::lock::Locks;
 use self::lock::lock;
 use crate::durable_file::{self, create_private_dir};
-use crate::engine::{EngineError, EngineKind};
+use crate::engine::{EngineError, EngineKind, journal};
+use crate::presence::{FileKind, WatchedFile};
 
 /// The on-disk format version that this version reads and writes.
 pub const FORMAT_VERSION: u32 = 7;
@@ -174,6 +175,24 @@ impl StoreDirectory {
     /// Returns the path of the engine's file or directory.
     pub(crate) fn data_path(&self) -> PathBuf {
         data_path(&self.dir, self.engine)
+    }
+
+    /// Returns the files without which the store cannot be opened again.
+    pub(crate) fn essential_files(&self) -> Vec<WatchedFile> {
+        let data = self.data_path();
+        let mut files = vec![WatchedFile::new(self.dir.join("FORMAT"), FileKind::Static)];
+
+        if self.engine == EngineKind::Sled {
+            files.push(WatchedFile::new(data.join("db"), FileKind::Data));
+            return files;
+        }
+
+        files.push(WatchedFile::new(data, FileKind::Data));
+        for name in journal::FILE_NAMES {
+            files.push(WatchedFile::new(self.dir.join(name), FileKind::Journal));
+        }
+
+        files
     }
 
     /// Returns the path of the directory.

@@ -206,6 +206,9 @@ pub enum ReadOnlyReason {
     /// The engine's data structures are corrupt, or the engine panicked. No commit is attempted until a restart. An
     /// operator should check the disk and run `vatra fsck`.
     Corrupt,
+    /// A file of the store has been deleted, moved or replaced, so the next start would not find what is written.
+    /// Commits resume if the file is moved back.
+    Missing,
 }
 
 impl ReadOnlyReason {
@@ -238,6 +241,11 @@ impl ReadOnlyReason {
                 "check the disk and the system log; the node resumes automatically once the disk works"
             }
             ReadOnlyReason::Corrupt => "stop the node, check the disk and run `vatra fsck`",
+            ReadOnlyReason::Missing => {
+                "if the store was moved, move it back, and the node resumes automatically. Otherwise do not stop the \
+                     node yet, because it has the only copy of its unsent alerts: run `vatra node backup`, then stop \
+                     the node and restore that backup with `vatra node restore`"
+            }
         }
     }
 }
@@ -249,6 +257,7 @@ impl fmt::Display for ReadOnlyReason {
             ReadOnlyReason::ReadOnly => "the disk is read-only",
             ReadOnlyReason::Io => "the disk is failing",
             ReadOnlyReason::Corrupt => "the store is corrupt",
+            ReadOnlyReason::Missing => "the store has been deleted or moved",
         })
     }
 }

@@ -52,6 +52,7 @@ pub mod fsck;
 mod heights;
 mod id_filter;
 mod page;
+mod presence;
 mod reader;
 mod recent;
 mod rows;

@@ -17,6 +17,7 @@ use crate::engine::{
     Batch, Direction, Engine, EngineError, EngineKind, Health, KeyRange, MemoryDisk, ReadOnlyReason,
 };
 use crate::heights::HeightsFile;
+use crate::presence::PresenceCheckedEngine;
 use crate::reader::{OpenStore, Reader};
 use crate::recent::RecentIds;
 use crate::rows::{IdRow, parse_position_key};
@@ -100,6 +101,11 @@ impl Store {
 
         let engine = engine?;
         directory.mark_complete()?;
+        let engine = Box::new(PresenceCheckedEngine::new(
+            engine,
+            directory.essential_files(),
+        ));
+
         let ballast_is_missing = !directory.ensure_ballast();
         Store::from_engine(engine, Some(directory), ballast_is_missing).map_err(|source| {
             OpenError::Engine {

@@ -35,7 +35,7 @@ use self::file::{JOURNAL_BYTES, JournalFile, Record};
 use self::memtable::{Memtable, MemtableSnapshot};
 
 /// Names of the two journal files in the store directory.
-const FILE_NAMES: [&str; 2] = ["journal-a", "journal-b"];
+pub(crate) const FILE_NAMES: [&str; 2] = ["journal-a", "journal-b"];
 /// Maximum size in bytes of a journaled batch. A larger batch is cheaper to commit directly than to write twice.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
 /// Size in bytes of the active file that triggers an immediate checkpoint.

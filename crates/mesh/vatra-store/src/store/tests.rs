@@ -31,6 +31,69 @@ fn populate(store: &mut Store) {
 }
 
 #[test]
+fn commits_are_rejected_while_a_file_of_the_store_is_missing() {
+    let cases = [
+        (EngineKind::Redb, "store"),
+        (EngineKind::Redb, "store/FORMAT"),
+        (EngineKind::Redb, "store/store.redb"),
+        (EngineKind::Redb, "store/journal-a"),
+        (EngineKind::Redb, "store/journal-b"),
+        (EngineKind::Sled, "store"),
+        (EngineKind::Sled, "store/sled/db"),
+    ];
+
+    for (engine, name) in cases {
+        let temp = tempfile::tempdir().unwrap();
+        let mut store = open(&temp.path().join("store"), engine);
+        store.commit(&create_commit(0, Position(1), 3)).unwrap();
+
+        let path = temp.path().join(name);
+        let elsewhere = temp.path().join("elsewhere");
+        std::fs::rename(&path, &elsewhere).unwrap();
+
+        let next = create_commit(1, Position(4), 2);
+        assert!(store.commit(&next).is_err(), "{name}");
+        assert!(is_missing(&store), "{name}");
+        assert!(store.engine().compact().is_err(), "{name}");
+        assert!(store.reader().entry(LOG, Seq(0)).unwrap().is_some());
+
+        std::fs::rename(&elsewhere, &path).unwrap();
+        store.commit(&next).unwrap();
+        assert_eq!(store.health(), Health::Writable);
+    }
+}
+
+#[test]
+fn only_compaction_may_replace_the_data_file() {
+    for (engine, name) in [
+        (EngineKind::Redb, "store.redb"),
+        (EngineKind::Sled, "sled/db"),
+    ] {
+        let temp = tempfile::tempdir().unwrap();
+        let mut store = open(temp.path(), engine);
+        store.engine().compact().unwrap();
+        store.commit(&create_commit(0, Position(1), 3)).unwrap();
+
+        let copy = temp.path().join("copy");
+        std::fs::copy(temp.path().join(name), &copy).unwrap();
+        std::fs::rename(&copy, temp.path().join(name)).unwrap();
+
+        // No commit has been attempted since, so this is how a quiet node finds out.
+        assert!(is_missing(&store), "{name}");
+    }
+}
+
+fn is_missing(store: &Store) -> bool {
+    matches!(
+        store.health(),
+        Health::ReadOnly {
+            reason: ReadOnlyReason::Missing,
+            ..
+        }
+    )
+}
+
+#[test]
 fn committed_rows_are_readable_after_reopen() {
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();
