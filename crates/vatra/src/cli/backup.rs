@@ -157,10 +157,12 @@ fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(Path
         to.to_owned()
     };
 
-    let is_running = matches!(
-        StoreLock::acquire(&config.store.path),
-        Err(OpenError::Locked { .. })
-    );
+    let is_running = match StoreLock::acquire(&config.store.path) {
+        Err(OpenError::Locked { .. }) => true,
+        // A running node can still read a store that has been deleted.
+        Ok(None) => target.is_responding(),
+        Ok(Some(_)) | Err(_) => false,
+    };
     let manifest = if is_running {
         // The node sends nothing until the snapshot is complete, so use a long timeout.
         let api = target.connect_with_timeout(Duration::from_secs(3_600))?;

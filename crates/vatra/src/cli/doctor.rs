@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use vatra_api_types::routes::{Diagnose, Live};
+use vatra_api_types::routes::Diagnose;
 use vatra_api_types::{Diagnosis, Finding, FindingCode, IssueSeverity, RunState};
 use vatra_client::Error;
-use vatra_client::blocking::wait;
 use vatra_node::health;
 
 use super::exit::{Exit, usage};
@@ -88,7 +87,7 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, Exa
                 // An I/O error means that the token could not be read. If the node is alive, report that error instead
                 // of diagnosing the directory.
                 let lacks_token = error.downcast_ref::<std::io::Error>().is_some();
-                if lacks_token && is_responding(target) {
+                if lacks_token && target.is_responding() {
                     return Err(error);
                 }
 
@@ -110,12 +109,6 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, Exa
         health::diagnose_offline(dir, api_error.as_deref())?,
         Examiner::Directory,
     ))
-}
-
-/// Returns whether a server responds at the node's API address.
-fn is_responding(target: &Target) -> bool {
-    let api = target.connect_without_token();
-    api.is_ok_and(|api| !matches!(wait(api.download(Live {})), Err(Error::Unreachable { .. })))
 }
 
 fn heading(diagnosis: &Diagnosis, examiner: Examiner) -> String {

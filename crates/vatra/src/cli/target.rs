@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use vatra_api_types::routes::Live;
 use vatra_client::Error;
+use vatra_client::blocking::wait;
 use vatra_config::{ADMIN_TOKEN_FILE, ConfigFile, HELPER_TOKEN_FILE};
 
 use super::api::{Api, IO_TIMEOUT, TlsArgs};
@@ -140,6 +142,12 @@ impl Target {
     /// Returns an unauthenticated client for the selected node.
     pub(crate) fn connect_without_token(&self) -> anyhow::Result<Api> {
         Api::new(&self.url()?, None, IO_TIMEOUT, &self.tls)
+    }
+
+    /// Returns whether a server responds at the node's API address.
+    pub(crate) fn is_responding(&self) -> bool {
+        let api = self.connect_without_token();
+        api.is_ok_and(|api| !matches!(wait(api.download(Live {})), Err(Error::Unreachable { .. })))
     }
 
     /// Returns the API URL from `--api`, `--dir` or `VATRA_API`, in that order of precedence.
