@@ -30,6 +30,7 @@ use crate::threads::links::Links;
 use crate::threads::mailbox::{Mailbox, Producer, Urgency, Weight};
 use crate::threads::names::current_name_of;
 use crate::threads::rate_limit::{OriginRate, PushRateLimiter};
+use crate::threads::site::early_messages::{EarlyMessage, EarlyMessages};
 use crate::threads::trace;
 
 /// The current trust state, replaced atomically when it changes.
@@ -67,6 +68,7 @@ pub(crate) struct Ingest {
     pub(crate) response_origins: BTreeMap<(LinkId, u32), NodeKey>,
     /// The site and this node's certificate. Set only for the control lane, which carries site messages.
     pub(crate) site: Option<(Arc<Site>, NodeCertificate)>,
+    pub(crate) early_site_messages: EarlyMessages,
     /// The beacons that were verified last, newest first.
     pub(crate) recent_beacons: VecDeque<CheckedBeacon>,
 }
@@ -95,6 +97,7 @@ impl Ingest {
             last_logged,
             response_origins,
             site: None,
+            early_site_messages: EarlyMessages::default(),
             recent_beacons: VecDeque::new(),
         }
     }
@@ -211,6 +214,8 @@ impl Ingest {
         message.check().map_err(|e| malformed(e.to_string()))?;
 
         let trust = self.trust.read().clone();
+        self.release_site_messages(&trust);
+
         Ok(match message {
             // On the control lane, entries would overtake all other traffic and be verified on the async runtime's
             // thread.
@@ -229,22 +234,13 @@ impl Ingest {
                 };
                 vec![(Weight::small(Producer::of(node)), input)]
             }
+            Message::Site { bytes } if self.site.is_some() && trust.node(&node).is_none() => {
+                let message = EarlyMessage { node, link, bytes };
+                self.early_site_messages.hold(message);
+                Vec::new()
+            }
             Message::Site { bytes } => {
-                let site = self.site.as_ref().filter(|(_, me)| {
-                    trust
-                        .node(&node)
-                        .is_some_and(|by| is_sibling(me, by) && !by.is_relay)
-                });
-                let (site, me) = site.ok_or(Reject::Unexpected(
-                    "site message from another site, from a relay or on the wrong lane",
-                ))?;
-
-                let received = if me.is_relay {
-                    site.receive_policy(&bytes)
-                } else {
-                    site.receive(node, &bytes)
-                };
-                received.map_err(|error| malformed(error.to_string()))?;
+                self.deliver_to_site(&trust, node, &bytes)?;
                 Vec::new()
             }
             message => {
@@ -261,6 +257,40 @@ impl Ingest {
                 vec![(Weight::small(Producer::of(origin.unwrap_or(node))), input)]
             }
         })
+    }
+
+    /// Passes a message to the site, if `node` is a reading node of that site.
+    fn deliver_to_site(&self, trust: &Trust, node: NodeKey, bytes: &[u8]) -> Result<(), Reject> {
+        let site = self.site.as_ref().filter(|(_, me)| {
+            trust
+                .node(&node)
+                .is_some_and(|by| is_sibling(me, by) && !by.is_relay)
+        });
+        let (site, me) = site.ok_or(Reject::Unexpected(
+            "site message from another site, from a relay or on the wrong lane",
+        ))?;
+
+        let received = if me.is_relay {
+            site.receive_policy(bytes)
+        } else {
+            site.receive(node, bytes)
+        };
+        received.map_err(|error| Reject::Malformed {
+            what: "frame",
+            detail: error.to_string(),
+        })
+    }
+
+    /// Delivers the held site messages whose senders have become known.
+    fn release_site_messages(&mut self, trust: &Trust) {
+        let is_known = |node: &NodeKey| trust.node(node).is_some();
+        let is_live = |link| self.links.is_live(link);
+
+        for message in self.early_site_messages.release(is_known, is_live) {
+            if let Err(reject) = self.deliver_to_site(trust, message.node, &message.bytes) {
+                self.report_rejection(message.node, &reject);
+            }
+        }
     }
 
     /// Verifies a frame of entries from `node`, applies the rate limit, and splits the rest into mailbox items.

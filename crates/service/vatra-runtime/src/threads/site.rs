@@ -1,5 +1,6 @@
 //! Integration with the site's Raft group, which replicates claims and named subscriptions among the nodes of one site.
 
+pub(crate) mod early_messages;
 pub mod host;
 
 use std::collections::BTreeSet;
