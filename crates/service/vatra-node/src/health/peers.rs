@@ -256,14 +256,43 @@ fn check_node(
         };
 
         let message = format!("the link to {name} is down{reason}; {effect}");
-        let remedy = "check that the node is running and that its mesh port is open for UDP and TCP; this node reconnects \
-             automatically";
+        let remedy = match other {
+            Some(other) if is_rebuilt(facts, other) => revocation_remedy(facts, other),
+            _ => "check that the node is running and that its mesh port is open for UDP and TCP; this node reconnects \
+                  automatically"
+                .to_owned(),
+        };
         findings.add(
             finding(severity, Code::LinkDown, message, remedy)
                 .about(&name)
                 .since(node.since),
         );
     }
+}
+
+/// Returns whether a node with a newer key has taken the name of `old`, as when a host is rebuilt.
+fn is_rebuilt(facts: &Facts, old: &NodeCertificate) -> bool {
+    let mut certificates = facts.received_certificates.iter();
+    certificates.any(|newer| newer.key != old.key && replaces(newer, old))
+}
+
+/// Returns the remedy for the missing link to the old key of a rebuilt host.
+fn revocation_remedy(facts: &Facts, old: &NodeCertificate) -> String {
+    let NodeCertificate {
+        member, node, key, ..
+    } = old;
+
+    let action = if *member == facts.member {
+        "revoke".to_owned()
+    } else {
+        format!("ask {member} to revoke")
+    };
+
+    // The name would be ambiguous, so the command has the key.
+    format!(
+        "{node} now has a newer key, but its old key is still valid; {action} the old key with \
+         `vatra node revoke {key} --dir DIR --member KEYS`"
+    )
 }
 
 fn check_forks(facts: &Facts, findings: &mut Findings) {

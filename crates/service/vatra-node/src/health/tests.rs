@@ -306,6 +306,30 @@ fn check(change: impl FnOnce(&mut Facts), expected: &[(IssueSeverity, Code)]) {
 use IssueSeverity::{Critical, Note, Warning};
 
 #[test]
+fn link_to_the_old_key_of_a_rebuilt_host_asks_for_its_revocation() {
+    let mut facts = healthy();
+    facts.members[0]
+        .nodes
+        .push(node("lt-1", NodeKey([8; 32]), Reachability::Linked));
+    facts.members[0].nodes[0].reachability = Reachability::Unreachable;
+
+    let link_down = |facts: &Facts| {
+        let mut findings = diagnose(facts).findings.into_iter();
+        findings.find(|it| it.code == Code::LinkDown).unwrap()
+    };
+    assert!(!link_down(&facts).remedy.contains("revoke"));
+
+    facts.received_certificates.push(NodeCertificate {
+        serial: 6,
+        ..certificate("LT", "lt-1", NodeKey([8; 32]))
+    });
+    let finding = link_down(&facts);
+    assert_eq!(finding.severity, Warning);
+    assert!(finding.remedy.contains("ask LT to revoke"), "{finding:?}");
+    assert!(finding.remedy.contains(&format!("node revoke {PEER} ")));
+}
+
+#[test]
 fn healthy_node_has_no_findings() {
     check(|_| {}, &[]);
 }
