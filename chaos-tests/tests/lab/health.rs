@@ -15,6 +15,7 @@ use chaos_tests::clients::{run, tools_dir};
 use chaos_tests::lab::faults::{FLUSHES, FailingCalls};
 use chaos_tests::lab::prometheus::Prometheus;
 use chaos_tests::lab::receiver::Receiver;
+use chaos_tests::lab::wire::metric_sum;
 use chaos_tests::lab::{Client, text};
 use chaos_tests::prerequisites::{has_file, has_programs, skip};
 use serde_json::{Value, json};
@@ -67,6 +68,60 @@ fn wait_for_site_items(site: &SiteLab, kinds: &[&str]) -> Result<()> {
         listed.sort();
         Ok(listed == kinds)
     })
+}
+
+#[test]
+fn unsent_alert_is_rescued_from_a_deleted_store() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    site.lab.node_mut(1).stop()?;
+    let unsent = site.client(0).publish(&alert("Unsent", "green"))?.id;
+
+    fs::remove_dir_all(site.path(0, "store"))?;
+    site.wait("a finding", || site.reports(0, "store-read-only"))?;
+
+    let refused = site
+        .client(0)
+        .post("/api/v1/alerts", &alert("Refused", "green"))?;
+    assert_eq!(refused.status, 503);
+    assert!(refused.text.contains("deleted"), "{}", refused.text);
+
+    // This is the remedy that the finding gives.
+    let restore = site.back_up(0, "rescue")?;
+    site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
+
+    site.lab.start(1)?;
+    site.wait("the unsent alert", || site.client(1).has_alert(&unsent))
+}
+
+#[test]
+fn restarting_and_shrinking_a_site_rejects_nothing() -> Result<()> {
+    let mut site = SiteLab::start(3)?;
+    let rejections = |site: &SiteLab, index: usize| -> Result<Option<u64>> {
+        let metrics = site.client(index).get("/metrics")?.text;
+        Ok(metric_sum(&metrics, "vatra_rejects_total"))
+    };
+
+    // No node has published, so each one forgets its siblings' certificates when it restarts.
+    for restarted in 0..site.size {
+        site.while_stopped(restarted, |_| Ok(()))?;
+        site.wait_for_group()?;
+
+        for index in 0..=site.size {
+            assert_eq!(rejections(&site, index)?, Some(0), "node {index}");
+        }
+    }
+
+    site.lab.node_mut(2).stop()?;
+    site.run(0, "node revoke ua-3 --member KEYS")?;
+    site.wait("a group of two", || {
+        let status = site.client(1).status()?;
+        Ok(status["site_group"]["members"].as_array().map(Vec::len) == Some(2))
+    })?;
+
+    for index in [0, 1, site.size] {
+        assert_eq!(rejections(&site, index)?, Some(0), "node {index}");
+    }
+    Ok(())
 }
 
 #[test]

@@ -35,6 +35,7 @@ enum Fault {
     HungDisk,
     FullDisk,
     FailingDisk,
+    DeletedStore,
     FrozenProcess,
     LostRoute,
     /// The first address of the receivers' name does not respond.
@@ -44,14 +45,14 @@ enum Fault {
     LostQuorum,
     Restore,
     RemovedToken,
-    /// Alertmanager's token expires. If the site has siblings, its alarms go to one that does not deliver.
-    ExpiredAlarmToken,
-    /// The wall clock jumps past the expiry of the alerts.
-    ClockAhead,
     /// The webhook accepts every event, but too slowly for a storm of warnings.
     SlowWebhook,
     /// The client of an administrator's subscription never connects.
     AbsentSubscriber,
+    /// Alertmanager's token expires. If the site has siblings, its alarms go to one that does not deliver.
+    ExpiredAlarmToken,
+    /// The wall clock jumps past the expiry of the alerts.
+    ClockAhead,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +77,7 @@ matrix! {
     one_node_with_hung_disk: 1, HungDisk => [Page("node_failed"), Rule("VatraDisk")];
     one_node_with_full_disk: 1, FullDisk => [Page("node_failed")];
     one_node_with_failing_disk: 1, FailingDisk => [Page("node_failed")];
+    one_node_with_deleted_store: 1, DeletedStore => [Page("node_failed")];
     one_node_frozen: 1, FrozenProcess => [Rule("VatraNodeDown")];
     one_node_without_route: 1, LostRoute => [Rule("VatraDeliveryStopped")];
     one_node_with_dead_address: 1, DeadAddress => [Delivered];
@@ -91,6 +93,7 @@ matrix! {
     three_nodes_with_hung_disk: 3, HungDisk => [Delivered];
     three_nodes_with_full_disk: 3, FullDisk => [Delivered];
     three_nodes_with_failing_disk: 3, FailingDisk => [Delivered];
+    three_nodes_with_deleted_store: 3, DeletedStore => [Delivered];
     three_nodes_with_one_frozen: 3, FrozenProcess => [Delivered];
     three_nodes_with_one_without_route: 3, LostRoute => [Delivered];
     three_nodes_isolated: 3, Isolation => [Page("isolated")];
@@ -217,6 +220,7 @@ fn inject(site: &mut SiteLab, victim: usize, fault: Fault) -> Result<Option<Fail
         LostRoute => return FailingCalls::begin(pid, "connect", "error=ENETUNREACH").map(Some),
         DeadAddress => resolve_gateway(site.lab.dir(), 1)?,
         FullDisk => set_writable(Some(pid), false)?,
+        DeletedStore => std::fs::remove_dir_all(site.path(victim, "store"))?,
         FrozenProcess => site.lab.node(victim).pause()?,
         Isolation => drop(site.run(site.size, "link cut all --for 5m --reason test")?),
         LostQuorum => {
