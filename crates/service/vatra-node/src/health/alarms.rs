@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use vatra_api_types::IssueSeverity::{Critical, Warning};
 use vatra_api_types::{Problem, Role};
 use vatra_config::TokenConfig;
-use vatra_protocol::{MonoMs, WallMs};
+use vatra_protocol::{MonoMs, NodeKey, WallMs};
 
 use super::{Code, FindingExt, Findings, finding};
 
@@ -48,6 +48,8 @@ pub(crate) struct Notification<'a> {
     pub(crate) group: Option<u64>,
     /// The name of the node that has received it.
     pub(crate) node: &'a str,
+    /// The key of that node.
+    pub(crate) node_key: NodeKey,
 }
 
 /// The senders of a site, by the hexadecimal hash of their token. This is a state-based CRDT.
@@ -65,8 +67,9 @@ struct Sender {
     /// The version at which the token was removed, or 0.
     removed: u64,
     name: String,
-    /// A node that defines the token, and reports if it no longer does.
-    defined_by: String,
+    /// A node that defines the token, and reports if it no longer does. A host that is rebuilt under the same name has
+    /// another key, so its lack of the token is not taken for a removal.
+    defined_by: Option<NodeKey>,
     refusals: Vec<Refusal>,
 }
 
@@ -82,6 +85,18 @@ struct Refusal {
     retried_at: WallMs,
     /// Time without a retry after which the refusal ends. `None` until another notification has been accepted.
     quiet_ms: Option<u64>,
+    phase: Phase,
+}
+
+/// The course of a refusal of a token that another node of the site accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Phase {
+    Refused,
+    /// Another node has accepted the token since, so the refusal is no longer reported.
+    AcceptedElsewhere,
+    /// It was then refused again. The sender uses both nodes, and ending the refusal each time would page each time.
+    Alternating,
 }
 
 /// The notifications of a token that a refusal affects.
@@ -132,10 +147,14 @@ impl AlarmSenders {
 
         for (sha256, sender) in &mut self.0 {
             // A namesake that has delivered before is a second sender, and would close the refusal again and again.
-            let is_same = sha256 == notification.sha256 || (is_first && sender.name == token.name);
+            let is_same = sha256 == notification.sha256;
+            let is_replaced = !is_same && is_first && sender.name == token.name;
             has_changed |= sender.change(now, |sender| {
-                if is_same {
-                    sender.end_refusals(notification.group);
+                if is_replaced {
+                    sender.refusals.retain(|it| it.scope != Scope::Token);
+                }
+                if is_same || is_replaced {
+                    sender.end_refusals(notification);
                 }
                 for refusal in &mut sender.refusals {
                     refusal.quiet_ms.get_or_insert(GROUP_QUIET_MS);
@@ -157,7 +176,7 @@ impl AlarmSenders {
                 Role::from(token.role) >= Role::Contributor && !has_expired(token, now)
             }
             // Either Alertmanager has failed over to a node that lacks its token, or the token has just been removed.
-            (None, Some(sender)) => sender.defined_by != notification.node,
+            (None, Some(sender)) => sender.defined_by != Some(notification.node_key),
             (None, None) => false,
         }
     }
@@ -183,6 +202,7 @@ impl AlarmSenders {
             retried_at: now,
             // A token that never delivers may be an abandoned trial.
             quiet_ms: (!is_urgent).then_some(GROUP_QUIET_MS),
+            phase: Phase::Refused,
         };
         self.update(notification, now, |sender| sender.add_refusal(refusal))
     }
@@ -192,11 +212,11 @@ impl AlarmSenders {
     pub(crate) fn remove_tokens(
         &mut self,
         now: WallMs,
-        is_removed: impl Fn(&str, &str) -> bool,
+        is_removed: impl Fn(&str, Option<NodeKey>) -> bool,
     ) -> bool {
         let mut has_changed = false;
         for (sha256, sender) in &mut self.0 {
-            if !is_removed(sha256, &sender.defined_by) {
+            if !is_removed(sha256, sender.defined_by) {
                 continue;
             }
 
@@ -243,7 +263,7 @@ impl AlarmSenders {
         let has_changed = sender.change(now, change);
         if has_changed && let Some(token) = notification.token {
             sender.name.clone_from(&token.name);
-            notification.node.clone_into(&mut sender.defined_by);
+            sender.defined_by = Some(notification.node_key);
         }
 
         self.evict();
@@ -291,7 +311,9 @@ impl Sender {
         }
 
         // The desk may have cleared the item. Another cause is news to it, but another group with the same cause is not.
-        let is_alike = |it: &&Refusal| it.is_urgent == new.is_urgent && it.cause == new.cause;
+        let is_alike = |it: &&Refusal| {
+            it.is_reported() && it.is_urgent == new.is_urgent && it.cause == new.cause
+        };
         if let Some(alike) = self.refusals.iter().find(is_alike) {
             new.since = alike.since;
         }
@@ -300,7 +322,10 @@ impl Sender {
             self.refusals.push(new);
             return;
         };
-        if known.is_urgent != new.is_urgent {
+        if known.phase == Phase::AcceptedElsewhere {
+            new.phase = Phase::Alternating;
+            *known = new;
+        } else if known.is_urgent != new.is_urgent {
             *known = new;
         } else if known.cause != new.cause
             || known.retried_at.0.abs_diff(new.retried_at.0) >= RETRY_STEP_MS
@@ -311,10 +336,16 @@ impl Sender {
         }
     }
 
-    /// Ends the refusals that an accepted notification of `group` disproves.
-    fn end_refusals(&mut self, group: Option<u64>) {
+    /// Ends the refusals that the `accepted` notification disproves.
+    fn end_refusals(&mut self, accepted: Notification<'_>) {
+        let group = accepted.group;
         self.refusals.retain_mut(|refusal| match refusal.scope {
-            Scope::Token => false,
+            Scope::Token => {
+                if refusal.phase == Phase::Refused {
+                    refusal.phase = Phase::AcceptedElsewhere;
+                }
+                refusal.node != accepted.node
+            }
             Scope::Group(refused) => group != Some(refused),
             Scope::UnknownGroup => {
                 if group.is_none() {
@@ -327,6 +358,10 @@ impl Sender {
 }
 
 impl Refusal {
+    fn is_reported(&self) -> bool {
+        self.phase != Phase::AcceptedElsewhere
+    }
+
     fn is_open(&self, now: WallMs) -> bool {
         // The clock may have been set back since.
         let quiet_for = now.0.abs_diff(self.retried_at.0);
@@ -379,7 +414,8 @@ impl Backoffs {
 pub(super) fn check(senders: &AlarmSenders, now: WallMs, findings: &mut Findings) {
     let mut open = Vec::new();
     for sender in senders.0.values() {
-        let refusals = sender.refusals.iter().filter(|it| it.is_open(now));
+        let refusals = sender.refusals.iter();
+        let refusals = refusals.filter(|it| it.is_open(now) && it.is_reported());
         open.extend(refusals.map(|refusal| (&sender.name, refusal)));
     }
 
@@ -396,7 +432,8 @@ pub(super) fn check(senders: &AlarmSenders, now: WallMs, findings: &mut Findings
             refusal.node, refusal.cause
         );
         let remedy = "compare the alarms in Alertmanager with the active alerts, and correct its token, its URL or its \
-                      grouping; if the token is no longer needed, revoke it with `vatra token remove`";
+                      grouping; resolve by hand an alert that the token may not change; if the token is no longer needed, \
+                      revoke it with `vatra token remove`";
         let severity = if refusal.is_urgent { Critical } else { Warning };
         let refused = finding(severity, Code::AlarmsRefused, message, remedy);
         findings.add(refused.about(name).since(Some(refusal.since)));

@@ -96,6 +96,7 @@ impl AlarmWatch {
             token,
             group,
             node: &self.context.name,
+            node_key: self.context.key,
         };
         if self.apply(notification, problem.as_ref()) {
             self.save().await;
@@ -167,7 +168,7 @@ impl AlarmWatch {
             let defined = BTreeSet::from_iter(tokens.map(|token| hex::encode(token.sha256)));
 
             senders.remove_tokens(wall(), |sha256, defined_by| {
-                let is_deleted = defined_by == self.context.name && !defined.contains(sha256);
+                let is_deleted = defined_by == Some(self.context.key) && !defined.contains(sha256);
                 is_deleted || self.is_revoked(sha256)
             })
         });

@@ -6,6 +6,8 @@ use super::*;
 
 const MINUTE: u64 = 60_000;
 const EXPIRY: u64 = 1_000 * MINUTE;
+const FIRST: NodeKey = NodeKey([1; 32]);
+const SECOND: NodeKey = NodeKey([2; 32]);
 
 fn token(name: &str) -> TokenConfig {
     TokenConfig {
@@ -26,6 +28,18 @@ fn from<'a>(sha256: &'a str, token: &'a TokenConfig, group: u64) -> Notification
         token: Some(token),
         group: Some(group),
         node: "kyiv-1",
+        node_key: FIRST,
+    }
+}
+
+/// Returns a notification with the hash `a` at a node that lacks that token.
+fn undefined_at(node: &str, node_key: NodeKey) -> Notification<'_> {
+    Notification {
+        sha256: "a",
+        token: None,
+        group: Some(1),
+        node,
+        node_key,
     }
 }
 
@@ -178,25 +192,54 @@ fn replacement_ends_a_refusal_but_a_second_sender_does_not() {
 fn sibling_reports_a_token_that_it_lacks_until_that_is_removed() {
     let grid = token("grid");
     let mut first = delivered(&grid);
-    let undefined = |node| Notification {
-        token: None,
-        node,
-        ..from("a", &grid, 1)
-    };
-    assert!(!first.refuse(undefined("kyiv-1"), &unauthorized(), WallMs(5)));
+    let at_second = undefined_at("kyiv-2", SECOND);
+    assert!(!first.refuse(undefined_at("kyiv-1", FIRST), &unauthorized(), WallMs(5)));
 
     let mut second = AlarmSenders::default();
     assert!(second.merge(first.clone()));
-    second.refuse(undefined("kyiv-2"), &unauthorized(), WallMs(10));
+    second.refuse(at_second, &unauthorized(), WallMs(10));
     assert!(first.merge(second.clone()));
     assert_eq!(reported(&first, 10), [(Critical, 10)]);
 
-    assert!(first.remove_tokens(WallMs(20), |_, node| node == "kyiv-1"));
+    assert!(first.remove_tokens(WallMs(20), |_, node| node == Some(FIRST)));
     assert!(!first.remove_tokens(WallMs(21), |_, _| true));
     assert!(!first.merge(second.clone()));
     second.merge(first);
-    assert!(!second.refuse(undefined("kyiv-2"), &unauthorized(), WallMs(30)));
+    assert!(!second.refuse(at_second, &unauthorized(), WallMs(30)));
     assert_eq!(reported(&second, 30), []);
+}
+
+#[test]
+fn host_that_was_rebuilt_under_its_name_reports_the_token_that_it_lacks() {
+    let mut senders = delivered(&token("grid"));
+    assert!(!senders.remove_tokens(WallMs(5), |_, node| node == Some(SECOND)));
+
+    senders.refuse(undefined_at("kyiv-1", SECOND), &unauthorized(), WallMs(10));
+    assert_eq!(reported(&senders, 10), [(Critical, 10)]);
+}
+
+#[test]
+fn sender_that_alternates_between_nodes_reopens_the_finding_only_once() {
+    let grid = token("grid");
+    let mut senders = delivered(&grid);
+    let at_second = undefined_at("kyiv-2", SECOND);
+
+    senders.refuse(at_second, &unauthorized(), WallMs(10));
+    senders.accept(from("a", &grid, 1), WallMs(20));
+    assert_eq!(reported(&senders, 20), []);
+
+    for at in (1..30).map(|retry| retry * 5 * MINUTE) {
+        senders.refuse(at_second, &unauthorized(), WallMs(at));
+        senders.accept(from("a", &grid, 1), WallMs(at + 1));
+        assert_eq!(reported(&senders, at + 1), [(Critical, 5 * MINUTE)]);
+    }
+
+    let installed = Notification {
+        token: Some(&grid),
+        ..at_second
+    };
+    senders.accept(installed, WallMs(150 * MINUTE));
+    assert_eq!(reported(&senders, 150 * MINUTE), []);
 }
 
 #[test]
