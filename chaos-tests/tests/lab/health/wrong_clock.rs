@@ -60,6 +60,34 @@ pub(super) fn check_and_correct(site: &SiteLab, victim: usize, pager: &Receiver)
 }
 
 #[test]
+fn correction_of_a_clock_that_differs_from_a_sibling_pages_nobody() -> Result<()> {
+    let Some(mut site) = start_site(2, "+0")? else {
+        return Ok(());
+    };
+    let pager = Receiver::start()?;
+    add_pager(&site, site.client(0), &pager)?;
+
+    // With one other member, neither sibling is suspect, and both see only that they differ.
+    site.while_stopped(0, |site| set_offset(&site.lab, 0, "-3h"))?;
+    site.wait("the difference", || site.reports(0, "clock"))?;
+    site.wait("the published finding", || {
+        let metrics = site.client(0).get("/metrics")?.text;
+        Ok(metrics.contains(r#"vatra_finding{code="clock""#))
+    })?;
+
+    set_offset(&site.lab, 0, "+0")?;
+    site.wait("the correction", || {
+        let attention = site.client(0).get("/api/v1/attention")?.text;
+        assert!(!attention.contains("wrong_clock"), "{attention}");
+        Ok(!site.reports(0, "clock")? && !site.reports(1, "clock")?)
+    })?;
+
+    site.deliver(&pager, "Afterwards", "green")?;
+    assert!(!has_seen(&pager, "wrong_clock"), "{:?}", pager.events());
+    Ok(())
+}
+
+#[test]
 fn node_that_starts_ahead_of_the_only_other_member_pages() -> Result<()> {
     let Some(site) = start_site(1, "+3h")? else {
         return Ok(());

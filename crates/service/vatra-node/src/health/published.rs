@@ -4,8 +4,9 @@
 //! them here. Reading needs neither the disk nor the driver, because either may be what has failed.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::{Critical, Note};
 use vatra_protocol::WallMs;
@@ -20,7 +21,18 @@ const STORAGE_FAILURES: [Code; 3] = [Code::StoreReadOnly, Code::KeyRevoked, Code
 
 /// The findings of a running node, each with the time since which it has applied.
 #[derive(Debug, Default)]
-pub(crate) struct NodeHealth(RwLock<Arc<[Finding]>>);
+pub(crate) struct NodeHealth {
+    findings: RwLock<Arc<[Finding]>>,
+    appearances: Mutex<Vec<Appearance>>,
+}
+
+/// The time at which a finding appeared, by the monotonic clock.
+#[derive(Debug)]
+struct Appearance {
+    code: Code,
+    subject: Option<String>,
+    at: Instant,
+}
 
 impl NodeHealth {
     /// Replaces the findings. Returns whether a warning or a critical finding has appeared or disappeared.
@@ -35,18 +47,40 @@ impl NodeHealth {
             finding.since = Some(stated.unwrap_or(first_seen.min(now)));
         }
 
+        let appearances = findings.iter().map(|finding| Appearance {
+            code: finding.code.clone(),
+            subject: finding.subject.clone(),
+            at: self.appeared_at(finding).unwrap_or_else(Instant::now),
+        });
+        let appearances = Vec::from_iter(appearances);
+        *self.appearances.lock() = appearances;
+
         let has_changed = !issues(&findings).eq(issues(&previous));
-        *self.0.write() = findings.into();
+        *self.findings.write() = findings.into();
         has_changed
     }
 
     pub(crate) fn findings(&self) -> Arc<[Finding]> {
-        self.0.read().clone()
+        self.findings.read().clone()
+    }
+
+    /// Returns the time for which this process has had `finding`. Unlike its `since`, this is not affected by a jump of the
+    /// wall clock.
+    pub(crate) fn age(&self, finding: &Finding) -> Duration {
+        self.appeared_at(finding)
+            .map_or(Duration::ZERO, |at| at.elapsed())
+    }
+
+    fn appeared_at(&self, finding: &Finding) -> Option<Instant> {
+        let appearances = self.appearances.lock();
+        let mut known = appearances.iter();
+        let same = known.find(|it| it.code == finding.code && it.subject == finding.subject)?;
+        Some(same.at)
     }
 
     /// Returns the finding that prevents the node from storing new alerts, if there is one.
     pub(crate) fn storage_failure(&self) -> Option<Finding> {
-        self.0
+        self.findings
             .read()
             .iter()
             .find(|it| prevents_storing(it))
@@ -55,7 +89,7 @@ impl NodeHealth {
 
     /// Returns the reason why the latest health check could not run, if it could not.
     pub(crate) fn check_failure(&self) -> Option<Finding> {
-        let findings = self.0.read();
+        let findings = self.findings.read();
         let failure = findings.iter().find(|it| CHECK_FAILURES.contains(&it.code));
         failure.cloned()
     }
@@ -68,12 +102,12 @@ impl NodeHealth {
     /// Returns whether the node's own clock has been suspect for longer than the grace period.
     pub(crate) fn has_suspect_clock(&self) -> bool {
         let is_about_own = |it: &Finding| it.code == Code::Clock && it.subject.is_none();
-        self.0.read().iter().any(is_about_own)
+        self.findings.read().iter().any(is_about_own)
     }
 
     /// Returns whether the federation has other members, and the node reaches none of them.
     pub(crate) fn is_isolated(&self) -> bool {
-        self.0
+        self.findings
             .read()
             .iter()
             .any(|finding| finding.code == Code::Isolated)

@@ -39,7 +39,7 @@ impl Desk {
         for finding in findings.iter() {
             let since = finding.since.unwrap_or(now);
             let is_storage_failure = storage_failure == Some(finding);
-            if let Some(item) = self.item_of(finding, is_storage_failure, since)
+            if let Some(item) = self.item_of(finding, is_storage_failure, since, now)
                 && is_open(&item, since)
             {
                 items.push(item);
@@ -145,6 +145,7 @@ impl Desk {
         finding: &Finding,
         is_storage_failure: bool,
         since: WallMs,
+        now: WallMs,
     ) -> Option<AttentionItem> {
         let mut name = finding.subject.clone().unwrap_or_default();
         let item = match finding.code {
@@ -166,15 +167,15 @@ impl Desk {
                 // The finding about our own clock has had its grace period. A sibling that takes over the pager
                 // continues the same page, because the topic names the other node.
                 let (node, at) = match &finding.subject {
-                    Some(sibling) => (sibling, since.plus(CLOCK_GRACE_MS)),
+                    Some(sibling) => (sibling, self.end_of_clock_grace(finding, since, now)),
                     None => (&self.context.name, since),
                 };
                 name.clone_from(node);
-                self.site_item(
-                    AttentionKind::WrongClock,
-                    &format!("wrong_clock:{node}"),
-                    at,
-                )
+
+                let topic = format!("wrong_clock:{node}");
+                let mut item = self.site_item(AttentionKind::WrongClock, &topic, at);
+                item.code.clone_from(node);
+                item
             }
             FindingCode::AlarmsRefused if finding.severity == IssueSeverity::Critical => {
                 // The name of a token can contain characters that a key cannot.
@@ -198,6 +199,18 @@ impl Desk {
             text: Some(finding.message.clone()),
             ..item
         })
+    }
+
+    /// Returns the time at which the `finding` about a sibling's clock pages.
+    fn end_of_clock_grace(&self, finding: &Finding, since: WallMs, now: WallMs) -> WallMs {
+        let age_ms = self.context.health().age(finding).as_millis();
+        let remaining_ms = CLOCK_GRACE_MS.saturating_sub(u64::try_from(age_ms).unwrap_or(u64::MAX));
+
+        // The correction of our own clock may carry it past the deadline before the next check has removed the finding.
+        if remaining_ms > 0 {
+            return now.plus(remaining_ms);
+        }
+        since.plus(CLOCK_GRACE_MS)
     }
 
     pub(super) fn site_item(&self, kind: AttentionKind, topic: &str, at: WallMs) -> AttentionItem {
