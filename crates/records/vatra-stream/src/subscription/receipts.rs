@@ -13,8 +13,9 @@ use vatra_protocol::{Position, RecordId};
 use super::Subscription;
 use crate::interest::Interest;
 
-/// Number of events that a [busy](Receipts::is_busy) subscriber confirms within [`BUSY_WINDOW`]: ten per second.
-pub(super) const BUSY_EVENTS_MIN: usize = 450;
+/// Number of events that a [busy](Receipts::is_busy) subscriber confirms within [`BUSY_WINDOW`]: two per second, which a
+/// receiver on another continent achieves.
+pub(super) const BUSY_EVENTS_MIN: usize = 90;
 /// Period over which they are counted.
 const BUSY_WINDOW: Duration = Duration::from_secs(45);
 
@@ -68,7 +69,7 @@ impl Receipts {
         }
     }
 
-    /// Returns whether the subscriber has recently confirmed at least ten events per second.
+    /// Returns whether the subscriber has recently confirmed at least two events per second.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         let times = &self.0.lock().confirmed_at;
