@@ -111,7 +111,6 @@ fn restarting_and_shrinking_a_site_rejects_nothing() -> Result<()> {
         }
     }
 
-    site.lab.node_mut(2).stop()?;
     site.run(0, "node revoke ua-3 --member KEYS")?;
     site.wait("a group of two", || {
         let status = site.client(1).status()?;

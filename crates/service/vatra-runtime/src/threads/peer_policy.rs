@@ -231,6 +231,11 @@ impl Bans {
         has_changed
     }
 
+    /// Returns whether `node` is banned, or is about to be.
+    pub(crate) fn contains(&self, node: &NodeKey) -> bool {
+        self.0.contains_key(node)
+    }
+
     /// Returns the peers that are currently banned.
     pub(crate) fn active(&self) -> BTreeSet<NodeKey> {
         self.0

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use vatra_core::{CoreInput, Output, Request};
 use vatra_projection::incarnations;
+use vatra_protocol::charter::AdmitError;
 use vatra_protocol::erasure::Statement;
 use vatra_protocol::wire::{Message, REJECT_REASON_BYTES_MAX};
 use vatra_protocol::{CheckedEntry, Lane, NodeKey};
-use vatra_replica::{Batch, Event, Input};
+use vatra_replica::{Batch, Event, Input, Reject};
 use vatra_transport::SendError;
 
 use super::Driver;
@@ -93,7 +94,10 @@ impl Driver {
                 }
             }
             Output::Close { peer, reason } => {
-                self.shared.metrics.core.count_rejection(&reason);
+                // A revoked node redials until it is told. That is no fault, and is part of retiring a running node.
+                if !matches!(reason, Reject::Admit(AdmitError::Revoked(_))) {
+                    self.shared.metrics.core.count_rejection(&reason);
+                }
                 tracing::warn!(peer = %self.display_name(&peer), %reason, "rejected peer; closing link");
                 let truncated = reason
                     .to_string()
@@ -234,6 +238,10 @@ impl Driver {
                     .links
                     .record_rejected_by(peer, Disconnect { at: wall(), reason });
             }
+            // A rejected peer keeps sending until its link closes, and the reason has been reported.
+            Event::Rejected {
+                peer: Some(peer), ..
+            } if self.neighbours.bans.contains(&peer) => {}
             Event::Rejected { peer, reject } => {
                 self.shared.metrics.core.count_rejection(&reject);
                 let peer = peer.map(|peer| self.display_name(&peer));
