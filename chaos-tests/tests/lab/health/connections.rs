@@ -5,17 +5,17 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, TcpListener, ToSocketAddrs};
 use std::path::Path;
 use std::process::Command;
-use std::sync::mpsc;
+use std::sync::{OnceLock, mpsc};
 
 use anyhow::{Result, ensure};
 use chaos_tests::clients::run;
 use chaos_tests::lab::hosts::isolated;
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::{Lab, LabConfig};
-use serde_json::json;
+use chaos_tests::lab::{Lab, LabConfig, text};
+use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use super::add_pager;
+use super::{add_pager, deliverer};
 use crate::site_lab::{SiteLab, alert, has_seen};
 
 /// The name of the receivers. Any other would require TLS for restricted alerts.
@@ -145,4 +145,26 @@ fn test_page_is_sent_by_the_node_that_pages() -> Result<()> {
         let senders = Vec::from_iter(tests.map(|event| &event["source"]));
         Ok(senders.len() == 2 && senders[0] == senders[1])
     })
+}
+
+#[test]
+fn failed_test_page_is_repeated_by_the_sibling_that_takes_over() -> Result<()> {
+    static FIRST_SENDER: OnceLock<String> = OnceLock::new();
+
+    let site = SiteLab::start(2)?;
+    let pager = Receiver::start()?;
+    pager.respond_with(|event| {
+        let event: Value = serde_json::from_str(event).unwrap_or_default();
+        let sender = event["source"].to_string();
+        let is_blocked = *FIRST_SENDER.get_or_init(|| sender.clone()) == sender;
+        if is_blocked { 503 } else { 200 }
+    });
+    add_pager(&site, site.client(0), &pager)?;
+    deliverer(&site, "pager")?;
+
+    let output = site.lab.cli(0).run(["sink", "test", "pager", "--json"])?;
+    let pages: Value = serde_json::from_str(&output.expect_code(1)?.stdout)?;
+    assert!(text(&pages[0], "error").contains("took over"), "{pages}");
+    assert!(pages[1].is_object() && pages[1]["error"].is_null());
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use vatra_api_types::{ServiceError, ServiceErrorKind, TestPage};
 use vatra_runtime::caller::Caller;
 use vatra_sinks::{DeskState, Pager};
@@ -14,12 +14,48 @@ use super::Subscriptions;
 const START_TIMEOUT: Duration = Duration::from_secs(8);
 /// Delay between attempts to reach it.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Time from the start of a failed test until it stops waiting for a sibling's result. The CLI waits for 30 seconds.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(25);
 
 impl Subscriptions {
     /// Has the node that delivers a sink send a test page to the people on shift, and returns the outcome for each.
     ///
+    /// If none is accepted and a sibling takes over the sink, the outcomes of a second test at that sibling follow.
+    ///
     /// Fails with `Conflict` if the sink does not page, if no node delivers it, or if the test does not finish.
     pub async fn test_page(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<Vec<TestPage>, ServiceError> {
+        let deadline = Instant::now() + FAILOVER_TIMEOUT;
+        let mut pages = self.test_at_deliverer(caller, name).await?;
+
+        let site = self.context.site();
+        let has_failed = pages.iter().all(|page| page.error.is_some());
+        if !has_failed || !site.has_siblings() {
+            return Ok(pages);
+        }
+
+        // The failure makes the node hand over, as that of a real page does. The operator must learn both results.
+        let failed = site.deliverer(name);
+        let after_failover = async {
+            while [failed, Deliverer::Undecided].contains(&site.deliverer(name)) {
+                sleep(RETRY_DELAY).await;
+            }
+            self.test_at_deliverer(caller, name).await
+        };
+
+        if let Ok(Ok(repeated)) = timeout_at(deadline, after_failover).await {
+            for error in pages.iter_mut().filter_map(|page| page.error.as_mut()) {
+                error.push_str("; another node then took over");
+            }
+            pages.extend(repeated);
+        }
+        Ok(pages)
+    }
+
+    async fn test_at_deliverer(
         &self,
         caller: &Caller,
         name: &str,
