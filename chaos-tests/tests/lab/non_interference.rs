@@ -27,6 +27,7 @@ const METADATA: &[&str] = &[
     "links",
     "store",
     "last_seen_at",
+    "clock_ahead_ms",
     "duty.body.at",
     "duty.body.since",
 ];

@@ -531,3 +531,24 @@ fn page_continues_if_its_alert_is_cancelled_before_anybody_reacts() -> Result<()
     );
     Ok(())
 }
+
+#[test]
+fn closing_page_says_what_has_ended_its_cause() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let mut gateway = Gateway::add(&lab, LT, "--escalate-after 1h")?;
+
+    for (title, reason) in [("Dam", "has expired"), ("Grid", "was resolved")] {
+        let id = ua.publish(&alert(title, "green"))?.id;
+        gateway.wait_for(&lab, "opened", title)?;
+
+        let patch = match title {
+            "Dam" => json!({"expires": vatra_runtime::clock::wall().plus(2_000)}),
+            _ => json!({"status": "resolved"}),
+        };
+        ua.update(&id, &patch)?;
+        gateway.wait_for(&lab, "closed", reason)?;
+    }
+
+    Ok(())
+}
