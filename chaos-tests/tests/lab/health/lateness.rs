@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream_consumer::StreamConsumer;
+use chaos_tests::lab::wire::metric_sum;
 use chaos_tests::lab::{Client, text};
 use serde_json::{Value, json};
 use vatra_client::blocking::wait;
@@ -146,14 +147,15 @@ fn site_reports_exactly_the_consumers_for_which_an_urgent_event_waits() -> Resul
     let warnings = late.iter().filter(|(_, severity)| *severity != "critical");
     assert_eq!(Vec::from_iter(warnings.map(|it| it.0)), ["abandoned"]);
 
-    let metrics = site.client(0).get("/metrics")?.text;
-    let age_of = |name: &str| {
-        let series = format!("vatra_delivery_oldest_waiting_seconds{{subscription=\"{name}\"}} ");
-        let value = metrics.lines().find_map(|it| it.strip_prefix(&series));
-        value.and_then(|it| it.parse::<u64>().ok())
-    };
-    assert!(age_of("absent") >= Some(45), "{metrics}");
-    assert_eq!(age_of("filtered"), Some(0));
+    // Any token learns that an event is late, but not whose filter it has matched.
+    let outsider = site.token(0, "outsider", "subscriber", "clear")?;
+    let metrics = outsider.get("/metrics")?.text;
+    let age = metric_sum(&metrics, "vatra_delivery_oldest_waiting_seconds");
+    assert!(age >= Some(45), "{metrics}");
+
+    let status = outsider.get("/api/v1/status")?.text;
+    assert!(status.contains("delivery-late"), "{status}");
+    assert!(!status.contains("absent") && !metrics.contains("\"absent\""));
 
     // The first node has the cursor of the subscription, and its siblings have left the report to it.
     site.lab.node_mut(0).kill()?;

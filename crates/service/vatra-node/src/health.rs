@@ -49,6 +49,7 @@ pub(crate) use self::quota::QuotaFacts;
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
 pub use self::sinks::DeliveryDelay;
+pub(crate) use self::sinks::conceal_late_consumers;
 pub use self::stopped::diagnose_offline;
 pub(crate) use self::tokens::TokenFacts;
 

@@ -117,7 +117,7 @@ pub(crate) async fn metrics(call: Call, _: ReadMetrics) -> Handled<Raw> {
     let status = status_metrics(&call.node().admin().status(&call.caller).await?);
     let format = Format::negotiate(call.request.headers());
     let sinks = sink_metrics(call.node().subscriptions().list());
-    let delays = delivery_metrics(call.node().subscriptions().delays());
+    let delays = delivery_metrics(&call.node().subscriptions().delays());
     let sources = source_metrics(call.node().sources().list());
     let text = format.encode(&[&shared.registry, &status, &sinks, &delays, &sources]);
     Ok(Reply::encoded(

@@ -52,6 +52,7 @@ impl Admin {
                 .await?;
             status.alerts = counts.alerts;
             status.contacts = counts.contacts;
+            health::conceal_late_consumers(&mut status.issues);
         }
 
         Ok(status)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
-use vatra_api_types::{Failure, Finding, NamedSubscription, SinkStatus};
+use vatra_api_types::{Failure, Finding, Issue, NamedSubscription, SinkStatus};
 
 use super::{Code, Facts, FindingExt, Findings, finding};
 
@@ -52,6 +52,17 @@ pub(super) fn check_delays(delays: &[DeliveryDelay], findings: &mut Findings) {
         let is_expected = delay.is_created_by_client || delay.is_busy;
         let severity = if is_expected { Warning } else { Critical };
         findings.add(finding(severity, Code::DeliveryLate, message, remedy).about(name));
+    }
+}
+
+/// Removes the names of late consumers from `issues`, for a caller that may not read every record. A name would reveal
+/// that a restricted alert has matched that consumer's filter.
+pub(crate) fn conceal_late_consumers(issues: &mut [Issue]) {
+    for issue in issues {
+        if issue.code == Code::DeliveryLate {
+            "an urgent event is late for a sink, a pager or a subscription; `vatra doctor` names it"
+                .clone_into(&mut issue.message);
+        }
     }
 }
 

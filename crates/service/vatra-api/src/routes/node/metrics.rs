@@ -13,20 +13,19 @@ use vatra_api_types::{
 };
 use vatra_node::health::DeliveryDelay;
 
-/// Builds a registry with the delays of the site's sinks, pagers and named subscriptions.
-pub(crate) fn delivery_metrics(delays: Vec<DeliveryDelay>) -> Registry {
-    let family = Family::<[(&str, String); 1], Gauge>::default();
-    for delay in delays {
-        family
-            .get_or_create(&[("subscription", delay.name)])
-            .set(delay.waited.as_secs().cast_signed());
-    }
+/// Builds a registry with the longest delay of the site's sinks, pagers and named subscriptions.
+///
+/// The gauge names no consumer, which would tell any token that a restricted alert has matched that consumer's filter.
+pub(crate) fn delivery_metrics(delays: &[DeliveryDelay]) -> Registry {
+    let longest = delays.iter().map(|delay| delay.waited).max();
+    let oldest = Gauge::<i64>::default();
+    oldest.set(longest.unwrap_or_default().as_secs().cast_signed());
 
     let mut registry = Registry::with_prefix("vatra_delivery");
     registry.register(
         "oldest_waiting_seconds",
-        "Age of the oldest urgent event that waits for the sink, pager or subscription, in seconds",
-        family,
+        "Age of the oldest urgent event that waits for a sink, a pager or a subscription, in seconds",
+        oldest,
     );
     registry
 }
