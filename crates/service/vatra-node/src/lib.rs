@@ -26,6 +26,7 @@
 //! use vatra_schema::enums::Tlp;
 //! use vatra_config::NodeConfig;
 //! use vatra_node::Node;
+//! use vatra_node::desk::Selection;
 //! use vatra_runtime::caller::Caller;
 //!
 //! async fn print_attention_items() -> anyhow::Result<()> {
@@ -34,7 +35,8 @@
 //!     let node = Node::start(config, "example", &Handle::current(), &mut Registry::default()).await?;
 //!
 //!     let caller = Caller::new("officer", Role::Subscriber, Tlp::Green);
-//!     let attention = node.handle().desk().attention(&caller).await?;
+//!     let handle = node.handle();
+//!     let attention = handle.desk().attention(&caller, Selection::Overview).await?;
 //!     println!("{} open items", attention.items.len());
 //!
 //!     node.stop().await;
