@@ -13,7 +13,7 @@ use crate::site_lab::{SiteLab, has_seen};
 
 /// Sends a notification of `group`, and returns the status of the response.
 pub(super) fn notify(client: &Client, group: &str) -> Result<u16> {
-    let alarm = json!({"status": "firing", "labels": {"alertname": group}, "startsAt": "2020-01-01T00:00:00Z"});
+    let alarm = json!({"status": "firing", "labels": {"alertname": group, "severity": "warning"}, "startsAt": "2020-01-01T00:00:00Z"});
     let body = json!({"alerts": [alarm], "groupKey": group});
     Ok(client.post("/api/v1/imports/alertmanager", &body)?.status)
 }

@@ -3,15 +3,15 @@
 //! Each alarm is an item whose ID is a hash of its labels. A notification describes its present state, and is repeated
 //! while the alarm fires. `onset` is the start of the alarm, which distinguishes one occurrence from the next.
 
+mod content;
+
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
-use vatra_protocol::{Class, Sha256, WallMs};
-use vatra_schema::alert_elements::Reference;
-use vatra_schema::enums::{AlertKind, AlertStatus, Severity, Tlp, Urgency};
+use vatra_protocol::{Sha256, WallMs};
+use vatra_schema::enums::{AlertStatus, Tlp};
 
 use super::builder::DraftBuilder;
-use super::text::push_paragraph;
 use super::{ImportDefaults, ImportProblem, Imported, ItemLocation, timestamps};
 
 /// Prefix of the external ID of every alarm.
@@ -42,6 +42,8 @@ struct Alarm {
     starts_at: String,
     #[serde(default)]
     ends_at: String,
+    #[serde(rename = "generatorURL")]
+    generator_url: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -113,46 +115,9 @@ fn build(
     now: WallMs,
 ) -> Result<DraftBuilder, ImportProblem> {
     let started = time("startsAt", &alarm.starts_at)?;
-    let severity = severity(alarm.labels.get("severity"));
-    let annotation = |name: &str| {
-        alarm
-            .annotations
-            .get(name)
-            .filter(|text| !text.trim().is_empty())
-    };
-    let title = annotation("summary").or(alarm.labels.get("alertname"));
 
-    let mut builder = DraftBuilder::new(external_id, AlertKind::Outage, severity, tlp);
-    builder.set_title(title.map_or("Alarm without a name", String::as_str));
-    builder.event = alarm.labels.get("alertname").cloned();
+    let mut builder = content::describe(alarm, external_id, tlp);
     builder.onset = Some(started);
-    builder.class = Class::Routine;
-    if severity >= Severity::Severe {
-        builder.urgency = Some(Urgency::Immediate);
-        builder.class = Class::Priority;
-    }
-
-    let labels = alarm
-        .labels
-        .iter()
-        .map(|(name, value)| format!("- {name}: {value}"));
-    push_paragraph(
-        &mut builder.body,
-        annotation("description").map_or("", String::as_str),
-    );
-    push_paragraph(&mut builder.body, &Vec::from_iter(labels).join("\n"));
-    push_paragraph(
-        &mut builder.instruction,
-        annotation("instruction").map_or("", String::as_str),
-    );
-    if let Some(url) = annotation("runbook_url") {
-        builder.add_reference(Reference {
-            source: Some("Runbook".to_owned()),
-            url: Some(url.clone()),
-            id: None,
-            hash: None,
-        });
-    }
 
     // A notification has no date. These make a resolution newer than a firing notification that it has overtaken.
     match alarm.status {
@@ -177,14 +142,4 @@ fn time(field: &str, text: &str) -> Result<WallMs, ImportProblem> {
         ImportProblem::new(field, "is not a time")
             .with_remedy("use RFC 3339, as in 2026-12-20T06:00:00Z")
     })
-}
-
-/// Converts the conventional values of the label `severity`. Vatra's own names are accepted too.
-fn severity(label: Option<&String>) -> Severity {
-    match label.map(|label| label.to_ascii_lowercase()).as_deref() {
-        Some("critical" | "page") => Severity::Severe,
-        Some("info" | "none") => Severity::Minor,
-        Some(other) => Severity::find(other).unwrap_or(Severity::Moderate),
-        None => Severity::Moderate,
-    }
 }
