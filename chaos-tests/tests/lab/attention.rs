@@ -1,5 +1,6 @@
 //! The attention list, comment threads and related alerts on real nodes.
 
+mod alarm_pages;
 mod alarms;
 mod night;
 mod paging;

@@ -188,8 +188,8 @@ pub struct AttentionItem {
     /// The member that asks, or that must be called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberCode>,
-    /// The question, the request, the current instruction, the reason for the ending or the note on `phone`.
-    /// Long text is truncated.
+    /// The question, the request, the current instruction or else the start of the body, the reason for the ending or
+    /// the note on `phone`. Long text is truncated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
     /// The severity before it was raised.

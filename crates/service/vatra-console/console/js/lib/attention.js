@@ -6,8 +6,8 @@ import { label, t } from './i18n.js';
 import { textOf } from './language.js';
 import { phoneLink } from './phones.js';
 
-/** Maximum length of an instruction that an item shows in the user's language. */
-const INSTRUCTION_CHARS_MAX = 600;
+/** Maximum length of an instruction or a body that an item shows in the user's language. */
+const TEXT_CHARS_MAX = 600;
 
 /** Returns the open items, most urgent first. The list is empty until it has loaded. */
 export const attentionItems = () => state.attention?.items ?? [];
@@ -225,9 +225,12 @@ export function itemDetail(item) {
   }
   if (item.diff?.length) return h('bdi', item.diff.map(diffSpan));
 
-  // The node prefers English. A long instruction is truncated there, so only a short one is replaced.
-  const instruction = item.kind === 'new' && itemText(item).instruction;
-  const isShort = instruction && instruction.length <= INSTRUCTION_CHARS_MAX;
-  const text = isShort ? instruction : item.text;
+  // The node prefers English. A long text is truncated there, so only a short one is replaced.
+  const { instruction, body } = itemText(item);
+  const translations = state.alerts.get(item.alert ?? '')?.translations ?? {};
+  const isTranslated = Object.keys(translations).length > 0;
+  const local = item.kind === 'new' && (instruction || (isTranslated && body));
+  const isShort = local && local.length <= TEXT_CHARS_MAX;
+  const text = isShort ? local : item.text;
   return text ? h('bdi', text) : null;
 }

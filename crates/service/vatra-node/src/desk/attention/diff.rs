@@ -7,14 +7,36 @@ use vatra_api_types::DiffSpan;
 
 /// Maximum length of an item's text, in characters.
 const TEXT_CHARS_MAX: usize = 2_000;
+/// Maximum size of the start of a body, in characters and in lines. Every item of a long list may have one.
+const OPENING_CHARS_MAX: usize = 500;
+const OPENING_LINES_MAX: usize = 6;
 /// Number of characters that a diff keeps at each end of a long unchanged run.
 const CONTEXT_CHARS: usize = 120;
 /// Time after which a diff is approximated.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(50);
 
 pub(super) fn truncated(text: &str) -> String {
+    truncated_to(text, TEXT_CHARS_MAX)
+}
+
+/// Returns the start of `body` without its blank lines, or `None` if it has no others.
+pub(super) fn opening(body: &str) -> Option<String> {
+    let mut lines = body.lines().map(str::trim).filter(|line| !line.is_empty());
+    let first = Vec::from_iter(lines.by_ref().take(OPENING_LINES_MAX));
+    if first.is_empty() {
+        return None;
+    }
+
+    let mut text = first.join("\n");
+    if lines.next().is_some() {
+        text.push_str(" …");
+    }
+    Some(truncated_to(&text, OPENING_CHARS_MAX))
+}
+
+fn truncated_to(text: &str, chars_max: usize) -> String {
     text.char_indices()
-        .nth(TEXT_CHARS_MAX)
+        .nth(chars_max)
         .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
@@ -83,6 +105,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn opening_is_limited_in_lines_and_characters() {
+        assert_eq!(opening(" \n\n"), None);
+        assert_eq!(opening("a\r\n\n b").unwrap(), "a\nb");
+        assert_eq!(opening(&"a\n".repeat(7)).unwrap(), "a\na\na\na\na\na …");
+
+        let long = opening(&"ї".repeat(2 * OPENING_CHARS_MAX)).unwrap();
+        assert_eq!(long, "ї".repeat(OPENING_CHARS_MAX) + "…");
+    }
 
     #[test]
     fn rewritten_phrase_is_one_replacement() {

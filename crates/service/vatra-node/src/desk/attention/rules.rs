@@ -16,7 +16,7 @@ use vatra_schema::observable::{Observable, defang};
 use vatra_schema::response_elements::Answered;
 use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS, ResponseView};
 
-use super::diff::{truncated, word_diff};
+use super::diff::{opening, truncated, word_diff};
 use super::history::{History, Write};
 
 /// Maximum number of one member's open questions that are listed per alert. Earlier ones appear as these are cleared.
@@ -91,9 +91,19 @@ impl Rules<'_> {
             None,
         );
         item.at = at;
-        item.text = alert.preferred_text().instruction.map(truncated);
+        item.text = self.instruction_or_opening();
         item.set_urgent(is_urgent);
         Some(item)
+    }
+
+    /// Returns the instruction, or else the start of the body.
+    fn instruction_or_opening(&self) -> Option<String> {
+        let text = self.alert.preferred_text();
+        if let Some(instruction) = text.instruction {
+            return Some(truncated(instruction));
+        }
+
+        opening(&self.alert.without_import_notes(text.body?))
     }
 
     /// Returns whether the alert is urgent, or countermands a version that was.
@@ -114,6 +124,20 @@ impl Rules<'_> {
         last.is_some_and(|write| {
             write.text.as_deref() == Some(alert.status.as_str()) && !self.is_news(write)
         })
+    }
+
+    /// Returns whether the alert is our own alarm, and its system or a person at this member has resolved it.
+    fn is_own_resolved_alarm(&self) -> bool {
+        let alert = self.alert;
+
+        // A source relays the warnings of others, and people may be acting on one until they learn of its end.
+        let is_own_alarm = self.is_from_own_system() && alert.source().is_none();
+        if !is_own_alarm || alert.status != AlertStatus::Resolved {
+            return false;
+        }
+
+        let last = self.history.changes("status", None).pop();
+        last.is_none_or(|write| write.member == self.own)
     }
 
     /// Returns whether the alert was once urgent, and has got a new instruction since then and since the write `from`.
@@ -227,7 +251,7 @@ impl Rules<'_> {
             .filter(|field| last_of(field).is_some())
             .map(str::to_owned)
             .collect();
-        item.text = alert.preferred_text().instruction.map(truncated);
+        item.text = self.instruction_or_opening();
 
         let body = alert
             .body
@@ -309,7 +333,7 @@ impl Rules<'_> {
             return Some(self.item(AttentionKind::Reopened, format!("ended={status}"), None));
         }
 
-        if known == status || self.has_own_ending() {
+        if known == status || self.has_own_ending() || self.is_own_resolved_alarm() {
             return None;
         }
 
