@@ -291,7 +291,8 @@ def paging():
     words["DESK"] = json.loads(desk)["id"]
     for officer in ("Olena Koval", "Taras Bondar"):
         sh(f"vatra contact add --name '{officer}' --tlp green {KYIV}")
-    pathlib.Path("recipients.txt").write_text(blocks("paging.md", "text")[0])
+    recipients = next(text for text in blocks("paging.md", "text") if " = " in text)
+    pathlib.Path("recipients.txt").write_text(recipients)
     pathlib.Path("rota.ics").write_text(
         "BEGIN:VCALENDAR\nBEGIN:VEVENT\nUID:1\nSUMMARY:Olena Koval\n"
         "DTSTART:20260105T080000Z\nDURATION:P7D\nRRULE:FREQ=WEEKLY\n"

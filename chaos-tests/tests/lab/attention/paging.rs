@@ -385,11 +385,24 @@ fn rota_pages_the_contact_that_it_named_whatever_happens_to_the_roster() -> Resu
         json!(["Olena", null])
     );
     assert_eq!(rota["gaps"][0], items(ua, "on-call")?[0]["gap"]);
+    assert_eq!(
+        rota["patterns"][0]["pattern"],
+        "NAME On-Call (GoAlert: Desk)"
+    );
+    assert_eq!(rota["patterns"][1]["read_as"], "cancelled");
     assert!(
-        rota["warnings"][1]
+        rota["warnings"][0]
             .to_string()
             .contains("names no active contact"),
         "{rota}"
+    );
+
+    let preview = lab
+        .cli(UA)
+        .run(["contact", "import-rota", &desk, &path, "--dry-run"])?;
+    assert!(
+        preview.stdout.contains("Canceled: NAME") && preview.stderr.contains("warning: line 14"),
+        "{preview:?}"
     );
 
     let recipients = write(&lab, "recipients", "\nOlena = olena\nIvan = ivan")?;

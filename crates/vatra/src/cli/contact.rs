@@ -14,7 +14,7 @@ use vatra_api_types::routes::{
 };
 use vatra_api_types::{
     Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Period, RotaBody,
-    Stored, VcardBody, WriteResult,
+    Stored, TitlePattern, TitleReading, VcardBody, WriteResult,
 };
 use vatra_protocol::{MemberCode, RecordPrefix};
 use vatra_schema::contact_elements::ContactKey;
@@ -90,7 +90,7 @@ pub(crate) struct RotaArgs {
     id: RecordPrefix,
     /// iCalendar file, or `-` for standard input. The summary of an event names the person, and may say `backup`.
     file: PathBuf,
-    /// List the shifts and the gaps without storing anything.
+    /// List the shifts, the gaps and how each title was read, without storing anything.
     #[arg(long)]
     dry_run: bool,
 }
@@ -330,6 +330,20 @@ fn import_rota(args: &RotaArgs, target: &Target, out: &mut Printer) -> anyhow::R
     for gap in rota.gaps {
         out.line(&describe_gap(gap))?;
     }
+
+    // The patterns follow the shifts, which can fill several screens.
+    let rows = rota.patterns.iter().map(|pattern| {
+        vec![
+            pattern.line.to_string(),
+            pattern.pattern.clone(),
+            pattern.events.to_string(),
+            describe_reading(pattern),
+        ]
+    });
+    out.line("")?;
+    out.table(&["line", "title", "events", "read as"], rows.collect())?;
+    out.line("")?;
+
     for warning in &rota.warnings {
         print::warning(&print::sanitize(warning));
     }
@@ -341,6 +355,38 @@ fn import_rota(args: &RotaArgs, target: &Target, out: &mut Printer) -> anyhow::R
     };
     print::note(&format!("{} shifts {outcome}", rota.shifts.len()));
     Ok(Exit::Success)
+}
+
+fn describe_reading(pattern: &TitlePattern) -> String {
+    let mut text = match pattern.read_as {
+        TitleReading::Primary => "primary shift",
+        TitleReading::Backup => "backup shift",
+        TitleReading::Absence => "absence",
+        TitleReading::OutOfOffice => "absence (marked as out of office)",
+        TitleReading::Cancelled => "cancelled",
+        TitleReading::Ambiguous => "ignored: could be a shift or an absence",
+        TitleReading::Nobody => "ignored: names no active contact",
+        TitleReading::Several => "ignored: names several contacts",
+    }
+    .to_owned();
+
+    let is_shift = matches!(
+        pattern.read_as,
+        TitleReading::Primary | TitleReading::Backup
+    );
+    if is_shift && pattern.level > 0 {
+        text += &format!(", level {} (overrides lower levels)", pattern.level);
+    }
+
+    // The reading of an ignored title already says what is wrong with it.
+    let is_ignored = matches!(
+        pattern.read_as,
+        TitleReading::Ambiguous | TitleReading::Nobody | TitleReading::Several
+    );
+    if !pattern.understood && !is_ignored {
+        text += " (NOT UNDERSTOOD)";
+    }
+    text
 }
 
 fn read_text(path: &Path) -> anyhow::Result<String> {

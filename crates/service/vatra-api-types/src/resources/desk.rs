@@ -331,6 +331,50 @@ pub struct Rota {
     pub shifts: Vec<Shift>,
     /// The periods from now on that none of the contact's shifts covers. The last one has no end.
     pub gaps: Vec<Period>,
-    /// What was left out.
+    /// Each distinct pattern of title with its interpretation, in the order of the file.
+    pub patterns: Vec<TitlePattern>,
+    /// What a person must check: titles that are not understood, events that were left out, overlapping primaries, times
+    /// without a primary, and shifts of the previous import that are removed.
     pub warnings: Vec<String>,
+}
+
+/// How the events of a rota whose titles have one pattern were read.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TitlePattern {
+    /// The title and any categories, with `NAME` for each contact and `#` for each number of several digits.
+    pub pattern: String,
+    /// What the events were taken for.
+    pub read_as: TitleReading,
+    /// The priority level of Grafana OnCall, such as 2 for `[L2]`, or else 0. A shift overrides those of lower levels.
+    pub level: u32,
+    /// Whether the reading accounts for the whole title. If not, there is a warning.
+    pub understood: bool,
+    /// Number of current and future occurrences.
+    pub events: usize,
+    /// Line of the file at which the first such event begins.
+    pub line: usize,
+}
+
+/// What an event of a rota was taken for. Only `primary` and `backup` are shifts.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum TitleReading {
+    /// A shift of the primary.
+    Primary,
+    /// A shift of the backup.
+    Backup,
+    /// An absence, according to its title.
+    Absence,
+    /// An absence, according to its out-of-office mark.
+    OutOfOffice,
+    /// A cancelled event.
+    Cancelled,
+    /// Either a shift or an absence.
+    Ambiguous,
+    /// An event that names no active contact.
+    Nobody,
+    /// An event that names several contacts.
+    Several,
 }

@@ -21,7 +21,7 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use vatra_protocol::{FieldError, WallMs};
 
-pub use self::titles::{Names, NoShift};
+pub use self::titles::{Names, NoShift, Title};
 use self::zones::Zones;
 
 /// Start of the ID of every imported shift.
@@ -36,12 +36,14 @@ const OCCURRENCES_MAX: usize = 500_000;
 pub struct Event {
     /// Its start.
     pub from: WallMs,
-    /// Its end.
+    /// Its end. An event of no length does not end after its start.
     pub to: WallMs,
     /// Its `SUMMARY`, which may be empty.
     pub title: Arc<str>,
     /// Its `CATEGORIES`, separated by commas.
     pub categories: Arc<str>,
+    /// Whether it has the out-of-office mark of Outlook and Exchange.
+    pub is_out_of_office: bool,
     /// The line of the file at which the event begins.
     pub line: usize,
 }
@@ -216,11 +218,13 @@ impl Expansion<'_> {
 
         let title = Arc::<str>::from(texts_of(event, &Property::Summary));
         let categories = Arc::<str>::from(texts_of(event, &Property::Categories));
+        let is_out_of_office = is_out_of_office(event);
         let occurrence = |start: LocalTime| Event {
             from: start.instant(),
             to: start.instant_of(start.clock.saturating_add(length)),
             title: title.clone(),
             categories: categories.clone(),
+            is_out_of_office,
             line,
         };
         Ok(starts.into_iter().map(occurrence).collect())
@@ -247,11 +251,13 @@ impl Expansion<'_> {
                 SignedDuration::from_secs(duration.as_seconds())
             }
             (None, None) if is_whole_day(event) => SignedDuration::from_hours(24),
-            (None, _) => return Err("has no valid DTEND or DURATION".to_owned()),
+            // Section 3.6.1 allows this, for example for a reminder.
+            (None, None) => SignedDuration::ZERO,
+            (None, Some(_)) => return Err("has an invalid DURATION".to_owned()),
         };
 
-        if !length.is_positive() {
-            return Err("does not end after its start".to_owned());
+        if length.is_negative() {
+            return Err("ends before its start".to_owned());
         }
         Ok(length)
     }
@@ -397,6 +403,22 @@ fn is_whole_day(event: &ICalendarComponent) -> bool {
     start.is_some_and(|time| !time.has_time())
 }
 
+/// Returns whether `event` is shown as "out of office". An invitation states that as the intended status.
+fn is_out_of_office(event: &ICalendarComponent) -> bool {
+    const STATUSES: [&str; 2] = [
+        "X-MICROSOFT-CDO-BUSYSTATUS",
+        "X-MICROSOFT-CDO-INTENDEDSTATUS",
+    ];
+
+    let statuses = event.entries.iter().filter(|entry| {
+        let name = entry.name.as_str();
+        STATUSES.iter().any(|it| it.eq_ignore_ascii_case(name))
+    });
+    statuses
+        .filter_map(|entry| entry.values.first()?.as_text())
+        .any(|status| status.trim().eq_ignore_ascii_case("OOF"))
+}
+
 fn texts_of(event: &ICalendarComponent, name: &Property) -> String {
     let values = event.properties(name).flat_map(|entry| &entry.values);
     Vec::from_iter(values.filter_map(Value::as_text)).join(", ")
@@ -502,6 +524,32 @@ mod tests {
             rota(&[&backup, NIGHTS, swapped, cancelled, moved_away]).unwrap(),
             ["24T17 13h Ada", "25T18 12h Backup: Bo", "25T18 12h Cy"]
         );
+    }
+
+    #[test]
+    fn event_of_no_length_does_not_refuse_the_calendar() {
+        for end in ["|DTEND:20261025T090000Z", "|DURATION:PT0S", ""] {
+            let reminder = format!("UID:b|SUMMARY:Handover|DTSTART:20261025T090000Z{end}");
+            let events = rota(&[NIGHTS, &reminder]).unwrap();
+            assert_eq!(events[..2], ["24T17 13h Ada", "25T09 0h Handover"]);
+        }
+    }
+
+    #[test]
+    fn out_of_office_mark_is_read() {
+        for (property, expected) in [
+            ("X-MICROSOFT-CDO-BUSYSTATUS:OOF", true),
+            ("x-microsoft-cdo-busystatus:oof", true),
+            ("X-MICROSOFT-CDO-INTENDEDSTATUS:OOF", true),
+            ("X-MICROSOFT-CDO-BUSYSTATUS:BUSY", false),
+            ("DESCRIPTION:OOF", false),
+        ] {
+            let text = format!(
+                "BEGIN:VCALENDAR|BEGIN:VEVENT|DTSTART:19700102T000000Z|DURATION:P1D|{property}|END:VEVENT|END:VCALENDAR|"
+            );
+            let events = read(&text.replace('|', "\r\n"), None, WallMs(0)).unwrap();
+            assert_eq!(events[0].is_out_of_office, expected, "{property}");
+        }
     }
 
     #[test]

@@ -153,7 +153,7 @@ impl Staffed<'_> {
         self.shift.duty.unwrap_or(ShiftDuty::Primary)
     }
 
-    fn is_imported(&self) -> bool {
+    pub(super) fn is_imported(&self) -> bool {
         self.shift.id.starts_with(ID_PREFIX)
     }
 }

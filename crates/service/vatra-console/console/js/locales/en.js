@@ -898,6 +898,10 @@ export const MESSAGES = {
   'contacts.noCards': 'The file has no usable contacts.',
   'rota.import': 'Import rota',
   'rota.file': 'iCalendar file',
+  'rota.patterns': 'How the titles were read',
+  'rota.level': 'Level {level} (overrides lower levels)',
+  'rota.events': 'Events: {events}',
+  'rota.notUnderstood': 'Not understood',
   'rota.hint':
     'The title of an event names the person, and may say “backup”. The events replace the imported shifts of {name}.',
   'contacts.known': 'Already in the roster',
@@ -1276,6 +1280,14 @@ export const MESSAGES = {
   'contactRole.press': 'Press',
   'contactRole.exercise': 'Exercise contact',
 
+  'titleReading.primary': 'Primary shift',
+  'titleReading.backup': 'Backup shift',
+  'titleReading.absence': 'Absence',
+  'titleReading.out_of_office': 'Absence (marked as out of office)',
+  'titleReading.cancelled': 'Cancelled',
+  'titleReading.ambiguous': 'Ignored: could be a shift or an absence',
+  'titleReading.nobody': 'Ignored: names no active contact',
+  'titleReading.several': 'Ignored: names several contacts',
   'shiftDuty.primary': 'Primary',
   'shiftDuty.backup': 'Backup',
 };

@@ -995,6 +995,10 @@ export const MESSAGES = {
   'contacts.noCards': 'У файлі немає придатних контактів.',
   'rota.import': 'Імпорт графіка',
   'rota.file': 'Файл iCalendar',
+  'rota.patterns': 'Як прочитано назви подій',
+  'rota.level': 'Рівень {level} (перекриває нижчі)',
+  'rota.events': 'Подій: {events}',
+  'rota.notUnderstood': 'Не розпізнано',
   'rota.hint':
     'Назва події містить ім’я особи і, за потреби, слово «резерв». Події замінять імпортовані зміни контакту {name}.',
   'contacts.known': 'Уже є в списку',
@@ -1382,6 +1386,14 @@ export const MESSAGES = {
   'contactRole.press': 'Пресслужба',
   'contactRole.exercise': 'Контакт для навчань',
 
+  'titleReading.primary': 'Основна зміна',
+  'titleReading.backup': 'Резервна зміна',
+  'titleReading.absence': 'Відсутність',
+  'titleReading.out_of_office': 'Відсутність (позначка «не на роботі»)',
+  'titleReading.cancelled': 'Скасовано',
+  'titleReading.ambiguous': 'Пропущено: зміна або відсутність',
+  'titleReading.nobody': 'Пропущено: не названо чинного контакту',
+  'titleReading.several': 'Пропущено: названо кілька контактів',
   'shiftDuty.primary': 'Основний',
   'shiftDuty.backup': 'Резервний',
 };

@@ -30,6 +30,22 @@ const shiftLine = ({ person, duty, from, to }) =>
     ),
   );
 
+/** @param {Api<'TitlePattern'>} titles */
+const patternLine = ({ pattern, read_as, level, understood, events }) =>
+  h(
+    'li',
+    separated(
+      ' · ',
+      h('b', h('bdi', pattern)),
+      label('titleReading', read_as),
+      level > 0 &&
+        ['primary', 'backup'].includes(read_as) &&
+        t('rota.level', { level }),
+      t('rota.events', { events }),
+      !understood && h('b', t('rota.notUnderstood')),
+    ),
+  );
+
 /** @param {Contact} contact */
 export function openRotaDialog({ id, name }) {
   let text = '';
@@ -57,7 +73,7 @@ export function openRotaDialog({ id, name }) {
 
     try {
       text = await file.text();
-      const { shifts, gaps, warnings } = (await send(true)).data;
+      const { shifts, gaps, patterns, warnings } = (await send(true)).data;
       setChildren(
         preview,
         h(
@@ -66,6 +82,9 @@ export function openRotaDialog({ id, name }) {
           gaps.map(gapLine),
           warnings.map(warning => h('p', t('paste.warning', { warning }))),
         ),
+        h('h3', t('rota.patterns')),
+        h('ul', { class: 'targets', tabindex: 0 }, patterns.map(patternLine)),
+        h('h3', t('contacts.shiftList')),
         h('ul', { class: 'targets', tabindex: 0 }, shifts.map(shiftLine)),
       );
       button.disabled = false;

@@ -1,0 +1,181 @@
+//! Warnings about who will be on call after an import.
+//!
+//! Pages go to the people on the shifts of all our contacts, so these checks also see the shifts that were entered by
+//! hand, and the schedules of other contacts.
+
+use std::collections::BTreeSet;
+
+use vatra_protocol::{RecordId, WallMs};
+use vatra_schema::contact_elements::Shift;
+use vatra_schema::enums::ShiftDuty;
+
+use super::minutes;
+use super::turns::Absences;
+use crate::desk::roster::{Staffed, gaps};
+
+/// Maximum number of periods that are listed for one kind of warning. The others are counted.
+const PERIODS_MAX: usize = 5;
+
+/// The current and future shifts of a member as they will be after an import.
+pub(super) struct Review<'a> {
+    desk: RecordId,
+    /// The shifts from the file, in order.
+    imported: Vec<&'a Staffed<'a>>,
+    /// The shifts that the import does not change.
+    others: Vec<&'a Staffed<'a>>,
+    now: WallMs,
+}
+
+impl<'a> Review<'a> {
+    pub(super) fn new(desk: RecordId, staffed: &'a [Staffed<'a>], now: WallMs) -> Review<'a> {
+        let (imported, others) = staffed
+            .iter()
+            .partition(|it| it.desk.id == desk && it.is_imported());
+        Review {
+            desk,
+            imported,
+            others,
+            now,
+        }
+    }
+
+    /// Warns about those of the `stored` shifts whose person or desk is no longer a valid contact when they start.
+    pub(super) fn unstaffed(&self, stored: &[Shift]) -> Vec<String> {
+        let unstaffed = stored
+            .iter()
+            .filter(|shift| self.imported.iter().all(|it| it.shift.id != shift.id));
+
+        listed(unstaffed, "shifts cover nothing", |shift| {
+            format!(
+                "the shift {} covers nothing, because its person or the desk is not a valid contact then; update the contact",
+                period(shift.from, shift.to)
+            )
+        })
+    }
+
+    /// Warns about the shifts of absent people that the import cannot cancel, because they are not in the file.
+    pub(super) fn absent_elsewhere(&self, absences: &Absences) -> Vec<String> {
+        let conflicts = self.others.iter().filter_map(|it| {
+            let absence = absences.first_during(it.person.id, it.shift.from, it.shift.to)?;
+            Some((it, absence))
+        });
+
+        listed(
+            conflicts,
+            "shifts have an absent person",
+            |(it, absence)| {
+                format!(
+                    "line {}: {} is absent, but keeps a shift of the contact \"{}\" {}, which is not from this file; change that shift",
+                    absence.line,
+                    it.person.name,
+                    it.desk.name,
+                    period(it.shift.from, it.shift.to)
+                )
+            },
+        )
+    }
+
+    /// Warns about the times at which an imported primary is not the only one.
+    pub(super) fn overlapping_primaries(&self) -> Vec<String> {
+        // A shift that was entered by hand for this desk overrides the imported ones.
+        let elsewhere = self.others.iter().filter(|it| it.desk.id != self.desk);
+
+        let pairs = self.imported.iter().enumerate().flat_map(|(index, first)| {
+            let candidates = self.imported[index + 1..].iter().chain(elsewhere.clone());
+            candidates.map(move |second| (first, second))
+        });
+        let overlaps = pairs.filter(|(first, second)| {
+            first.duty() == ShiftDuty::Primary
+                && second.duty() == ShiftDuty::Primary
+                && first.person.id != second.person.id
+                && first.shift.from < second.shift.to
+                && second.shift.from < first.shift.to
+        });
+
+        listed(overlaps, "pairs of primaries overlap", |(first, second)| {
+            let from = first.shift.from.max(second.shift.from);
+            let to = first.shift.to.min(second.shift.to);
+            format!(
+                "primary shifts overlap {}: {} and {}; if only one is meant, shorten the other shift or add \"backup\" to its title",
+                period(from, to),
+                first.person.name,
+                second.person.name
+            )
+        })
+    }
+
+    /// Warns about the times without a primary, from now until the last imported shift ends.
+    pub(super) fn times_without_primary(&self) -> Vec<String> {
+        let all = self.imported.iter().chain(&self.others);
+        let primaries = all.filter(|it| it.duty() == ShiftDuty::Primary);
+        let gaps = gaps(primaries.map(|it| it.shift), self.now);
+
+        // Every rota ends, so the time after it deserves a warning only if it has already begun.
+        let end = self.imported.iter().map(|it| it.shift.to).max();
+        let within = gaps
+            .into_iter()
+            .filter(|gap| gap.from == self.now || end.is_some_and(|end| gap.from < end));
+
+        listed(within, "periods have no primary", |gap| {
+            let time = match gap.to {
+                Some(to) => period(gap.from, to),
+                None => format!("from {} UTC on", minutes(gap.from)),
+            };
+            format!("no primary is on call {time}; add a shift")
+        })
+    }
+
+    /// Warns if the previous import, whose shifts are among `before`, gave somebody a duty that this one takes away.
+    pub(super) fn removed(&self, before: &[Staffed<'_>]) -> Option<String> {
+        let mut removed = Vec::new();
+        for old in before {
+            if old.desk.id != self.desk || !old.is_imported() {
+                continue;
+            }
+
+            let same = self
+                .imported
+                .iter()
+                .filter(|new| new.person.id == old.person.id && new.duty() == old.duty());
+            let lost = gaps(same.map(|new| new.shift), old.shift.from.max(self.now));
+            if let Some(lost) = lost.first()
+                && lost.from < old.shift.to
+            {
+                removed.push((lost.from, old.person.name.as_str()));
+            }
+        }
+
+        let (since, _) = removed.iter().min()?;
+        let people = BTreeSet::from_iter(removed.iter().map(|(_, name)| *name));
+        Some(format!(
+            "this file replaces the previous import, and removes or shortens {} of its shifts ({}), first at {} UTC; \
+             to keep two schedules, import each into a contact of its own",
+            removed.len(),
+            Vec::from_iter(people).join(", "),
+            minutes(*since)
+        ))
+    }
+}
+
+/// Describes the first few `items`, and counts the others in a warning that ends with `summary`.
+fn listed<T>(
+    mut items: impl Iterator<Item = T>,
+    summary: &str,
+    describe: impl Fn(T) -> String,
+) -> Vec<String> {
+    let mut warnings = Vec::from_iter(items.by_ref().take(PERIODS_MAX).map(describe));
+
+    let more = items.count();
+    if more > 0 {
+        warnings.push(format!(
+            "in all, {} {summary}; only {PERIODS_MAX} are listed",
+            PERIODS_MAX + more
+        ));
+    }
+
+    warnings
+}
+
+fn period(from: WallMs, to: WallMs) -> String {
+    format!("from {} to {} UTC", minutes(from), minutes(to))
+}
