@@ -386,7 +386,7 @@ fn alert_that_has_matched_a_filter_stays_in_it() -> Result<()> {
 
     assert_eq!(
         client.get("/taxii2/sector=water/")?.expect_status(200)?["default"],
-        "/api/ops/sector=water/"
+        format!("{}/api/ops/sector=water/", client.url())
     );
     let feed = client.get("/feeds/cap.atom?sector=water&days=1")?.text;
     assert!(feed.contains("Always") && !feed.contains("Never"), "{feed}");

@@ -99,9 +99,12 @@ fn crawl(client: &Client) -> Result<String> {
 
     let mut objects = String::new();
     for root in list("/taxii2/", "api_roots")? {
+        let root = root
+            .as_str()
+            .and_then(|root| root.strip_prefix(&client.url()));
         let path = format!(
             "{}collections/",
-            root.as_str().context("an API root is a string")?
+            root.context("an API root is an absolute URL")?
         );
         for collection in list(&path, "collections")?
             .iter()

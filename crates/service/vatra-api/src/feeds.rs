@@ -11,8 +11,6 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::header::HOST;
-use axum::http::uri::Authority;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
@@ -29,8 +27,8 @@ use self::validators::{etag_of, has_etag, headers};
 use crate::blocking::blocking;
 use crate::context::Call;
 use crate::feed_cache::CachedFile;
-use crate::middleware::connections::Connection;
 use crate::middleware::pool::Reservation;
+use crate::origin::origin_of;
 use crate::selection::Selection;
 
 /// Maximum number of entries per page of the CAP Atom feed.
@@ -191,7 +189,7 @@ impl FeedRequest {
         }
 
         let origin = match file {
-            FeedFile::CapFeed(_) | FeedFile::CsafMetadata => origin_of(call)?,
+            FeedFile::CapFeed(_) | FeedFile::CsafMetadata => origin_of(&call.request)?,
             _ => String::new(),
         };
         let mut period_start = WallMs(0);
@@ -376,34 +374,6 @@ fn render_in_chunks(renderer: Renderer, entries: Vec<ArchiveEntry>, slot: Reserv
 
     let brace = |text: &str| stream::iter([Ok(text.to_owned())]);
     Body::from_stream(brace("{").chain(chunks).chain(brace("}")))
-}
-
-/// Returns the scheme and host under which the client has reached this node.
-fn origin_of(call: &Call) -> Result<String, Problem> {
-    let request = &call.request;
-    let header = |name: &str| {
-        request
-            .headers()
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-    };
-
-    let host = header(HOST.as_str()).and_then(|host| host.parse::<Authority>().ok());
-    let Some(host) = host.or(request.uri().authority().cloned()) else {
-        return Err(Problem::bad_request(
-            "the Host header is missing or invalid",
-        ));
-    };
-    let is_encrypted = request
-        .extensions()
-        .get::<Connection>()
-        .is_some_and(Connection::is_encrypted);
-    let scheme = if is_encrypted || header("x-forwarded-proto") == Some("https") {
-        "https"
-    } else {
-        "http"
-    };
-    Ok(format!("{scheme}://{host}"))
 }
 
 fn csaf_metadata(call: &Call, feed: &FeedRequest) -> Result<Response, Problem> {

@@ -52,6 +52,7 @@ mod blocking;
 mod console;
 mod feed_cache;
 mod openapi;
+mod origin;
 mod response;
 
 mod middleware;

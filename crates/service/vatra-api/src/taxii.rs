@@ -18,6 +18,7 @@ use self::objects::{CollectionKind, Resource};
 use self::query::Query;
 use crate::blocking::blocking;
 use crate::context::Call;
+use crate::origin::known_origin_of;
 use crate::response::problem_response;
 use crate::selection::{Selection, TAXII_KEYS};
 
@@ -181,7 +182,10 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
             } else {
                 "ops"
             };
-            let root = format!("/api/{name}{conditions}/");
+
+            // TAXII allows a relative API root, but some clients do not resolve it.
+            let origin = known_origin_of(&call.request).unwrap_or_default();
+            let root = format!("{origin}/api/{name}{conditions}/");
             json!({"title": title, "default": root, "api_roots": [root]})
         }
         ["api", "ops"] => root("Operations"),
