@@ -89,6 +89,48 @@ fn read(client: &Client, path: &str) -> Result<(u16, String)> {
     Ok((response.status, response.text))
 }
 
+#[test]
+fn indicator_that_becomes_pap_red_is_no_longer_offered_for_blocking() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let path = lab.dir().join("bundle.json");
+    let green = "marking-definition--bab4a63c-aed9-4cf5-a766-dfca5abac2bb";
+    let pap_red = "marking-definition--740d36e5-7714-4c30-961a-3ae632ceee0e";
+    let indicator = |name: &str, markings: &[&str]| {
+        json!({
+            "type": "indicator", "id": format!("indicator--{name}"), "object_marking_refs": markings,
+            "modified": "2026-01-01T00:00:00Z", "pattern": format!("[domain-name:value = '{name}.example']"),
+        })
+    };
+
+    for objects in [
+        json!([indicator("a", &[green]), indicator("b", &[green])]),
+        json!([indicator("a", &[green, pap_red])]),
+    ] {
+        fs::write(&path, json!({"objects": objects}).to_string())?;
+        lab.cli(0)
+            .run(["alert", "import", &path.display().to_string()])?
+            .expect_code(0)?;
+    }
+
+    let mut rows = Vec::new();
+    for alert in lab.client(0).alerts("")? {
+        let table = lab
+            .cli(0)
+            .run(["alert", "indicators", &text(&alert, "id"), "--csv"])?;
+        for line in table.stdout.lines().skip(1) {
+            let cells = Vec::from_iter(line.split(','));
+            rows.push([cells[2], cells[6], cells[11]].join(","));
+        }
+    }
+
+    rows.sort();
+    assert_eq!(
+        rows,
+        ["a.example,false,", "a.example,false,pap:red", "b.example,,"]
+    );
+    Ok(())
+}
+
 /// Returns the objects of every readable collection in every API root that discovery lists.
 fn crawl(client: &Client) -> Result<String> {
     let list = |path: &str, field: &str| -> Result<Vec<Value>> {

@@ -19,7 +19,9 @@ fn message(sender: &str, spec: &str) -> String {
             .map(|name| format!("<area><areaDesc>{name}</areaDesc></area>")),
     );
 
+    let has_info = !matches!(kind, "Cancel" | "Empty");
     let (kind, response) = match kind {
+        "Empty" => ("Update", ""),
         "AllClear" => ("Update", kind),
         _ => (kind, "Evacuate"),
     };
@@ -27,7 +29,7 @@ fn message(sender: &str, spec: &str) -> String {
         "<info><category>Met</category><event>Flood</event><responseType>{response}</responseType>\
          <severity>Extreme</severity><headline>{number}</headline>{areas}</info>"
     );
-    if kind == "Cancel" {
+    if !has_info {
         info.clear();
     }
 
@@ -116,6 +118,58 @@ fn warnings_in_force_do_not_depend_on_the_order_of_arrival() -> Result<()> {
 }
 
 #[test]
+fn update_without_info_changes_nothing_but_continues_the_chain() -> Result<()> {
+    let lab = lab()?;
+    import(&lab, &message("kept", "1 Alert A"), "")?;
+    let before = lab.client(0).alerts("")?;
+
+    assert_eq!(
+        import(&lab, &message("kept", "2 Empty - 1"), "")?["updated"],
+        1
+    );
+    assert_eq!(
+        import(&lab, &message("kept", "2 Empty - 1"), "")?["unchanged"],
+        1
+    );
+    assert_eq!(
+        import(&lab, &message("orphan", "2 Empty - 1"), "")?["skipped"],
+        1
+    );
+
+    let after = lab.client(0).alerts("")?;
+    assert_eq!(after.len(), 1);
+    for field in [
+        "title", "body", "severity", "status", "areas", "actions", "sectors",
+    ] {
+        assert_eq!(after[0][field], before[0][field], "{field}");
+    }
+
+    for (sender, messages, expected) in [
+        ("update", ["1 Alert A", "2 Empty - 1", "3 Update A 2"], "A3"),
+        ("cancel", ["1 Alert A", "2 Empty - 1", "3 Cancel - 2"], ""),
+        ("late", ["1 Alert A", "3 Cancel - 2", "2 Empty - 1"], ""),
+        (
+            "reverse",
+            ["3 Update A 2", "2 Empty - 1", "1 Alert A"],
+            "A3",
+        ),
+        ("early", ["1 Alert A", "3 Empty - 12", "2 Update A 1"], "A2"),
+        (
+            "partial",
+            ["1 Alert AB", "2 Empty - 1", "3 AllClear A 2"],
+            "B1",
+        ),
+    ] {
+        for spec in messages {
+            import(&lab, &message(sender, spec), "")?;
+        }
+        assert_eq!(in_force(&lab, sender)?, expected, "{sender}");
+    }
+
+    Ok(())
+}
+
+#[test]
 fn warning_without_expiry_that_leaves_its_feed_needs_a_decision() -> Result<()> {
     let lab = lab()?;
     let server = Server::start()?;
@@ -143,7 +197,7 @@ fn local_decision_holds_for_the_whole_chain_unless_the_warning_spreads() -> Resu
         let id = text(&lab.client(0).alerts("status=active")?[0], "id");
         vatra(&lab, 0, &format!("{command} {id} --reason mistake"))?;
 
-        for spec in ["2 Update A 1", "3 Update A 2", "4 Update A 3"] {
+        for spec in ["2 Update A 1", "3 Empty - 2", "4 Update A 3"] {
             assert_eq!(
                 import(&lab, &message(sender, spec), "")?["skipped"],
                 1,

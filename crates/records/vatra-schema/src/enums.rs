@@ -286,6 +286,19 @@ string_enum! {
     }
 }
 
+impl Handling {
+    /// Returns whether the restriction keeps indicators away from blocklists and sensors.
+    ///
+    /// An attacker can notice a block, so the Permissible Actions Protocol allows one only from PAP:GREEN.
+    #[must_use]
+    pub fn forbids_blocking(&self) -> bool {
+        matches!(
+            self,
+            Handling::NoAutomatedAction | Handling::PapAmber | Handling::PapRed
+        )
+    }
+}
+
 string_enum! {
     /// Action that the publisher requests from recipients.
     Action {

@@ -37,6 +37,7 @@ mod builder;
 pub mod cap;
 mod csaf;
 mod detect;
+pub mod handling;
 mod headings;
 pub mod icalendar;
 mod json;

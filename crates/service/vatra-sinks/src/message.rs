@@ -23,8 +23,9 @@ const THIN_FIELDS: [&str; 10] = [
 ];
 
 /// Fields that a large record always keeps, in addition to [`THIN_FIELDS`].
-const KEPT_FIELDS: [&str; 5] = [
+const KEPT_FIELDS: [&str; 6] = [
     "title",
+    "handling",
     "indicators_total",
     "indicators_url",
     "omitted",

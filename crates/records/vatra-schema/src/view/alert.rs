@@ -400,14 +400,7 @@ impl AlertView {
     /// handling.
     #[must_use]
     pub fn is_context(&self, indicator: &Indicator) -> bool {
-        // An attacker can notice a block, so the Permissible Actions Protocol allows one only from PAP:GREEN.
-        let forbids = |rule: &Handling| {
-            matches!(
-                rule,
-                Handling::NoAutomatedAction | Handling::PapAmber | Handling::PapRed
-            )
-        };
-        indicator.to_ids == Some(false) || self.handling.iter().any(forbids)
+        indicator.to_ids == Some(false) || self.handling.iter().any(Handling::forbids_blocking)
     }
 
     /// Returns which kinds of optional content the alert has.

@@ -94,8 +94,14 @@ test('a CSV cell is quoted and is never a formula', () => {
   ]).split('\r\n');
   assert.equal(
     row,
-    `"filename","'=1+1","","a ""b"";'-2","","","","","false","TLP:GREEN"`,
+    `"filename","'=1+1","","a ""b"";'-2","","","","","false","TLP:GREEN",""`,
   );
+});
+
+test('a download names the handling restrictions', () => {
+  const alert = active({ handling: ['chatham-house', 'pap:red'] });
+  assert.equal(toList(alert, []), '# TLP:GREEN, chatham-house, pap:red\n');
+  assert.match(toCsv(alert, [domain]), /,"chatham-house, pap:red"\r\n$/);
 });
 
 test('only confirmed rows are sent, and a warning makes a value context', () => {

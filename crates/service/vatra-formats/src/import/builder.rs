@@ -25,7 +25,7 @@ use super::count;
 use crate::identity::is_stix_indicator;
 use crate::import::headings::REMARKS;
 use crate::import::text::{self, push_paragraph};
-use crate::import::{ImportDefaults, ImportProblem, patterns};
+use crate::import::{ImportDefaults, ImportProblem, handling, patterns};
 use crate::origin::Origin;
 
 /// Size in bytes at which no further closing notes are accepted.
@@ -87,6 +87,8 @@ pub(crate) struct DraftBuilder {
     references: BTreeMap<String, Reference>,
     vulnerabilities: BTreeSet<String>,
     indicators: Vec<RankedIndicator>,
+    /// The values or patterns that their own marking keeps off blocklists, each with its strictest restriction.
+    restricted_values: BTreeMap<String, Handling>,
     invalid_indicators: usize,
     /// Descriptions of what was left out, for the report of the import.
     omissions: Vec<String>,
@@ -146,6 +148,7 @@ impl DraftBuilder {
             references: BTreeMap::new(),
             vulnerabilities: BTreeSet::new(),
             indicators: Vec::new(),
+            restricted_values: BTreeMap::new(),
             invalid_indicators: 0,
             omissions: Vec::new(),
             timeline: BTreeMap::new(),
@@ -198,6 +201,30 @@ impl DraftBuilder {
     /// Raises the TLP label of the draft to at least `label`, the label of an included part.
     pub(crate) fn raise_tlp(&mut self, label: Tlp) {
         self.tlp = self.tlp.max(label);
+    }
+
+    /// Applies the restrictions of an included part to the whole draft, because a text has no handling of its own.
+    pub(crate) fn restrict(&mut self, rules: &BTreeSet<Handling>) {
+        let restrictions = rules.iter().filter(|rule| !handling::is_permission(**rule));
+        self.handling.extend(restrictions);
+    }
+
+    /// Applies the restrictions of a part to the indicators that were added since [`Self::indicator_count`] was `first`.
+    ///
+    /// A ban on blocking applies only to their values, so that the other indicators stay actionable.
+    pub(crate) fn restrict_indicators(&mut self, first: usize, rules: &BTreeSet<Handling>) {
+        let (bans, others): (BTreeSet<Handling>, BTreeSet<Handling>) =
+            rules.iter().copied().partition(Handling::forbids_blocking);
+        self.restrict(&others);
+
+        let Some(&ban) = bans.last() else {
+            return;
+        };
+        for ranked in &self.indicators[first..] {
+            let value = value_or_pattern(&ranked.indicator).to_owned();
+            let strictest = self.restricted_values.entry(value).or_insert(ban);
+            *strictest = ban.max(*strictest);
+        }
     }
 
     /// Returns the current TLP label of the draft.
@@ -317,6 +344,10 @@ impl DraftBuilder {
         }
     }
 
+    pub(crate) fn indicator_count(&self) -> usize {
+        self.indicators.len()
+    }
+
     pub(crate) fn has_indicators(&self) -> bool {
         !self.indicators.is_empty()
     }
@@ -406,6 +437,7 @@ impl DraftBuilder {
 
         // These steps add closing notes, so they must run before `shrink_to_fit` assembles the body.
         self.append_remarks_to_body();
+        self.mark_restricted_values();
         let indicators = self.take_distinct_indicators();
         self.truncate_lists();
 
@@ -434,6 +466,29 @@ impl DraftBuilder {
             total - listed.matches("\n- ").count(),
             "more remarks on indicators were not imported.",
         );
+    }
+
+    /// Turns every indicator with a restricted value into context, and names the restriction in its comment.
+    fn mark_restricted_values(&mut self) {
+        let mut bans = BTreeSet::new();
+        for RankedIndicator { indicator, .. } in &mut self.indicators {
+            let ban = self.restricted_values.get(value_or_pattern(indicator));
+            bans.insert(ban.copied());
+            let Some(ban) = ban.filter(|ban| !self.handling.contains(*ban)) else {
+                continue;
+            };
+
+            indicator.to_ids = Some(false);
+            let old = indicator.comment.as_deref().unwrap_or_default();
+            if !handling::find_in_text(old).contains(ban) {
+                indicator.comment = comment(&format!("{} {old}", ban.as_str().to_uppercase()));
+            }
+        }
+
+        // Exports carry only the handling of the alert as a marking. It can have one that all its indicators share.
+        if bans.len() == 1 && !self.is_partial {
+            self.handling.extend(bans.into_iter().flatten());
+        }
     }
 
     /// Removes and returns the indicators, deduplicated by ID and by value. Explicit indicators precede observed
@@ -755,6 +810,11 @@ fn non_empty(text: String) -> Option<String> {
 pub(crate) fn comment(text: &str) -> Option<String> {
     let line = text::single_line(text, LINE_CHARS_MAX).text;
     if line.is_empty() { None } else { Some(line) }
+}
+
+fn value_or_pattern(indicator: &Indicator) -> &str {
+    let text = indicator.value.as_deref().or(indicator.pattern.as_deref());
+    text.unwrap_or_default()
 }
 
 /// Removes and returns all but the first `count_max` elements of `set`.

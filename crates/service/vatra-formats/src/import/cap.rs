@@ -138,6 +138,8 @@ struct Message<'a> {
     identifier: String,
     sent: WallMs,
     is_cancel: bool,
+    /// Whether it is an `Update` without `info`.
+    is_empty_update: bool,
     /// Time and identifier of the messages that this one updates or cancels, oldest first.
     references: Vec<(WallMs, String)>,
 }
@@ -177,8 +179,8 @@ impl<'a> Message<'a> {
             ));
         }
         // A cancellation that consists of all-clears applies only to their areas.
-        let is_all_clear = children(node, "info").next().is_some()
-            && children(node, "info").all(warnings::is_all_clear);
+        let has_info = children(node, "info").next().is_some();
+        let is_all_clear = has_info && children(node, "info").all(warnings::is_all_clear);
         Ok(Some(Message {
             node,
             position,
@@ -186,6 +188,7 @@ impl<'a> Message<'a> {
             identifier,
             sent,
             is_cancel: kind == "Cancel" && !is_all_clear,
+            is_empty_update: kind == "Update" && !has_info,
             references,
         }))
     }
@@ -240,6 +243,7 @@ impl<'a> Message<'a> {
 
         let mut items = Vec::new();
         for (identifier, mut builder) in builders {
+            builder.handling = info::handling(self.node);
             self.add_lineage(&mut builder, &identifier);
             items.push(Imported::built(
                 location,
@@ -259,11 +263,17 @@ impl<'a> Message<'a> {
         defaults: &ImportDefaults,
         skipped: &mut BTreeMap<String, usize>,
     ) -> Result<Vec<(String, DraftBuilder)>, ImportProblem> {
-        if self.is_cancel && children(self.node, "info").next().is_none() {
+        let has_info = children(self.node, "info").next().is_some();
+        if self.is_empty_update || (self.is_cancel && !has_info) {
+            let kind = if self.is_cancel {
+                "Cancellation"
+            } else {
+                "Empty update"
+            };
             let id = self.external_id(&self.identifier);
             let mut builder =
                 DraftBuilder::new(&id, AlertKind::Incident, Severity::Unknown, decision.tlp);
-            builder.set_title(&format!("Cancellation of a warning by {}", self.sender));
+            builder.set_title(&format!("{kind} of a warning by {}", self.sender));
             builder.sectors.insert(Sector::CivilDefence);
             builder.is_partial = true;
             return Ok(vec![(self.identifier.clone(), builder)]);
@@ -289,6 +299,7 @@ impl<'a> Message<'a> {
     fn add_lineage(&self, builder: &mut DraftBuilder, identifier: &str) {
         let role = match builder.status {
             _ if self.is_cancel => Role::Cancellation,
+            _ if self.is_empty_update => Role::EmptyUpdate,
             Some(_) => Role::AllClear,
             None => Role::Warning,
         };
@@ -414,18 +425,37 @@ fn without_replaced<'a>(
 ) -> Vec<Message<'a>> {
     let mut references_of = BTreeMap::<String, Vec<(WallMs, String)>>::new();
     let mut replaced = BTreeSet::new();
+    let mut empty_updates = BTreeSet::new();
 
     for message in &mut messages {
-        // An all-clear may leave a warning in force for other areas.
+        // An all-clear may leave a warning in force for other areas, and an update without `info` leaves all of it.
         let replaces =
             message.is_cancel || !children(message.node, "info").all(warnings::is_all_clear);
         let mut references = BTreeSet::from_iter(message.references.iter().cloned());
         for (_, identifier) in &message.references {
             let id = message.external_id(identifier);
-            if replaces && let Some(inherited) = references_of.get(&id) {
+            let Some(inherited) = references_of.get(&id) else {
+                continue;
+            };
+
+            if replaces || message.is_empty_update {
                 references.extend(inherited.iter().cloned());
+            }
+            if replaces {
+                // An empty update stands for the messages that it references.
+                if empty_updates.contains(&id) {
+                    replaced.extend(
+                        inherited
+                            .iter()
+                            .map(|(_, other)| message.external_id(other)),
+                    );
+                }
                 replaced.insert(id);
             }
+        }
+
+        if message.is_empty_update {
+            empty_updates.insert(message.external_id(&message.identifier));
         }
 
         message.references = references.into_iter().collect();

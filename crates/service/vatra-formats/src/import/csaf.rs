@@ -28,7 +28,8 @@ use crate::import::json::{Fields, Items};
 use crate::import::label::{self, Label};
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, count, sectors,
+    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, count,
+    handling, sectors,
 };
 use crate::origin;
 
@@ -247,6 +248,9 @@ impl<'a> Advisory<'a> {
         if let Some(note) = &decision.note {
             builder.add_note(note);
         }
+
+        let terms = self.document.object("distribution").text("text");
+        builder.handling = handling::find_in_text(&terms.unwrap_or_default());
 
         builder.lang = self.document.text("lang").map(|lang| lang.into_owned());
         builder.effective = self

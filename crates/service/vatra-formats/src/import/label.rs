@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vatra_schema::enums::{Handling, Tlp};
+use vatra_schema::enums::Tlp;
 
 use crate::import::json::{Fields, scalar};
 use crate::import::text::excerpt;
@@ -17,8 +17,8 @@ const REMEDY_UNLABELLED: &str = "specify the recipients with --to, or use --unla
          all members";
 const REMEDY_TOO_STRICT: &str = "specify the recipients with --to, or use --relabel-tlp clear|green if the source agrees to sharing with all \
      members";
-const REMEDY_UNKNOWN_MARKING: &str = "ask the source what the marking allows; if you may share the item, name the marking with --accept-marking, or use \
-     --relabel-tlp clear|green";
+const REMEDY_UNKNOWN_MARKING: &str = "ask the source what the marking allows; only if all members may read the item and block its \
+     indicators, name the marking with --accept-marking, or use --relabel-tlp clear|green";
 
 /// The sharing restrictions that the source places on an item.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -319,26 +319,6 @@ fn lowercase_letters(text: &str) -> String {
 pub(crate) fn is_chatham_house(tag: &str) -> bool {
     let letters: String = tag.chars().filter(char::is_ascii_alphanumeric).collect();
     letters.eq_ignore_ascii_case("tlpexchr")
-}
-
-/// Parses a Permissible Actions Protocol (PAP) tag or marking such as `PAP:AMBER`. An unrecognised colour is treated as
-/// PAP:RED.
-///
-/// PAP restricts what recipients may do with the information, not who may receive it.
-pub(crate) fn parse_pap(text: &str) -> Option<Handling> {
-    let lower = text.trim().to_ascii_lowercase();
-    let rest = lower.strip_prefix("pap")?;
-    if !rest.starts_with(|c: char| !c.is_alphanumeric()) {
-        return None;
-    }
-
-    let letters: String = rest.chars().filter(char::is_ascii_alphabetic).collect();
-    Some(match letters.as_str() {
-        "white" | "clear" => Handling::PapClear,
-        "green" => Handling::PapGreen,
-        "amber" => Handling::PapAmber,
-        _ => Handling::PapRed,
-    })
 }
 
 /// Returns the most restrictive TLP label mentioned in free text, such as "(TLPv2: TLP:CLEAR)".

@@ -5,11 +5,11 @@
 
 mod table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_protocol::Sha256;
 use vatra_schema::alert_elements::Indicator;
-use vatra_schema::enums::{AlertKind, Severity};
+use vatra_schema::enums::{AlertKind, Handling, Severity};
 use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 
 use super::Converted;
@@ -17,7 +17,7 @@ use crate::identity::fingerprint;
 use crate::import::builder::{DraftBuilder, comment};
 use crate::import::label::{self, Label};
 use crate::import::text::{excerpt, single_line};
-use crate::import::{Format, ImportDefaults, ImportProblem, Imported, ItemLocation};
+use crate::import::{Format, ImportDefaults, ImportProblem, Imported, ItemLocation, handling};
 use crate::indicators::{Extraction, extract};
 
 /// Number of leading lines that detection inspects.
@@ -88,6 +88,7 @@ impl List<'_> {
         }
 
         let decision = self.decide_label(self.text, &rows)?;
+        let rules = file_handling(self.text);
         let count = rows.len().div_ceil(SHARD_VALUES).next_power_of_two();
         let mut shards = vec![Vec::new(); if self.defaults.is_polled { count } else { 1 }];
         for row in rows {
@@ -102,7 +103,7 @@ impl List<'_> {
                 0 => id.to_owned(),
                 _ => format!("{id}#{}", index + 1),
             };
-            let builder = self.build(rows, &id, &decision);
+            let builder = self.build(rows, &id, &decision, &rules);
             items.push(Imported::built(
                 ItemLocation::File,
                 id,
@@ -119,6 +120,7 @@ impl List<'_> {
         rows: Vec<Row>,
         id: &str,
         decision: &label::Decision,
+        rules: &BTreeSet<Handling>,
     ) -> Result<DraftBuilder, ImportProblem> {
         let List {
             text,
@@ -134,15 +136,10 @@ impl List<'_> {
         if let Some(note) = &decision.note {
             builder.add_note(note);
         }
-        for line in text.lines().filter(|line| is_comment(line)) {
-            for word in line.split([' ', '\t', ',', ';', '#']) {
-                if word.contains(':') {
-                    builder.handling.extend(label::parse_pap(word));
-                }
-            }
-        }
+        builder.handling.clone_from(rules);
 
         for row in rows {
+            let first = builder.indicator_count();
             match row.problem {
                 Some(problem) => builder.reject_indicator(&problem),
                 // The builder prefers a duplicate of the value that is for detection.
@@ -151,6 +148,7 @@ impl List<'_> {
                 }
                 None => builder.add_indicator(row.indicator),
             }
+            builder.restrict_indicators(first, &row.handling);
         }
 
         // An empty or garbled download must not remove the indicators of the previous import.
@@ -192,6 +190,19 @@ impl List<'_> {
     }
 }
 
+/// Returns the handling restrictions in the comment lines and headings of a file, which apply to all its values.
+fn file_handling(text: &str) -> BTreeSet<Handling> {
+    let mut rules = BTreeSet::new();
+    for line in text.lines() {
+        let found = handling::find_in_text(line);
+        if !found.is_empty() && (is_comment(line) || extract(line).found.is_empty()) {
+            rules.extend(found);
+        }
+    }
+
+    rules
+}
+
 /// Detects a list or table from its first lines.
 pub(super) fn detect(head: &str) -> Option<Format> {
     if has_only_comments(head) {
@@ -218,6 +229,7 @@ pub(super) fn detect(head: &str) -> Option<Format> {
 struct Row {
     indicator: Indicator,
     label: Label,
+    handling: BTreeSet<Handling>,
     /// The reason why the row is skipped.
     problem: Option<String>,
 }
@@ -294,6 +306,7 @@ fn list_rows(text: &str, rows_max: usize) -> Result<Vec<Row>, ImportProblem> {
     let lines = Vec::from_iter(text.lines().map(split_comment));
     let data = Vec::from_iter(lines.iter().map(|(data, _)| *data));
     let extraction = extract(&data.join("\n"));
+    let rules = Vec::from_iter(text.lines().map(handling::find_in_text));
 
     let mut rows = Vec::new();
     for rejected in extraction.rejected {
@@ -306,6 +319,7 @@ fn list_rows(text: &str, rows_max: usize) -> Result<Vec<Row>, ImportProblem> {
         let (data, comment) = lines[found.line - 1];
         let mut row = Row {
             indicator: found.indicator(),
+            handling: rules[found.line - 1].clone(),
             ..Row::default()
         };
         if data.len() + comment.len() <= COMMENTED_LINE_BYTES_MAX {

@@ -22,11 +22,11 @@ mod entries;
 mod returned;
 mod tags;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_protocol::WallMs;
 use vatra_schema::alert_elements::Reference;
-use vatra_schema::enums::{AlertKind, Severity, Tlp};
+use vatra_schema::enums::{AlertKind, Handling, Severity, Tlp};
 
 use crate::import::builder::DraftBuilder;
 use crate::import::headings::{EXCERPT, IMPORTED_FROM};
@@ -38,7 +38,7 @@ use crate::import::misp::tags::Tags;
 use crate::import::text::{excerpt, push_paragraph};
 use crate::import::{
     FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause,
-    count,
+    count, handling,
 };
 
 /// Key under which local tags are counted in [`crate::Importer::skipped`].
@@ -190,6 +190,9 @@ fn build(
     }
     builder.is_partial = event.is_partial();
     apply_tags(&mut builder, &tags);
+    builder
+        .handling
+        .extend(handling::find_in_properties(&event.fields));
 
     builder.effective = event
         .fields
@@ -290,6 +293,7 @@ fn add_reports(
             continue;
         }
 
+        builder.restrict(&part_handling(&report));
         if let Some(content) = report.text("content") {
             if let Some(name) = report.text("name") {
                 push_paragraph(&mut builder.body, &format!("# {name}"));
@@ -332,6 +336,7 @@ fn add_analyst_notes(
     for (text, remark) in notes.chain(opinions) {
         match remark.time("created").or_else(|| remark.time("modified")) {
             Some(at) if admit(builder, &part_label(&remark, defaults, skipped), defaults) => {
+                builder.restrict(&part_handling(&remark));
                 builder.add_timeline_entry(at, remark.text("authors").as_deref(), &text);
             }
             _ => omitted += 1,
@@ -397,6 +402,17 @@ fn part_label(
     label.is_restricted |=
         has_restricted_distribution(part) || is_kept_in_community(part, defaults);
     label
+}
+
+/// Returns the handling restrictions of a part of an event, from its tags, properties and comment.
+fn part_handling(part: &Fields<'_>) -> BTreeSet<Handling> {
+    let mut rules = Tags::parse(part).handling;
+    rules.extend(handling::find_in_properties(part));
+    if let Some(comment) = part.text("comment") {
+        rules.extend(handling::find_in_text(&comment));
+    }
+
+    rules
 }
 
 /// Returns whether the draft may include a part with this label. If so, raises a TLP:CLEAR draft to the label of a

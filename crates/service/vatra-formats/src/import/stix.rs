@@ -41,7 +41,7 @@ use crate::import::stix::loose::Root;
 use crate::import::text::{excerpt, push_paragraph, single_line};
 use crate::import::{
     FURTHER_PAGES, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT,
-    ProblemCause, count, label, sectors,
+    ProblemCause, count, handling, label, sectors,
 };
 
 /// Maximum length of a title derived from a description, in characters.
@@ -467,9 +467,11 @@ fn add_labels_and_references(builder: &mut DraftBuilder, object: &Fields<'_>) {
     }
 }
 
-/// Adds a STIX label as a sector or classification code. TLP and severity labels are handled elsewhere.
+/// Adds a STIX label as a sector or classification code. TLP, handling and severity are read elsewhere.
 fn add_label(builder: &mut DraftBuilder, text: &str) {
-    if label::parse_tlp_tag(text).is_some() || text.starts_with("severity:") {
+    let is_restriction =
+        label::parse_tlp_tag(text).is_some() || handling::parse_tag(text).is_some();
+    if is_restriction || text.starts_with("severity:") {
         return;
     }
     match sectors::from_tag(text) {

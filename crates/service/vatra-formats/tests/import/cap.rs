@@ -120,6 +120,33 @@ fn messages_of_one_chain_yield_only_the_latest() {
 }
 
 #[test]
+fn update_without_info_replaces_nothing_but_links_its_chain() {
+    let without_info =
+        |message: String| format!("{}</alert>", message.split("<info>").next().unwrap());
+    let titles = |messages: &[String]| {
+        let drafts = drafts(
+            feed(messages).as_bytes(),
+            Format::Cap,
+            &ImportDefaults::default(),
+        );
+        Vec::from_iter(drafts.into_iter().map(|draft| draft.title))
+    };
+
+    let mut messages = vec![
+        message(1, "Alert", &[]),
+        without_info(message(2, "Update", &[1])),
+    ];
+    assert_eq!(
+        titles(&messages),
+        ["Outage 1", "Empty update of a warning by desk"]
+    );
+
+    messages.push(message(3, "Update", &[2]));
+    assert_eq!(titles(&messages), ["Outage 3"]);
+    assert!(problem(without_info(message(1, "Alert", &[])).as_bytes()).starts_with("info"));
+}
+
+#[test]
 fn only_actual_messages_within_their_scope_are_imported() {
     let alert = message(1, "Alert", &[]);
     let defaults = ImportDefaults::default();

@@ -4,6 +4,7 @@ mod cap;
 mod cases;
 mod conventions;
 mod csaf;
+mod handling;
 mod hostile;
 mod kev;
 mod lists;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use vatra_api_types::routes::ReadAlertIndicators;
+use vatra_api_types::routes::{ReadAlert, ReadAlertIndicators};
 use vatra_api_types::{IndicatorPage, PageLimit, ValueListing};
 use vatra_formats::export::tlp_label;
 use vatra_protocol::{RecordId, RecordPrefix};
@@ -37,20 +37,34 @@ pub(crate) fn run(
     }
 
     let api = target.connect()?;
+    let id = api.alert_id(args.id)?;
     let IndicatorPage {
         tlp,
-        items,
+        mut items,
         total,
         missing,
         listings,
         ..
-    } = fetch_all(api.alert_id(args.id)?, &api)?;
+    } = fetch_all(id, &api)?;
+
+    // The output is used without the alert, and a script may read only the detection flag.
+    let alert = api.call(ReadAlert { id })?.alert;
+    for item in &mut items {
+        if alert.is_context(item) {
+            item.to_ids = Some(false);
+        }
+    }
+
+    let handling = flat(&alert.handling);
     if out.is_json() {
-        out.json(&json!({"tlp": tlp, "items": items, "total": total, "missing": missing, "listings": listings}))?;
+        out.json(&json!({"tlp": tlp, "handling": alert.handling, "items": items, "total": total, "missing": missing, "listings": listings}))?;
     } else if args.csv {
-        out.raw(to_csv(&items, &tlp_label(tlp)).as_bytes())?;
+        out.raw(to_csv(&items, &tlp_label(tlp), &handling).as_bytes())?;
     } else {
         out.line(&tlp::heading(tlp))?;
+        if !handling.is_empty() {
+            out.line(&format!("Handling: {handling}"))?;
+        }
         out.table(
             &["iid", "type", "value", "to_ids", "blocklists"],
             items
@@ -71,10 +85,11 @@ pub(crate) fn run(
     Ok(Exit::Success)
 }
 
-/// Renders `items` as CSV with a header row. Every row carries the alert's TLP `label`.
-fn to_csv(items: &[Indicator], label: &str) -> String {
+/// Renders `items` as CSV with a header row. Every row carries the alert's TLP `label` and its `handling`.
+fn to_csv(items: &[Indicator], label: &str, handling: &str) -> String {
+    let handling = csv_cell(handling.to_owned());
     let mut text =
-        "iid,type,value,pattern,valid_from,valid_until,to_ids,tlp,first_seen,last_seen,comment\n"
+        "iid,type,value,pattern,valid_from,valid_until,to_ids,tlp,first_seen,last_seen,comment,handling\n"
             .to_owned();
     for item in items {
         let Indicator {
@@ -103,7 +118,7 @@ fn to_csv(items: &[Indicator], label: &str) -> String {
         let cells = cells.map(csv_cell).join(",");
         let details = [flat(first_seen), flat(last_seen), flat(comment)];
         let details = details.map(csv_cell).join(",");
-        text += &format!("{cells},{label},{details}\n");
+        text += &format!("{cells},{label},{details},{handling}\n");
     }
 
     text

@@ -174,7 +174,8 @@ export function toList(alert, items) {
     }),
   );
 
-  return `${[`# ${tlpText(alert.tlp)}`, ...lines].join('\n')}\n`;
+  const marks = [tlpText(alert.tlp), ...(alert.handling ?? [])];
+  return `${[`# ${marks.join(', ')}`, ...lines].join('\n')}\n`;
 }
 
 /**
@@ -196,10 +197,11 @@ export function toCsv(alert, items) {
       ...CSV_FIELDS.map(field => item[field]),
       isListed(item),
       tlpText(alert.tlp),
+      alert.handling?.join(', '),
     ].map(cell),
   );
 
-  return [[...CSV_FIELDS, 'to_ids', 'tlp'], ...rows]
+  return [[...CSV_FIELDS, 'to_ids', 'tlp', 'handling'], ...rows]
     .map(row => `${row.join(',')}\r\n`)
     .join('');
 }

@@ -17,7 +17,7 @@ use crate::import::builder::DraftBuilder;
 use crate::import::headings::IMPORTED_FROM;
 use crate::import::label::{self, Decision, Label};
 use crate::import::text::push_paragraph;
-use crate::import::{ImportDefaults, count, timestamps};
+use crate::import::{ImportDefaults, count, handling, timestamps};
 use crate::origin::Origin;
 
 /// Children of `info` that the importer reads.
@@ -41,14 +41,29 @@ pub(super) fn label(message: Node<'_, '_>) -> Label {
         });
     }
 
-    for terms in ["restriction", "code", "note"]
-        .into_iter()
-        .flat_map(|name| texts(message, name))
-    {
+    for terms in terms(message) {
         label.merge(Label::from_tlp(label::find_tlp_in_text(&terms)));
     }
 
     label
+}
+
+/// Returns the handling restrictions of a message.
+pub(super) fn handling(message: Node<'_, '_>) -> BTreeSet<Handling> {
+    let mut rules = BTreeSet::new();
+    for terms in terms(message) {
+        rules.extend(handling::find_in_text(&terms));
+    }
+
+    rules
+}
+
+/// Returns the texts in which a message can state restrictions.
+fn terms(message: Node<'_, '_>) -> Vec<String> {
+    ["restriction", "code", "note"]
+        .into_iter()
+        .flat_map(|name| texts(message, name))
+        .collect()
 }
 
 /// Builds the draft for one warning of a message.
@@ -205,16 +220,18 @@ fn add_times(builder: &mut DraftBuilder, message: &Message<'_>, infos: &[Node<'_
     };
 }
 
-/// Adds the handling codes, event codes, references and the parameters that Vatra's own export defines.
+/// Adds the event codes, the references and, from a message of Vatra, the parameters that its export defines.
 fn add_codes(
     builder: &mut DraftBuilder,
     message: &Message<'_>,
     infos: &[Node<'_, '_>],
     skipped: &mut BTreeMap<String, usize>,
 ) {
+    // Other senders use the same names differently: the `vulnerability` of GDACS rates the affected country.
+    let mut is_from_vatra = false;
     for code in texts(message.node, "code") {
-        builder.handling.extend(Handling::find(&code));
         if Origin::from_mark(&code).is_some() {
+            is_from_vatra = true;
             builder.add_classification(&code);
         }
     }
@@ -224,7 +241,7 @@ fn add_codes(
             children(info, name).filter_map(|pair| text(pair, "valueName").zip(text(pair, "value")))
         };
         for (name, value) in pairs("eventCode") {
-            if name == "classification" {
+            if is_from_vatra && name == "classification" {
                 builder.add_classification(&value);
             } else {
                 builder.add_classification(&format!("{CATEGORY_PREFIX}{name}={value}"));
@@ -232,10 +249,10 @@ fn add_codes(
         }
         for (name, value) in pairs("parameter") {
             match (name.as_str(), Sector::find(&value)) {
-                ("sector", Some(sector)) => {
+                ("sector", Some(sector)) if is_from_vatra => {
                     builder.sectors.insert(sector);
                 }
-                ("vulnerability", _) => builder.add_vulnerability(&value),
+                ("vulnerability", _) if is_from_vatra => builder.add_vulnerability(&value),
                 _ => count(skipped, "parameter", 1),
             }
         }

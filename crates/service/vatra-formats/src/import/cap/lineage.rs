@@ -14,6 +14,8 @@ use vatra_schema::view::AlertView;
 pub enum Role {
     /// It has issued or updated the warning.
     Warning,
+    /// It is an update without `info`, which changes nothing but which later messages may reference.
+    EmptyUpdate,
     /// It has ended the warning for some or all areas.
     AllClear,
     /// It has cancelled the warning.
@@ -25,8 +27,9 @@ pub enum Role {
 }
 
 impl Role {
-    const ALL: [Role; 5] = [
+    const ALL: [Role; 6] = [
         Role::Warning,
+        Role::EmptyUpdate,
         Role::AllClear,
         Role::Cancellation,
         Role::Successor,
@@ -46,6 +49,7 @@ impl Role {
     fn prefix(self) -> &'static str {
         match self {
             Role::Warning => "CAP message ",
+            Role::EmptyUpdate => "CAP update without info ",
             Role::AllClear => "CAP all-clear ",
             Role::Cancellation => "CAP cancellation ",
             Role::Successor => "Replaced by CAP message ",
@@ -176,7 +180,11 @@ impl<'a> Lineage<'a> {
     #[must_use]
     pub fn is_ended_by_sender(&self) -> bool {
         let ends = |message: &Message<'_>| {
-            message.at == self.sent && !matches!(message.role, Role::Warning | Role::Reference)
+            message.at == self.sent
+                && matches!(
+                    message.role,
+                    Role::AllClear | Role::Cancellation | Role::Successor
+                )
         };
         self.messages.iter().any(ends)
     }
@@ -225,7 +233,7 @@ impl<'a> Lineage<'a> {
             .filter(|message| message.role == Role::Reference || message.at < self.sent)
     }
 
-    /// Returns the identifiers of the latest warning and of the all-clears since then.
+    /// Returns the identifiers of the latest warning, and of the all-clears and empty updates since then.
     fn current(&self) -> BTreeSet<&'a str> {
         let applied = self.messages.iter().filter(|message| message.is_applied());
         let mut current = BTreeSet::from_iter(applied.map(Message::identifier));

@@ -8,7 +8,7 @@ use vatra_schema::observable::{Observable, ValueType};
 use super::{Row, data_lines, is_value};
 use crate::import::label::{self, Label};
 use crate::import::text::excerpt;
-use crate::import::{ImportProblem, patterns, timestamps};
+use crate::import::{ImportProblem, handling, patterns, timestamps};
 use crate::indicators::{Found, extract};
 
 /// Delimiters of a table. Of two that are equally frequent, the later one wins.
@@ -61,6 +61,7 @@ enum Column {
     ValidFrom,
     ValidUntil,
     Tlp,
+    Pap,
 }
 
 impl Column {
@@ -82,6 +83,7 @@ impl Column {
             "validuntil" | "expires" => Column::ValidUntil,
             "end" | "endip" => Column::RangeEnd,
             name if label::is_tlp_field(name) => Column::Tlp,
+            _ if handling::is_pap_field(heading) => Column::Pap,
             name if has_word(name, &BYSTANDER_WORDS) => Column::Bystander,
             name if name == "source" || has_word(name, &REFERENCE_WORDS) => Column::Reference,
             name if ValueType::of(name).is_some() => Column::Typed(name.to_owned()),
@@ -405,8 +407,11 @@ fn set_cell(row: &mut Row, column: &Column, cell: &str) {
         Column::ValidUntil => item.valid_until = timestamps::parse(cell),
         Column::Comment => row.set_comment(cell),
         Column::Tlp => row.label.merge(Label::from_tlp_field(Some(cell))),
+        Column::Pap => row.handling.extend([handling::parse_pap(cell)]),
         _ => {}
     }
+
+    row.handling.extend(handling::find_in_text(cell));
 }
 
 fn is_type(cell: &str) -> bool {

@@ -11,7 +11,7 @@ use crate::import::builder::{DraftBuilder, comment};
 use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 use crate::import::misp::entries::Event;
-use crate::import::misp::{admit, earlier, part_label};
+use crate::import::misp::{admit, earlier, part_handling, part_label};
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{ImportDefaults, count, patterns};
 
@@ -141,6 +141,7 @@ struct AttributeMapper<'f> {
 struct Object<'a> {
     name: String,
     label: Label,
+    handling: BTreeSet<Handling>,
     fields: Fields<'a>,
 }
 
@@ -167,6 +168,7 @@ impl AttributeMapper<'_> {
         let object = Object {
             name,
             label,
+            handling: part_handling(&fields),
             fields,
         };
         self.count_skipped_children(&object.fields);
@@ -221,7 +223,22 @@ impl AttributeMapper<'_> {
             || object
                 .is_some_and(|object| matches!(object.name.as_str(), "vulnerability" | "weakness"));
         self.count_skipped_children(&attribute);
+
+        let mut rules = part_handling(&attribute);
+        match object {
+            Some(object) => rules.extend(&object.handling),
+            None => rules.extend(part_handling(&attribute.object("Object"))),
+        }
+
+        let first = self.builder.indicator_count();
         self.map_attribute(&attribute, &kind, &value, object);
+
+        // The other attributes of an object only describe its indicators.
+        if object.is_some() || patterns::is_indicator(&kind) {
+            self.builder.restrict_indicators(first, &rules);
+        } else {
+            self.builder.restrict(&rules);
+        }
     }
 
     fn map_attribute(
@@ -264,18 +281,9 @@ impl AttributeMapper<'_> {
     }
 
     fn add_indicator(&mut self, attribute: &Fields<'_>, kind: &str, value: &str) {
-        let is_passive = attribute
-            .objects("Tag")
-            .into_iter()
-            .filter_map(|tag| label::parse_pap(&tag.text("name")?))
-            .any(|level| matches!(level, Handling::PapAmber | Handling::PapRed));
-        let to_ids = if is_passive {
-            Some(false)
-        } else {
-            attribute
-                .text("to_ids")
-                .map(|_| attribute.is_true("to_ids"))
-        };
+        let to_ids = attribute
+            .text("to_ids")
+            .map(|_| attribute.is_true("to_ids"));
         let iid = match attribute.text("uuid") {
             Some(uuid) => uuid.to_ascii_lowercase(),
             None => content_id(kind, value),

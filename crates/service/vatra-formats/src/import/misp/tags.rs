@@ -8,7 +8,7 @@ use vatra_schema::enums::{AlertKind, Handling, Sector, Tlp};
 use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 use crate::import::misp::has_restricted_distribution;
-use crate::import::sectors;
+use crate::import::{handling, sectors};
 
 /// Taxonomies for classified or otherwise restricted information. Their values are treated as unrecognised markings.
 const RESTRICTIVE_TAXONOMIES: &[&str] = &[
@@ -112,6 +112,11 @@ impl Tags {
                 false => Label::from_unknown("a local tag"),
             });
         self.exercise = self.exercise.take().or(parsed.exercise);
+
+        parsed
+            .handling
+            .retain(|rule| !handling::is_permission(*rule));
+        self.handling.extend(parsed.handling);
     }
 
     fn add(&mut self, tag: &str) {
@@ -120,9 +125,20 @@ impl Tags {
         }
 
         let lower = tag.to_ascii_lowercase();
-        if let Some(handling) = handling(&lower) {
-            self.handling.insert(handling);
+        if let Some(rule) = handling::parse_tag(tag) {
+            self.handling.insert(rule);
             return;
+        }
+
+        // Accepting such a policy permits sharing, but not the actions that it forbids.
+        if let Some((predicate, actions)) = lower.split_once('=')
+            && matches!(
+                predicate,
+                "iep:permitted-actions" | "iep2-policy:permitted_actions"
+            )
+        {
+            self.handling
+                .extend(handling::parse_permitted_actions(actions));
         }
 
         if RESTRICTIVE_TAXONOMIES
@@ -227,14 +243,6 @@ fn tlp(tag: &str) -> Option<Tlp> {
     }
 
     Some(label::parse_tlp_colour(value))
-}
-
-/// Parses a Chatham House Rule or PAP tag, ignoring whitespace.
-fn handling(tag: &str) -> Option<Handling> {
-    if label::is_chatham_house(tag) {
-        return Some(Handling::ChathamHouse);
-    }
-    label::parse_pap(tag)
 }
 
 /// Infers the alert kind from a tag such as `vatra:kind="outage"` or from a Reference Security Incident Taxonomy (RSIT)

@@ -229,10 +229,11 @@ impl<'a> Bundle<'a> {
     ///
     /// Keeps every distinct definition of an ID, so that the most restrictive one applies regardless of which is newer.
     fn add_marking(&mut self, id: Cow<'a, str>, definition: &Fields<'a>) {
-        let meaning = marking::parse_definition(definition);
         let meanings = self.markings.entry(id).or_default();
-        if !meanings.contains(&meaning) {
-            meanings.push(meaning);
+        for meaning in marking::parse_definition(definition) {
+            if !meanings.contains(&meaning) {
+                meanings.push(meaning);
+            }
         }
     }
 
@@ -467,20 +468,18 @@ impl<'a> Bundle<'a> {
         label
     }
 
-    /// Returns the handling restrictions in an object's markings.
+    /// Returns the handling restrictions in an object's markings, labels and properties.
     pub(super) fn handling(&self, object: &Fields<'_>) -> BTreeSet<Handling> {
-        let meanings = marking::ids(object)
-            .into_iter()
-            .flat_map(|id| self.meanings(&id));
-        meanings
-            .filter_map(|meaning| {
-                if let Meaning::Handling(handling) = meaning {
-                    Some(handling)
-                } else {
-                    None
+        let mut rules = marking::inline_handling(object);
+        for id in marking::ids(object) {
+            for meaning in self.meanings(&id) {
+                if let Meaning::Handling(rule) = meaning {
+                    rules.insert(rule);
                 }
-            })
-            .collect()
+            }
+        }
+
+        rules
     }
 
     /// Returns the meanings of a marking ID. A marking that is neither well-known nor defined in the file is `Unknown`.

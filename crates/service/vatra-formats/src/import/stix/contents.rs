@@ -193,7 +193,16 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             _ => {}
         }
 
+        let first = self.builder.indicator_count();
         self.add_part(index, &part);
+
+        let rules = self.bundle.handling(&part);
+        if self.bundle.is_evidence(index) {
+            self.builder.restrict_indicators(first, &rules);
+        } else if object.kind != "relationship" {
+            self.builder.restrict(&rules);
+        }
+
         self.queue.extend(self.bundle.annotations(index));
 
         // Do not follow the relationships of other subjects: an actor that uses this malware also has indicators that

@@ -1,7 +1,10 @@
 //! Interpretation of STIX markings: the various encodings of TLP, PAP, statements and unrecognised markings.
 
+use std::collections::BTreeSet;
+
 use vatra_schema::enums::{Handling, Tlp};
 
+use crate::import::handling;
 use crate::import::json::{Fields, elements, parse_object, scalar, texts};
 use crate::import::label::{self, Label};
 
@@ -50,6 +53,32 @@ const WELL_KNOWN_MARKINGS: &[(&str, Tlp)] = &[
     ),
 ];
 
+/// ID of OASIS's extension for the Permissible Actions Protocol (PAP).
+const PAP_EXTENSION: &str = "extension-definition--f8d78575-edfd-406e-8e84-6162a8450f5b";
+/// The marking definitions of that extension, which bundles are not expected to include. PAP:WHITE is now PAP:CLEAR.
+const PAP_MARKINGS: &[(&str, Handling)] = &[
+    (
+        "marking-definition--a3bea94c-b469-41dc-9cfe-d6e7daba7730",
+        Handling::PapClear,
+    ),
+    (
+        "marking-definition--ad15a0cd-55b6-4588-a14c-a66105329b92",
+        Handling::PapClear,
+    ),
+    (
+        "marking-definition--c43594d1-4b11-4c59-93ab-1c9b14d53ce9",
+        Handling::PapGreen,
+    ),
+    (
+        "marking-definition--60f8932b-e51e-4458-b265-a2e8be9a80ab",
+        Handling::PapAmber,
+    ),
+    (
+        "marking-definition--740d36e5-7714-4c30-961a-3ae632ceee0e",
+        Handling::PapRed,
+    ),
+];
+
 /// OpenCTI extensions that describe how a marking is stored and displayed. They impose no restrictions.
 const TECHNICAL_EXTENSIONS: &[&str] = &[
     "extension-definition--ea279b3e-5c71-4632-ac08-831c66a786ba",
@@ -67,13 +96,13 @@ const PUBLIC_DETERMINATIONS: [&str; 4] = [
     "AIS",
 ];
 
-/// The meaning of a marking definition.
+/// One meaning of a marking definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Meaning {
     Tlp(Tlp),
     /// A restriction on how recipients may use the object.
     Handling(Handling),
-    /// Free text, such as a copyright notice.
+    /// No restriction on who may receive the object, as in a copyright notice.
     Statement,
     /// An unrecognised marking, which may be more restrictive than any other label on the object.
     Unknown,
@@ -81,17 +110,62 @@ pub(super) enum Meaning {
 
 /// Returns the meaning of a well-known marking ID, which needs no definition in the file.
 pub(super) fn well_known(id: &str) -> Option<Meaning> {
-    WELL_KNOWN_MARKINGS
-        .iter()
-        .find(|(candidate, _)| *candidate == id)
-        .map(|(_, tlp)| Meaning::Tlp(*tlp))
+    if let Some((_, tlp)) = WELL_KNOWN_MARKINGS.iter().find(|(known, _)| *known == id) {
+        return Some(Meaning::Tlp(*tlp));
+    }
+
+    let (_, level) = PAP_MARKINGS.iter().find(|(known, _)| *known == id)?;
+    Some(Meaning::Handling(*level))
 }
 
 /// Interprets a `marking-definition` object.
 ///
+/// Its handling restrictions are separate meanings, so that they remain if the operator accepts or relabels the rest.
+pub(super) fn parse_definition(marking: &Fields<'_>) -> Vec<Meaning> {
+    let kind = marking
+        .text("x_opencti_definition_type")
+        .or_else(|| marking.text("definition_type"))
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let text = definition_text(marking, &kind);
+
+    let rules = definition_handling(marking, &kind, &text);
+    let mut meanings = Vec::from_iter(rules.into_iter().map(Meaning::Handling));
+    meanings.push(definition_sharing(marking, &kind, &text));
+    meanings
+}
+
+/// Returns the handling restrictions of a marking whose definition type is `kind` and whose value is `text`.
+fn definition_handling(marking: &Fields<'_>, kind: &str, text: &str) -> BTreeSet<Handling> {
+    let mut rules = handling::find_in_text(text);
+    rules.extend(handling::find_in_text(
+        &marking.text("name").unwrap_or_default(),
+    ));
+
+    let extensions = marking.object("extensions");
+    for (_, extension) in extensions.iter() {
+        let extension = parse_object(extension).unwrap_or_default();
+        rules.extend(handling::find_in_properties(&extension));
+        if let Some(actions) = extension.text("permitted_actions") {
+            rules.extend(handling::parse_permitted_actions(&actions));
+        }
+    }
+
+    if rules.is_empty() && (kind == "pap" || extensions.get(PAP_EXTENSION).is_some()) {
+        rules.insert(handling::parse_pap(text));
+    }
+    if rules.is_empty() {
+        rules.extend(handling::parse_tag(text));
+    }
+
+    rules
+}
+
+/// Returns who may receive an object with a marking whose definition type is `kind` and whose value is `text`.
+///
 /// OpenCTI encodes TLP either with only a type and a name, or as the statement "custom" with the actual value in its
 /// own properties.
-pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
+fn definition_sharing(marking: &Fields<'_>, kind: &str, text: &str) -> Meaning {
     let extensions = marking.object("extensions");
     if let Some(word) = extensions
         .iter()
@@ -100,27 +174,22 @@ pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
         return Meaning::Tlp(tlp(&word));
     }
 
-    let kind = marking
-        .text("x_opencti_definition_type")
-        .or_else(|| marking.text("definition_type"))
-        .unwrap_or_default()
-        .to_ascii_lowercase();
-    let text = definition_text(marking, &kind);
     if kind == "tlp" {
-        return Meaning::Tlp(tlp(&text));
+        return Meaning::Tlp(tlp(text));
     }
 
-    let is_technical = |(id, _): &(&str, _)| TECHNICAL_EXTENSIONS.contains(id);
-    if !extensions.iter().all(|extension| is_technical(&extension)) {
+    let is_neutral =
+        |(id, _): &(&str, _)| *id == PAP_EXTENSION || TECHNICAL_EXTENSIONS.contains(id);
+    if !extensions.iter().all(|extension| is_neutral(&extension)) {
         let is_public = |(id, acs)| {
             id == ACS_EXTENSION && parse_object(acs).is_some_and(|acs| is_public_release(&acs))
         };
         let is_only_acs =
-            kind.is_empty() && label::find_tlp_in_text(&text).is_none_or(|tlp| tlp == Tlp::Clear);
+            kind.is_empty() && label::find_tlp_in_text(text).is_none_or(|tlp| tlp == Tlp::Clear);
         let is_clear = is_only_acs
             && extensions
                 .iter()
-                .all(|extension| is_technical(&extension) || is_public(extension));
+                .all(|extension| is_neutral(&extension) || is_public(extension));
         return if is_clear {
             Meaning::Tlp(Tlp::Clear)
         } else {
@@ -128,17 +197,20 @@ pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
         };
     }
 
-    if let Some(tlp) = label::parse_tlp_tag(&text).or_else(|| label::find_tlp_in_text(&text)) {
+    // In "TLP:GREEN, PAP:RED", the second colour is not part of the TLP label.
+    let tag_end = text.to_ascii_lowercase().find("pap:").unwrap_or(text.len());
+    let tag = label::parse_tlp_tag(&text[..tag_end]);
+    if let Some(tlp) = tag.max(label::find_tlp_in_text(text)) {
         return Meaning::Tlp(tlp);
     }
-    if let Some(handling) = label::parse_pap(&text) {
-        return Meaning::Handling(handling);
-    }
 
-    match kind.as_str() {
-        "pap" => Meaning::Handling(Handling::PapRed),
-        "statement" => Meaning::Statement,
-        _ => Meaning::Unknown,
+    let is_only_handling = kind == "pap"
+        || handling::parse_tag(text).is_some()
+        || (kind.is_empty() && extensions.get(PAP_EXTENSION).is_some());
+    if is_only_handling || kind == "statement" {
+        Meaning::Statement
+    } else {
+        Meaning::Unknown
     }
 }
 
@@ -252,6 +324,16 @@ pub(super) fn inline_label(object: &Fields<'_>) -> Label {
     };
     label.merge(Label::from_tlp_properties(object));
     label
+}
+
+/// Returns the handling restrictions that an object expresses without markings, in labels and custom properties.
+pub(super) fn inline_handling(object: &Fields<'_>) -> BTreeSet<Handling> {
+    let mut rules = handling::find_in_properties(object);
+    for label in object.texts("labels") {
+        rules.extend(handling::parse_tag(&label));
+    }
+
+    rules
 }
 
 /// Parses a TLP label with or without its prefix, such as `GREEN` or `TLP:GREEN`.

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use vatra_api_types::ServiceError;
 use vatra_formats::identity::{is_loose, is_stix_indicator, item_of};
+use vatra_formats::import::handling::is_permission;
 use vatra_protocol::WallMs;
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Handling;
 use vatra_schema::view::AlertView;
 
 use super::{Doubt, Plan, Planner, Step, amendment, erased_error};
@@ -54,7 +56,14 @@ impl Planner<'_> {
             }
 
             let stands_for_them = is_active || item_of(alert).is_some_and(is_loose);
-            if stands_for_them && alert.audience == self.audience && self.may_disclose(draft, alert)
+            // An alert that has ended keeps its indicators from returning, whatever their handling.
+            let is_covered =
+                |rule: &Handling| is_permission(*rule) || alert.handling.contains(rule);
+            let keeps_handling = !is_active || draft.handling.iter().all(is_covered);
+            if stands_for_them
+                && keeps_handling
+                && alert.audience == self.audience
+                && self.may_disclose(draft, alert)
             {
                 held_elsewhere.extend(by_id(alert).into_keys());
             }
@@ -83,15 +92,29 @@ impl Planner<'_> {
         Ok(!draft.indicators.is_empty() || !same.is_empty())
     }
 
-    /// Plans to replace those indicators of `alert` of which `draft` has a later version.
+    /// Plans to replace those indicators of `alert` of which `draft` has a later version, or which it forbids to block.
     fn plan_updates(&self, draft: &AlertDraft, alert: &Arc<AlertView>, plan: &mut Plan) {
         let stored = by_id(alert);
-        let is_newer = |new: &&Indicator| {
-            stored
-                .get(new.iid.as_str())
-                .is_some_and(|old| new.modified > old.modified)
-        };
-        let updated = Vec::from_iter(draft.indicators.iter().filter(is_newer).cloned());
+        let forbids_blocking = |rules: &[Handling]| rules.iter().any(Handling::forbids_blocking);
+        let adds_ban = forbids_blocking(&draft.handling) && !forbids_blocking(&alert.handling);
+
+        let mut updated = Vec::new();
+        for new in &draft.indicators {
+            let Some(old) = stored.get(new.iid.as_str()) else {
+                continue;
+            };
+
+            // The handling of the draft does not reach the other alert, so the indicator itself must carry the ban.
+            let is_banned = adds_ban && new.modified == old.modified && !alert.is_context(old);
+            if new.modified > old.modified || is_banned {
+                let to_ids = if adds_ban { Some(false) } else { new.to_ids };
+                updated.push(Indicator {
+                    to_ids,
+                    ..new.clone()
+                });
+            }
+        }
+
         if updated.is_empty() {
             return;
         }

@@ -97,6 +97,10 @@ impl Planner<'_> {
             });
         }
 
+        if message.role_of(message.first()) == Some(Role::EmptyUpdate) {
+            return self.plan_empty_update(draft, message, &relatives);
+        }
+
         match draft.source_status {
             None => self.plan_warning(draft.clone(), message, &relatives),
             Some(_) => self.plan_ending(draft, message, &relatives),
@@ -194,6 +198,75 @@ impl Planner<'_> {
                     fields: &["timeline"],
                 });
             }
+        }
+
+        Ok(plan)
+    }
+
+    /// Plans an update without `info`. It is recorded because the next message may reference nothing else.
+    fn plan_empty_update(
+        &self,
+        draft: &AlertDraft,
+        message: &Lineage<'_>,
+        relatives: &[Relative<'_>],
+    ) -> Result<Plan, ServiceError> {
+        let mut plan = Plan::default();
+        if relatives.iter().any(|it| it.has_applied(message)) {
+            return Ok(plan);
+        }
+
+        // A later message has arrived first, and only this one shows which warnings it replaces or cancels. An all-clear
+        // is exempt, because it may apply to only some of their areas.
+        let mut later = Vec::from_iter(relatives.iter().filter(|it| it.follows(message)));
+        if later
+            .iter()
+            .any(|it| it.lineage.role_of(it.lineage.first()) == Some(Role::AllClear))
+        {
+            later.clear();
+        }
+        if later
+            .iter()
+            .any(|it| it.lineage.references(message) && !it.lineage.has_references_of(message))
+        {
+            return self.plan_warning(draft.clone(), message, relatives);
+        }
+
+        let earlier = relatives
+            .iter()
+            .filter(|it| it.precedes(message) && !it.is_over());
+        let (active, ended): (Vec<_>, Vec<_>) = earlier.partition(|it| it.is_active());
+        for relative in &active {
+            let mut change = amendment(relative.alert);
+            change.source_partial = true;
+            change.handling.clone_from(&draft.handling);
+            change
+                .timeline
+                .push(Role::EmptyUpdate.entry(message.first(), message.sent));
+            plan.steps.push(Step::Amend {
+                alert: relative.alert.clone(),
+                draft: change,
+                fields: &["timeline", "handling"],
+            });
+        }
+        if !active.is_empty() {
+            return Ok(plan);
+        }
+
+        if let Some(ended) = ended.first() {
+            let update = AlertDraft {
+                event: ended.alert.event.clone(),
+                areas: ended.alert.areas.clone(),
+                ..draft.clone()
+            };
+            return Ok(self.skip(update, Some(ended.alert)));
+        }
+        if self.is_erased(message) {
+            return Ok(self.skip(draft.clone(), None));
+        }
+        if relatives.is_empty() {
+            let detail = "the update has no info, and references no warning that was imported";
+            return Err(ServiceError::new(ServiceErrorKind::Gone, detail)
+                .with_remedy("import the warning, and then this message again"));
         }
 
         Ok(plan)
