@@ -1,5 +1,6 @@
 //! Alerts that monitoring systems raise: through a real Alertmanager, and under an external ID.
 
+use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 
 use chaos_tests::prerequisites::has_programs;
@@ -10,9 +11,10 @@ use super::*;
 
 const WEBHOOK: &str = "/api/v1/imports/alertmanager";
 
-struct Alertmanager(Child);
+/// A third-party program, which is killed on drop.
+struct Program(Child);
 
-impl Drop for Alertmanager {
+impl Drop for Program {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -37,6 +39,132 @@ fn wait_for_alerts(
     client.alerts("status=active")
 }
 
+/// Starts an Alertmanager without state at `address`, which notifies UA with `token` every second.
+fn start_alertmanager(lab: &Lab, address: SocketAddr, token: &str) -> Result<Program> {
+    // JSON is valid YAML.
+    let webhook = json!({
+        "url": format!("{}{WEBHOOK}?tlp=green&to=@federation&sector=energy", lab.client(UA).url()),
+        "http_config": {"authorization": {"credentials": token}},
+    });
+    let config = json!({
+        "route": {"receiver": "vatra", "group_wait": "0s", "group_interval": "1s", "repeat_interval": "1s"},
+        "receivers": [{"name": "vatra", "webhook_configs": [webhook]}],
+    });
+    let config = write(lab, "alertmanager.yml", &config.to_string())?;
+    let storage = lab.dir().join("alertmanager");
+
+    let process = Command::new("prometheus-alertmanager")
+        .arg(format!("--config.file={config}"))
+        .arg(format!("--storage.path={}", storage.display()))
+        .arg(format!("--web.listen-address={address}"))
+        .arg("--cluster.listen-address=")
+        .stderr(Stdio::null())
+        .spawn()?;
+    Ok(Program(process))
+}
+
+/// Starts a Prometheus whose only rule always fires, and which sends to the Alertmanager at `address`.
+fn start_prometheus(lab: &Lab, name: &str, address: SocketAddr) -> Result<Program> {
+    let rule = json!({"alert": "Link", "expr": "vector(1)"});
+    let rules = json!({"groups": [{"name": name, "interval": "500ms", "rules": [rule]}]});
+    let config = json!({
+        "rule_files": [write(lab, &format!("{name}.rules"), &rules.to_string())?],
+        "alerting": {"alertmanagers": [{"static_configs": [{"targets": [address]}]}]},
+    });
+    let config = write(lab, &format!("{name}.yml"), &config.to_string())?;
+    let storage = lab.dir().join(name);
+
+    // Each post is valid for four times the delay, which must outlast a stall of the machine.
+    let process = Command::new("prometheus")
+        .arg(format!("--config.file={config}"))
+        .arg(format!("--storage.tsdb.path={}", storage.display()))
+        .arg("--web.listen-address=127.0.0.1:0")
+        .arg("--rules.alert.resend-delay=6s")
+        .stderr(Stdio::null())
+        .spawn()?;
+    Ok(Program(process))
+}
+
+fn add_token(lab: &Lab) -> Result<String> {
+    let added = vatra(lab, UA, "token add --name monitoring --role contributor")?;
+    Ok(text(&added, "token"))
+}
+
+#[test]
+fn alarm_of_two_prometheus_replicas_stays_one_alert_across_a_restart() -> Result<()> {
+    if !has_programs(&["prometheus", "prometheus-alertmanager"]) {
+        return Ok(());
+    }
+
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let token = add_token(&lab)?;
+    let address = lab.spare_address()?;
+    let alertmanager = Client::new(address, "none");
+
+    // Runs all three programs until a notification is complete. Returns the start of the alarm, and all alerts.
+    let run = || -> Result<(Value, Vec<Value>)> {
+        let _programs = [
+            start_alertmanager(&lab, address, &token)?,
+            start_prometheus(&lab, "first", address)?,
+            start_prometheus(&lab, "second", address)?,
+        ];
+        lab.wait_until(SECONDS_MAX, "the second notification", || {
+            let metric = r#"alertmanager_notifications_total{integration="webhook"} "#;
+            let metrics = alertmanager.get("/metrics").map(|it| it.text);
+            let metrics = metrics.unwrap_or_default();
+            let count = metrics.lines().find_map(|line| line.strip_prefix(metric));
+            Ok(count.is_some_and(|count| !["0", "1"].contains(&count)))
+        })?;
+
+        let mut alarms = alertmanager.get("/api/v2/alerts")?.expect_status(200)?;
+        Ok((alarms[0]["startsAt"].take(), lab.client(UA).alerts("")?))
+    };
+
+    let (first_start, before) = run()?;
+    let (second_start, after) = run()?;
+    assert_ne!(first_start, second_start);
+    assert_eq!((before.len(), after.len()), (1, 1));
+    assert_eq!(after[0]["status"], "active");
+    Ok(())
+}
+
+#[test]
+fn siblings_that_cannot_reach_each_other_agree_on_one_alert_and_on_its_ending() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig {
+        nodes_per_site: 2,
+        ..LabConfig::of(&["UA"])
+    })?;
+    let notify = |lab: &Lab, node: usize, status: &str| {
+        let alarm = json!({"status": status, "labels": {"alertname": "Link"}, "startsAt": now(), "endsAt": now()});
+        let client = lab.client(node);
+        let response = client.post(WEBHOOK, &json!({"alerts": [alarm]}))?;
+        response.expect_status(200)?;
+        client.alerts("status=active")
+    };
+
+    // Each sibling is told another start while the other is down.
+    lab.node_mut(1).kill()?;
+    let id = text(&notify(&lab, 0, "firing")?[0], "id");
+    notify(&lab, 0, "resolved")?;
+    lab.node_mut(0).kill()?;
+    lab.start(1)?;
+    assert_eq!(notify(&lab, 1, "firing")?[0]["id"], id);
+
+    // The resolution wins, and is not taken for the ending of a person, although it is the older version.
+    lab.start(0)?;
+    wait_for_alerts(&lab, lab.client(1), 0, 1)?;
+    let second = text(&notify(&lab, 1, "firing")?[0], "id");
+
+    vatra(&lab, 1, &format!("alert cancel {second}"))?;
+    lab.wait_converged(&[0, 1], SECONDS_MAX)?;
+    assert_eq!(notify(&lab, 0, "firing")?, [""; 0]);
+    notify(&lab, 0, "resolved")?;
+    lab.wait_until(SECONDS_MAX, "the next occurrence", || {
+        Ok(notify(&lab, 1, "firing")?.len() == 1)
+    })?;
+    Ok(())
+}
+
 #[test]
 fn alarm_of_a_real_alertmanager_fires_resolves_and_fires_again() -> Result<()> {
     if !has_programs(&["prometheus-alertmanager"]) {
@@ -46,35 +174,8 @@ fn alarm_of_a_real_alertmanager_fires_resolves_and_fires_again() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let ua = lab.client(UA);
     let lt = lab.client(LT);
-    let token = text(
-        &vatra(&lab, UA, "token add --name monitoring --role contributor")?,
-        "token",
-    );
-
-    // JSON is valid YAML.
-    let webhook = json!({
-        "url": format!("{}{WEBHOOK}?tlp=green&to=@federation&sector=energy", ua.url()),
-        "http_config": {"authorization": {"credentials": token}},
-    });
-    let config = json!({
-        "route": {"receiver": "vatra", "group_wait": "0s", "group_interval": "1s", "repeat_interval": "1s"},
-        "receivers": [{"name": "vatra", "webhook_configs": [webhook]}],
-    });
     let address = lab.spare_address()?;
-    let process = Command::new("prometheus-alertmanager")
-        .arg(format!(
-            "--config.file={}",
-            write(&lab, "alertmanager.yml", &config.to_string())?
-        ))
-        .arg(format!(
-            "--storage.path={}",
-            lab.dir().join("alertmanager").display()
-        ))
-        .arg(format!("--web.listen-address={address}"))
-        .arg("--cluster.listen-address=")
-        .stderr(Stdio::null())
-        .spawn()?;
-    let _alertmanager = Alertmanager(process);
+    let _alertmanager = start_alertmanager(&lab, address, &add_token(&lab)?)?;
 
     let report = |started: WallMs, ends: WallMs| {
         let alarm = json!([{
@@ -147,29 +248,22 @@ fn notification_stays_at_home_and_revives_nothing_that_a_person_ended() -> Resul
     assert_eq!(fire(1, "93 %")?, [""; 0]);
     assert_eq!(fire(0, "90 %")?, [""; 0]);
 
-    let second = fire(2, "94 %")?.remove(0);
-    vatra(
-        &lab,
-        UA,
-        &format!("erase {} --reason mistake", text(&second, "id")),
-    )?;
-    let repeat = ua.post(WEBHOOK, &json!({"alerts": [alarm(2, "95 %")]}))?;
-    repeat.expect_status(200)?;
-    assert_eq!(ua.alerts("status=active")?, [""; 0]);
+    assert_eq!(fire(2, "94 %")?, [""; 0]);
 
-    // A later start replaces an occurrence whose end was never reported.
-    let third = fire(3, "96 %")?.remove(0);
-    let active = fire(4, "97 %")?;
-    assert!(active.len() == 1 && active[0]["id"] != third["id"]);
+    let resolve = || {
+        let resolved = with(alarm(2, ""), json!({"status": "resolved", "endsAt": now()}));
+        ua.post(WEBHOOK, &json!({"alerts": [resolved]}))?
+            .expect_status(200)
+    };
+    resolve()?;
+    let second = text(&fire(2, "94 %")?[0], "id");
+    assert_eq!(wait_for(&lab, ua, &["new"])?[0]["urgent"], true);
 
-    // The same start after a resolution is a late retry at first, and then an alarm that has resumed.
-    let resolved = with(alarm(4, ""), json!({"status": "resolved", "endsAt": now()}));
-    ua.post(WEBHOOK, &json!({"alerts": [resolved]}))?
-        .expect_status(200)?;
-    wait_for(&lab, ua, &[])?;
-    lab.wait_until(SECONDS_MAX, "the resumed alarm", || {
-        Ok(fire(4, "98 %")?.len() == 1)
-    })?;
+    vatra(&lab, UA, &format!("erase {second} --reason mistake"))?;
+    assert_eq!(fire(3, "95 %")?, [""; 0]);
+
+    resolve()?;
+    assert_eq!(fire(2, "96 %")?.len(), 1);
     Ok(())
 }
 

@@ -9,13 +9,14 @@ use vatra_protocol::{Sha256, WallMs};
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::view::AlertView;
 
+use crate::import::alertmanager::{self, occurrences};
 use crate::import::cap::Lineage;
 
 /// Suffix of the external ID of an alert whose item has returned to its source after it was withdrawn as absent.
 pub const RELISTED_SUFFIX: &str = "#relisted";
 
 /// Separates the ID of an item that can fire again from the number of one occurrence.
-const OCCURRENCE_SEPARATOR: &str = "#occurrence-";
+pub(crate) const OCCURRENCE_SEPARATOR: &str = "#occurrence-";
 
 /// Returns a 64-bit hash of an item's ID or of a link, for indexes that must not hold the text.
 #[must_use]
@@ -61,15 +62,32 @@ pub fn items_of(alert: &AlertView) -> BTreeSet<String> {
     let mut items = BTreeSet::from([item.to_owned()]);
     if let Some(lineage) = Lineage::of_alert(alert) {
         items.extend(lineage.ids());
-    } else {
-        // After an erasure, this tells a repeat of the alarm from its next occurrence.
-        items.extend(alert.onset.map(|start| occurrence_id(item, start)));
     }
     if is_loose(item) {
         items.extend(stix_ids(&alert.indicators));
     }
 
     items
+}
+
+/// Returns the IDs that are marked as erased with `alert`: its items, and what tells a repeat from a new occurrence.
+pub(crate) fn erasure_marks(alert: &AlertView) -> BTreeSet<String> {
+    let mut marks = items_of(alert);
+    let (Some(id), Some(item)) = (&alert.external_id, item_of(alert)) else {
+        return marks;
+    };
+
+    if id.contains(OCCURRENCE_SEPARATOR) {
+        marks.insert(id.clone());
+    }
+    if item.starts_with(alertmanager::PREFIX) {
+        let until = occurrences::firing_until(alert);
+        marks.extend(until.map(|until| occurrences::erasure_mark(id, alert.tlp, until)));
+    } else if Lineage::of_alert(alert).is_none() {
+        marks.extend(alert.onset.map(|start| occurrence_id(item, start)));
+    }
+
+    marks
 }
 
 /// Returns the IDs of those `indicators` that were imported from STIX.

@@ -16,7 +16,7 @@ pub struct Formats;
 
 impl ForeignFormats for Formats {
     fn items_of(&self, alert: &AlertView) -> BTreeSet<String> {
-        identity::items_of(alert)
+        identity::erasure_marks(alert)
     }
 
     fn merge_partial(&self, ops: &mut Vec<Op>, alert: &AlertView) {

@@ -8,6 +8,7 @@
 //! read that omits a check does not compile. The few internal tasks that must ignore a caller's scope use methods of
 //! `Catalog` whose names say so.
 
+mod alarms;
 mod archive;
 mod blocklist_index;
 mod blocklists;
@@ -28,6 +29,7 @@ mod stored_logs;
 mod visibility;
 mod visible_records;
 
+pub(crate) use self::alarms::{Alarm, AlarmOccurrence};
 pub use self::archive::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportedRecord};
 pub use self::blocklists::{Blocklist, BlocklistChunks, BlocklistSnapshot};
 pub(crate) use self::catalog::Catalog;

@@ -1,6 +1,8 @@
 //! Tests of alarms, through the webhook of Alertmanager and under an external ID: refusals, recurrences, and alerts
 //! that a person has relabelled, readdressed or erased.
 
+mod status;
+
 use serde_json::{Value, json};
 use vatra_api_types::Role;
 use vatra_api_types::limits::BODY_BYTES_MAX;
@@ -243,14 +245,17 @@ fn relabelled_alarm_is_refused_and_reported_without_blocking_others() {
     site.assert_refusal("an alert that the token may not change");
     assert_eq!(site.active().len(), 2);
 
-    // The next occurrence is published although its predecessor cannot be resolved.
-    assert_eq!(site.notify(&[site.firing("Disk", 5)]).status, 409);
-    assert_eq!(site.active().len(), 3);
+    // Whatever its start, the alarm is not published again at the old label.
+    for minute in [0, 1, 5] {
+        assert_eq!(site.notify(&[site.firing("Disk", minute)]).status, 409);
+        assert_eq!(site.active().len(), 2);
+    }
     assert_eq!(site.read(&hidden)["tlp"], "red");
 
     site.act("POST", &format!("{}/resolve", path_of(&hidden)), &json!({}));
     assert_eq!(site.notify(&[site.resolved("Disk", 5)]).status, 200);
     assert_eq!(site.active().len(), 1);
+    assert!(site.refusals().is_empty());
 }
 
 #[test]
@@ -266,18 +271,34 @@ fn resolution_of_a_relabelled_recurrence_is_refused() {
 }
 
 #[test]
-fn alarm_that_must_be_sent_again_blocks_no_other() {
+fn future_or_earlier_onset_silences_no_recurrence() {
     let site = Site::start();
-    site.notify(&[site.firing("Disk", 1)]);
-    site.notify(&[site.resolved("Disk", 1)]);
+    let version = |minute, onset, status| {
+        let mut draft = site.version(minute, status);
+        draft["onset"] = json!(site.at(onset));
+        draft
+    };
 
-    site.notify(&[site.firing("Disk", 1), site.firing("Fan", 1)]);
-    assert!(
-        site.active()
-            .iter()
-            .any(|id| site.read(id)["title"] == "Fan")
-    );
-    assert!(site.refusals().is_empty());
+    // The first onset is a day ahead, the third is earlier than the second, and the last is that of the second.
+    for (minute, onset) in [(1, 1500), (3, 20), (5, 10), (7, 20)] {
+        assert_eq!(site.put(&version(minute, onset, None)).status, 201);
+        site.put(&version(minute + 1, onset, Some("resolved")));
+        assert!(site.active().is_empty());
+    }
+
+    // A later onset does not make an older version new.
+    assert_eq!(site.put(&version(1, 1500, None)).status, 200);
+    assert!(site.active().is_empty());
+
+    let results = site.put_in_bulk(&[version(9, 5, None)]);
+    site.erase(&id_of(&results[0]));
+    assert_eq!(site.put(&version(10, 5, None)).status, 409);
+    assert_eq!(site.put(&version(11, 4, None)).status, 201);
+
+    site.put(&version(12, 4, Some("resolved")));
+    let mut undated = version(0, 3, None);
+    undated["source_modified"] = Value::Null;
+    assert_eq!(site.put_in_bulk(&[undated])[0]["created"], true);
 }
 
 #[test]
@@ -356,20 +377,6 @@ fn recurrence_may_have_another_kind() {
 }
 
 #[test]
-fn erasure_suppresses_only_the_erased_occurrence() {
-    let site = Site::start();
-    site.notify(&[site.firing("Disk", 5)]);
-    site.erase(&site.active()[0]);
-
-    assert_eq!(site.notify(&[site.firing("Disk", 5)]).status, 200);
-    assert!(site.active().is_empty());
-
-    // If earlier starts were refused, any token could find the erased one by bisection.
-    assert_eq!(site.notify(&[site.firing("Disk", 4)]).status, 200);
-    assert_eq!(site.active().len(), 1);
-}
-
-#[test]
 fn copy_of_an_erased_alert_follows_its_alarm() {
     let site = Site::start();
 
@@ -423,11 +430,6 @@ fn readdressed_copy_follows_its_alarm() {
     assert_eq!(site.notify(&[site.resolved("Disk", 1)]).status, 200);
     assert_eq!(site.read(&copy)["status"], "resolved");
 
-    // An alarm that resumes with the same start is accepted, at once or after a retry, and is never ignored.
-    let resumed = site.notify(&[site.firing("Disk", 1)]);
-    assert!(
-        resumed.status == 503 || site.active().len() == 1,
-        "{}",
-        resumed.text()
-    );
+    assert_eq!(site.notify(&[site.firing("Disk", 1)]).status, 200);
+    assert_eq!(site.active().len(), 1);
 }

@@ -1,9 +1,10 @@
 //! Importer for the webhook of Prometheus Alertmanager, in version 4 of its payload.
 //!
 //! Each alarm is an item whose ID is a hash of its labels. A notification describes its present state, and is repeated
-//! while the alarm fires. `onset` is the start of the alarm, which distinguishes one occurrence from the next.
+//! while the alarm fires. Its start identifies nothing, because Alertmanager moves it in both directions.
 
 mod content;
+pub mod occurrences;
 
 use std::collections::BTreeMap;
 
@@ -16,13 +17,6 @@ use super::{ImportDefaults, ImportProblem, Imported, ItemLocation, timestamps};
 
 /// Prefix of the external ID of every alarm.
 pub const PREFIX: &str = "alertmanager:";
-
-const HOUR_MS: u64 = 3_600_000;
-/// Time after which an alert expires unless its alarm is repeated. An alarm that resolves while it is silenced is never
-/// reported as resolved.
-const LIFETIME_MS: u64 = 24 * HOUR_MS;
-/// Time for which a notification may have been under way, in retries or from another replica of Alertmanager.
-const TRANSIT_MS: u64 = 10_000;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -117,19 +111,16 @@ fn build(
     let started = time("startsAt", &alarm.starts_at)?;
 
     let mut builder = content::describe(alarm, external_id, tlp);
-    builder.onset = Some(started);
+    builder.modified = Some(now);
 
-    // A notification has no date. These make a resolution newer than a firing notification that it has overtaken.
+    // If an alarm is posted with only an end, Alertmanager reports that end as its start.
+    builder.onset = Some(started).filter(|start| *start <= now);
+
     match alarm.status {
-        Status::Firing => {
-            builder.modified = Some(WallMs(now.0.saturating_sub(TRANSIT_MS)));
-
-            // With whole hours, frequent repeats change nothing.
-            builder.expires = Some(WallMs(now.0.next_multiple_of(HOUR_MS) + LIFETIME_MS));
-        }
+        Status::Firing => builder.expires = Some(occurrences::expiry(now)),
         Status::Resolved => {
-            builder.modified = Some(now);
-            builder.expires = Some(time("endsAt", &alarm.ends_at)?.max(started));
+            let ended = time("endsAt", &alarm.ends_at)?;
+            builder.expires = Some(ended).max(builder.onset);
             builder.status = Some(AlertStatus::Resolved);
         }
     }

@@ -1,5 +1,6 @@
 //! Alerts that our own systems raise: through the webhook of Alertmanager, or under an external ID.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{
@@ -8,20 +9,23 @@ use vatra_api_types::{
 };
 use vatra_formats::identity;
 use vatra_formats::import::{ImportDefaults, alertmanager};
+use vatra_protocol::WallMs;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
-use vatra_schema::enums::{Sector, Tlp};
+use vatra_schema::enums::{AlertStatus, Sector, Tlp};
 use vatra_schema::foreign::alert_id;
 use vatra_schema::view::AlertView;
 
-use super::plan::alarms::{RELABELLED, next_occurrence};
+use super::plan::alarms::RELABELLED;
 use super::{Imports, admit};
-use crate::read::{ImportScope, Occurrences};
+use crate::read::{ImportScope, Occurrences, RecordReader};
 use crate::records::{NewAlert, OnExisting};
 
 /// Time after its start for which an alarm is new even though its predecessor can no longer be compared with it.
 const RECENT_MS: u64 = 24 * 3_600_000;
+/// Maximum number of successive erased occurrences that a new one can follow without a later onset.
+const ERASED_OCCURRENCES_MAX: u64 = 64;
 
 /// Who may read the alerts of a webhook, and what they concern.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +45,14 @@ enum Undated {
     Recurs,
     /// It may precede that ending in a request that is being retried.
     MayBeRetry,
+}
+
+/// The occurrence of an item that a version describes.
+enum Target {
+    /// The one that has this external ID, or else the ID of the item.
+    Existing(Option<String>),
+    /// A new one with this number.
+    New(WallMs),
 }
 
 impl Imports {
@@ -85,26 +97,29 @@ impl Imports {
         report.counts.add(admission.counts);
         report.problems.extend(admission.problems);
 
-        match report
-            .problems
-            .iter()
-            .find(|notice| notice.kind == NoticeKind::Rejected)
-        {
-            Some(notice) => {
-                let detail = format!("{} was refused: {}", notice.location, notice.problem);
-                let remedy = notice
-                    .remedy
-                    .as_deref()
-                    .unwrap_or("check the parameters of the URL and the clearance of the token");
-                let kind = if notice.problem == RELABELLED {
-                    ServiceErrorKind::Conflict
-                } else {
-                    ServiceErrorKind::Invalid
-                };
-                Err(ServiceError::new(kind, detail).with_remedy(remedy))
-            }
-            None => Ok(report),
+        let find = |kind| report.problems.iter().find(|notice| notice.kind == kind);
+        if let Some(notice) = find(NoticeKind::Rejected) {
+            let detail = format!("{} was refused: {}", notice.location, notice.problem);
+            let remedy = notice
+                .remedy
+                .as_deref()
+                .unwrap_or("check the parameters of the URL and the clearance of the token");
+            let kind = if notice.problem == RELABELLED {
+                ServiceErrorKind::Conflict
+            } else {
+                ServiceErrorKind::Invalid
+            };
+            return Err(ServiceError::new(kind, detail).with_remedy(remedy));
         }
+
+        // The alert has ended or was erased since the write was planned. The retry gets a new plan.
+        if let Some(notice) = find(NoticeKind::Skipped) {
+            let detail = format!("{} was not applied: {}", notice.location, notice.problem);
+            let error = ServiceError::new(ServiceErrorKind::Unavailable, detail);
+            return Err(error.with_remedy("send the notification again"));
+        }
+
+        Ok(report)
     }
 
     /// Records for the health check that a notification was accepted, or else refused with `problem`.
@@ -151,7 +166,7 @@ impl Imports {
 
     /// Like [`Imports::put_alert`] for a batch of alerts, in few commits. Returns one result per alert, in order.
     ///
-    /// A batch can hold both the start and the end of an item, so only a later date begins a new occurrence.
+    /// A batch can hold both the start and the end of an item, so only a later date or a new onset begins a new occurrence.
     pub async fn put_alerts(
         &self,
         caller: &Caller,
@@ -240,18 +255,26 @@ impl Imports {
         undated: Undated,
     ) -> Result<(), ServiceError> {
         let items = drafts.iter().filter_map(|draft| draft.external_id.clone());
-        let items = BTreeMap::from_iter(items.map(|item| (item, None)));
+        let items = BTreeSet::from_iter(items);
 
         // The earlier occurrences may be of any kind.
         let reader = self.catalog.reader(caller);
         let found = reader.occurrences(items, ImportScope::All).await?;
 
         for draft in drafts {
-            if let Some(item) = &draft.external_id
-                && let Some(id) = current_occurrence(item, draft, &found[item], undated)
-            {
-                draft.external_id = Some(id);
-            }
+            let Some(item) = &draft.external_id else {
+                continue;
+            };
+
+            let occurrences = &found[item];
+            let id = match current_occurrence(draft, occurrences, undated) {
+                Target::Existing(id) => id.unwrap_or_else(|| item.clone()),
+                Target::New(number) if occurrences.has_erased => {
+                    skip_erased(&reader, item, draft.onset, number).await?
+                }
+                Target::New(number) => identity::occurrence_id(item, number),
+            };
+            draft.external_id = Some(id);
         }
 
         Ok(())
@@ -265,45 +288,92 @@ fn is_gone(result: &Result<WriteResult, ServiceError>) -> bool {
         .is_err_and(|error| error.kind == ServiceErrorKind::Gone)
 }
 
-/// Returns the external ID of the occurrence of `item` that `draft` describes, or `None` for the first.
-fn current_occurrence(
-    item: &str,
-    draft: &AlertDraft,
-    occurrences: &Occurrences,
-    undated: Undated,
-) -> Option<String> {
+/// Returns the occurrence that `draft` describes.
+fn current_occurrence(draft: &AlertDraft, occurrences: &Occurrences, undated: Undated) -> Target {
+    let is_ending = draft.source_status.is_some_and(AlertStatus::is_terminal);
     let Some(latest) = occurrences.latest() else {
-        // Every occurrence was erased or pruned. The core refuses a start that an erased one had.
-        let start = draft
-            .onset
-            .or(draft.source_modified.filter(|_| !occurrences.has_erased))?;
-        let is_new = wall() < start.plus(RECENT_MS) && draft.source_status.is_none();
-        return is_new.then(|| identity::occurrence_id(item, start));
+        return match first_number(draft, occurrences.has_erased) {
+            Some(number) if !is_ending => Target::New(number),
+            _ => Target::Existing(None),
+        };
     };
 
+    let dates = draft.source_modified.zip(latest.source_modified());
+    let order = dates.map(|(this, known)| this.cmp(&known));
+    let has_other_onset =
+        draft.onset.is_some() && latest.onset.is_some() && draft.onset != latest.onset;
+    let may_recur = !is_ending && latest.status.is_terminal();
+
     // A late retry must not change the occurrence that has followed.
-    if draft.onset < latest.onset
-        && let Some(earlier) = occurrences
-            .alerts
-            .iter()
-            .find(|it| it.onset.is_some() && it.onset == draft.onset)
+    let may_be_retry = match order {
+        Some(order) => order.is_le(),
+        None => undated == Undated::MayBeRetry || !may_recur,
+    };
+    if may_be_retry
+        && has_other_onset
+        && let Some(earlier) = occurrences.alerts.iter().find(|it| it.onset == draft.onset)
     {
-        return earlier.external_id.clone();
+        return Target::Existing(earlier.external_id.clone());
     }
 
-    let may_begin = undated == Undated::Recurs || is_dated_after(draft, latest);
-    match next_occurrence(draft, latest) {
-        Some(start) if may_begin && latest.status.is_terminal() => {
-            Some(identity::occurrence_id(item, start))
-        }
-        _ => latest.external_id.clone(),
+    if !may_recur || order == Some(Ordering::Less) {
+        return Target::Existing(latest.external_id.clone());
     }
+
+    // An onset in the future is unknown, so it must not make every real one look old.
+    let after_latest = identity::occurrence_of(latest).plus(1);
+    let is_later = draft.onset > latest.onset || latest.onset > Some(wall());
+    if let Some(onset) = draft.onset.filter(|_| has_other_onset && is_later) {
+        return Target::New(onset.max(after_latest));
+    }
+
+    // Counting gives the same ID at siblings that cannot reach each other.
+    let is_newer = !may_be_retry || (order.is_none() && has_other_onset);
+    if is_newer && is_ended_by_source(latest) {
+        return Target::New(after_latest);
+    }
+
+    Target::Existing(latest.external_id.clone())
 }
 
-/// Returns whether `draft` has a later onset or modification time than `alert`. A date that either lacks proves nothing.
-fn is_dated_after(draft: &AlertDraft, alert: &AlertView) -> bool {
-    let modified = alert.source_modified();
-    let has_later_onset = alert.onset.is_some() && draft.onset > alert.onset;
-    let is_modified_later = modified.is_some() && draft.source_modified > modified;
-    has_later_onset || is_modified_later
+/// Returns the number of the occurrence that `draft` begins after every earlier one was erased or pruned, if it is recent.
+fn first_number(draft: &AlertDraft, has_erased: bool) -> Option<WallMs> {
+    let is_recent = |date: &WallMs| wall() < date.plus(RECENT_MS);
+    let modified = draft.source_modified.filter(is_recent);
+    let recent = draft.onset.filter(is_recent).or(modified)?;
+
+    // Only by its onset can the core recognise a repeat of an erased occurrence.
+    if has_erased {
+        return draft.onset;
+    }
+    Some(recent)
+}
+
+/// Returns the external ID of a new occurrence of `item`, which has the first number from `number` on that no erased one had.
+///
+/// A version without an `onset`, or with that of an erased occurrence, may be a repeat of it, and keeps `number`.
+async fn skip_erased(
+    reader: &RecordReader,
+    item: &str,
+    onset: Option<WallMs>,
+    number: WallMs,
+) -> Result<String, ServiceError> {
+    let id = |number| identity::occurrence_id(item, number);
+    let Some(onset) = onset.filter(|onset| *onset != number) else {
+        return Ok(id(number));
+    };
+
+    let candidates = Vec::from_iter((0..=ERASED_OCCURRENCES_MAX).map(|step| id(number.plus(step))));
+    let wanted = candidates.iter().cloned().chain([id(onset)]);
+    let erased = reader.erased_items(wanted.collect()).await?;
+    if erased.contains(&id(onset)) {
+        return Ok(id(number));
+    }
+
+    let free = candidates.into_iter().find(|id| !erased.contains(id));
+    Ok(free.unwrap_or_else(|| id(number)))
+}
+
+fn is_ended_by_source(alert: &AlertView) -> bool {
+    alert.newest_source_state().is_some_and(|state| state.ended)
 }

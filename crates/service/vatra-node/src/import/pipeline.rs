@@ -17,6 +17,7 @@ use vatra_formats::import::alertmanager;
 use vatra_protocol::{Audience, RecordId, WallMs};
 use vatra_runtime::audit::{AuditEvent, is_restricted};
 use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::foreign::alert_id;
 use vatra_schema::view::AlertView;
@@ -174,14 +175,12 @@ impl Import<'_> {
     ) -> Result<Vec<Result<Plan, ServiceError>>, ServiceError> {
         let mut prepared = Vec::new();
         let mut wanted = BTreeSet::new();
-        let mut alarms = BTreeMap::new();
+        let mut alarms = BTreeSet::new();
         for item in &mut items {
             let audience = self.prepare(item);
             let mut related = related_items(item);
             if is_alarm(item) {
-                let audience = audience.as_ref().ok();
-                let expected = audience.and_then(|it| self.expected_alert(item, it.clone()));
-                alarms.insert(item.external_id.clone(), expected);
+                alarms.insert(item.external_id.clone());
                 related.clear();
             } else if !audience.as_ref().is_ok_and(|audience| {
                 related.len() > 1 || self.needs_lookup(item, audience.as_ref())
@@ -208,10 +207,8 @@ impl Import<'_> {
             .collect();
         let holders = self.reader.holders(fingerprints, scope).await?;
         let erased = self.reader.erased_items(wanted).await?;
-        let alarms = self
-            .reader
-            .occurrences(alarms, ImportScope::Warnings)
-            .await?;
+        let now = wall();
+        let alarms = self.reader.alarms(alarms, now).await?;
 
         let plans = items
             .into_iter()
@@ -221,6 +218,7 @@ impl Import<'_> {
                     member: self.imports.context.member,
                     provenance: &self.provenance,
                     clearance: self.caller.clearance(),
+                    now,
                     alarms: &alarms,
                     holders: holders.of(related),
                     erased: &erased,
@@ -316,13 +314,18 @@ impl Import<'_> {
         let mut steps = Vec::new();
         for ((name, is_counted, for_review), plan) in names.into_iter().zip(self.plan(items).await?)
         {
-            let plan = match plan {
+            let mut plan = match plan {
                 Ok(plan) => plan,
                 Err(error) => {
                     result = result.and(name.report_refusal(error, &mut self.report));
                     continue;
                 }
             };
+
+            let counted_steps = plan.steps.len();
+            for hold in plan.holds {
+                plan.steps.push(Step::Publish(Box::new(hold)));
+            }
 
             if let Some(link) = plan.link {
                 // If this fails, the report still names the message, and only its successors go unrecognised.
@@ -362,16 +365,16 @@ impl Import<'_> {
                 self.report.counts.submitted += 1;
                 self.for_review.push(item);
             } else {
-                executed.push((name, plan.is_withdrawal));
+                executed.push((name, plan.is_withdrawal, counted_steps));
                 steps.push(plan.steps);
             }
         }
 
-        for ((name, is_withdrawal), written) in executed.into_iter().zip(self.execute(steps).await)
-        {
+        let results = self.execute(steps).await;
+        for ((name, is_withdrawal, counted_steps), written) in executed.into_iter().zip(results) {
             match written {
                 Ok(written) => {
-                    self.count(&written, is_withdrawal);
+                    self.count(&written[..counted_steps], is_withdrawal);
                     name.report_kept(&written, &mut self.report);
                 }
                 Err(error) => result = result.and(name.report_refusal(error, &mut self.report)),
@@ -406,17 +409,6 @@ impl Import<'_> {
         self.imports
             .records
             .resolve_audience(self.caller, &mut draft.audience)
-    }
-
-    /// Returns the ID of the alert that the alarm `item` becomes when it first fires with its present start.
-    fn expected_alert(&self, item: &ImportItem, audience: Option<Audience>) -> Option<RecordId> {
-        let ItemContent::Alert(draft) = &item.content else {
-            return None;
-        };
-
-        let member = self.imports.context.member;
-        let occurrence = identity::occurrence_id(&item.external_id, draft.onset?);
-        Some(alert_id(member, &occurrence, vec![member], audience))
     }
 
     /// Returns whether the plan for an item without relatives can be anything else than to publish it.

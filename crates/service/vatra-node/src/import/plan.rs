@@ -22,7 +22,7 @@ use vatra_schema::view::AlertView;
 
 pub(super) use self::indicators::INDICATORS;
 use super::pipeline::Provenance;
-use crate::read::Occurrences;
+use crate::read::Alarm;
 
 /// The reason in the timeline of an alert that was cancelled because its source no longer lists it.
 pub(super) const ABSENT: &str = "No longer listed by its source";
@@ -44,6 +44,8 @@ pub(super) struct Plan {
     pub(super) refusal: Option<ServiceError>,
     /// A private record of a skipped CAP message, through which its successors are recognised. It needs no review.
     pub(super) link: Option<Box<AlertDraft>>,
+    /// The private notes that record a notification about an alarm. They are written last, and are not counted.
+    pub(super) holds: Vec<AlertDraft>,
     /// Whether the item concerns an alert that a readdressed copy has replaced.
     pub(super) is_readdressed: bool,
 }
@@ -94,8 +96,9 @@ pub(super) struct Planner<'a> {
     pub(super) provenance: &'a Provenance,
     /// The clearance of the importer.
     pub(super) clearance: Tlp,
-    /// At least its own occurrences, if it is an alarm of Alertmanager.
-    pub(super) alarms: &'a BTreeMap<String, Occurrences>,
+    pub(super) now: WallMs,
+    /// At least its own state, if it is an alarm of Alertmanager.
+    pub(super) alarms: &'a BTreeMap<String, Alarm>,
     /// The alerts that hold one of its [`related_items`].
     pub(super) holders: Vec<Arc<AlertView>>,
     /// At least those of its related items that were erased.

@@ -10,10 +10,9 @@ use parking_lot::Mutex;
 use vatra_api_types::ServiceError;
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::alertmanager;
-use vatra_projection::follow_up::copies_of;
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{MemberCode, Position, RecordId};
-use vatra_schema::enums::{AlertKind, AlertStatus};
+use vatra_schema::enums::AlertKind;
 use vatra_schema::view::{AlertView, View};
 
 use super::reader::RecordReader;
@@ -67,8 +66,6 @@ impl Holders {
 pub(crate) struct Occurrences {
     /// The alerts of the item that the caller sees, or saw before their label was raised.
     pub(crate) alerts: Vec<Arc<AlertView>>,
-    /// The readdressed copies of those alerts or of an erased one, and of these copies.
-    pub(crate) copies: Vec<Arc<AlertView>>,
     /// Whether any occurrence was erased.
     pub(crate) has_erased: bool,
 }
@@ -84,11 +81,9 @@ impl Occurrences {
 
 impl RecordReader {
     /// Returns the occurrences of each of `items`. The read is not audited.
-    ///
-    /// An item may map to the ID that its alert would have. The copies of that alert are found even if it was erased.
     pub(crate) async fn occurrences(
         &self,
-        items: BTreeMap<String, Option<RecordId>>,
+        items: BTreeSet<String>,
         scope: ImportScope,
     ) -> Result<BTreeMap<String, Occurrences>, ServiceError> {
         if items.is_empty() {
@@ -96,37 +91,21 @@ impl RecordReader {
         }
 
         // If a relabelled alert were left out, its resolution would be accepted without any effect.
-        let fingerprints = items.keys().map(|item| fingerprint(item)).collect();
+        let fingerprints = items.iter().map(|item| fingerprint(item)).collect();
         let unrestricted = self.catalog.fully_cleared_reader();
         let holders = unrestricted.holders(fingerprints, scope).await?;
 
         let member = self.catalog.context.member;
         self.read_unaudited(move |records| {
             let mut found = BTreeMap::new();
-            for (item, expected) in &items {
+            for item in &items {
                 let mut alerts = holders.of([fingerprint(item)]);
                 alerts.retain(|alert| {
                     identity::item_of(alert) == Some(item) && was_shown(records, alert)
                 });
 
-                let mut copies = Vec::new();
-                for alert in &alerts {
-                    if alert.status == AlertStatus::Superseded {
-                        copies.extend(load_copies(records, alert.id, member)?);
-                    }
-                }
-
-                // Nothing shows whether the caller saw an erased alert, so it must not learn of a hidden copy.
-                if let Some(original) = *expected
-                    && load(records, original)?.is_none()
-                {
-                    let orphans = load_copies(records, original, member)?.into_iter();
-                    copies.extend(orphans.filter(|copy| was_shown(records, copy)));
-                }
-
                 let snapshot = records.snapshot()?;
                 let occurrences = Occurrences {
-                    copies,
                     alerts,
                     has_erased: records.views.is_item_erased(&snapshot, member, item)?,
                 };
@@ -294,38 +273,17 @@ fn is_warning(row: &ListRow) -> bool {
 }
 
 /// Returns whether the caller sees `alert`, or saw it before its label was raised.
-fn was_shown(records: &VisibleRecords<'_>, alert: &AlertView) -> bool {
+pub(super) fn was_shown(records: &VisibleRecords<'_>, alert: &AlertView) -> bool {
     let listing = records.lock_listing();
     let row = listing.get(alert.id);
     row.is_some_and(|row| records.scope.has_shown_row(row))
 }
 
-/// Loads the copies that `member` has made of `alert` by readdressing it once or more, regardless of their labels.
-fn load_copies(
-    records: &VisibleRecords<'_>,
-    alert: RecordId,
-    member: MemberCode,
-) -> anyhow::Result<Vec<Arc<AlertView>>> {
-    let mut copies = Vec::new();
-
-    // The ID of a copy is a hash over that of its original, so there are no cycles.
-    let mut originals = vec![alert];
-    while let Some(original) = originals.pop() {
-        for record in copies_of(&*records.snapshot()?, original)? {
-            if let Some(copy) = load(records, record)?.filter(|copy| copy.owner == member) {
-                if copy.status == AlertStatus::Superseded {
-                    originals.push(copy.id);
-                }
-                copies.push(copy);
-            }
-        }
-    }
-
-    Ok(copies)
-}
-
 /// Loads an alert regardless of its label.
-fn load(records: &VisibleRecords<'_>, record: RecordId) -> anyhow::Result<Option<Arc<AlertView>>> {
+pub(super) fn load(
+    records: &VisibleRecords<'_>,
+    record: RecordId,
+) -> anyhow::Result<Option<Arc<AlertView>>> {
     match records.views.whole_view(&*records.snapshot()?, record) {
         Ok(Some(View::Alert(alert))) => Ok(Some(alert.into())),
         Err(error) if error.is_io() => Err(error.into()),

@@ -159,6 +159,7 @@ impl Records {
         }
 
         check_source_date(&alert.draft)?;
+        check_not_reserved(&alert)?;
 
         let member = self.context.member;
         let tlp = alert.draft.tlp;
@@ -278,6 +279,23 @@ fn check_note_audience(audience: Option<&Audience>) -> Result<(), ServiceError> 
         .with_remedy("use another kind, or `vatra duty note`"))
 }
 
+/// Rejects the external ID of an alarm outside the import pipeline. Its alert could take the place of the real one.
+fn check_not_reserved(alert: &NewAlert) -> Result<(), ServiceError> {
+    let external_id = alert.draft.external_id.as_deref().unwrap_or_default();
+    let is_import = matches!(alert.on_existing, OnExisting::Import { .. });
+    if is_import || !external_id.starts_with(alertmanager::PREFIX) {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "external ids that start with {} are reserved for the webhook of Alertmanager",
+        alertmanager::PREFIX
+    );
+    Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+        .with_field("external_id")
+        .with_remedy("use another prefix"))
+}
+
 /// Rejects a version from the future, which would make the alert ignore all genuine updates until then.
 fn check_source_date(draft: &AlertDraft) -> Result<(), ServiceError> {
     let dates = draft
@@ -328,11 +346,9 @@ fn widening_error(
 fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, ServiceError> {
     alert.draft.bind_translations();
     let class = alert.draft.class();
-    let external_id = alert.draft.external_id.as_deref().unwrap_or_default();
-    let is_alarm = external_id.starts_with(alertmanager::PREFIX);
     let mut options = UpsertOptions {
         is_partial: alert.draft.source_partial,
-        records_ending: is_alarm || alert.on_existing == OnExisting::Update,
+        records_ending: alert.on_existing == OnExisting::Update,
         ..UpsertOptions::default()
     };
     if let OnExisting::Import { only, takes_over } = alert.on_existing {

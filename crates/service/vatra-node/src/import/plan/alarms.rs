@@ -1,16 +1,21 @@
-//! Alarms, which fire again after they have ended. An ended alert stays ended, so each occurrence is a new alert.
+//! The alarms of Alertmanager. The status of a notification decides what it does, and not its start (ADR 0105).
+//!
+//! An ended alert stays ended, so each occurrence of an alarm is a new alert. An occurrence lasts until its source
+//! resolves it or falls silent. If a person has ended, erased, readdressed or relabelled its alert, the notifications
+//! are recorded in a *hold* instead: a note without content that only this member can read.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
-use vatra_formats::identity::{occurrence_id, occurrence_of};
-use vatra_protocol::WallMs;
+use vatra_formats::import::alertmanager::occurrences;
+use vatra_protocol::{Class, WallMs};
 use vatra_schema::draft::{AlertDraft, AlertPatch, Patched};
-use vatra_schema::enums::AlertStatus;
+use vatra_schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 use vatra_schema::view::AlertView;
 
-use super::{Plan, Planner, Step, amendment, is_readdressed};
-use crate::read::Occurrences;
+use super::{Plan, Planner, Step, amendment};
+use crate::read::{Alarm, AlarmOccurrence};
 
 /// The reason for refusing an alarm whose alert a person has relabelled. It must not reveal the label.
 pub(in crate::import) const RELABELLED: &str =
@@ -21,183 +26,256 @@ impl Planner<'_> {
     pub(super) fn plan_alarm(
         &self,
         item: &str,
-        mut draft: AlertDraft,
-        occurrences: &Occurrences,
+        draft: AlertDraft,
+        alarm: &Alarm,
     ) -> Result<Plan, ServiceError> {
-        let latest = occurrences.latest();
-        let alerts = occurrences.alerts.iter().chain(&occurrences.copies);
-        let mut active = Vec::from_iter(alerts.filter(|alert| !alert.status.is_terminal()));
-        let mut plan = Plan::default();
-
         if draft.source_status.is_some() {
-            // The original records the ending of its copy. Otherwise, the alarm could not resume with the same start.
-            if active.iter().any(|alert| is_copy(alert))
-                && let Some(original) = latest.filter(|alert| is_readdressed(alert))
-            {
-                active.insert(0, original);
-            }
+            return Ok(self.plan_resolution(&draft, alarm));
+        }
 
-            // An alarm that flaps between two notifications is resolved with a start that was never reported.
-            active.retain(|alert| alert.onset <= draft.expires);
-            self.retain_writable(&mut active, &mut plan);
+        self.plan_firing(item, draft, alarm)
+    }
 
-            for alert in active {
-                plan.steps.push(resolution(alert, &draft));
+    fn plan_firing(
+        &self,
+        item: &str,
+        mut draft: AlertDraft,
+        alarm: &Alarm,
+    ) -> Result<Plan, ServiceError> {
+        // A lesser token can create and end an alert with a lower label, so such an alert must not stand for this alarm.
+        let all = alarm.occurrences.iter();
+        let concerned = Vec::from_iter(all.filter(|it| highest_label(it) >= draft.tlp));
+
+        let mut plan = Plan::default();
+        let mut is_repeat = false;
+        let mut extended_labels = BTreeSet::new();
+        for &occurrence in &concerned {
+            let is_refused = self.refuse_relabelled(occurrence, &mut plan);
+            let is_active = occurrence.active(self.now).next().is_some();
+            if !is_refused && !is_active && !self.is_held(occurrence) {
+                continue;
             }
-            plan.is_withdrawal = true;
+            is_repeat = true;
+
+            // After a partition, one sibling may have kept alive an alert that the other has replaced.
+            let is_duplicate = is_active && !extended_labels.insert(occurrence.first_label);
+            let expires = if is_duplicate {
+                self.now
+            } else {
+                occurrences::expiry(self.now)
+            };
+
+            for alert in occurrence.active(self.now) {
+                if self.may_change(alert) {
+                    self.check_readers(alert)?;
+                    plan.steps.extend(self.extension(alert, expires));
+                }
+            }
+            plan.holds.extend(self.hold(occurrence, &draft));
+        }
+        if is_repeat {
             return Ok(plan);
         }
 
-        // The first occurrence has its start in its ID too, so that siblings agree on it without knowing earlier ones.
-        let start = match latest {
-            Some(latest) => next_occurrence(&draft, latest),
-            None => draft.onset,
-        };
-
-        // If the alert of this occurrence was erased, only its copy shows that this is a repeat.
-        let has_only_copy = latest.is_none_or(|latest| latest.onset < draft.onset)
-            && active
-                .iter()
-                .any(|alert| is_copy(alert) && alert.onset == draft.onset);
-        if let Some(start) = start
-            && !has_only_copy
-        {
-            // Its source did not report the end of these.
-            self.retain_writable(&mut active, &mut plan);
-            let resolutions =
-                Vec::from_iter(active.into_iter().map(|alert| resolution(alert, &draft)));
-
-            draft.external_id = Some(occurrence_id(item, start));
-            plan.steps.push(Step::Publish(Box::new(draft)));
-            plan.steps.extend(resolutions);
-            return Ok(plan);
+        // An alert that has only expired may be about the same event, so its successor keeps a raised label.
+        for occurrence in concerned {
+            let labels = occurrence.open().map(|alert| alert.tlp);
+            let raised = labels.filter(|label| *label > occurrence.first_label);
+            draft.tlp = raised.fold(draft.tlp, Tlp::max);
         }
 
-        // This is either a late retry, or the alarm has resumed. Only in that case will Alertmanager keep sending it.
-        let is_just_resolved = latest.is_some_and(|latest| {
-            latest.onset == draft.onset
-                && latest
-                    .newest_source_state()
-                    .is_some_and(|state| state.ended)
-        });
-        if is_just_resolved {
-            let error = ServiceError::new(
-                ServiceErrorKind::Unavailable,
-                "the alarm was resolved a moment ago",
-            );
-            return Err(error.with_remedy("send it again if it is still firing"));
-        }
-
-        if active
-            .iter()
-            .any(|alert| !is_copy(alert) && alert.audience != self.audience)
-        {
-            let error = ServiceError::new(
-                ServiceErrorKind::Invalid,
-                "the alarm is active with other readers",
-            );
-            return Err(error
-                .with_field("to")
-                .with_remedy("route each alarm to one receiver"));
-        }
-
-        active.retain(|alert| alert.onset == draft.onset);
-        self.retain_writable(&mut active, &mut plan);
-        for alert in active {
-            plan.steps.extend(extension(alert, &draft));
-        }
+        let count = alarm.counts.get(&draft.tlp).copied().unwrap_or(0);
+        let number = count.saturating_add(1);
+        draft.external_id = Some(occurrences::alert_id(item, draft.tlp, number));
+        plan.steps.push(Step::Publish(Box::new(draft)));
         Ok(plan)
     }
 
-    /// Removes the `alerts` above the importer's clearance. If there are any, `plan` gets a refusal.
-    ///
-    /// A person may have added to such an alert, so a token that cannot read it must not end it either.
-    fn retain_writable(&self, alerts: &mut Vec<&Arc<AlertView>>, plan: &mut Plan) {
-        if alerts.iter().all(|alert| alert.tlp <= self.clearance) {
-            return;
+    fn plan_resolution(&self, draft: &AlertDraft, alarm: &Alarm) -> Plan {
+        let mut plan = Plan {
+            is_withdrawal: true,
+            ..Plan::default()
+        };
+
+        for occurrence in &alarm.occurrences {
+            let is_open = occurrence.open().next().is_some();
+            let is_ongoing = is_open || self.is_held(occurrence);
+            if !is_ongoing || self.is_about_predecessor(draft, occurrence) {
+                continue;
+            }
+
+            self.refuse_relabelled(occurrence, &mut plan);
+            for alert in occurrence.open().filter(|alert| self.may_change(alert)) {
+                plan.steps.push(self.resolution(alert));
+            }
+            plan.holds.extend(self.hold(occurrence, draft));
         }
 
-        alerts.retain(|alert| alert.tlp <= self.clearance);
+        plan
+    }
+
+    /// Returns whether `resolution` reports an end before the known start of `occurrence`.
+    fn is_about_predecessor(&self, resolution: &AlertDraft, occurrence: &AlarmOccurrence) -> bool {
+        let (Some(start), Some(end)) = (resolution.onset, resolution.expires) else {
+            return false;
+        };
+
+        // If an alarm is ended with a time before its start, Alertmanager reports that time as both.
+        let mut known_starts = occurrence.alerts.iter().filter_map(|alert| alert.onset);
+        start < end && known_starts.any(|known| end < known && known <= self.now)
+    }
+
+    /// Returns whether a person has ended or erased `occurrence`, and its source has neither resolved it nor fallen silent.
+    fn is_held(&self, occurrence: &AlarmOccurrence) -> bool {
+        if occurrence.open().next().is_some() || is_over(occurrence) {
+            return false;
+        }
+
+        // A date from a clock that was far ahead is not among the pending ones, so it silences nothing.
+        let is_pending = |until| occurrences::pending_expiries(self.now).any(|it| it == until);
+        let records = occurrence.alerts.iter().chain(&occurrence.hold);
+        let mut expiries = records.filter_map(|alert| occurrences::firing_until(alert));
+        occurrence.erased_label.is_some() || expiries.any(is_pending)
+    }
+
+    /// Returns the version of the hold of `occurrence` that records `notification`, unless its own alert does that.
+    fn hold(&self, occurrence: &AlarmOccurrence, notification: &AlertDraft) -> Option<AlertDraft> {
+        let has_own_alert = occurrence
+            .open()
+            .any(|alert| !is_copy(alert) && self.may_change(alert));
+        if has_own_alert || is_over(occurrence) {
+            return None;
+        }
+
+        let (tlp, date) = match &occurrence.hold {
+            Some(hold) if !self.may_change(hold) => return None,
+            Some(hold) => (hold.tlp, self.date_for(hold)),
+            None => (occurrence.first_label.max(notification.tlp), Some(self.now)),
+        };
+
+        Some(AlertDraft {
+            audience: Some(vec![self.member.to_string()]),
+            class: Some(Class::Bulk),
+            expires: Some(occurrences::expiry(self.now)),
+            external_id: Some(occurrences::hold_id(&occurrence.id)),
+            source_modified: date,
+            source_status: notification.source_status,
+            ..AlertDraft::new(
+                AlertKind::Note,
+                "Repeated alarm".to_owned(),
+                Severity::Minor,
+                notification.sectors.clone(),
+                tlp,
+            )
+        })
+    }
+
+    /// Gives `plan` a refusal if an open alert of `occurrence` is above the importer's clearance, and returns whether one is.
+    ///
+    /// A person may have added to such an alert, so a token that cannot read it must not end it. The token cannot extend
+    /// it either, so its expiry proves nothing.
+    fn refuse_relabelled(&self, occurrence: &AlarmOccurrence, plan: &mut Plan) -> bool {
+        if occurrence.open().all(|alert| self.may_change(alert)) {
+            return false;
+        }
+
         let error = ServiceError::new(ServiceErrorKind::Conflict, RELABELLED)
             .with_field("external_id")
             .with_remedy("use a token with a higher clearance, or resolve the alert by hand");
         plan.refusal = Some(error);
+        true
+    }
+
+    fn may_change(&self, alert: &AlertView) -> bool {
+        alert.tlp <= self.clearance
+    }
+
+    fn check_readers(&self, alert: &AlertView) -> Result<(), ServiceError> {
+        if is_copy(alert) || alert.audience == self.audience {
+            return Ok(());
+        }
+
+        let detail = "the alarm is active with other readers";
+        Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+            .with_field("to")
+            .with_remedy("route each alarm to one receiver"))
+    }
+
+    /// Returns the step that moves the expiry of `alert` to `expires`.
+    ///
+    /// Annotations often quote the current value, which is no reason to wake anybody again, so nothing else changes.
+    fn extension(&self, alert: &Arc<AlertView>, expires: WallMs) -> Option<Step> {
+        if is_copy(alert) {
+            // A patch is not merged with local edits, so it must not shorten an expiry that a person has moved or removed.
+            if alert.expires? >= expires {
+                return None;
+            }
+
+            let patch = AlertPatch {
+                expires: Patched::To(expires),
+                ..AlertPatch::default()
+            };
+            return Some(Step::Patch {
+                alert: alert.clone(),
+                patch: Box::new(patch),
+            });
+        }
+
+        let mut draft = amendment(alert);
+        draft.expires = Some(expires);
+        draft.source_modified = self.date_for(alert);
+        Some(Step::Amend {
+            alert: alert.clone(),
+            draft,
+            fields: &["expires"],
+        })
+    }
+
+    fn resolution(&self, alert: &Arc<AlertView>) -> Step {
+        if is_copy(alert) {
+            return Step::Patch {
+                alert: alert.clone(),
+                patch: Box::new(AlertPatch::status(AlertStatus::Resolved)),
+            };
+        }
+
+        let mut draft = amendment(alert);
+        draft.source_status = Some(AlertStatus::Resolved);
+        draft.source_modified = self.date_for(alert);
+        Step::Amend {
+            alert: alert.clone(),
+            draft,
+            fields: &[],
+        }
+    }
+
+    /// Returns the date of a new version of `alert`.
+    ///
+    /// There is none if a faster clock has dated the previous version, because the core would discard an older one.
+    fn date_for(&self, alert: &AlertView) -> Option<WallMs> {
+        (alert.source_modified() < Some(self.now)).then_some(self.now)
     }
 }
 
-/// Returns the number of the occurrence that `draft` begins after `latest`, or `None` if it is a repeat or a late retry.
-pub(in crate::import) fn next_occurrence(draft: &AlertDraft, latest: &AlertView) -> Option<WallMs> {
-    if draft.source_status.is_some_and(AlertStatus::is_terminal) {
-        return None;
-    }
+/// Returns whether the source has resolved `occurrence`, or a person has removed its hold.
+fn is_over(occurrence: &AlarmOccurrence) -> bool {
+    let mut alerts = occurrence.alerts.iter();
+    let hold = occurrence.hold.as_ref();
 
-    let after_latest = occurrence_of(latest).plus(1);
-    if let (Some(start), Some(previous)) = (draft.onset, latest.onset) {
-        if start > previous {
-            return Some(start.max(after_latest));
-        }
-        if start < previous {
-            return None;
-        }
-    }
-
-    let state = latest.newest_source_state()?;
-    let is_newer = match (draft.source_modified, state.modified_at) {
-        (Some(this), Some(known)) => this > known,
-        _ => true,
-    };
-
-    // Counting gives the same ID at siblings that cannot reach each other. If that occurrence was erased, the core refuses it.
-    (state.ended && is_newer).then_some(after_latest)
+    alerts.any(|alert| occurrences::is_resolved(alert))
+        || hold.is_some_and(|hold| hold.status.is_terminal())
+        || occurrence.is_hold_gone
 }
 
-/// Returns whether `alert`, which belongs to the occurrences of an alarm, is a readdressed copy.
+fn highest_label(occurrence: &AlarmOccurrence) -> Tlp {
+    let records = occurrence.alerts.iter().chain(&occurrence.hold);
+    let labels = records.map(|alert| alert.tlp);
+    labels
+        .chain(occurrence.erased_label)
+        .fold(occurrence.first_label, Tlp::max)
+}
+
+/// Returns whether `alert`, which belongs to an occurrence of an alarm, is a readdressed copy.
 fn is_copy(alert: &AlertView) -> bool {
     alert.external_id.is_none()
-}
-
-/// Returns the step that moves the expiry of `alert` to that of `repeat`.
-///
-/// Annotations often quote the current value, which is no reason to wake anybody again, so nothing else changes.
-fn extension(alert: &Arc<AlertView>, repeat: &AlertDraft) -> Option<Step> {
-    if is_copy(alert) {
-        // A patch is not merged with local edits, so it must not shorten an expiry that a person has moved or removed.
-        let current = alert.expires?;
-        let expires = repeat.expires.filter(|expires| *expires > current)?;
-        let patch = AlertPatch {
-            expires: Patched::To(expires),
-            ..AlertPatch::default()
-        };
-        return Some(Step::Patch {
-            alert: alert.clone(),
-            patch: Box::new(patch),
-        });
-    }
-
-    let mut draft = amendment(alert);
-    draft.expires = repeat.expires;
-    draft.source_modified = repeat.source_modified;
-    Some(Step::Amend {
-        alert: alert.clone(),
-        draft,
-        fields: &["expires"],
-    })
-}
-
-fn resolution(alert: &Arc<AlertView>, cause: &AlertDraft) -> Step {
-    if is_copy(alert) {
-        return Step::Patch {
-            alert: alert.clone(),
-            patch: Box::new(AlertPatch::status(AlertStatus::Resolved)),
-        };
-    }
-
-    let mut draft = amendment(alert);
-    draft.source_status = Some(AlertStatus::Resolved);
-    draft.source_modified = cause.source_modified.max(alert.source_modified());
-    Step::Amend {
-        alert: alert.clone(),
-        draft,
-        fields: &[],
-    }
 }

@@ -1,0 +1,270 @@
+//! The status of a notification decides what it does, whatever its start.
+
+use std::cell::Cell;
+
+use proptest::prelude::*;
+use vatra_api_types::{ImportReport, ImportRequest};
+use vatra_formats::import::{ImportDefaults, alertmanager};
+use vatra_node::import::admit;
+
+use super::*;
+
+/// The minutes after [`Site::hour_ago`] of starts in the past and in the future.
+const STARTS: [u64; 5] = [0, 10, 20, 120, 1500];
+
+impl Site {
+    /// Sends a notification that must be accepted, and returns the active alerts.
+    #[track_caller]
+    fn apply(&self, alarm: Value) -> Vec<String> {
+        let response = self.notify(&[alarm]);
+        assert_eq!(response.status, 200, "{}", response.text());
+        self.active()
+    }
+
+    fn end(&self, id: &str) {
+        self.act("POST", &format!("{}/resolve", path_of(id)), &json!({}));
+    }
+
+    /// Creates the alert of an alarm whose only notification has arrived at `heard`, and returns its ID.
+    fn fire_at(&self, name: &str, heard: WallMs) -> String {
+        let body = json!({"alerts": [self.firing(name, 0)]}).to_string();
+        let defaults = ImportDefaults {
+            audience: Some(vec!["UA".to_owned()]),
+            ..ImportDefaults::default()
+        };
+        let mut read = alertmanager::read(body.as_bytes(), Tlp::Green, &defaults, heard).unwrap();
+
+        let item = admit(read.remove(0), Tlp::Red, &mut ImportReport::default());
+        let request = ImportRequest {
+            items: Vec::from_iter(item),
+            take_over: false,
+        };
+        self.act("POST", "/api/v1/imports", &json!(request));
+        id_of(&self.officer.get("/api/v1/alerts").json()["items"][0])
+    }
+}
+
+fn hours_ago(hours: u64) -> WallMs {
+    WallMs(wall().0 - hours * 3_600_000)
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Firing { start: u64 },
+    Resolved { start: u64, end: u64 },
+    EndedByPerson,
+    Erased,
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    let time = || proptest::sample::select(STARTS.to_vec());
+    prop_oneof![
+        5 => time().prop_map(|start| Event::Firing { start }),
+        3 => (time(), time()).prop_map(|(start, end)| Event::Resolved { start, end }),
+        1 => Just(Event::EndedByPerson),
+        1 => Just(Event::Erased),
+    ]
+}
+
+#[test]
+fn firing_alarm_has_exactly_one_active_alert_unless_a_person_has_ended_it() {
+    let site = Site::start();
+    let cases = Cell::new(0);
+
+    proptest!(ProptestConfig::with_cases(24), |(events in proptest::collection::vec(event(), 1..16))| {
+        cases.set(cases.get() + 1);
+        check_events(&site, &format!("Alarm {}", cases.get()), &events);
+    });
+}
+
+/// Applies `events` to the alarm `name`, and compares its alerts with a model after each.
+fn check_events(site: &Site, name: &str, events: &[Event]) {
+    let others = site.active();
+    let mut active: Option<String> = None;
+    let mut is_held = false;
+    let mut known_start = None;
+
+    for event in events {
+        let mut must_open = false;
+        match *event {
+            Event::Firing { start } => {
+                assert_eq!(site.notify(&[site.firing(name, start)]).status, 200);
+                must_open = active.is_none() && !is_held;
+                if must_open {
+                    known_start = Some(start).filter(|start| site.at(*start) <= wall());
+                }
+            }
+            Event::Resolved { start, end } => {
+                let mut alarm = site.resolved(name, start);
+                alarm["endsAt"] = json!(site.at(end));
+                assert_eq!(site.notify(&[alarm]).status, 200);
+
+                let is_stale = start < end && known_start.is_some_and(|known| end < known);
+                if !is_stale {
+                    active = None;
+                    is_held = false;
+                }
+            }
+            Event::EndedByPerson => {
+                if let Some(id) = active.take() {
+                    site.end(&id);
+                    is_held = true;
+                }
+            }
+            Event::Erased => {
+                if let Some(id) = active.take() {
+                    site.erase(&id);
+                    is_held = true;
+                    known_start = None;
+                }
+            }
+        }
+
+        let mut found = site.active();
+        found.retain(|id| !others.contains(id));
+        if must_open {
+            assert_eq!(found.len(), 1, "{event:?}");
+            active = found.first().cloned();
+        }
+        assert_eq!(found, active.as_slice(), "{event:?}");
+    }
+}
+
+#[test]
+fn repeat_with_any_start_extends_the_alert_and_a_future_start_is_unknown() {
+    let site = Site::start();
+    let id = site.fire_at("Disk", hours_ago(20));
+    for start in STARTS {
+        assert_eq!(site.apply(site.firing("Disk", start)), [id.as_str()]);
+    }
+
+    let expires: WallMs = serde_json::from_value(site.read(&id)["expires"].take()).unwrap();
+    assert!(expires > site.at(24 * 60));
+
+    let active = site.apply(site.firing("Fan", 120));
+    assert_eq!(site.read(&active[0])["onset"], Value::Null);
+    assert_eq!(site.server.alert_count(), 2);
+}
+
+#[test]
+fn expired_alert_is_replaced_and_is_not_reported_as_resolved() {
+    let site = Site::start();
+    let expired = site.fire_at("Disk", hours_ago(26));
+
+    site.apply(site.firing("Disk", 0));
+    wait_until(
+        "only the new alert is active",
+        || matches!(&site.active()[..], [id] if *id != expired),
+    );
+
+    assert!(site.apply(site.resolved("Disk", 0)).is_empty());
+    assert_eq!(site.read(&expired)["status"], "active");
+}
+
+#[test]
+fn ending_and_erasure_hold_until_the_source_is_silent_for_a_day() {
+    let site = Site::start();
+    for (hours, opened) in [(23, 0), (26, 1)] {
+        for (index, remove) in [Site::end, Site::erase].into_iter().enumerate() {
+            let before = site.active().len();
+            let name = format!("Disk {hours} {index}");
+            remove(&site, &site.fire_at(&name, hours_ago(hours)));
+
+            let active = site.apply(site.firing(&name, 10));
+            assert_eq!(active.len(), before + opened, "{hours}");
+        }
+    }
+}
+
+#[test]
+fn erasure_of_a_resolved_alert_holds_nothing() {
+    let site = Site::start();
+    for _ in 0..5 {
+        let active = site.apply(site.firing("Disk", 0));
+        assert_eq!(active.len(), 1);
+
+        site.apply(site.resolved("Disk", 0));
+        site.erase(&active[0]);
+    }
+}
+
+#[test]
+fn erasure_of_a_copy_holds() {
+    let site = Site::start();
+    let original = site.apply(site.firing("Disk", 0)).remove(0);
+    site.erase(&site.readdress(&original, &json!({"audience": ["LT"]})));
+    assert!(site.apply(site.firing("Disk", 10)).is_empty());
+
+    site.apply(site.resolved("Disk", 10));
+    assert_eq!(site.apply(site.firing("Disk", 10)).len(), 1);
+}
+
+#[test]
+fn date_from_a_fast_clock_does_not_block_a_resolution() {
+    let site = Site::start();
+    site.fire_at("Disk", wall().plus(3_600_000));
+    assert!(site.apply(site.resolved("Disk", 0)).is_empty());
+    assert_eq!(site.apply(site.firing("Disk", 0)).len(), 1);
+}
+
+#[test]
+fn relabelled_alert_is_not_published_at_its_old_label_after_it_has_expired() {
+    let site = Site::start();
+    let relabelled = |name| {
+        let id = site.fire_at(name, hours_ago(26));
+        site.act("PATCH", &path_of(&id), &json!({"tlp": "red"}));
+        id
+    };
+
+    // A refused notification shows too that the source is not silent.
+    let disk = relabelled("Disk");
+    assert_eq!(site.notify(&[site.firing("Disk", 10)]).status, 409);
+    site.end(&disk);
+    assert!(site.apply(site.firing("Disk", 10)).is_empty());
+
+    let fan = relabelled("Fan");
+    let notification = json!({"alerts": [site.firing("Fan", 10)]});
+    site.act("POST", &format!("{WEBHOOK}?tlp=green"), &notification);
+    assert_ne!(site.active()[0], fan);
+    assert_eq!(site.monitor.get("/api/v1/alerts").json()["total"], 0);
+}
+
+#[test]
+fn lesser_token_neither_silences_nor_detects_a_higher_alarm() {
+    let site = Site::start();
+    let fire_as_amber = |name| {
+        site.act("POST", WEBHOOK, &json!({"alerts": [site.firing(name, 0)]}));
+        let id = site.active().remove(0);
+        let alert = site.read(&id);
+        assert_eq!(
+            json!([alert["title"], alert["tlp"]]),
+            json!([name, "amber"])
+        );
+        id
+    };
+
+    let amber = fire_as_amber("Disk");
+    assert_eq!(site.apply(site.resolved("Disk", 0)), [amber.as_str()]);
+    let green = site.apply(site.firing("Disk", 0)).remove(0);
+    let external_id = site.read(&green)["external_id"].take();
+    assert!(external_id.as_str().unwrap().ends_with("-1-green"));
+    assert_eq!(site.apply(site.resolved("Disk", 0)), [amber.as_str()]);
+
+    site.end(&site.apply(site.firing("Ended", 0))[0]);
+    fire_as_amber("Ended");
+    site.erase(&site.apply(site.firing("Erased", 0))[0]);
+    fire_as_amber("Erased");
+
+    site.apply(site.firing("Active", 0));
+    let amber = fire_as_amber("Active");
+    assert_eq!(site.apply(site.resolved("Active", 0))[0], amber);
+
+    let mut squatter = alert("Disk");
+    squatter["external_id"] = external_id
+        .as_str()
+        .unwrap()
+        .replace("1-green", "2-amber")
+        .into();
+    let refused = site.monitor.json("POST", "/api/v1/alerts", &squatter);
+    assert_eq!(refused.problem_field().as_deref(), Some("external_id"));
+}
