@@ -8,8 +8,12 @@ console_dev=crates/service/vatra-console/console-dev
 console_bin=$tools/console/node_modules/.bin
 console_sources=(../console/js tests types.d.ts client.ts)
 python_bin=$tools/python/bin
-# `--all-targets` omits the process tests, because `cargo test` does not run them by default.
-all_targets=(--all-targets --test lab)
+
+# Runs clippy on every target. `--all-targets` omits the process tests, and overrides `--test`, so they take a second run.
+clippy() {
+  "${cargo[@]}" clippy "${workspace[@]}" --all-targets "$@"
+  "${cargo[@]}" clippy "${workspace[@]}" --test lab "$@"
+}
 
 # Formats all Python code, except the file that generate_types.py writes.
 format_python() {
@@ -21,7 +25,7 @@ check_format() {
 }
 
 check_lints() {
-  "${cargo[@]}" clippy "${workspace[@]}" "${all_targets[@]}" -- -D warnings
+  clippy -- -D warnings
 }
 
 # Including the examples makes Cargo resolve dependencies as clippy did, so that none is checked again.
@@ -59,7 +63,7 @@ check_python() (
 fix() {
   "$scripts/install-tools.sh" console python
 
-  "${cargo[@]}" clippy "${workspace[@]}" "${all_targets[@]}" --fix --allow-dirty --allow-staged
+  clippy --fix --allow-dirty --allow-staged
   "${cargo[@]}" fmt --all
   (cd "$console_dev" && "$console_bin/biome" check --write "${console_sources[@]}")
   format_python

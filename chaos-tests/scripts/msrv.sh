@@ -9,4 +9,5 @@ if [[ "$(rustc --version)" != "rustc $rust_min."* ]]; then
 fi
 
 "${toolchain[@]}" rustc --version
-"${toolchain[@]}" cargo check "${workspace[@]}" --all-targets --test lab --target-dir "$out/msrv"
+"${toolchain[@]}" cargo check "${workspace[@]}" --all-targets --target-dir "$out/msrv"
+"${toolchain[@]}" cargo check "${workspace[@]}" --test lab --target-dir "$out/msrv"

@@ -35,7 +35,7 @@ run_seeds() {
 }
 
 quick() {
-  "${cargo[@]}" test "${workspace[@]}" --no-run --tests --test lab
+  "${cargo[@]}" test "${workspace[@]}" --no-run --tests
 
   run_seeds 0..1 --kept chaos-tests/seeds
   run test "${workspace[@]}" --doc --quiet

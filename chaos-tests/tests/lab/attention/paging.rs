@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::UNIX_EPOCH;
 
+use anyhow::Context;
 use chaos_tests::clients::tools_dir;
 use chaos_tests::prerequisites::has_file;
 use vatra_protocol::WallMs;
@@ -113,7 +114,9 @@ impl Gateway {
         self.wait(lab, &format!("{action} {part}"), |events| {
             events.iter().any(is_wanted)
         })?;
-        Ok(self.events.iter().rfind(|event| is_wanted(event)).unwrap()["data"].clone())
+
+        let event = self.events.iter().rfind(|event| is_wanted(event));
+        Ok(event.context("no such event")?["data"].clone())
     }
 
     fn discard_events(&mut self) {
@@ -156,14 +159,8 @@ impl Gateway {
 }
 
 pub(super) fn now() -> WallMs {
-    WallMs(
-        UNIX_EPOCH
-            .elapsed()
-            .unwrap()
-            .as_millis()
-            .try_into()
-            .unwrap(),
-    )
+    let elapsed = UNIX_EPOCH.elapsed().unwrap_or_default();
+    WallMs(elapsed.as_millis().try_into().unwrap_or_default())
 }
 
 pub(super) fn write(lab: &Lab, name: &str, content: &str) -> Result<String> {
