@@ -2,6 +2,9 @@
 //!
 //! A handling restriction limits what recipients may do with an item, not who may receive it. It is therefore read apart
 //! from the label, and no import option lifts it.
+//!
+//! [`split_level`] defines how a PAP level is written. An unrecognised level counts as PAP:RED only where the source
+//! declares that it gives one. In free text, "PAP" is as likely to be the Password Authentication Protocol.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +12,11 @@ use vatra_schema::enums::Handling;
 
 use crate::import::json::{Fields, scalar};
 use crate::import::label::is_chatham_house;
+
+/// Values that stand for an empty field.
+const PLACEHOLDERS: [&str; 5] = ["", "na", "nil", "none", "null"];
+/// Words that can follow "pap" in the name of a field that holds a level.
+const FIELD_SUFFIXES: [&str; 7] = ["", "color", "colour", "label", "level", "marking", "value"];
 
 /// Parses a tag or label that consists of one restriction, such as `PAP:AMBER` or `vatra:handling="encrypt-at-rest"`.
 pub(crate) fn parse_tag(text: &str) -> Option<Handling> {
@@ -24,49 +32,104 @@ pub(crate) fn parse_tag(text: &str) -> Option<Handling> {
     }
 
     match lower.strip_prefix("pap") {
-        Some(rest) if rest.starts_with(|c: char| !c.is_alphanumeric()) => Some(parse_pap(rest)),
-        _ => Handling::find(&lower),
+        Some(rest) if rest.trim_start().starts_with([':', '=']) => parse_pap(rest),
+        Some(rest) => whole_level(rest),
+        None => Handling::find(&lower),
     }
 }
 
-/// Parses a PAP level with or without its prefix, such as `green`. An unrecognised one is treated as PAP:RED.
-pub(crate) fn parse_pap(text: &str) -> Handling {
-    let mut letters = text.to_ascii_lowercase();
-    letters.retain(|c| c.is_ascii_alphabetic());
+/// Parses a field that holds a PAP level, with or without its prefix. Returns `None` for a placeholder such as `n/a`.
+pub(crate) fn parse_pap(text: &str) -> Option<Handling> {
+    let lower = text.to_ascii_lowercase();
+    let value = lower.trim_start_matches(is_separator);
+    let value = value.strip_prefix("pap").unwrap_or(value);
 
-    let colour = letters.strip_prefix("pap").unwrap_or(&letters);
-    pap_colour(colour).unwrap_or(Handling::PapRed)
+    let letters = value.replace(|c: char| !c.is_alphanumeric(), "");
+    if PLACEHOLDERS.contains(&letters.as_str()) {
+        return None;
+    }
+
+    whole_level(value).or(Some(Handling::PapRed))
 }
 
-/// Returns the restrictions that free text mentions, such as "TLP:GREEN, PAP:RED".
+/// Returns the restrictions that free text mentions outside links, such as "TLP:GREEN, PAP:RED".
 pub(crate) fn find_in_text(text: &str) -> BTreeSet<Handling> {
-    // The attacker chooses the text of a URL, and must not be able to keep it off the blocklists.
-    let chunks = text
-        .split_whitespace()
-        .filter(|chunk| !chunk.contains("://"));
-    let prose = Vec::from_iter(chunks).join(" ").to_ascii_lowercase();
-    let prose = prose.replace(':', " : ");
-
-    let words = prose
-        .split(|c: char| !c.is_alphanumeric() && !matches!(c, ':' | '-' | '.'))
-        .map(|word| word.trim_matches(['-', '.']))
-        .filter(|word| !word.is_empty());
-    let words = Vec::from_iter(words);
+    let prose = without_paths(&text.to_ascii_lowercase());
 
     let mut found = BTreeSet::new();
-    for start in 0..words.len() {
-        found.extend(match words[start..] {
-            ["pap", ":", colour, ..] if colour != "pap" => Some(parse_pap(colour)),
-            ["pap", colour, ..] => pap_colour(colour),
-            [word, ..] => match word.strip_prefix("pap-") {
-                Some(colour) => pap_colour(colour),
-                None => Handling::find(word),
-            },
-            [] => None,
-        });
+    for (at, prefix) in prose.match_indices("pap") {
+        let before = &prose[..at];
+        let rest = &prose[at + prefix.len()..];
+        if before.ends_with(char::is_alphanumeric) {
+            continue;
+        }
+        let Some((level, after)) = split_level(rest) else {
+            continue;
+        };
+
+        // `pap-red.example` is a name. A name cannot have a colon.
+        let is_name = after
+            .strip_prefix(['.', '@', '-'])
+            .is_some_and(|suffix| suffix.starts_with(char::is_alphanumeric));
+        if rest.starts_with(':') || !is_name {
+            found.insert(level);
+        }
     }
 
+    let words = prose.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '.'));
+    found.extend(words.filter_map(|word| Handling::find(word.trim_matches(['-', '.']))));
     found
+}
+
+/// Returns `text` without the paths of its links, which an attacker can choose to stay off the blocklists.
+fn without_paths(text: &str) -> String {
+    let text = text.replace("[.]", ".").replace("[:]", ":");
+
+    let mut prose = String::with_capacity(text.len());
+    for field in text.split_inclusive(|c: char| c.is_whitespace() || matches!(c, ',' | ';' | '|')) {
+        // A slash that follows no scheme or host separates labels, as in "TLP:GREEN/PAP:RED".
+        let host = [field.find("://"), field.find('.')]
+            .into_iter()
+            .flatten()
+            .min();
+        let path = host.and_then(|at| Some(at + field[at..].find('/')?));
+        match path {
+            Some(at) => {
+                prose.push_str(&field[..=at]);
+                prose.push(' ');
+            }
+            None => prose.push_str(field),
+        }
+    }
+
+    prose
+}
+
+/// Parses the lower-case text that follows "pap", such as `: red`. Returns the level and the text after it.
+fn split_level(text: &str) -> Option<(Handling, &str)> {
+    let text = text.trim_start_matches(is_separator);
+    let end = text.find(|c: char| !c.is_alphanumeric());
+    let (colour, after) = text.split_at(end.unwrap_or(text.len()));
+
+    let level = match colour {
+        "white" | "clear" => Handling::PapClear,
+        "green" => Handling::PapGreen,
+        "amber" => Handling::PapAmber,
+        "red" => Handling::PapRed,
+        _ => return None,
+    };
+    Some((level, after))
+}
+
+/// Like [`split_level`], but accepts no word after the level.
+fn whole_level(text: &str) -> Option<Handling> {
+    let (level, after) = split_level(text)?;
+    (!after.contains(char::is_alphanumeric)).then_some(level)
+}
+
+/// Returns whether `c` can stand between "pap" and its colour.
+fn is_separator(c: char) -> bool {
+    !c.is_alphanumeric() && !matches!(c, '/' | '\\' | '.' | ',' | ';' | '|')
 }
 
 /// Returns the levels in the properties of `object` whose names refer to PAP, such as `x_pap`.
@@ -75,13 +138,14 @@ pub(crate) fn find_in_properties(object: &Fields<'_>) -> BTreeSet<Handling> {
         .iter()
         .filter(|(name, _)| is_pap_field(name))
         .filter_map(|(_, value)| scalar(value));
-    values.map(|value| parse_pap(&value)).collect()
+    values.filter_map(|value| parse_pap(&value)).collect()
 }
 
-/// Returns whether a field with this name holds a PAP level, such as `pap` or `extra.PAP`.
+/// Returns whether a field with this name holds a PAP level, such as `pap_level` or `extra.PAP`, but not `pap_attempts`.
 pub(crate) fn is_pap_field(name: &str) -> bool {
-    name.split(|c: char| !c.is_alphanumeric())
-        .any(|word| word.eq_ignore_ascii_case("pap"))
+    let lower = name.to_ascii_lowercase();
+    let mut words = lower.rsplit(|c: char| !c.is_alphanumeric());
+    words.find(|word| !FIELD_SUFFIXES.contains(word)) == Some("pap")
 }
 
 /// Parses the permitted actions of an Information Exchange Policy (IEP). Only the widest value permits a block.
@@ -98,16 +162,6 @@ pub fn is_permission(handling: Handling) -> bool {
     matches!(handling, Handling::PapClear | Handling::PapGreen)
 }
 
-fn pap_colour(word: &str) -> Option<Handling> {
-    match word {
-        "white" | "clear" => Some(Handling::PapClear),
-        "green" => Some(Handling::PapGreen),
-        "amber" => Some(Handling::PapAmber),
-        "red" => Some(Handling::PapRed),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,13 +176,29 @@ mod tests {
                 "PAP-RED, PAP_AMBER or PAP white",
                 "pap:clear pap:amber pap:red",
             ),
-            ("PAP:PURPLE", "pap:red"),
+            ("CHAP/PAP: failed logins, pap:x", ""),
+            ("PAP:RED;source=https://cert.example/feed", "pap:red"),
+            ("source=https://cert.example/feed;PAP=RED", "pap:red"),
+            ("TLP:GREEN//PAP:AMBER(https://cert.example)", "pap:amber"),
             ("TLP:GREEN, no-automated-action.", "no-automated-action"),
             ("PAP and CHAP, paper: red, pap-red.example", ""),
-            ("https://bad.example/?a,pap:red", ""),
+            ("https://bad.example/?pap:red bad.example/pap-red/x", ""),
+            ("hxxp[:]//bad[.]example/pap:red pap-red[.]example", ""),
         ] {
             let found = Vec::from_iter(find_in_text(text).into_iter().map(Handling::as_str));
             assert_eq!(found.join(" "), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn unknown_level_is_red_only_where_a_level_is_declared() {
+        assert_eq!(parse_tag("PAP:PURPLE"), Some(Handling::PapRed));
+        assert_eq!(parse_tag("pap-green"), Some(Handling::PapGreen));
+        assert_eq!(parse_tag("pap-brute-force"), None);
+
+        assert_eq!(parse_pap("PAP: Green"), Some(Handling::PapGreen));
+        assert_eq!(parse_pap("green/red"), Some(Handling::PapRed));
+        assert_eq!(parse_pap("2"), Some(Handling::PapRed));
+        assert_eq!(parse_pap("N/A"), None);
     }
 }

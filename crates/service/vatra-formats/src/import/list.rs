@@ -190,17 +190,42 @@ impl List<'_> {
     }
 }
 
-/// Returns the handling restrictions in the comment lines and headings of a file, which apply to all its values.
+/// Returns the handling restrictions that apply to all values of a file: those in its comment lines, before its first
+/// value, or alone on a line.
 fn file_handling(text: &str) -> BTreeSet<Handling> {
     let mut rules = BTreeSet::new();
+    let mut is_preamble = true;
     for line in text.lines() {
-        let found = handling::find_in_text(line);
-        if !found.is_empty() && (is_comment(line) || extract(line).found.is_empty()) {
-            rules.extend(found);
+        if is_comment(line) {
+            rules.extend(handling::find_in_text(line));
+            continue;
+        }
+
+        is_preamble = is_preamble && extract(line) == Extraction::default();
+        if is_preamble || handling::parse_tag(line).is_some() {
+            rules.extend(handling::find_in_text(line));
         }
     }
 
     rules
+}
+
+/// Returns the handling restrictions beside the values in `data`. A value cannot restrict itself.
+fn handling_beside_values(data: &str) -> BTreeSet<Handling> {
+    if handling::find_in_text(data).is_empty() {
+        return BTreeSet::new();
+    }
+
+    // A URL can have a comma, which would end it in prose.
+    let mut words = Vec::new();
+    for word in data.split_whitespace() {
+        let mut values = extract(word).found.into_iter().map(|found| found.text);
+        let value = values.find(|value| !handling::find_in_text(value).is_empty());
+        let start = value.and_then(|value| word.find(&value));
+        words.push(&word[..start.unwrap_or(word.len())]);
+    }
+
+    handling::find_in_text(&words.join(" "))
 }
 
 /// Detects a list or table from its first lines.
@@ -306,7 +331,21 @@ fn list_rows(text: &str, rows_max: usize) -> Result<Vec<Row>, ImportProblem> {
     let lines = Vec::from_iter(text.lines().map(split_comment));
     let data = Vec::from_iter(lines.iter().map(|(data, _)| *data));
     let extraction = extract(&data.join("\n"));
-    let rules = Vec::from_iter(text.lines().map(handling::find_in_text));
+
+    // The extraction has only the first occurrence of a value, but a later one can have the restriction.
+    let mut rules = BTreeMap::<_, BTreeSet<Handling>>::new();
+    for (data, comment) in &lines {
+        let mut of_line = handling_beside_values(data);
+        of_line.extend(handling::find_in_text(comment));
+        if of_line.is_empty() {
+            continue;
+        }
+
+        for found in extract(data).found {
+            let value = found.indicator().value;
+            rules.entry(value).or_default().extend(&of_line);
+        }
+    }
 
     let mut rows = Vec::new();
     for rejected in extraction.rejected {
@@ -317,9 +356,10 @@ fn list_rows(text: &str, rows_max: usize) -> Result<Vec<Row>, ImportProblem> {
     }
     for found in extraction.found {
         let (data, comment) = lines[found.line - 1];
+        let indicator = found.indicator();
         let mut row = Row {
-            indicator: found.indicator(),
-            handling: rules[found.line - 1].clone(),
+            handling: rules.get(&indicator.value).cloned().unwrap_or_default(),
+            indicator,
             ..Row::default()
         };
         if data.len() + comment.len() <= COMMENTED_LINE_BYTES_MAX {

@@ -1,7 +1,9 @@
 //! A handling restriction is read in every form in which sources publish it, and no import option lifts it.
 
 use serde_json::{Value, json};
+use vatra_formats::export::blocklist::{Policy, Reason};
 use vatra_formats::{Format, ImportDefaults};
+use vatra_protocol::WallMs;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{Handling, Tlp};
 
@@ -197,6 +199,62 @@ fn restriction_of_an_indicator_applies_to_its_value_only() {
 
     assert_only_first_is_restricted("a.example # PAP:RED\nb.example\n", Format::List);
     assert_only_first_is_restricted("value,PAP\na.example,red\nb.example,green\n", Format::Csv);
+}
+
+#[test]
+fn restriction_of_a_row_is_read_beside_links_and_from_repeated_values() {
+    for text in [
+        "a.example # PAP:RED;source=https://cert.example/1\nb.example\n",
+        "a.example\nb.example\na.example # PAP:RED\n",
+    ] {
+        assert_only_first_is_restricted(text, Format::List);
+    }
+    for text in [
+        "value,tags\na.example,c2|PAP:RED\nb.example,c2\n",
+        "value,pap\na.example,red\nb.example,n/a\nc.example,-\n",
+    ] {
+        assert_only_first_is_restricted(text, Format::Csv);
+    }
+}
+
+#[test]
+fn ban_of_a_whole_list_is_read_and_reported() {
+    for text in [
+        "# PAP:RED;source=https://cert.example/feed\na.example\n",
+        "Handle as PAP:RED\na.example\n",
+        "a.example\nPAP:RED\nb.example\n",
+        "a.example,PAP:RED,https://cert.example/1\n",
+    ] {
+        let draft = draft(text, Format::List, &unlabelled_is_clear());
+        assert_eq!(draft.handling, [Handling::PapRed], "{text}");
+
+        let reasons = Policy::default().preview(&draft, WallMs(0));
+        assert_eq!(reasons, vec![Reason::Context; draft.indicators.len()]);
+    }
+}
+
+#[test]
+fn values_and_unrelated_text_restrict_nothing() {
+    let lists = [
+        "# PPP brute force (CHAP/PAP: failed logins)\na.example\n",
+        "bad.example/pap-red/x.exe\nhxxp[:]//bad[.]example/pap/red/x\n",
+        "https://bad.example/?a,pap:red\nhttps://bad.example/;no-automated-action\n",
+    ];
+    let tables = [
+        "value,username\na.example,pap:red\nunknown,pap:red\n",
+        "value,comment\na.example,PPTP auth PAP: failed\n",
+        "value,pap_attempts\na.example,4\n",
+    ];
+
+    let lists = lists.map(|text| (text, Format::List));
+    let tables = tables.map(|text| (text, Format::Csv));
+    for (text, format) in lists.into_iter().chain(tables) {
+        let draft = draft(text, format, &unlabelled_is_clear());
+        assert_eq!(draft.handling, [], "{text}");
+        for indicator in &draft.indicators {
+            assert_ne!(indicator.to_ids, Some(false), "{text}");
+        }
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use vatra_protocol::{MemberCode, WallMs};
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::draft::AlertDraft;
+use vatra_schema::enums::Handling;
 use vatra_schema::observable::{Observable, ValueType};
 use vatra_schema::response_elements::Sighting;
 use vatra_schema::view::AlertView;
@@ -216,17 +217,18 @@ impl Policy {
     }
 
     /// Returns a reason for each value of `draft` that would not be listed if it were published at `now`, apart from the
-    /// alert's own status, handling and validity.
+    /// alert's own status and validity.
     pub fn preview(&self, draft: &AlertDraft, now: WallMs) -> Vec<Reason> {
         let dates = Dates {
             is_imported: draft.external_id.is_some(),
             effective: draft.effective,
             modified: now,
         };
+        let is_banned = draft.handling.iter().any(Handling::forbids_blocking);
 
         let mut reasons = Vec::new();
         for indicator in &draft.indicators {
-            if indicator.to_ids == Some(false) {
+            if is_banned || indicator.to_ids == Some(false) {
                 reasons.push(Reason::Context);
                 continue;
             }

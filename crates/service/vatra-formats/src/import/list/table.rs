@@ -49,6 +49,8 @@ enum Column {
     Typed(String),
     /// The heading is unknown or missing.
     Other,
+    /// Like `Other`, but it can have handling restrictions.
+    Tags,
     RangeEnd,
     Reference,
     Bystander,
@@ -75,7 +77,10 @@ impl Column {
             | "data" => Column::Value,
             "type" | "indicatortype" | "ioctype" | "kind" => Column::Type,
             "pattern" => Column::Pattern,
-            "comment" | "context" | "description" | "details" | "note" | "notes" => Column::Comment,
+            "comment" | "comments" | "context" | "description" | "details" | "note" | "notes"
+            | "remark" | "remarks" => Column::Comment,
+            "tag" | "tags" | "label" | "labels" | "marking" | "markings" | "handling"
+            | "restriction" | "restrictions" => Column::Tags,
             "toids" => Column::ToIds,
             "firstseen" | "dateadded" | "firstseenutc" => Column::FirstSeen,
             "lastseen" | "lastonline" | "lastseenutc" => Column::LastSeen,
@@ -104,7 +109,7 @@ impl Column {
             {
                 Some(3)
             }
-            Column::Typed(_) | Column::Other => Some(2),
+            Column::Typed(_) | Column::Other | Column::Tags => Some(2),
             Column::Type | Column::Comment | Column::Reference => Some(1),
             _ => None,
         }
@@ -208,7 +213,7 @@ fn header(records: &[StringRecord]) -> Vec<Column> {
         let types = cells().filter(|cell| is_type(cell)).count();
         let has_types = types > cells().filter(|cell| is_value(cell)).count();
         if has_types
-            && matches!(columns[index], Column::Value | Column::Other)
+            && matches!(columns[index], Column::Value | Column::Other | Column::Tags)
             && !columns.contains(&Column::Type)
         {
             columns[index] = Column::Type;
@@ -286,7 +291,7 @@ fn indicators_of(cells: &[(&Column, &str)], row_type: &str) -> Vec<Indicator> {
         let is_best = column.rank() == best_rank;
         let declared = match column {
             Column::Typed(kind) => kind.as_str(),
-            Column::Value | Column::Other if is_best => row_type,
+            Column::Value | Column::Other | Column::Tags if is_best => row_type,
             _ => "",
         };
 
@@ -312,7 +317,7 @@ fn indicators_of(cells: &[(&Column, &str)], row_type: &str) -> Vec<Indicator> {
             .all(|word| word.is_empty() || is_value(word));
         for found in &extraction.found {
             let is_marked = found.is_defanged || matches!(found.observable, Observable::Hash(..));
-            let is_extra_link = *column == Column::Other
+            let is_extra_link = matches!(column, Column::Other | Column::Tags)
                 && !indicators.is_empty()
                 && matches!(found.observable, Observable::Url(_));
             let is_declared = as_written.has_known_type() && !has_word(declared, &FILE_WORDS);
@@ -407,11 +412,17 @@ fn set_cell(row: &mut Row, column: &Column, cell: &str) {
         Column::ValidUntil => item.valid_until = timestamps::parse(cell),
         Column::Comment => row.set_comment(cell),
         Column::Tlp => row.label.merge(Label::from_tlp_field(Some(cell))),
-        Column::Pap => row.handling.extend([handling::parse_pap(cell)]),
+        Column::Pap => row.handling.extend(handling::parse_pap(cell)),
         _ => {}
     }
 
-    row.handling.extend(handling::find_in_text(cell));
+    // Other columns can have text that the attacker chose, such as a user name.
+    if matches!(
+        column,
+        Column::Comment | Column::Tags | Column::Tlp | Column::Pap
+    ) {
+        row.handling.extend(super::handling_beside_values(cell));
+    }
 }
 
 fn is_type(cell: &str) -> bool {

@@ -152,7 +152,8 @@ fn definition_handling(marking: &Fields<'_>, kind: &str, text: &str) -> BTreeSet
     }
 
     if rules.is_empty() && (kind == "pap" || extensions.get(PAP_EXTENSION).is_some()) {
-        rules.insert(handling::parse_pap(text));
+        // A PAP marking without a level is not an absent marking.
+        rules.insert(handling::parse_pap(text).unwrap_or(Handling::PapRed));
     }
     if rules.is_empty() {
         rules.extend(handling::parse_tag(text));
