@@ -3,8 +3,10 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use vatra_protocol::RecordId;
+use vatra_schema::enums::Handling;
 use vatra_schema::event::{DeliveredType, EventType};
 use vatra_stream::EncodedEvent;
 
@@ -97,6 +99,17 @@ impl Message {
             },
         })
     }
+}
+
+/// Returns a TLP `label` followed by the restrictions in `handling`, such as `TLP:GREEN PAP:RED`.
+pub(crate) fn with_restrictions(label: &str, handling: &[Handling]) -> String {
+    let mut text = label.to_owned();
+    for rule in handling {
+        text.push(' ');
+        text.push_str(&rule.as_str().to_uppercase());
+    }
+
+    text
 }
 
 fn is_edit(change: EventType) -> bool {
@@ -217,8 +230,8 @@ impl Envelope {
         self.delivered_type.is_some_and(|it| it.is_exercise)
     }
 
-    /// Returns the label, state, owner and code of the record, such as `TLP:GREEN SEVERE UA 108M-SBXH`. It has no free
-    /// text.
+    /// Returns the label, restrictions, state, owner and code of the record, such as
+    /// `TLP:GREEN PAP:RED SEVERE UA 108M-SBXH`. It has no free text.
     pub(crate) fn headline(&self) -> String {
         if let Some(headline) = self.field("headline") {
             return headline.to_owned();
@@ -244,7 +257,8 @@ impl Envelope {
             state.insert_str(0, "exercise ");
         }
 
-        let label = self.attribute("dataclassification");
+        let handling = Vec::deserialize(&self.event["data"]["handling"]).unwrap_or_default();
+        let label = with_restrictions(self.attribute("dataclassification"), &handling);
         let headline = format!(
             "{label} {} {} {}",
             state.to_uppercase(),

@@ -97,12 +97,19 @@ fn severity(message: &Envelope) -> u8 {
     }
 }
 
-/// Serialises an event with its TLP label as the first member, because receivers truncate long messages.
+/// Serialises an event with its TLP label as the first member, and its restrictions at the start of `data`, because
+/// receivers truncate long messages.
 fn label_first(event: &Value) -> String {
     let mut members = Vec::new();
     for (name, value) in event.as_object().into_iter().flatten() {
-        let member = format!("{}:{value}", Value::from(name.as_str()));
-        if name == "dataclassification" {
+        let json = if name == "data" && value.is_object() {
+            label_first(value)
+        } else {
+            value.to_string()
+        };
+
+        let member = format!("{}:{json}", Value::from(name.as_str()));
+        if matches!(name.as_str(), "dataclassification" | "handling") {
             members.insert(0, member);
         } else {
             members.push(member);
@@ -110,4 +117,17 @@ fn label_first(event: &Value) -> String {
     }
 
     format!("{{{}}}", members.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restrictions_precede_the_text() {
+        let event = serde_json::json!({"data": {"body": "Text", "handling": ["pap:red"]}, "dataclassification": "TLP:GREEN"});
+        let expected =
+            r#"{"dataclassification":"TLP:GREEN","data":{"handling":["pap:red"],"body":"Text"}}"#;
+        assert_eq!(label_first(&event), expected);
+    }
 }

@@ -167,7 +167,7 @@ mod tests {
         let event = json!({
             "subject": "ab", "recordedtime": "1970-01-01T00:01:00.000Z",
             "dataclassification": "TLP:GREEN",
-            "data": {"title": TITLE, "body": "@all", "severity": "severe", "owner": "UA", "code": "108M"},
+            "data": {"title": TITLE, "body": "@all", "severity": "severe", "owner": "UA", "code": "108M", "handling": ["pap:red"]},
         });
         Ok(serde_json::from_str(&template.unwrap().render(&created(event))?).unwrap())
     }
@@ -180,7 +180,7 @@ mod tests {
         );
         assert_eq!(body, Ok(json!({"a": TITLE, "b": null})));
 
-        let text = "TLP:GREEN SEVERE UA 108M: \", \"channel\": \"＜!here＞ hxxp://bad[.]example\n> ＠all\n\
+        let text = "TLP:GREEN PAP:RED SEVERE UA 108M: \", \"channel\": \"＜!here＞ hxxp://bad[.]example\n> ＠all\n\
                     For full details, run `vatra alert show ab`";
         assert_eq!(render("preset", "slack"), Ok(json!({"text": text})));
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::{MemberCode, RecordId, WallMs};
-use vatra_schema::enums::{AlertStatus, Severity, Tlp};
+use vatra_schema::enums::{AlertStatus, Handling, Severity, Tlp};
 use vatra_schema::fields::ELEMENTS_MAX;
 use vatra_schema::string_schemas::Line;
 
@@ -181,6 +181,9 @@ pub struct AttentionItem {
     pub status: AlertStatus,
     /// Strictest TLP label of the alert and of the contact that `phone` belongs to.
     pub tlp: Tlp,
+    /// Handling restrictions of the alert. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub handling: Vec<Handling>,
     /// Whether the alert has an audience.
     pub sealed: bool,
     /// Title of the alert, in English if it has a current translation.
@@ -290,6 +293,7 @@ impl AttentionItem {
             severity: Severity::Unknown,
             status: AlertStatus::Active,
             tlp: Tlp::Green,
+            handling: Vec::new(),
             sealed: false,
             title: String::new(),
             member: None,

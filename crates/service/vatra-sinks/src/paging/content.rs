@@ -11,7 +11,7 @@ use super::recipients::Recipient;
 use super::schedule::{Action, Notice};
 use crate::SinkConfig;
 use crate::defang::defang;
-use crate::message::Envelope;
+use crate::message::{Envelope, with_restrictions};
 
 /// Maximum length of a message in characters. It fits PagerDuty's 1,024 characters, and ntfy's 4,096 bytes in any script.
 const MESSAGE_CHARS_MAX: usize = 900;
@@ -28,7 +28,7 @@ pub(super) struct Composer {
 impl Composer {
     pub(super) fn compose(&self, notice: &Notice, recipient: &Recipient, now: WallMs) -> Envelope {
         let item = notice.item.as_ref().and_then(|item| self.sendable(item));
-        let headline = self.headline(notice);
+        let headline = self.headline(notice, item.as_ref());
 
         let mut lines = vec![headline.clone()];
         if let Some(item) = &item {
@@ -206,7 +206,10 @@ impl Composer {
 
     /// Returns one line in ASCII without any text of the alert. Label, severity and reference come first, because a
     /// gateway can cut a Cyrillic message after 70 characters.
-    fn headline(&self, notice: &Notice) -> String {
+    ///
+    /// Restrictions are taken from the `sendable` part of the item, so they appear only together with its content.
+    fn headline(&self, notice: &Notice, sendable: Option<&AttentionItem>) -> String {
+        let handling = sendable.map_or(&[][..], |item| &item.handling);
         let reference = &notice.reference;
         let mut headline = match &notice.item {
             None if notice.action == Action::Test => {
@@ -224,7 +227,7 @@ impl Composer {
             ),
             Some(item) => format!(
                 "{} {} {reference} {}: {}",
-                label_text(item.tlp),
+                with_restrictions(&label_text(item.tlp), handling),
                 item.severity.as_str().to_uppercase(),
                 item.owner,
                 item.headline()
@@ -253,6 +256,7 @@ impl Composer {
         for call in &mut item.calls {
             call.title.clear();
             call.key.clear();
+            call.handling.clear();
         }
         if self.config.whole || !item.sealed {
             return Some(item);
@@ -261,6 +265,7 @@ impl Composer {
         // The key has a hash of the content.
         Some(AttentionItem {
             key: item.topic().to_owned(),
+            handling: Vec::new(),
             title: String::new(),
             text: None,
             diff: Vec::new(),

@@ -725,7 +725,7 @@ fn hash(text: &str) -> String {
 mod tests {
     use serde_json::json;
     use vatra_protocol::NodeKey;
-    use vatra_schema::enums::{Severity, Tlp};
+    use vatra_schema::enums::{Handling, Severity, Tlp};
     use vatra_stream::Origin;
 
     use super::*;
@@ -1243,6 +1243,36 @@ mod tests {
             assert_eq!(event["data"]["message"], expected);
             assert_eq!(event.to_string().contains("Olena"), expected == named);
             assert_eq!(composer.disclosed(&notice).is_some(), expected != withheld);
+        }
+    }
+
+    #[test]
+    fn page_has_the_restrictions_of_the_content_that_it_shows() {
+        for (tlp, sealed, whole, start) in [
+            (Tlp::Amber, false, false, "TLP:AMBER PAP:RED EXTREME X1"),
+            (Tlp::Amber, true, true, "TLP:AMBER PAP:RED EXTREME X1"),
+            (Tlp::Amber, true, false, "TLP:AMBER EXTREME X1"),
+            (Tlp::Red, false, true, "TLP:RED URGENT X1"),
+        ] {
+            let items = [AttentionItem {
+                tlp,
+                sealed,
+                handling: vec![Handling::PapRed],
+                ..extreme(1, "a")
+            }];
+            let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+            let notice = schedule.next(&items, WallMs(MINUTE)).unwrap();
+
+            let (mut config, olena) = pager_of_olena();
+            config.tlp = Tlp::Amber;
+            config.whole = whole;
+            let page = composer(config).compose(&notice, &olena, WallMs(0));
+
+            for text in [page.field("headline"), page.field("message")] {
+                assert!(text.unwrap().starts_with(start), "{text:?}");
+            }
+            let event = page.event.to_string().to_uppercase();
+            assert_eq!(event.contains("PAP:"), start.contains("PAP:"), "{event}");
         }
     }
 

@@ -715,6 +715,7 @@ impl Rules<'_> {
             severity: alert.severity,
             status: alert.status,
             tlp: alert.tlp,
+            handling: alert.handling.clone(),
             sealed: alert.audience.is_some(),
             title: alert.preferred_text().title.to_owned(),
             member,
