@@ -12,6 +12,8 @@ use vatra_protocol::WallMs;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::Tlp;
 
+use crate::ServiceErrorKind;
+
 /// Items to import, in the order of their document.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -196,6 +198,9 @@ pub struct ImportNotice {
     /// Whether `problem` may quote the content of the item.
     #[serde(skip)]
     pub is_quoting: bool,
+    /// The kind of the error, if the node has refused to write the item.
+    #[serde(skip)]
+    pub error_kind: Option<ServiceErrorKind>,
 }
 
 /// The outcome of an import.

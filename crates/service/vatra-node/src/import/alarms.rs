@@ -8,6 +8,7 @@ use vatra_api_types::{
     WriteResult,
 };
 use vatra_formats::identity;
+use vatra_formats::import::alertmanager::occurrences::LIFETIME_MS;
 use vatra_formats::import::{ImportDefaults, alertmanager};
 use vatra_protocol::WallMs;
 use vatra_runtime::caller::Caller;
@@ -17,13 +18,10 @@ use vatra_schema::enums::{AlertStatus, Sector, Tlp};
 use vatra_schema::foreign::alert_id;
 use vatra_schema::view::AlertView;
 
-use super::plan::alarms::RELABELLED;
 use super::{Imports, admit};
 use crate::read::{ImportScope, Occurrences, RecordReader};
 use crate::records::{NewAlert, OnExisting};
 
-/// Time after its start for which an alarm is new even though its predecessor can no longer be compared with it.
-const RECENT_MS: u64 = 24 * 3_600_000;
 /// Maximum number of successive erased occurrences that a new one can follow without a later onset.
 const ERASED_OCCURRENCES_MAX: u64 = 64;
 
@@ -79,9 +77,10 @@ impl Imports {
         };
 
         let imported = alertmanager::read(body, tlp, &defaults, wall()).map_err(|problem| {
+            let remedy = problem.remedy.as_deref();
             ServiceError::new(ServiceErrorKind::Invalid, problem.to_string())
+                .with_remedy(remedy.unwrap_or("correct the alarm at its sender"))
                 .with_field(problem.field)
-                .with_remedy(problem.remedy.unwrap_or_default())
         })?;
 
         let mut admission = ImportReport::default();
@@ -104,10 +103,9 @@ impl Imports {
                 .remedy
                 .as_deref()
                 .unwrap_or("check the parameters of the URL and the clearance of the token");
-            let kind = if notice.problem == RELABELLED {
-                ServiceErrorKind::Conflict
-            } else {
-                ServiceErrorKind::Invalid
+            let kind = match notice.error_kind {
+                Some(ServiceErrorKind::Conflict) => ServiceErrorKind::Conflict,
+                _ => ServiceErrorKind::Invalid,
             };
             return Err(ServiceError::new(kind, detail).with_remedy(remedy));
         }
@@ -338,7 +336,7 @@ fn current_occurrence(draft: &AlertDraft, occurrences: &Occurrences, undated: Un
 
 /// Returns the number of the occurrence that `draft` begins after every earlier one was erased or pruned, if it is recent.
 fn first_number(draft: &AlertDraft, has_erased: bool) -> Option<WallMs> {
-    let is_recent = |date: &WallMs| wall() < date.plus(RECENT_MS);
+    let is_recent = |date: &WallMs| wall() < date.plus(LIFETIME_MS);
     let modified = draft.source_modified.filter(is_recent);
     let recent = draft.onset.filter(is_recent).or(modified)?;
 

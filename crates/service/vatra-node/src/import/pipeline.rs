@@ -76,6 +76,14 @@ pub(super) struct Import<'a> {
     pub(super) doubts: Vec<Doubt>,
 }
 
+/// What the report needs to know about an item whose plan is executed.
+struct ExecutedItem {
+    name: ItemName,
+    is_withdrawal: bool,
+    /// The number of steps that concern its alerts. The rest write private notes.
+    counted_steps: usize,
+}
+
 /// The result of the writes of one plan.
 pub(super) type Written = Result<Vec<WriteResult>, ServiceError>;
 
@@ -365,19 +373,25 @@ impl Import<'_> {
                 self.report.counts.submitted += 1;
                 self.for_review.push(item);
             } else {
-                executed.push((name, plan.is_withdrawal, counted_steps));
+                executed.push(ExecutedItem {
+                    name,
+                    is_withdrawal: plan.is_withdrawal,
+                    counted_steps,
+                });
                 steps.push(plan.steps);
             }
         }
 
         let results = self.execute(steps).await;
-        for ((name, is_withdrawal, counted_steps), written) in executed.into_iter().zip(results) {
+        for (item, written) in executed.into_iter().zip(results) {
             match written {
                 Ok(written) => {
-                    self.count(&written[..counted_steps], is_withdrawal);
-                    name.report_kept(&written, &mut self.report);
+                    self.count(&written[..item.counted_steps], item.is_withdrawal);
+                    item.name.report_kept(&written, &mut self.report);
                 }
-                Err(error) => result = result.and(name.report_refusal(error, &mut self.report)),
+                Err(error) => {
+                    result = result.and(item.name.report_refusal(error, &mut self.report));
+                }
             }
         }
 

@@ -2,7 +2,7 @@
 //!
 //! This module does no I/O. The core checks every write again, and merges it with local edits.
 
-pub(super) mod alarms;
+mod alarms;
 mod areas;
 mod indicators;
 mod warnings;

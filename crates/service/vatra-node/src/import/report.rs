@@ -109,6 +109,7 @@ impl ItemName {
             problem: problem.into(),
             remedy: remedy.map(str::to_owned),
             is_quoting: false,
+            error_kind: None,
         }
     }
 
@@ -162,6 +163,7 @@ impl ItemName {
         }
         report.problems.push(ImportNotice {
             is_quoting: error.kind == ServiceErrorKind::Invalid,
+            error_kind: Some(error.kind),
             ..self.notice(kind, error.detail, error.remedy.as_deref())
         });
         Ok(())

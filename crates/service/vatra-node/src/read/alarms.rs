@@ -32,7 +32,7 @@ pub(crate) struct AlarmOccurrence {
     pub(crate) id: String,
     /// The label with which it was published.
     pub(crate) first_label: Tlp,
-    /// Its alert, unless that is gone, and the readdressed copies.
+    /// Its alert, unless that is gone, and the readdressed copies, each after its original.
     pub(crate) alerts: Vec<Arc<AlertView>>,
     /// The private note that records the notifications which its alert cannot.
     pub(crate) hold: Option<Arc<AlertView>>,
@@ -99,6 +99,9 @@ impl RecordReader {
     }
 }
 
+/// The occurrences of an alarm that were published with one label, by number.
+type Series = BTreeMap<u64, AlarmOccurrence>;
+
 struct Lookup<'a, 'r> {
     records: &'a VisibleRecords<'r>,
     member: MemberCode,
@@ -110,7 +113,30 @@ struct Lookup<'a, 'r> {
 impl Lookup<'_, '_> {
     /// Assembles the alarm `item` from its `stored` alerts and notes.
     fn alarm(&self, item: &str, stored: &[Arc<AlertView>]) -> anyhow::Result<Alarm> {
-        let mut by_label = BTreeMap::<Tlp, BTreeMap<u64, AlarmOccurrence>>::new();
+        let mut by_label = self.group(stored)?;
+
+        let mut alarm = Alarm::default();
+        for &label in Tlp::ALL.iter().filter(|it| self.records.shows(**it)) {
+            let mut series = by_label.remove(&label).unwrap_or_default();
+            let last_stored = series.keys().next_back().copied().unwrap_or(0);
+            let count = self.last_gone(item, label, last_stored)?;
+            alarm.counts.insert(label, count);
+            if count == 0 {
+                continue;
+            }
+
+            let latest = self.take_latest(&mut series, item, label, count)?;
+            series.retain(|_, earlier| earlier.active(self.now).next().is_some());
+            alarm.occurrences.push(latest);
+            alarm.occurrences.extend(series.into_values().rev());
+        }
+
+        Ok(alarm)
+    }
+
+    /// Groups the `stored` alerts and notes, and the copies of those alerts, by their first label and their occurrence.
+    fn group(&self, stored: &[Arc<AlertView>]) -> anyhow::Result<BTreeMap<Tlp, Series>> {
+        let mut by_label = BTreeMap::<Tlp, Series>::new();
         for alert in stored.iter().filter(|alert| alert.exercise.is_none()) {
             let Some(name) = alert.external_id.as_deref().and_then(Name::parse) else {
                 continue;
@@ -133,39 +159,35 @@ impl Lookup<'_, '_> {
             }
         }
 
-        let mut alarm = Alarm::default();
-        for &label in Tlp::ALL.iter().filter(|it| self.records.shows(**it)) {
-            let mut series = by_label.remove(&label).unwrap_or_default();
-            let last_stored = series.keys().next_back().copied().unwrap_or(0);
-            let count = self.last_gone(item, label, last_stored)?;
-            alarm.counts.insert(label, count);
-            if count == 0 {
-                continue;
-            }
+        Ok(by_label)
+    }
 
-            let id = occurrences::alert_id(item, label, count);
-            let mut latest = series
-                .remove(&count)
-                .unwrap_or_else(|| AlarmOccurrence::new(id, label));
-            self.add_remains(&mut latest)?;
+    /// Removes the latest occurrence from `series`, which has had `count` of them. One that is gone is rebuilt from its remains.
+    fn take_latest(
+        &self,
+        series: &mut Series,
+        item: &str,
+        label: Tlp,
+        count: u64,
+    ) -> anyhow::Result<AlarmOccurrence> {
+        let id = occurrences::alert_id(item, label, count);
+        let mut latest = series
+            .remove(&count)
+            .unwrap_or_else(|| AlarmOccurrence::new(id, label));
+        self.add_remains(&mut latest)?;
 
-            // An expired alert is pruned without a tombstone, so a number below a pruned one can be used again.
-            let is_known = !latest.alerts.is_empty() || latest.erased_label.is_some();
-            if !is_known
-                && latest.hold.is_none()
-                && let Some((_, stored)) = series.pop_last()
-            {
-                latest = stored;
-            }
-            latest.is_hold_gone =
-                latest.hold.is_none() && self.is_gone(&occurrences::hold_id(&latest.id))?;
-
-            series.retain(|_, earlier| earlier.active(self.now).next().is_some());
-            alarm.occurrences.push(latest);
-            alarm.occurrences.extend(series.into_values().rev());
+        // An expired alert is pruned without a tombstone, so a number below a pruned one can be used again.
+        let is_known = !latest.alerts.is_empty() || latest.erased_label.is_some();
+        if !is_known
+            && latest.hold.is_none()
+            && let Some((_, stored)) = series.pop_last()
+        {
+            latest = stored;
         }
 
-        Ok(alarm)
+        latest.is_hold_gone =
+            latest.hold.is_none() && self.is_gone(&occurrences::hold_id(&latest.id))?;
+        Ok(latest)
     }
 
     /// Returns the last of the erased or pruned occurrences that follow the number `after`, or `after` if there is none.

@@ -268,3 +268,77 @@ fn lesser_token_neither_silences_nor_detects_a_higher_alarm() {
     let refused = site.monitor.json("POST", "/api/v1/alerts", &squatter);
     assert_eq!(refused.problem_field().as_deref(), Some("external_id"));
 }
+
+#[test]
+fn ended_copy_holds_only_at_the_label_of_the_notification() {
+    let site = Site::start();
+    for (label, opened) in [("amber", 0), ("green", 1)] {
+        let notification = json!({"alerts": [site.firing(label, 0)]});
+        site.act("POST", WEBHOOK, &notification);
+        let request = json!({"audience": ["LT"], "tlp": label});
+        let copy = site.readdress(&site.active()[0], &request);
+
+        site.act("POST", WEBHOOK, &notification);
+        assert_eq!(site.active(), [copy.as_str()]);
+
+        site.end(&copy);
+        site.act("POST", WEBHOOK, &notification);
+        assert_eq!(site.active().len(), opened, "{label}");
+    }
+
+    assert_eq!(site.read(&site.active()[0])["tlp"], "amber");
+}
+
+#[test]
+fn last_refused_notification_decides_whether_an_ending_holds() {
+    let site = Site::start();
+    for refusals in 1..=4 {
+        let name = format!("Disk {refusals}");
+        let id = site.apply(site.firing(&name, 0)).remove(0);
+        site.act("PATCH", &path_of(&id), &json!({"tlp": "red"}));
+
+        let flapping = [site.resolved(&name, 0), site.firing(&name, 0)];
+        for alarm in flapping.iter().cycle().take(refusals) {
+            assert_eq!(site.notify(std::slice::from_ref(alarm)).status, 409);
+        }
+        site.end(&id);
+
+        let was_resolved = refusals % 2 == 1;
+        let active = site.apply(site.firing(&name, 0));
+        assert_eq!(active.len(), usize::from(was_resolved), "{name}");
+
+        site.apply(site.resolved(&name, 0));
+        assert_eq!(site.apply(site.firing(&name, 0)).len(), 1, "{name}");
+        site.apply(site.resolved(&name, 0));
+    }
+}
+
+#[test]
+fn successors_of_an_expired_copy_keep_its_narrower_audience() {
+    let site = Site::start();
+    for (name, to) in [("Disk", "LT"), ("Fan", "@federation")] {
+        let path = format!("{WEBHOOK}?tlp=green&to={to}");
+        let notify = |alarm: Value| site.act("POST", &path, &json!({"alerts": [alarm]}));
+        let fire = || {
+            notify(site.firing(name, 0));
+            site.active().remove(0)
+        };
+
+        let original = fire();
+        let mut expired = site.readdress(&original, &json!({"audience": ["UA"]}));
+        for _ in 0..2 {
+            let past = json!({"expires": site.at(10)});
+            site.act("PATCH", &path_of(&expired), &past);
+
+            let successor = fire();
+            assert_ne!(successor, expired);
+            assert_eq!(site.read(&successor)["audience"], json!(["UA"]));
+            assert_eq!(fire(), successor);
+            expired = successor;
+        }
+
+        notify(site.resolved(name, 0));
+        let requested = site.read(&original)["audience"].take();
+        assert_eq!(site.read(&fire())["audience"], requested);
+    }
+}

@@ -12,7 +12,7 @@ use crate::identity::OCCURRENCE_SEPARATOR;
 const HOUR_MS: u64 = 3_600_000;
 /// Time after which an alarm that is not repeated counts as over. One that resolves while it is silenced is never
 /// reported as resolved.
-const LIFETIME_MS: u64 = 24 * HOUR_MS;
+pub const LIFETIME_MS: u64 = 24 * HOUR_MS;
 
 const HOLD_SUFFIX: &str = "#hold";
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_formats::import::alertmanager::occurrences;
 use vatra_protocol::{Class, WallMs};
+use vatra_schema::alert_elements::TimelineEntry;
 use vatra_schema::draft::{AlertDraft, AlertPatch, Patched};
 use vatra_schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 use vatra_schema::view::AlertView;
@@ -17,9 +18,8 @@ use vatra_schema::view::AlertView;
 use super::{Plan, Planner, Step, amendment};
 use crate::read::{Alarm, AlarmOccurrence};
 
-/// The reason for refusing an alarm whose alert a person has relabelled. It must not reveal the label.
-pub(in crate::import) const RELABELLED: &str =
-    "its alert now has a label above the clearance of this token";
+/// The entry in the timeline of an alert that has fewer readers than its notification asked for.
+const NARROWED: &str = "Keeps the narrower audience of the expired alert about this alarm";
 
 impl Planner<'_> {
     /// Plans one alarm of a notification from Alertmanager.
@@ -52,7 +52,8 @@ impl Planner<'_> {
         for &occurrence in &concerned {
             let is_refused = self.refuse_relabelled(occurrence, &mut plan);
             let is_active = occurrence.active(self.now).next().is_some();
-            if !is_refused && !is_active && !self.is_held(occurrence) {
+            let is_held = self.is_held(occurrence) && !has_lesser_ending(occurrence, draft.tlp);
+            if !is_refused && !is_active && !is_held {
                 continue;
             }
             is_repeat = true;
@@ -77,18 +78,43 @@ impl Planner<'_> {
             return Ok(plan);
         }
 
-        // An alert that has only expired may be about the same event, so its successor keeps a raised label.
-        for occurrence in concerned {
-            let labels = occurrence.open().map(|alert| alert.tlp);
-            let raised = labels.filter(|label| *label > occurrence.first_label);
-            draft.tlp = raised.fold(draft.tlp, Tlp::max);
-        }
+        self.keep_restrictions(&mut draft, &concerned);
 
         let count = alarm.counts.get(&draft.tlp).copied().unwrap_or(0);
         let number = count.saturating_add(1);
         draft.external_id = Some(occurrences::alert_id(item, draft.tlp, number));
         plan.steps.push(Step::Publish(Box::new(draft)));
         Ok(plan)
+    }
+
+    /// Gives `draft` a label that a person has raised, and an audience that a person has narrowed, in `predecessors`.
+    ///
+    /// An alert that has only expired may be about the same event.
+    fn keep_restrictions(&self, draft: &mut AlertDraft, predecessors: &[&AlarmOccurrence]) {
+        let requested = draft.audience.clone();
+        for occurrence in predecessors {
+            for alert in occurrence.open() {
+                if alert.tlp > occurrence.first_label {
+                    draft.tlp = draft.tlp.max(alert.tlp);
+                }
+
+                if let Some(audience) = &alert.audience
+                    && has_chosen_readers(alert)
+                {
+                    let chosen = audience.codes();
+                    let readers = draft.audience.get_or_insert_with(|| chosen.clone());
+                    readers.retain(|code| chosen.contains(code));
+                }
+            }
+        }
+
+        if draft.audience != requested {
+            draft.timeline.push(TimelineEntry {
+                at: self.now,
+                author: None,
+                text: NARROWED.to_owned(),
+            });
+        }
     }
 
     fn plan_resolution(&self, draft: &AlertDraft, alarm: &Alarm) -> Plan {
@@ -104,11 +130,22 @@ impl Planner<'_> {
                 continue;
             }
 
-            self.refuse_relabelled(occurrence, &mut plan);
+            let is_refused = self.refuse_relabelled(occurrence, &mut plan);
             for alert in occurrence.open().filter(|alert| self.may_change(alert)) {
                 plan.steps.push(self.resolution(alert));
             }
-            plan.holds.extend(self.hold(occurrence, draft));
+
+            let hold = self.hold(occurrence, draft);
+            if !is_refused {
+                plan.holds.extend(hold);
+            } else if !self.has_lapsed(occurrence) {
+                // The alert stays open, so the alarm can fire again in it. A hold that had ended could not record that.
+                plan.holds.extend(hold.map(|hold| AlertDraft {
+                    expires: Some(self.now),
+                    source_status: None,
+                    ..hold
+                }));
+            }
         }
 
         plan
@@ -127,7 +164,8 @@ impl Planner<'_> {
 
     /// Returns whether a person has ended or erased `occurrence`, and its source has neither resolved it nor fallen silent.
     fn is_held(&self, occurrence: &AlarmOccurrence) -> bool {
-        if occurrence.open().next().is_some() || is_over(occurrence) {
+        if occurrence.open().next().is_some() || is_over(occurrence) || self.has_lapsed(occurrence)
+        {
             return false;
         }
 
@@ -136,6 +174,16 @@ impl Planner<'_> {
         let records = occurrence.alerts.iter().chain(&occurrence.hold);
         let mut expiries = records.filter_map(|alert| occurrences::firing_until(alert));
         occurrence.erased_label.is_some() || expiries.any(is_pending)
+    }
+
+    /// Returns whether the last notification about `occurrence` is recorded in a hold that has expired.
+    fn has_lapsed(&self, occurrence: &AlarmOccurrence) -> bool {
+        let Some(hold) = &occurrence.hold else {
+            return false;
+        };
+
+        let mut dates = occurrence.alerts.iter().map(|it| it.source_modified());
+        hold.expired_at(self.now) && dates.all(|date| date <= hold.source_modified())
     }
 
     /// Returns the version of the hold of `occurrence` that records `notification`, unless its own alert does that.
@@ -179,7 +227,9 @@ impl Planner<'_> {
             return false;
         }
 
-        let error = ServiceError::new(ServiceErrorKind::Conflict, RELABELLED)
+        // This must not reveal the label.
+        let detail = "its alert now has a label above the clearance of this token";
+        let error = ServiceError::new(ServiceErrorKind::Conflict, detail)
             .with_field("external_id")
             .with_remedy("use a token with a higher clearance, or resolve the alert by hand");
         plan.refusal = Some(error);
@@ -191,7 +241,7 @@ impl Planner<'_> {
     }
 
     fn check_readers(&self, alert: &AlertView) -> Result<(), ServiceError> {
-        if is_copy(alert) || alert.audience == self.audience {
+        if has_chosen_readers(alert) || alert.audience == self.audience {
             return Ok(());
         }
 
@@ -265,6 +315,17 @@ fn is_over(occurrence: &AlarmOccurrence) -> bool {
     alerts.any(|alert| occurrences::is_resolved(alert))
         || hold.is_some_and(|hold| hold.status.is_terminal())
         || occurrence.is_hold_gone
+}
+
+/// Returns whether `occurrence` has ended in a copy with a label below `label`, which a lesser token could end.
+fn has_lesser_ending(occurrence: &AlarmOccurrence, label: Tlp) -> bool {
+    let last_copy = occurrence.alerts.iter().rfind(|alert| is_copy(alert));
+    last_copy.is_some_and(|copy| copy.tlp < label)
+}
+
+/// Returns whether a person has chosen the audience of `alert`, by readdressing it or an expired predecessor.
+fn has_chosen_readers(alert: &AlertView) -> bool {
+    is_copy(alert) || alert.timeline.iter().any(|entry| entry.text == NARROWED)
 }
 
 fn highest_label(occurrence: &AlarmOccurrence) -> Tlp {
