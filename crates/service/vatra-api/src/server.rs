@@ -110,8 +110,10 @@ pub async fn serve(
 
         // Disable Nagle's algorithm: responses are small and latency matters.
         let _best_effort = stream.set_nodelay(true);
+
+        let local_address = stream.local_addr().ok();
         let (connection, has_evicted) =
-            unauthenticated.register(from.ip().to_canonical(), tls.is_some());
+            unauthenticated.register(from.ip().to_canonical(), local_address, tls.is_some());
         if has_evicted {
             metrics.connections_evicted.inc();
         }

@@ -6,7 +6,7 @@
 //! token's share instead.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -42,6 +42,7 @@ impl UnauthenticatedConnections {
     pub(crate) fn register(
         self: &Arc<UnauthenticatedConnections>,
         address: IpAddr,
+        local_address: Option<SocketAddr>,
         is_encrypted: bool,
     ) -> (Connection, bool) {
         let eviction = Arc::new(Notify::new());
@@ -64,6 +65,7 @@ impl UnauthenticatedConnections {
         let state = ConnectionState {
             number,
             address,
+            local_address,
             is_encrypted,
             unauthenticated: Arc::clone(self),
             eviction,
@@ -86,6 +88,7 @@ pub(crate) struct Connection(Arc<ConnectionState>);
 struct ConnectionState {
     number: u64,
     address: IpAddr,
+    local_address: Option<SocketAddr>,
     is_encrypted: bool,
     unauthenticated: Arc<UnauthenticatedConnections>,
     eviction: Arc<Notify>,
@@ -101,6 +104,11 @@ impl Connection {
     /// Returns the address of the TCP peer.
     pub(crate) fn address(&self) -> IpAddr {
         self.0.address
+    }
+
+    /// Returns the address at which the TCP peer has reached this node.
+    pub(crate) fn local_address(&self) -> Option<SocketAddr> {
+        self.0.local_address
     }
 
     /// Returns whether the connection uses TLS.
