@@ -130,6 +130,7 @@ impl Series<'_> {
     fn doubt(&self, has_one_schedule: bool) -> Option<String> {
         const IF_ABSENCE: &str =
             "if it is an absence, mark it as out of office or add \"leave\" to its title";
+        const IF_NOT_PRIMARY: &str = "if it is an absence, mark it as out of office or add \"leave\" to its title; if it is a backup shift, add \"backup\"";
         const IF_SHIFT: &str = "if it is a shift, put only the name in its title";
         const ONE_NAME: &str = "if it is a shift or an absence, put the name or e-mail address of one contact in its title";
 
@@ -145,7 +146,7 @@ impl Series<'_> {
             Err(NoShift::Absence(_)) => ("an absence", IF_SHIFT),
             Err(NoShift::Cancelled) => ("cancelled", IF_SHIFT),
             Ok((_, ShiftDuty::Backup)) => ("a backup shift", IF_ABSENCE),
-            Ok(_) => ("a primary shift", IF_ABSENCE),
+            Ok(_) => ("a primary shift", IF_NOT_PRIMARY),
         };
 
         let unknown = &self.title.unknown_words;
