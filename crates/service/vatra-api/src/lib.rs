@@ -52,13 +52,13 @@ mod blocking;
 mod console;
 mod feed_cache;
 mod openapi;
-mod origin;
 mod response;
 
 mod middleware;
 mod selection;
 
 mod context;
+mod origin;
 
 mod feeds;
 mod routes;
