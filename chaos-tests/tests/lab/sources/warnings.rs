@@ -88,6 +88,18 @@ fn warnings_in_force_do_not_depend_on_the_order_of_arrival() -> Result<()> {
             ["1 Alert ABC", "2 AllClear A 1", "3 AllClear B 1"],
             "C1",
         ),
+        ("gap", ["1 Alert A", "2 Empty - 1", "3 Update A 2"], "A3"),
+        ("gap-end", ["1 Alert A", "2 Empty - 1", "3 Cancel - 2"], ""),
+        (
+            "gap-clear",
+            ["1 Alert A", "2 Empty - 1", "3 AllClear A 2"],
+            "",
+        ),
+        (
+            "gap-partial",
+            ["1 Alert AB", "2 Empty - 1", "3 AllClear A 2"],
+            "B1",
+        ),
     ];
 
     let mut failures = Vec::new();
@@ -114,6 +126,13 @@ fn warnings_in_force_do_not_depend_on_the_order_of_arrival() -> Result<()> {
     }
 
     assert!(failures.is_empty(), "{failures:#?}");
+
+    // An update without `info` never becomes an alert that partners can read.
+    for alert in lab.client(0).alerts("external_id=cap:gap*")? {
+        if text(&alert, "external_id").ends_with("|2") {
+            assert_eq!(alert["audience"], json!(["UA"]), "{alert}");
+        }
+    }
     Ok(())
 }
 
@@ -131,10 +150,6 @@ fn update_without_info_changes_nothing_but_continues_the_chain() -> Result<()> {
         import(&lab, &message("kept", "2 Empty - 1"), "")?["unchanged"],
         1
     );
-    assert_eq!(
-        import(&lab, &message("orphan", "2 Empty - 1"), "")?["skipped"],
-        1
-    );
 
     let after = lab.client(0).alerts("")?;
     assert_eq!(after.len(), 1);
@@ -144,26 +159,23 @@ fn update_without_info_changes_nothing_but_continues_the_chain() -> Result<()> {
         assert_eq!(after[0][field], before[0][field], "{field}");
     }
 
-    for (sender, messages, expected) in [
-        ("update", ["1 Alert A", "2 Empty - 1", "3 Update A 2"], "A3"),
-        ("cancel", ["1 Alert A", "2 Empty - 1", "3 Cancel - 2"], ""),
-        ("late", ["1 Alert A", "3 Cancel - 2", "2 Empty - 1"], ""),
-        (
-            "reverse",
-            ["3 Update A 2", "2 Empty - 1", "1 Alert A"],
-            "A3",
-        ),
-        ("early", ["1 Alert A", "3 Empty - 12", "2 Update A 1"], "A2"),
-        (
-            "partial",
-            ["1 Alert AB", "2 Empty - 1", "3 AllClear A 2"],
-            "B1",
-        ),
-    ] {
-        for spec in messages {
-            import(&lab, &message(sender, spec), "")?;
+    for outcome in ["skipped", "unchanged"] {
+        let report = import(&lab, &message("orphan", "2 Empty - 1"), "")?;
+        assert_eq!(report[outcome], 1);
+    }
+
+    for spec in ["1 Alert A", "3 Empty - 12", "2 Update A 1"] {
+        import(&lab, &message("early", spec), "")?;
+    }
+    assert_eq!(in_force(&lab, "early")?, "A2");
+
+    // Each of the messages arrives last once.
+    let chain = ["1 Alert A", "2 Empty - 1", "3 Empty - 2", "4 Cancel - 3"];
+    for order in ["3210", "0321", "3102", "2103"] {
+        for index in order.bytes() {
+            import(&lab, &message(order, chain[usize::from(index - b'0')]), "")?;
         }
-        assert_eq!(in_force(&lab, sender)?, expected, "{sender}");
+        assert_eq!(in_force(&lab, order)?, "", "{order}");
     }
 
     Ok(())

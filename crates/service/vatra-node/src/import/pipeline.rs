@@ -14,6 +14,7 @@ use vatra_api_types::{
 };
 use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
 use vatra_formats::import::alertmanager;
+use vatra_formats::import::cap::Lineage;
 use vatra_protocol::{Audience, RecordId, WallMs};
 use vatra_runtime::audit::{AuditEvent, is_restricted};
 use vatra_runtime::caller::Caller;
@@ -31,6 +32,8 @@ use crate::records::{CloseAction, NewAlert, OnExisting, Records};
 
 /// Maximum number of items in a wave.
 const WAVE_ITEMS_MAX: usize = 5000;
+/// Maximum number of consecutive CAP updates without `info` through which a warning is found.
+const EMPTY_UPDATES_MAX: usize = 64;
 
 const CANCEL_REMEDY: &str = "review the alert, and withdraw it with `vatra alert cancel`; copies that others have already read cannot be recalled";
 
@@ -194,6 +197,10 @@ impl Import<'_> {
                 related.len() > 1 || self.needs_lookup(item, audience.as_ref())
             }) {
                 related.clear();
+            } else if let ItemContent::Alert(draft) = &item.content
+                && Lineage::of_draft(draft).is_some()
+            {
+                self.follow_empty_updates(&mut related).await?;
             }
 
             prepared.push((
@@ -235,6 +242,35 @@ impl Import<'_> {
                 planner.plan(&item.external_id, item.content)
             });
         Ok(plans.collect())
+    }
+
+    /// Adds to `messages` the CAP messages to which stored updates without `info` connect them.
+    async fn follow_empty_updates(
+        &self,
+        messages: &mut BTreeSet<String>,
+    ) -> Result<(), ServiceError> {
+        let mut added = BTreeSet::from_iter(messages.iter().map(|id| fingerprint(id)));
+        for _ in 0..EMPTY_UPDATES_MAX {
+            let wanted = std::mem::take(&mut added);
+            let holders = self
+                .reader
+                .holders(wanted.clone(), ImportScope::Warnings)
+                .await?;
+
+            for alert in holders.of(wanted) {
+                let update = Lineage::of_alert(&alert).filter(Lineage::is_empty_update);
+                for id in update.iter().flat_map(Lineage::ids) {
+                    if messages.insert(id.clone()) {
+                        added.insert(fingerprint(&id));
+                    }
+                }
+            }
+            if added.is_empty() {
+                break;
+            }
+        }
+
+        Ok(())
     }
 
     /// Plans an item that may still lack the audience that its label requires.

@@ -42,7 +42,7 @@ pub(super) struct Plan {
     pub(super) omission: Option<String>,
     /// Why the item, or a part of it, is refused although the plan has other effects.
     pub(super) refusal: Option<ServiceError>,
-    /// A private record of a skipped CAP message, through which its successors are recognised. It needs no review.
+    /// A private record of a skipped or empty CAP message, which connects it to its successors. It needs no review.
     pub(super) link: Option<Box<AlertDraft>>,
     /// The private notes that record a notification about an alarm. They are written last, and are not counted.
     pub(super) holds: Vec<AlertDraft>,

@@ -160,6 +160,20 @@ impl<'a> Lineage<'a> {
         Some(found.role)
     }
 
+    /// Returns whether the first message is an update without `info`.
+    #[must_use]
+    pub fn is_empty_update(&self) -> bool {
+        self.role_of(self.first) == Some(Role::EmptyUpdate)
+    }
+
+    /// Adds the references of those `empty_updates` that this references, directly or through others.
+    pub fn inherit_references(&mut self, empty_updates: &[Lineage<'a>]) {
+        let mut unused = Vec::from_iter(empty_updates);
+        while let Some(index) = unused.iter().position(|update| self.references(update)) {
+            self.messages.extend(unused.swap_remove(index).past());
+        }
+    }
+
     /// Returns whether the first message has other warnings than this one.
     #[must_use]
     pub fn has_several_parts(&self) -> bool {

@@ -8,7 +8,7 @@ use vatra_formats::import::cap::{Lineage, Role};
 use vatra_protocol::Class;
 use vatra_runtime::errors::service_error;
 use vatra_schema::draft::AlertDraft;
-use vatra_schema::enums::{AlertKind, AlertStatus, Severity};
+use vatra_schema::enums::{AlertKind, AlertStatus, Handling, Severity};
 use vatra_schema::view::AlertView;
 
 use super::{
@@ -61,6 +61,35 @@ impl Relative<'_> {
             && (draft.severity > self.alert.severity || !self.has_same_event || has_new_areas)
     }
 
+    /// Returns the step that makes `change` to this alert, and applies `successors` that were not known to follow it.
+    fn catch_up(&self, mut change: Box<AlertDraft>, successors: &[&Relative<'_>]) -> Step {
+        let mut fields: &[&str] = &["timeline", "handling"];
+        change.event.clone_from(&self.alert.event);
+        change.areas.clone_from(&self.alert.areas);
+
+        if let Some(later) = overtaken_by(&mut change, &self.lineage, successors) {
+            let (first, sent) = (later.lineage.first(), later.lineage.sent);
+            let (role, status) = match later.lineage.role_of(first) {
+                Some(role @ (Role::Cancellation | Role::AllClear)) => (role, later.alert.status),
+                _ => (Role::Successor, AlertStatus::Superseded),
+            };
+            change.source_status = Some(status);
+            change.source_modified = Some(sent);
+            change.timeline.push(role.entry(first, sent));
+        } else if change.areas != self.alert.areas {
+            // A partial change would keep the cleared areas, and a complete one must repeat the restrictions.
+            change.source_partial = false;
+            add_handling(&mut change, &self.alert.handling);
+            fields = &["timeline", "handling", "areas"];
+        }
+
+        Step::Amend {
+            alert: self.alert.clone(),
+            draft: change,
+            fields,
+        }
+    }
+
     /// Returns `draft` as a new version of this alert.
     fn continue_with(&self, draft: AlertDraft) -> AlertDraft {
         let writers = match self.alert.writers.len() {
@@ -86,8 +115,7 @@ impl Planner<'_> {
             let Some(lineage) = Lineage::of_alert(alert) else {
                 continue;
             };
-            let has_same_event =
-                alert.event == draft.event || alert.event.is_none() || draft.event.is_none();
+            let has_same_event = has_same_event(alert, draft);
             let overlaps = areas::overlap(&alert.areas, &draft.areas);
             relatives.push(Relative {
                 alert,
@@ -97,14 +125,31 @@ impl Planner<'_> {
             });
         }
 
-        if message.role_of(message.first()) == Some(Role::EmptyUpdate) {
-            return self.plan_empty_update(draft, message, &relatives);
+        // An update without `info` stands for the messages that it references.
+        let (mut links, mut relatives): (Vec<_>, Vec<_>) = relatives
+            .into_iter()
+            .partition(|it| it.lineage.is_empty_update());
+        let others = links.iter().filter(|it| !it.has_applied(message));
+        let empty_updates = Vec::from_iter(others.map(|it| it.lineage.clone()));
+        let mut message = message.clone();
+        message.inherit_references(&empty_updates);
+        for relative in links.iter_mut().chain(&mut relatives) {
+            relative.lineage.inherit_references(&empty_updates);
         }
 
-        match draft.source_status {
-            None => self.plan_warning(draft.clone(), message, &relatives),
-            Some(_) => self.plan_ending(draft, message, &relatives),
+        if message.is_empty_update() {
+            let has_link = links.iter().any(|it| it.has_applied(&message));
+            return Ok(self.plan_empty_update(draft, &message, &relatives, has_link));
         }
+        if draft.source_status.is_some() {
+            return self.plan_ending(draft, &message, &relatives);
+        }
+
+        let mut draft = draft.clone();
+        for link in links.iter().filter(|it| it.follows(&message)) {
+            record_empty_update(&mut draft, &link.lineage, &link.alert.handling);
+        }
+        self.plan_warning(draft, &message, &relatives)
     }
 
     fn plan_warning(
@@ -120,8 +165,9 @@ impl Planner<'_> {
                 .filter(|it| it.precedes(message) && !it.is_over()),
         );
         let is_applied = relatives.iter().any(|it| it.has_applied(message));
+        let successors = Vec::from_iter(relatives.iter().filter(|it| it.follows(message)));
 
-        if !is_applied && let Some(later) = overtaken_by(&mut draft, message, relatives) {
+        if !is_applied && let Some(later) = overtaken_by(&mut draft, message, &successors) {
             // The message is stored only if it is the link between a later one and an earlier one that may yet arrive.
             if replaced.is_empty() {
                 if later.lineage.has_references_of(message) || self.is_erased(message) {
@@ -155,9 +201,7 @@ impl Planner<'_> {
             });
 
             match continued {
-                Some(it)
-                    if it.has_applied(message)
-                        && relatives.iter().any(|other| other.follows(message)) => {}
+                Some(it) if it.has_applied(message) && !successors.is_empty() => {}
                 Some(it) if !it.is_active() && it.has_applied(message) => {}
                 Some(it) if !it.is_active() && !it.is_exceeded_by(&draft) => {
                     return Ok(self.skip(draft, Some(it.alert)));
@@ -209,67 +253,61 @@ impl Planner<'_> {
         draft: &AlertDraft,
         message: &Lineage<'_>,
         relatives: &[Relative<'_>],
-    ) -> Result<Plan, ServiceError> {
+        has_link: bool,
+    ) -> Plan {
         let mut plan = Plan::default();
         if relatives.iter().any(|it| it.has_applied(message)) {
-            return Ok(plan);
+            return plan;
         }
 
-        // A later message has arrived first, and only this one shows which warnings it replaces or cancels. An all-clear
-        // is exempt, because it may apply to only some of their areas.
-        let mut later = Vec::from_iter(relatives.iter().filter(|it| it.follows(message)));
-        if later
-            .iter()
-            .any(|it| it.lineage.role_of(it.lineage.first()) == Some(Role::AllClear))
-        {
-            later.clear();
-        }
-        if later
-            .iter()
-            .any(|it| it.lineage.references(message) && !it.lineage.has_references_of(message))
-        {
-            return self.plan_warning(draft.clone(), message, relatives);
-        }
-
+        // These have arrived first, and only this message shows which warnings they replace or end.
+        let successors =
+            Vec::from_iter(relatives.iter().filter(|it| {
+                it.lineage.references(message) && !it.lineage.has_references_of(message)
+            }));
         let earlier = relatives
             .iter()
             .filter(|it| it.precedes(message) && !it.is_over());
         let (active, ended): (Vec<_>, Vec<_>) = earlier.partition(|it| it.is_active());
+
         for relative in &active {
             let mut change = amendment(relative.alert);
             change.source_partial = true;
-            change.handling.clone_from(&draft.handling);
-            change
-                .timeline
-                .push(Role::EmptyUpdate.entry(message.first(), message.sent));
-            plan.steps.push(Step::Amend {
-                alert: relative.alert.clone(),
-                draft: change,
-                fields: &["timeline", "handling"],
-            });
+            record_empty_update(&mut change, message, &draft.handling);
+
+            let step = relative.catch_up(change, &successors);
+            plan.steps.push(step);
         }
+
+        plan.is_withdrawal = !successors.is_empty();
+        let is_recorded = successors.is_empty()
+            && active
+                .iter()
+                .any(|it| it.lineage.has_references_of(message));
+        if is_recorded || has_link {
+            return plan;
+        }
+
+        plan.link = Some(Box::new(AlertDraft {
+            handling: draft.handling.clone(),
+            ..self.link(draft)
+        }));
         if !active.is_empty() {
-            return Ok(plan);
+            return plan;
         }
 
-        if let Some(ended) = ended.first() {
-            let update = AlertDraft {
-                event: ended.alert.event.clone(),
-                areas: ended.alert.areas.clone(),
-                ..draft.clone()
-            };
-            return Ok(self.skip(update, Some(ended.alert)));
-        }
-        if self.is_erased(message) {
-            return Ok(self.skip(draft.clone(), None));
-        }
-        if relatives.is_empty() {
-            let detail = "the update has no info, and references no warning that was imported";
-            return Err(ServiceError::new(ServiceErrorKind::Gone, detail)
-                .with_remedy("import the warning, and then this message again"));
-        }
-
-        Ok(plan)
+        let refusal = match ended.first() {
+            Some(ended) => service_error(LocalError::Ended(ended.alert.status)),
+            None if self.is_erased(message) => erased_error(),
+            None => {
+                let detail = "the update has no info, and continues no active warning";
+                ServiceError::new(ServiceErrorKind::Gone, detail)
+                    .with_remedy("import the warning if it is missing")
+            }
+        };
+        plan.refusal = Some(refusal);
+        plan.is_readdressed = ended.iter().any(|it| is_readdressed(it.alert));
+        plan
     }
 
     /// Plans a cancellation or an all-clear.
@@ -368,21 +406,7 @@ impl Planner<'_> {
 
     /// Skips an update of a warning that a person has `ended`, or else has erased.
     fn skip(&self, update: AlertDraft, ended: Option<&AlertView>) -> Plan {
-        let mut link = AlertDraft {
-            audience: Some(vec![self.member.to_string()]),
-            class: Some(Class::Bulk),
-            external_id: update.external_id,
-            source_modified: update.source_modified,
-            source_status: Some(AlertStatus::Cancelled),
-            timeline: update.timeline,
-            ..AlertDraft::new(
-                AlertKind::Note,
-                "Skipped CAP message".to_owned(),
-                Severity::Extreme,
-                update.sectors,
-                update.tlp,
-            )
-        };
+        let mut link = self.link(&update);
 
         // Nothing can exceed the link of an erased warning, and it has no content.
         let mut refusal = erased_error();
@@ -404,23 +428,61 @@ impl Planner<'_> {
         }
     }
 
+    /// Returns a private note that holds only the lineage of `message`.
+    fn link(&self, message: &AlertDraft) -> AlertDraft {
+        AlertDraft {
+            audience: Some(vec![self.member.to_string()]),
+            class: Some(Class::Bulk),
+            external_id: message.external_id.clone(),
+            source_modified: message.source_modified,
+            source_status: Some(AlertStatus::Cancelled),
+            timeline: message.timeline.clone(),
+            ..AlertDraft::new(
+                AlertKind::Note,
+                "Skipped CAP message".to_owned(),
+                Severity::Extreme,
+                message.sectors.clone(),
+                message.tlp,
+            )
+        }
+    }
+
     fn is_erased(&self, message: &Lineage<'_>) -> bool {
         message.ids().any(|id| self.erased.contains(&id))
     }
 }
 
-/// Returns the alert of a later message that leaves nothing of the warning `draft`. Otherwise, removes the areas that
-/// later messages have cleared.
+fn has_same_event(alert: &AlertView, draft: &AlertDraft) -> bool {
+    alert.event == draft.event || alert.event.is_none() || draft.event.is_none()
+}
+
+/// Adds an `update` without `info`, and its `handling`, to the warning that it continues.
+fn record_empty_update(warning: &mut AlertDraft, update: &Lineage<'_>, handling: &[Handling]) {
+    let entry = Role::EmptyUpdate.entry(update.first(), update.sent);
+    warning.timeline.push(entry);
+    add_handling(warning, handling);
+}
+
+fn add_handling(warning: &mut AlertDraft, handling: &[Handling]) {
+    for rule in handling {
+        if !warning.handling.contains(rule) {
+            warning.handling.push(*rule);
+        }
+    }
+}
+
+/// Returns the one of `successors` that leaves nothing of the warning `draft`. Otherwise, removes the areas that they
+/// have cleared.
 fn overtaken_by<'a>(
     draft: &mut AlertDraft,
     message: &Lineage<'_>,
-    relatives: &'a [Relative<'a>],
+    successors: &[&'a Relative<'a>],
 ) -> Option<&'a Relative<'a>> {
-    for later in relatives.iter().filter(|it| it.follows(message)) {
+    for &later in successors {
         if later.lineage.role_of(later.lineage.first()) != Some(Role::AllClear) {
             return Some(later);
         }
-        if !later.has_same_event && message.has_several_parts() {
+        if !has_same_event(later.alert, draft) && message.has_several_parts() {
             continue;
         }
 
