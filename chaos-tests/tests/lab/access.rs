@@ -127,21 +127,39 @@ fn site_revocation_reaches_a_stopped_node_and_pauses_sinks() -> anyhow::Result<(
             .contains("token that created it"))
     })?;
 
+    site.while_stopped(0, |site| {
+        let doctor = site.lab.cli(0).run(["doctor", "--stopped"])?.stdout;
+        ensure!(doctor.contains("UA/ua-3 has not confirmed"), "{doctor}");
+        Ok(())
+    })?;
+    ensure!(site.reports(0, "revocation-unconfirmed")?);
+
     site.lab.start(2)?;
     site.wait("the revocation at the restarted node", || {
-        is_rejected(&tokens[2])
+        Ok(is_rejected(&tokens[2])? && !site.reports(0, "revocation-unconfirmed")?)
     })?;
     site.wait("the listing", || {
         Ok(listed(&site, 2, "soar")?["state"] == "revoked")
     })?;
     site.run(2, "node reload")?;
-    ensure!(is_rejected(&tokens[2])? && !is_rejected(&site.token(2, "soar", "admin", "red")?)?);
+    let namesake = site.token(2, "soar", "admin", "red")?;
+    ensure!(is_rejected(&tokens[2])? && !is_rejected(&namesake)?);
 
-    let output = site.run(1, "token remove soar")?;
+    site.wait_for_group()?;
+    let warnings = site.remove_token_partially(1, "soar")?;
     ensure!(
-        output.contains("UA/ua-1") && output.contains("UA/ua-3"),
+        warnings.contains("still accepted by UA/ua-3\n"),
+        "{warnings}"
+    );
+
+    let output = site.run(2, "token remove soar")?;
+    ensure!(
+        output.contains("UA/ua-1") && output.contains("UA/ua-2"),
         "{output}"
     );
+    site.wait("the rejection of every token of that name", || {
+        Ok(is_rejected(&namesake)? && is_rejected(&tokens[0])? && is_rejected(&tokens[1])?)
+    })?;
     Ok(())
 }
 
@@ -257,12 +275,19 @@ fn revocation_reports_its_matches_and_spares_higher_clearances() -> anyhow::Resu
     session(&here)?;
     let revocation = revoke("soar")?.expect_status(200)?;
     ensure!(
-        revocation["confirmed"] == json!(["UA/ua-2"]) && revocation["sessions"] == 1,
+        revocation["confirmed"] == json!([])
+            && revocation["namesakes"] == json!(["UA/ua-2"])
+            && revocation["sessions"] == 1,
         "{revocation}"
     );
 
     let cli = site.lab.cli(0);
-    cli.run(["token", "remove", "siem"])?.expect_code(1)?;
+    revoke("siem")?.expect_status(409)?;
+    ensure!(
+        site.remove_token_partially(0, "siem")?
+            .contains("still accepted by UA/ua-2")
+    );
+    cli.run(["token", "remove", "nobody"])?.expect_code(1)?;
     cli.run(["token", "remove", "sso:nobody"])?.expect_code(3)?;
     ensure!(is_rejected(&here)? && !is_rejected(&there)? && !is_rejected(&only_there)?);
     Ok(())

@@ -6,8 +6,8 @@
 use std::io;
 use std::path::Path;
 
-use vatra_protocol::{Sha256, codec};
-use vatra_site::{Revocations, SavedLedger, SiteState};
+use vatra_protocol::Sha256;
+use vatra_site::{LedgerContent, SavedLedger};
 use vatra_store::replace_file;
 
 use crate::layout::SITE_STATE_FILE;
@@ -47,13 +47,13 @@ pub fn load(dir: &Path, has_fence: bool) -> SavedLedger {
     }
 }
 
-/// Returns the revocations in the ledger, or none if the ledger is missing or corrupt.
-pub(crate) fn revocations(dir: &Path) -> anyhow::Result<Revocations> {
+/// Returns the content of the ledger, which is empty if the ledger is missing or corrupt.
+pub fn content(dir: &Path) -> anyhow::Result<LedgerContent> {
     let SavedLedger::Current(bytes) = load(dir, true) else {
-        return Ok(Revocations::default());
+        return Ok(LedgerContent::default());
     };
 
-    Ok(codec::decode_serde::<SiteState>(&bytes, "the site's state")?.revoked)
+    Ok(LedgerContent::decode(&bytes)?)
 }
 
 /// Reduces the ledger of a node that becomes a relay to the site's token revocations and quarantine rules.
@@ -62,8 +62,8 @@ pub fn keep_policy(dir: &Path) -> anyhow::Result<()> {
         return Ok(mark_new_node(dir)?);
     };
 
-    let state = codec::decode_serde::<SiteState>(&bytes, "the site's state")?;
-    Ok(save(dir, &codec::encode_serde(&state.policy()))?)
+    let policy = LedgerContent::decode(&bytes)?.into_policy();
+    Ok(save(dir, &policy.encode())?)
 }
 
 /// Replaces the ledger in `dir` atomically with the encoded state `bytes`.

@@ -159,6 +159,12 @@ impl ApiConfig {
             .extract_if(.., |token| token.is_revoked(revoked));
         self.revoked_tokens.extend(tokens);
     }
+
+    /// Returns the hexadecimal hash of each token by name.
+    pub fn token_hashes(&self) -> BTreeMap<String, String> {
+        let entry = |token: &TokenConfig| (token.name.clone(), hex::encode(token.sha256));
+        self.tokens.iter().map(entry).collect()
+    }
 }
 
 /// Settings of the `[api.tls]` or `[mesh.tls]` section.

@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 
 use anyhow::Context;
+use vatra_protocol::WallMs;
 pub use vatra_site::Revocations;
 use vatra_site::Site;
 use vatra_store::replace_file;
@@ -24,7 +25,7 @@ const BYTES_MAX: usize = 4 << 20;
 /// Fails if the revocations file is unreadable or corrupt, or if the ledger has another format.
 pub fn saved(dir: &Path) -> anyhow::Result<Revocations> {
     let mut revoked = read(dir)?;
-    revoked.merge(&ledger_file::revocations(dir)?);
+    revoked.include(&ledger_file::content(dir)?.revocations());
     Ok(revoked)
 }
 
@@ -32,9 +33,9 @@ pub fn saved(dir: &Path) -> anyhow::Result<Revocations> {
 ///
 /// # Errors
 /// Fails if the file is corrupt, or cannot be read or written.
-pub fn record(dir: &Path, revoked: &Revocations) -> anyhow::Result<()> {
+pub fn record(dir: &Path, revoked: &Revocations, now: WallMs) -> anyhow::Result<()> {
     let mut recorded = read(dir)?;
-    if !recorded.merge(revoked) {
+    if !recorded.merge_at(revoked, now) {
         return Ok(());
     }
 
@@ -48,9 +49,7 @@ pub async fn apply(dir: &Path, site: &Site) -> anyhow::Result<()> {
     let recorded = tokio::task::spawn_blocking(move || read(&dir)).await??;
 
     // The file is kept, so these revocations are durable even if the ledger cannot be saved.
-    if recorded != Revocations::default() {
-        site.revoke(recorded).await;
-    }
+    site.revoke_recorded(&recorded).await;
     Ok(())
 }
 
@@ -71,8 +70,6 @@ fn read(dir: &Path) -> anyhow::Result<Revocations> {
 
 #[cfg(test)]
 mod tests {
-    use vatra_protocol::WallMs;
-
     use super::*;
 
     #[test]
@@ -80,7 +77,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for sha256 in ["aa", "bb"] {
             let revoked = Revocations::of_token(sha256.to_owned(), WallMs(1_700_000_000_123));
-            record(dir.path(), &revoked).unwrap();
+            record(dir.path(), &revoked, WallMs(1_700_000_000_123)).unwrap();
         }
         assert_eq!(saved(dir.path()).unwrap().tokens.len(), 2);
 

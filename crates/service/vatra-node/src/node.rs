@@ -84,9 +84,8 @@ impl Node {
 
         // Subscribe before reading, so that no revocation is missed.
         let revocations = driver.site.revocation_changes();
-        driver
-            .site
-            .read(|state| config.api.apply_revocations(&state.revoked));
+        config.api.apply_revocations(&driver.site.revocations());
+        driver.site.set_tokens(config.api.token_hashes());
 
         let config = watch::Sender::new(Arc::new(config));
         let (reloads, reload_requests) = mpsc::channel(RELOADS_QUEUED_MAX);

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use vatra_protocol::{WallMs, codec};
 
+use crate::shares::{Shares, Unconfirmed};
 use crate::site::Host;
-use crate::state::{Changes, Command, Outcome, SiteState};
+use crate::state::{Changes, Command, Outcome, Revocations, SiteState};
 
 /// Interval at which the ledger is saved if only cursors have advanced.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
@@ -41,10 +42,67 @@ pub enum SavedLedger {
     Lost,
 }
 
+/// The content of a saved ledger.
+#[derive(Debug, Default)]
+pub struct LedgerContent {
+    state: SiteState,
+    shares: Shares,
+}
+
+impl LedgerContent {
+    /// Decodes the bytes that were passed to [`Host::save_ledger`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `bytes` is not a ledger of this version.
+    pub fn decode(bytes: &[u8]) -> Result<LedgerContent, codec::DecodeError> {
+        if let Ok((state, shares)) = codec::decode_serde(bytes, "the site's state") {
+            return Ok(LedgerContent { state, shares });
+        }
+
+        let state = codec::decode_serde(bytes, "the site's state")?;
+        Ok(LedgerContent {
+            state,
+            shares: Shares::default(),
+        })
+    }
+
+    /// Encodes the site's state, followed by the shares of revocations unless there are none.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        if self.shares == Shares::default() {
+            codec::encode_serde(&self.state)
+        } else {
+            codec::encode_serde(&(&self.state, &self.shares))
+        }
+    }
+
+    /// Returns all revocations.
+    #[must_use]
+    pub fn revocations(&self) -> Revocations {
+        Revocations::union(self.shares.all().chain([&self.state.revoked]))
+    }
+
+    /// Returns the siblings that may accept a credential that the node has revoked.
+    #[must_use]
+    pub fn unconfirmed(&self) -> Vec<Unconfirmed> {
+        self.shares.unconfirmed()
+    }
+
+    /// Returns the part that a relay keeps: the revocations and the quarantine rules.
+    #[must_use]
+    pub fn into_policy(mut self) -> LedgerContent {
+        self.state = self.state.policy();
+        self.shares.siblings.clear();
+        self
+    }
+}
+
 /// The in-memory ledger and its change notifications.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     state: RwLock<SiteState>,
+    shares: RwLock<Shares>,
     /// A counter that increases whenever the claims have changed.
     pub(crate) claims: watch::Sender<u64>,
     /// A notification that a subscription was added, removed or given a new version.
@@ -64,6 +122,61 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
+    /// Creates a ledger with the shares of revocations in `saved`, and an empty state.
+    pub(crate) fn with_shares(saved: &SavedLedger) -> Ledger {
+        let ledger = Ledger::default();
+        if let SavedLedger::Current(bytes) | SavedLedger::Restored(bytes) = saved
+            && let Ok(content) = LedgerContent::decode(bytes)
+        {
+            *ledger.shares.write() = content.shares;
+        }
+        ledger
+    }
+
+    pub(crate) fn shares(&self) -> RwLockReadGuard<'_, Shares> {
+        self.shares.read()
+    }
+
+    /// Calls `update`, and schedules a save if it returns that the shares have changed.
+    pub(crate) fn update_shares(&self, update: impl FnOnce(&mut Shares) -> bool) {
+        let mut shares = self.shares.write();
+        if update(&mut shares) {
+            self.mark_changed();
+        }
+    }
+
+    /// Adds `revoked` to the site's state, and calls `add_to_share` like [`Ledger::update_shares`].
+    pub(crate) fn add_revocations(
+        &self,
+        revoked: &Revocations,
+        add_to_share: impl FnOnce(&mut Shares) -> bool,
+    ) {
+        self.update_shares(|shares| {
+            let has_changed = add_to_share(shares);
+            if has_changed {
+                self.revocations.send_replace(());
+            }
+            has_changed
+        });
+
+        let mut fragment = SiteState::default();
+        fragment.revoked = revoked.clone();
+        self.merge(&fragment);
+    }
+
+    /// Returns the revocations in the site's state and in every share.
+    pub(crate) fn all_revocations(&self) -> Revocations {
+        let mut revoked = Revocations::union(self.shares().all());
+        self.read(|state| revoked.include(&state.revoked));
+        revoked
+    }
+
+    pub(crate) fn is_token_revoked(&self, sha256: &str) -> bool {
+        let has_token = |revoked: &Revocations| revoked.tokens.contains_key(sha256);
+        let is_in_share = self.shares().all().any(has_token);
+        is_in_share || self.read(|state| has_token(&state.revoked))
+    }
+
     pub(crate) fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
         read(&self.state.read())
     }
@@ -188,7 +301,9 @@ impl Ledger {
         // The flag is cleared before the state is read, so that progress during the save sets it again.
         self.has_progress.store(false, Ordering::Relaxed);
         let host = host.clone();
-        let bytes = self.read(codec::encode_serde);
+        let state = self.read(SiteState::clone);
+        let shares = self.shares().clone();
+        let bytes = LedgerContent { state, shares }.encode();
         tokio::task::spawn_blocking(move || host.save_ledger(&bytes))
             .await
             .map_err(|error| error.to_string())?
@@ -216,7 +331,11 @@ pub(crate) fn initial_state(
     is_store_current: bool,
     now: WallMs,
 ) -> SiteState {
-    let decode = |bytes: &[u8]| codec::decode_serde::<SiteState>(bytes, "the site's state").ok();
+    let decode = |bytes: &[u8]| {
+        LedgerContent::decode(bytes)
+            .ok()
+            .map(|content| content.state)
+    };
     let known = match saved {
         SavedLedger::NewMember => Some(SiteState::complete()),
         SavedLedger::NewNode => Some(SiteState::default()),

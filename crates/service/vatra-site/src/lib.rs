@@ -42,12 +42,14 @@
 //! assert!(matches!(state.apply(claim("Taras")), Outcome::Held(_)));
 //! ```
 
+mod confirmations;
 mod election;
 mod ledger;
 mod log_store;
 mod messages;
 mod network;
 mod policy;
+mod shares;
 mod sink_tests;
 mod site;
 mod snapshot_transfer;
@@ -59,9 +61,11 @@ mod voters;
 #[cfg(test)]
 mod tests;
 
+pub use self::confirmations::Confirmation;
 pub use self::election::Deliverer;
-pub use self::ledger::SavedLedger;
+pub use self::ledger::{LedgerContent, SavedLedger};
 pub use self::log_store::{Row, RowChange};
+pub use self::shares::Unconfirmed;
 pub use self::sink_tests::{SinkTest, SinkTestError};
 pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory};
 pub use self::state::{

@@ -53,6 +53,8 @@ pub(crate) enum Packet {
     Policy(Box<SiteState>),
     /// What the node knows about the tokens that deliver alarms. Opaque to this crate.
     AlarmSenders(Vec<u8>),
+    /// Revocations that the sender itself has made.
+    Revocations(Revocations),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -82,10 +84,12 @@ pub(crate) enum Request {
     Install { to: u64, chunk: Chunk },
     /// Returns the receiver's offers to deliver the sinks with these names.
     Offers(Vec<String>),
-    /// Asks the receiver to save these revocations. It responds only once they are durable.
+    /// Asks the receiver to save revocations that the sender itself has made. It responds only once they are durable.
     Revoke(Revocations),
     /// Asks the receiver to test the sink `name`, which it delivers.
     TestSink { name: String, proof: [u8; 32] },
+    /// Returns whether the receiver accepts a token with this name.
+    HasToken(String),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -106,6 +110,7 @@ pub(crate) enum Response {
     Revoked,
     /// The result of the test of a sink, or `None` if it was declined.
     Tested(Option<String>),
+    HasToken(bool),
 }
 
 /// A node's Raft ID and group membership.

@@ -12,7 +12,7 @@ use vatra_protocol::{NodeKey, codec};
 
 use crate::messages::Packet;
 use crate::site::Shared;
-use crate::state::SiteState;
+use crate::state::{Revocations, SiteState};
 
 /// Interval between checks for new links and changes of the policy.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,7 +22,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Sends the policy to the linked siblings and relays. Never returns.
 pub(crate) async fn push(shared: Arc<Shared>) {
-    let mut policy = SiteState::default();
+    let mut policy = (SiteState::default(), Revocations::default());
+    let mut packets = encode(&policy.0, &policy.1);
     let mut sent_at: BTreeMap<NodeKey, Instant> = BTreeMap::new();
     let mut revocations = shared.ledger.revocations.subscribe();
 
@@ -32,14 +33,16 @@ pub(crate) async fn push(shared: Arc<Shared>) {
 
         let relays = shared.host.linked_relays();
         let siblings = shared.host.siblings().into_iter().filter(|it| it.is_linked);
-        let linked = Vec::from_iter(siblings.map(|it| it.key).chain(relays.clone()));
+        let linked = Vec::from_iter(siblings.map(|it| it.key).chain(relays));
         sent_at.retain(|node, at| linked.contains(node) && at.elapsed() < REPEAT_INTERVAL);
         if linked.is_empty() {
             continue;
         }
 
-        let current = shared.ledger.read(SiteState::policy);
+        let own = shared.ledger.shares().own.clone();
+        let current = (shared.ledger.read(SiteState::policy), own);
         if current != policy {
+            packets = encode(&current.0, &current.1);
             policy = current;
             sent_at.clear();
         }
@@ -49,15 +52,29 @@ pub(crate) async fn push(shared: Arc<Shared>) {
                 continue;
             }
 
-            // A relay passes the bytes to `Site::receive_policy`, which expects no `Packet` around them.
-            let bytes = if relays.contains(&node) {
-                codec::encode_serde(&policy)
-            } else {
-                codec::encode_serde(&Packet::Policy(Box::new(policy.clone())))
-            };
-            if shared.host.send(node, bytes) {
+            if packets
+                .iter()
+                .all(|bytes| shared.host.send(node, bytes.clone()))
+            {
                 sent_at.insert(node, Instant::now());
             }
         }
     }
+}
+
+/// Encodes the site's `policy` and this node's `own` revocations as messages of a bounded size.
+fn encode(policy: &SiteState, own: &Revocations) -> Vec<Vec<u8>> {
+    let mut packets = Vec::from_iter(own.chunks().into_iter().map(Packet::Revocations));
+
+    for revoked in policy.revoked.chunks() {
+        let mut part = SiteState::default();
+        part.revoked = revoked;
+        packets.push(Packet::Policy(Box::new(part)));
+    }
+
+    let mut rules = SiteState::default();
+    rules.quarantine = policy.quarantine.clone();
+    packets.push(Packet::Policy(Box::new(rules)));
+
+    packets.iter().map(codec::encode_serde).collect()
 }

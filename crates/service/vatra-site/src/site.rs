@@ -13,12 +13,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use vatra_protocol::{Incarnation, NodeKey, WallMs, codec};
 
+use crate::confirmations::{self, Confirmation};
 use crate::election::{self, Deliverer, Election};
 use crate::ledger::{self, Ledger, SavedLedger};
 use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
 use crate::policy;
+use crate::shares::Unconfirmed;
 use crate::sink_tests::{SINK_TEST_TIMEOUT, SinkTest, SinkTestError, SinkTests};
 use crate::snapshot_transfer::{IncomingSnapshot, Received};
 use crate::state::{
@@ -34,11 +36,9 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
 /// Maximum time to wait for the ledger to be saved after a command has been committed.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum time to wait for a revocation to be saved, on this node or on a sibling.
-const REVOCATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay between attempts to commit a command.
 const RETRY: Duration = Duration::from_millis(20);
-/// Maximum number of requests from other nodes that are handled concurrently. Further ones are dropped, and their
+/// Maximum number of requests from one sibling that are handled concurrently. Further ones are dropped, and their
 /// senders retry.
 const REQUESTS_MAX: usize = 64;
 
@@ -171,7 +171,10 @@ pub(crate) struct Shared {
     incoming_snapshot: Mutex<IncomingSnapshot>,
     /// The latest [`Packet::AlarmSenders`] of each sibling, until the node takes it.
     alarm_senders: Mutex<BTreeMap<NodeKey, Vec<u8>>>,
-    request_slots: Arc<Semaphore>,
+    /// The hash of each of the node's tokens by name, once the node has loaded them.
+    pub(crate) tokens: Mutex<Option<BTreeMap<String, String>>>,
+    /// Each sibling has its own slots, so that its requests cannot crowd out those of the others.
+    request_slots: Mutex<BTreeMap<NodeKey, Arc<Semaphore>>>,
     sink_tests: SinkTests,
 }
 
@@ -272,24 +275,19 @@ impl Shared {
         }
     }
 
-    /// Adds `revoked` to the ledger, and waits for it to be saved. Returns whether it was.
-    async fn revoke(&self, revoked: Revocations) -> bool {
-        let mut fragment = SiteState::default();
-        fragment.revoked = revoked;
-        self.ledger.merge(&fragment);
-        timeout(REVOCATION_TIMEOUT, self.ledger.flushed())
-            .await
-            .unwrap_or(false)
+    fn request_slots(&self, sibling: NodeKey) -> Arc<Semaphore> {
+        let mut slots = self.request_slots.lock();
+        let new = || Arc::new(Semaphore::new(REQUESTS_MAX));
+        slots.entry(sibling).or_insert_with(new).clone()
     }
 
     async fn handle_request(&self, from: NodeKey, incoming: Request) -> Option<Response> {
         // A revocation concerns only the ledger, so it must also work while this node has no Raft instance.
         if let Request::Revoke(revoked) = incoming {
-            let is_saved = self.revoke(revoked.clone()).await;
-
-            // A full set drops its oldest revocation, which may be this one.
-            let is_kept = self.ledger.read(|state| state.revoked.covers(&revoked));
-            return (is_saved && is_kept).then_some(Response::Revoked);
+            return confirmations::save(self, from, &revoked).await;
+        }
+        if let Request::HasToken(name) = incoming {
+            return confirmations::find_token(self, &name);
         }
 
         // So must offers, because Raft stops while the disk fails.
@@ -357,6 +355,7 @@ impl Shared {
             | Request::Install { .. }
             | Request::Offers(_)
             | Request::TestSink { .. }
+            | Request::HasToken(_)
             | Request::Revoke(_) => return None,
         })
     }
@@ -393,8 +392,8 @@ impl Site {
             .is_some_and(|identity| identity.incarnation == incarnation);
 
         let stored_state = stored.state().unwrap_or_default();
+        let ledger = Arc::new(Ledger::with_shares(&saved));
         let initial = ledger::initial_state(saved, stored_state, is_current, host.now());
-        let ledger = Arc::<Ledger>::default();
         ledger.merge(&initial);
 
         let shared = Arc::new(Shared {
@@ -408,7 +407,8 @@ impl Site {
             member: Mutex::default(),
             incoming_snapshot: Mutex::default(),
             alarm_senders: Mutex::default(),
-            request_slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            tokens: Mutex::default(),
+            request_slots: Mutex::default(),
             sink_tests: SinkTests::default(),
         });
 
@@ -416,6 +416,7 @@ impl Site {
         tasks.spawn(ledger.clone().publish_acknowledgements());
         tasks.spawn(ledger.keep_saved(host));
         tasks.spawn(policy::push(shared.clone()));
+        tasks.spawn(confirmations::collect(shared.clone()));
         tasks.spawn(Supervisor::new(shared.clone(), incarnation).run());
 
         // `is_restored` holds for the whole incarnation, but the stored identity is outdated only at its first start.
@@ -441,11 +442,12 @@ impl Site {
             Packet::Policy(policy) => {
                 self.shared.ledger.merge(&policy);
             }
+            Packet::Revocations(revoked) => confirmations::receive(&self.shared, from, &revoked),
             Packet::AlarmSenders(senders) => {
                 self.shared.alarm_senders.lock().insert(from, senders);
             }
             Packet::Request { number, request } => {
-                let Ok(permit) = self.shared.request_slots.clone().try_acquire_owned() else {
+                let Ok(permit) = self.shared.request_slots(from).try_acquire_owned() else {
                     return Ok(());
                 };
 
@@ -471,11 +473,16 @@ impl Site {
     /// # Errors
     ///
     /// Returns an error if `bytes` is not a valid policy of this version.
-    pub fn receive_policy(&self, bytes: &[u8]) -> Result<(), codec::DecodeError> {
-        let state: SiteState = codec::decode_serde(bytes, "the site's policy")?;
-
+    pub fn receive_policy(&self, from: NodeKey, bytes: &[u8]) -> Result<(), codec::DecodeError> {
         // A relay must not store claims or sinks, whatever the sender has included.
-        self.shared.ledger.merge(&state.policy());
+        match codec::decode_serde(bytes, "the site's policy")? {
+            Packet::Policy(state) => {
+                self.shared.ledger.merge(&state.policy());
+            }
+            Packet::Revocations(revoked) => confirmations::receive(&self.shared, from, &revoked),
+            Packet::Request { .. } | Packet::Response { .. } | Packet::AlarmSenders(_) => {}
+        }
+
         Ok(())
     }
 
@@ -620,40 +627,56 @@ impl Site {
             .unwrap_or(false)
     }
 
-    /// Adds `revoked` to the site's revocations. Returns whether they are durable on this node.
+    /// Revokes the token or person `name` for the site. Returns whether `revoked` is durable on this node.
     ///
     /// Needs no quorum, like [`Site::set_quarantine_rule`].
-    pub async fn revoke(&self, revoked: Revocations) -> bool {
-        self.shared.revoke(revoked).await
+    pub async fn revoke(&self, name: &str, revoked: &Revocations) -> bool {
+        confirmations::revoke(&self.shared, revoked, Some(name)).await
     }
 
-    /// Sends `revoked` to each sibling, and returns for each whether it has confirmed within three seconds that it has
-    /// saved them. The others receive this node's revocations in the background.
-    pub async fn confirm_revocations(&self, revoked: &Revocations) -> BTreeMap<NodeKey, bool> {
-        let host = &self.shared.host;
-        let mut confirmations =
-            BTreeMap::from_iter(host.siblings().iter().map(|it| (it.key, false)));
-
-        // After a restart, the host may not know a sibling until it links again, but the group remembers it.
-        for (key, _) in self.shared.members() {
-            if key != self.shared.me && !host.is_revoked(&key) {
-                confirmations.insert(key, false);
-            }
+    /// Revokes for the site what was `recorded` while this node was stopped, unless it is revoked already.
+    pub async fn revoke_recorded(&self, recorded: &Revocations) {
+        // A backup also has the revocations of other nodes, which must not fill this node's share.
+        let new = recorded.missing_from(&self.revocations());
+        if !new.is_empty() {
+            confirmations::revoke(&self.shared, &Revocations::union(&new), None).await;
         }
+    }
 
-        let mut calls = JoinSet::new();
-        for &key in confirmations.keys() {
-            let rpc = self.shared.rpc.clone();
-            let request = Request::Revoke(revoked.clone());
-            calls.spawn(async move { (key, rpc.call(key, request, REVOCATION_TIMEOUT).await) });
-        }
+    /// Sends this node's revocations to each sibling, and asks whether it accepts a token called `name`.
+    ///
+    /// A sibling that does not answer is asked again in the background, and is [unconfirmed](Site::unconfirmed) until then.
+    pub async fn confirm_revocation(&self, name: &str) -> BTreeMap<NodeKey, Confirmation> {
+        confirmations::confirm_name(&self.shared, name).await
+    }
 
-        while let Some(call) = calls.join_next().await {
-            if let Ok((key, Some(Response::Revoked))) = call {
-                confirmations.insert(key, true);
-            }
-        }
-        confirmations
+    /// Returns the siblings that may accept a credential that this node has revoked.
+    #[must_use]
+    pub fn unconfirmed(&self) -> Vec<Unconfirmed> {
+        self.shared.ledger.shares().unconfirmed()
+    }
+
+    /// Returns all revocations that this node knows.
+    #[must_use]
+    pub fn revocations(&self) -> Revocations {
+        self.shared.ledger.all_revocations()
+    }
+
+    /// Returns whether the token with the hexadecimal hash `sha256` is revoked.
+    #[must_use]
+    pub fn is_token_revoked(&self, sha256: &str) -> bool {
+        self.shared.ledger.is_token_revoked(sha256)
+    }
+
+    /// Returns the number of people in this node's own share of the revocations.
+    #[must_use]
+    pub fn own_revoked_people(&self) -> usize {
+        self.shared.ledger.shares().own.people.len()
+    }
+
+    /// Sets the hexadecimal hash of each of this node's tokens by name, for the siblings that revoke a name.
+    pub fn set_tokens(&self, tokens: BTreeMap<String, String>) {
+        *self.shared.tokens.lock() = Some(tokens);
     }
 
     /// Sends what this node knows about the tokens that deliver alarms to the linked siblings. Delivery is not confirmed,

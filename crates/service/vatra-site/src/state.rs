@@ -232,8 +232,8 @@ pub struct SiteState {
     last_token: u64,
     /// The latest decision about each origin that has been in quarantine.
     pub(crate) quarantine: BTreeMap<QuarantinedOrigin, QuarantineRule>,
-    /// The revoked API tokens and sessions.
-    pub revoked: Revocations,
+    /// The revoked API tokens and sessions that the nodes pass on. [`Site::revocations`](crate::Site::revocations) has all.
+    pub(crate) revoked: Revocations,
 }
 
 impl SiteState {

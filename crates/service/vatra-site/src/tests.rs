@@ -11,8 +11,9 @@ use vatra_protocol::wire::SITE_BYTES_MAX;
 use vatra_protocol::{Incarnation, NodeKey, RecordId, WallMs};
 
 use crate::{
-    Command, Deliverer, Host, NoMajority, Outcome, Row, RowChange, SavedLedger, Sibling, Site,
-    StoreHistory, Subscription, TimeBounds, Version,
+    Command, Confirmation, Deliverer, Host, NoMajority, Outcome, REVOKED_PEOPLE_MAX,
+    REVOKED_TOKENS_MAX, Revocations, Row, RowChange, SavedLedger, Sibling, Site, StoreHistory,
+    Subscription, TimeBounds, Version,
 };
 
 const NOW: WallMs = WallMs(1_800_000_000_000);
@@ -72,6 +73,7 @@ impl World {
             ledger: saved,
         };
         let site = Arc::new(Site::start(host, me, history));
+        site.set_tokens(BTreeMap::new());
         self.sites.lock().insert(me, Arc::downgrade(&site));
         site
     }
@@ -818,4 +820,107 @@ async fn fencing_tokens_increase_after_store_loss() {
     assert!(
         matches!(commit(&world.start(1, 2), &later).await.0, Outcome::Claimed(claim) if claim.token > before.token)
     );
+}
+
+/// Revokes the token whose name and hash are both `name`, and returns the answers of the siblings.
+async fn revoke(site: &Site, name: &str) -> Vec<Confirmation> {
+    let revoked = Revocations::of_token(name.to_owned(), NOW);
+    assert!(site.revoke(name, &revoked).await);
+    site.confirm_revocation(name).await.into_values().collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn revocation_stays_unconfirmed_across_a_restart_and_finds_a_namesake_later() {
+    let world = Arc::<World>::default();
+    let [one, two, three] = start_three(&world).await;
+    let namesake = BTreeMap::from([("olena".to_owned(), "other".to_owned())]);
+    two.set_tokens(namesake.clone());
+    three.set_tokens(namesake);
+
+    world.partitioned.lock().insert(key(3));
+    assert_eq!(
+        revoke(&one, "olena").await,
+        [Confirmation::Namesake, Confirmation::Missing]
+    );
+
+    // After the restart, only the ledger knows the third node.
+    one.stop().await;
+    drop(one);
+    world.known.lock().remove(&key(3));
+    let one = world.start(1, 1);
+    let unconfirmed = one.unconfirmed();
+    assert_eq!((unconfirmed.len(), unconfirmed[0].has_saved), (1, false));
+
+    world.known.lock().insert(key(3));
+    world.partitioned.lock().clear();
+    wait_until("the third node has confirmed", || {
+        one.unconfirmed()[0].has_saved
+    })
+    .await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(three.is_token_revoked("olena"));
+    assert_eq!(one.unconfirmed()[0].names, ["olena"]);
+
+    revoke(&three, "other").await;
+    wait_until("the namesake is gone", || one.unconfirmed().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn revocation_that_a_sibling_cannot_save_is_unconfirmed() {
+    let world = Arc::<World>::default();
+    let [one, _two, _three] = start_three(&world).await;
+
+    *world.fails_to_save_ledgers.lock() = true;
+    assert!(
+        !one.revoke("soar", &Revocations::of_token("aa".to_owned(), NOW))
+            .await
+    );
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(one.unconfirmed().len(), 2);
+
+    *world.fails_to_save_ledgers.lock() = false;
+    wait_until("both have confirmed", || one.unconfirmed().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn flood_from_one_node_neither_displaces_nor_blocks_the_revocations_of_others() {
+    // The absent fourth node keeps a group from forming, which would only commit the flood item by item.
+    let world = Arc::<World>::default();
+    world.known.lock().extend((1..=4).map(key));
+    let [one, two, flooder] = [1, 2, 3].map(|number| world.start(number, 1));
+    revoke(&one, "earlier").await;
+
+    let mut flood = Revocations::default();
+    let later = NOW.plus(1);
+    flood
+        .tokens
+        .extend((0..REVOKED_TOKENS_MAX).map(|number| (format!("{number:064}"), later)));
+    flood
+        .people
+        .extend((0..2 * REVOKED_PEOPLE_MAX).map(|number| (format!("{number:0256}"), later)));
+    flooder.revoke_recorded(&flood).await;
+    wait_until("the flood has spread", || {
+        [&one, &two]
+            .iter()
+            .all(|site| site.read(|state| state.revoked == flood))
+    })
+    .await;
+
+    let answers = revoke(&one, "later").await;
+    assert_eq!(answers[..2], [Confirmation::Confirmed; 2]);
+    let person = Revocations::of_person("sso:olena".to_owned(), NOW);
+    one.revoke("sso:olena", &person).await;
+    one.confirm_revocation("sso:olena").await;
+
+    // As after a restore, whose file has the revocations of every node.
+    one.revoke_recorded(&flood).await;
+    assert_eq!(one.own_revoked_people(), 1);
+
+    two.stop().await;
+    drop(two);
+    let two = world.start(2, 1);
+    for site in [one, two] {
+        assert!(site.is_token_revoked("earlier") && site.is_token_revoked("later"));
+        assert!(site.revocations().covers(&person));
+    }
 }

@@ -298,6 +298,16 @@ fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         Err(error) => error,
     };
 
+    // Only siblings have a token of that name.
+    if let Error::Rejected(problem) = &error
+        && problem.status.as_u16() == 409
+        && problem.field.as_deref() == Some("name")
+    {
+        print::warning(&problem.detail);
+        print::hint("run this command there");
+        return Ok(Exit::Partial);
+    }
+
     // With `--api`, the directory may belong to another node than the one that has failed.
     if let (Some(dir), None) = (&target.dir, &target.api)
         && !name.starts_with(SSO_PREFIX)
@@ -340,6 +350,14 @@ fn finish_removal(
     }
 
     let mut exit = Exit::Success;
+    if !revocation.namesakes.is_empty() {
+        print::warning(&format!(
+            "another token named {name} is still accepted by {}",
+            revocation.namesakes.join(", ")
+        ));
+        print::hint("to revoke that token too, run this command there");
+        exit = Exit::Partial;
+    }
     if !revocation.unconfirmed.is_empty() {
         print::warning(&format!(
             "not confirmed by {}, which may accept {name} and run its sinks until linked to a node that has the revocation",
@@ -349,14 +367,14 @@ fn finish_removal(
             "run this command there too; a token can also be removed while its node is stopped",
         );
         exit = Exit::Partial;
-    } else if revocation.confirmed.is_empty() {
+    } else if revocation.confirmed.is_empty() && revocation.namesakes.is_empty() {
         print::note(
             "this node knows no other reading node of its site; any other learns of the revocation when they link",
         );
     }
     if !revocation.relays.is_empty() {
         print::note(&format!(
-            "relay-only nodes do not confirm, and apply the revocation once they link to a reading node: {}",
+            "relay-only nodes do not confirm or report other tokens of that name, and apply the revocation once they link to a reading node: {}",
             revocation.relays.join(", ")
         ));
     }
@@ -423,7 +441,8 @@ fn remove_in_files(
     };
 
     let sha256 = hex::encode(token.sha256);
-    revocations::record(dir, &Revocations::of_token(sha256.clone(), input::now()))?;
+    let now = input::now();
+    revocations::record(dir, &Revocations::of_token(sha256.clone(), now), now)?;
     drop(lock);
 
     if let Err(error) = delete_definition(name, &sha256, dir) {
@@ -451,7 +470,9 @@ fn remove_in_files(
     print::note(
         "the sinks and sources that the token has created will be paused; `vatra doctor` lists them and how to resume them",
     );
-    print::hint("to revoke it there now, run this command on a running reading node that lists it");
+    print::hint(
+        "to revoke it there now, and to find other tokens of that name, run this command on a running reading node",
+    );
     Ok(Exit::Partial)
 }
 

@@ -108,6 +108,7 @@ finding_codes! {
     Recovering = "recovering",
     Refusals = "refusals",
     RelayOnly = "relay-only",
+    RevocationUnconfirmed = "revocation-unconfirmed",
     RevokedEntries = "revoked-entries",
     RootKeyExposed = "root-key-exposed",
     SealingHold = "sealing-hold",

@@ -90,8 +90,10 @@ pub struct TokenRevocation {
     pub sha256: Option<String>,
     /// Number of sessions that it ended on this node.
     pub sessions: usize,
-    /// The other reading nodes of the site that have saved the revocation.
+    /// The other reading nodes of the site that have saved the revocation, and accept no token of that name.
     pub confirmed: Vec<String>,
+    /// The reading nodes that have saved it, but still accept another token of that name.
+    pub namesakes: Vec<String>,
     /// The reading nodes that have not confirmed it. They may accept the credential until they link to one that has.
     pub unconfirmed: Vec<String>,
     /// The site's relay-only nodes. They never confirm a revocation, and apply it once they link to a reading node.

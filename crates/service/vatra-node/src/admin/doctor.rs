@@ -64,10 +64,8 @@ impl Admin {
 
                 match NodeConfig::load(&config.dir) {
                     Ok(mut file) => {
-                        admin
-                            .context
-                            .site()
-                            .read(|state| file.api.apply_revocations(&state.revoked));
+                        file.api
+                            .apply_revocations(&admin.context.site().revocations());
                         facts.configuration = health::review(&file, wall());
                         facts.unapplied = Ok(config.changes_to(&file));
                     }
@@ -114,6 +112,7 @@ impl Admin {
         let tokens = health::TokenFacts {
             defined: config.api.tokens.clone(),
             last_used: self.token_use.lock().clone(),
+            unconfirmed: site.unconfirmed(),
         };
 
         Facts {

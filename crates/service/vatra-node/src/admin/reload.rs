@@ -85,6 +85,7 @@ impl Reloader {
             None => Vec::new(),
         };
 
+        self.shared.site.set_tokens(config.api.token_hashes());
         self.config.send_replace(config);
         warnings
     }
@@ -143,8 +144,9 @@ impl Reloader {
     }
 
     fn with_revocations(&self, mut config: NodeConfig) -> NodeConfig {
-        let site = &self.shared.site;
-        site.read(|state| config.api.apply_revocations(&state.revoked));
+        config
+            .api
+            .apply_revocations(&self.shared.site.revocations());
         config
     }
 
@@ -246,7 +248,7 @@ fn token_warnings(running: &ApiConfig, newer: &ApiConfig, site: &Site) -> Vec<St
 
     for token in &running.tokens {
         let is_kept = newer.tokens.iter().any(|it| it.sha256 == token.sha256);
-        if !is_kept && !site.read(|state| token.is_revoked(&state.revoked)) {
+        if !is_kept && !site.is_token_revoked(&hex::encode(token.sha256)) {
             warnings.push(format!(
                 "token {:?} was deleted from this node's files, but not revoked; it works wherever a file lists it, \
                  until you run `vatra token remove` on such a node",

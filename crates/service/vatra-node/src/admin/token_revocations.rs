@@ -9,9 +9,17 @@ use vatra_runtime::errors::shutdown_error;
 use vatra_runtime::threads::names::name_of;
 use vatra_runtime::threads::site::host::relays;
 use vatra_schema::enums::Tlp;
-use vatra_site::{REVOKED_PEOPLE_MAX, Revocations};
+use vatra_site::{Confirmation, REVOKED_PEOPLE_MAX, Revocations};
 
 use super::Admin;
+
+/// The names of the siblings, by their answer about a revoked name.
+#[derive(Default)]
+struct Answers {
+    confirmed: Vec<String>,
+    namesakes: Vec<String>,
+    unconfirmed: Vec<String>,
+}
 
 impl Admin {
     /// Revokes, at every node of the site, the hash of this node's token `name` or the sessions of the person `name`.
@@ -23,8 +31,9 @@ impl Admin {
     /// that fails, nothing is revoked.
     ///
     /// # Errors
-    /// Fails with `Invalid` if this node has no such token. Fails with `NotCleared` if a match has a higher clearance
-    /// than the caller, or if no session matches and the caller may not revoke those of other nodes.
+    /// Fails with `Invalid` if this node has no such token, or with `Conflict` if only siblings have one. Fails with
+    /// `NotCleared` if a match has a higher clearance than the caller, or if no session matches and the caller may not
+    /// revoke those of other nodes.
     pub async fn revoke_token(
         &self,
         caller: &Caller,
@@ -37,8 +46,12 @@ impl Admin {
         let now = wall();
         let revoked = if name.starts_with(SSO_PREFIX) {
             self.person_revocation(caller, name, sessions, now)?
-        } else {
+        } else if let Some(revoked) =
             token_revocation(caller, name, &self.context.config().api, now)?
+        {
+            revoked
+        } else {
+            return Err(unknown_token(name, &self.ask_siblings(name).await));
         };
 
         let sha256 = revoked.tokens.keys().next().cloned();
@@ -53,39 +66,49 @@ impl Admin {
                     ..error
                 })?;
         }
-        self.revoke_locally(&revoked).await?;
+        self.revoke_locally(name, &revoked).await?;
 
         if let Some(sha256) = &sha256 {
             let paused = self.subscriptions.created_by(sha256).into_iter();
             created.extend(paused.map(|(_, connector)| connector));
         }
 
+        let answers = self.ask_siblings(name).await;
         let mut result = TokenRevocation {
             name: name.to_owned(),
             revoked: revoked.people.values().copied().max().unwrap_or(now),
             sha256,
             sessions: sessions.len(),
-            confirmed: Vec::new(),
-            unconfirmed: Vec::new(),
+            confirmed: answers.confirmed,
+            namesakes: answers.namesakes,
+            unconfirmed: answers.unconfirmed,
             relays: Vec::new(),
             created,
         };
 
-        let confirmations = self.context.site().confirm_revocations(&revoked).await;
         let trust = self.context.trust();
-        for (sibling, is_confirmed) in confirmations {
-            if is_confirmed {
-                result.confirmed.push(name_of(&trust, &sibling));
-            } else {
-                result.unconfirmed.push(name_of(&trust, &sibling));
-            }
-        }
-
         let config = self.context.config();
         for relay in relays(&trust, config.certificate.certificate()) {
             result.relays.push(name_of(&trust, &relay));
         }
         Ok(result)
+    }
+
+    /// Has the siblings confirm this node's revocations, and asks them for a token called `name`.
+    async fn ask_siblings(&self, name: &str) -> Answers {
+        let confirmations = self.context.site().confirm_revocation(name).await;
+        let trust = self.context.trust();
+
+        let mut answers = Answers::default();
+        for (sibling, confirmation) in confirmations {
+            let nodes = match confirmation {
+                Confirmation::Confirmed => &mut answers.confirmed,
+                Confirmation::Namesake => &mut answers.namesakes,
+                Confirmation::Missing => &mut answers.unconfirmed,
+            };
+            nodes.push(name_of(&trust, &sibling));
+        }
+        answers
     }
 
     /// Returns the revocation of the existing sessions of the person `name`, up to the caller's clearance.
@@ -98,9 +121,8 @@ impl Admin {
     ) -> Result<Revocations, ServiceError> {
         let site = self.context.site();
         let key = revocation_key(name, caller.clearance());
-        let earlier = site.read(|state| state.revoked.people.get(&key).copied());
-        let count = site.read(|state| state.revoked.people.len());
-        let is_full = earlier.is_none() && count >= REVOKED_PEOPLE_MAX;
+        let earlier = site.revocations().people.get(&key).copied();
+        let is_full = earlier.is_none() && site.own_revoked_people() >= REVOKED_PEOPLE_MAX;
         authorise(caller, sessions.iter().copied().max(), is_full)?;
 
         // The clock may have been set back since the earlier revocation.
@@ -109,17 +131,16 @@ impl Admin {
     }
 
     /// Adds `revoked` to this node's ledger, and waits until it is durable and the API applies it.
-    async fn revoke_locally(&self, revoked: &Revocations) -> Result<(), ServiceError> {
+    async fn revoke_locally(&self, name: &str, revoked: &Revocations) -> Result<(), ServiceError> {
         let site = self.context.site();
-        let is_durable = site.revoke(revoked.clone()).await;
+        let is_durable = site.revoke(name, revoked).await;
 
-        // A full list drops its oldest entry, which is the new one if the others are dated in the future.
-        if !site.read(|state| state.revoked.covers(revoked)) {
+        // A full list drops its oldest entry, which is the new one if the clock has been set back.
+        if !site.revocations().covers(revoked) {
             let detail =
-                "nothing was revoked: the site's list is full of revocations with a later time";
-            return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(
-                "check this node's clock, or delete the token or group from the files of every node and reload",
-            ));
+                "nothing was revoked: this node's list is full of revocations with a later time";
+            return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
+                .with_remedy("check this node's clock, or use another node"));
         }
 
         let is_applied = |api: &ApiConfig| {
@@ -151,24 +172,42 @@ fn token_revocation(
     name: &str,
     api: &ApiConfig,
     now: WallMs,
-) -> Result<Revocations, ServiceError> {
+) -> Result<Option<Revocations>, ServiceError> {
     let mut defined = api.tokens.iter().chain(&api.revoked_tokens);
     let Some(token) = defined.find(|token| token.name == name) else {
-        let detail = format!("this node has no token named {name:?}, so nothing was revoked");
-        return Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
-            .with_field("name")
-            .with_remedy(
-                "use a node whose `vatra token list` shows the token, and reload it if you have edited its files",
-            ));
+        return Ok(None);
     };
 
     authorise(caller, Some(token.tlp), false)?;
-    Ok(Revocations::of_token(hex::encode(token.sha256), now))
+    Ok(Some(Revocations::of_token(hex::encode(token.sha256), now)))
+}
+
+/// Returns the error for a name that is not one of this node's tokens. It names the siblings that may have one.
+fn unknown_token(name: &str, answers: &Answers) -> ServiceError {
+    let mut kind = ServiceErrorKind::Invalid;
+    let mut detail = format!("this node has no token named {name:?}, so nothing was revoked");
+    if !answers.namesakes.is_empty() {
+        kind = ServiceErrorKind::Conflict;
+        detail = format!(
+            "{detail}; such a token is still accepted by {}",
+            answers.namesakes.join(", ")
+        );
+    }
+    if !answers.unconfirmed.is_empty() {
+        detail = format!(
+            "{detail}; no answer from {}",
+            answers.unconfirmed.join(", ")
+        );
+    }
+
+    ServiceError::new(kind, detail).with_field("name").with_remedy(
+        "use a node whose `vatra token list` shows the token, and reload it if you have edited its files",
+    )
 }
 
 /// Checks that `caller` may revoke a name. `highest` is the highest clearance that it has on this node, if any.
 ///
-/// The site keeps twice [`REVOKED_PEOPLE_MAX`] people. Only the host and names that have a session can use the second
+/// A node's share has twice [`REVOKED_PEOPLE_MAX`] people. Only the host and names that have a session can use the second
 /// half, so a stolen session cannot prevent its own revocation by filling the list.
 fn authorise(caller: &Caller, highest: Option<Tlp>, is_full: bool) -> Result<(), ServiceError> {
     let detail = match highest {
@@ -179,7 +218,7 @@ fn authorise(caller: &Caller, highest: Option<Tlp>, is_full: bool) -> Result<(),
             "name matches no session on this node".to_owned()
         }
         None if is_full && !caller.is_host() => format!(
-            "name matches nothing on this node, and the site has {REVOKED_PEOPLE_MAX} revoked names"
+            "name matches nothing on this node, which has revoked {REVOKED_PEOPLE_MAX} names"
         ),
         _ => return Ok(()),
     };

@@ -126,6 +126,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         .iter()
         .map(|peer| peer.certificate.certificate().clone());
     let configured = config.charter.current().epoch;
+    let ledger = vatra_config::ledger_file::content(&config.dir).unwrap_or_default();
     Facts {
         at: wall(),
         node: own.key,
@@ -192,6 +193,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         tokens: super::TokenFacts {
             defined: config.api.tokens,
             last_used: Default::default(),
+            unconfirmed: ledger.unconfirmed(),
         },
     }
 }

@@ -1,10 +1,11 @@
-//! Diagnostic rule for API tokens that are about to expire.
+//! Diagnostic rules for API tokens that are about to expire, and for revocations that a sibling has not confirmed.
 
 use std::collections::BTreeMap;
 
 use vatra_api_types::IssueSeverity::{Note, Warning};
 use vatra_config::TokenConfig;
 use vatra_protocol::WallMs;
+use vatra_site::Unconfirmed;
 
 use super::{Code, Facts, FindingExt, Findings, finding};
 
@@ -22,9 +23,42 @@ pub(crate) struct TokenFacts {
     pub(crate) defined: Vec<TokenConfig>,
     /// The time at which each token was last presented, by its hexadecimal hash. Empty for a stopped node.
     pub(crate) last_used: BTreeMap<String, WallMs>,
+    /// The siblings that may accept a credential that this node has revoked.
+    pub(crate) unconfirmed: Vec<Unconfirmed>,
 }
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
+    check_expiry(facts, findings);
+    for sibling in &facts.tokens.unconfirmed {
+        check_revocations(sibling, findings);
+    }
+}
+
+fn check_revocations(sibling: &Unconfirmed, findings: &mut Findings) {
+    let node = &sibling.node;
+    let names = sibling.names.join(", ");
+
+    // The other token may be wanted, as the `admin` token of each node is.
+    if sibling.has_saved {
+        let message = format!(
+            "{node} has saved this node's revocations, but may accept other tokens named {names}"
+        );
+        let remedy = "run `vatra token remove` on that node; to keep such a token, repeat the command on this node";
+        findings.add(finding(Note, Code::RevocationUnconfirmed, message, remedy).about(node));
+        return;
+    }
+
+    let mut message = format!(
+        "{node} has not confirmed this node's revocations, and may still accept the credentials"
+    );
+    if !names.is_empty() {
+        message = format!("{message}, including {names}");
+    }
+    let remedy = "start that node or restore its link; if it is permanently gone, revoke it with `vatra node revoke`";
+    findings.add(finding(Warning, Code::RevocationUnconfirmed, message, remedy).about(node));
+}
+
+fn check_expiry(facts: &Facts, findings: &mut Findings) {
     let now = facts.at;
     for token in &facts.tokens.defined {
         let Some(expires) = token.expires else {

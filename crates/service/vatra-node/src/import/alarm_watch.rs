@@ -176,7 +176,7 @@ impl AlarmWatch {
 
     fn is_revoked(&self, sha256: &str) -> bool {
         let site = self.context.site();
-        site.read(|state| state.revoked.tokens.contains_key(sha256))
+        site.is_token_revoked(sha256)
     }
 
     /// Applies `change`, which returns whether it has changed anything.

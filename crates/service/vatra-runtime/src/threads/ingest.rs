@@ -271,7 +271,7 @@ impl Ingest {
         ))?;
 
         let received = if me.is_relay {
-            site.receive_policy(bytes)
+            site.receive_policy(node, bytes)
         } else {
             site.receive(node, bytes)
         };

@@ -5,10 +5,31 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::WallMs;
 
-/// Maximum number of people that a node revokes for its site. Concurrent revocations may double it.
+/// Maximum number of people that a node revokes on behalf of any caller. A list has room for twice as many.
 pub const REVOKED_PEOPLE_MAX: usize = 1024;
-/// Maximum number of revoked tokens that a site remembers. Beyond it, the oldest revocation is dropped.
+/// Maximum number of revoked tokens in a list. Beyond it, the oldest revocation is dropped.
 pub const REVOKED_TOKENS_MAX: usize = 2048;
+
+/// Maximum number of revocations in one message, which then has less than 300 kB.
+const CHUNK_MAX: usize = 1024;
+/// Time by which a revocation may be ahead of the clock before a full list drops it first: one day.
+const AHEAD_MAX_MS: u64 = 24 * 3_600_000;
+
+/// The bounds of one map.
+struct Bounds {
+    count: usize,
+    key_bytes: usize,
+}
+
+/// The key of a person is a name of up to 64 characters, and a clearance.
+const PEOPLE: Bounds = Bounds {
+    count: 2 * REVOKED_PEOPLE_MAX,
+    key_bytes: 272,
+};
+const TOKENS: Bounds = Bounds {
+    count: REVOKED_TOKENS_MAX,
+    key_bytes: 64,
+};
 
 /// Revoked API credentials. A revocation can only take access away, so any node of the site may make one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,9 +61,43 @@ impl Revocations {
 
     /// Adds the revocations of `other`, dropping the oldest at a bound. Returns whether anything has changed.
     pub fn merge(&mut self, other: &Revocations) -> bool {
-        let has_new_people = merge_times(&mut self.people, &other.people, 2 * REVOKED_PEOPLE_MAX);
-        let has_new_tokens = merge_times(&mut self.tokens, &other.tokens, REVOKED_TOKENS_MAX);
+        self.merge_at(other, WallMs(u64::MAX))
+    }
+
+    /// Like [`Revocations::merge`], but first drops those dated far beyond `now`, which would block every new one.
+    pub fn merge_at(&mut self, other: &Revocations, now: WallMs) -> bool {
+        let latest = WallMs(now.0.saturating_add(AHEAD_MAX_MS));
+        let has_new_people = merge_times(&mut self.people, &other.people, &PEOPLE, latest);
+        let has_new_tokens = merge_times(&mut self.tokens, &other.tokens, &TOKENS, latest);
         has_new_people || has_new_tokens
+    }
+
+    /// Adds the revocations of `other` without dropping any.
+    pub fn include(&mut self, other: &Revocations) {
+        for (known, other) in [
+            (&mut self.people, &other.people),
+            (&mut self.tokens, &other.tokens),
+        ] {
+            for (key, at) in other {
+                let known = known.entry(key.clone()).or_insert(*at);
+                *known = (*known).max(*at);
+            }
+        }
+    }
+
+    /// Splits the revocations into parts that each fit into a message.
+    pub(crate) fn chunks(&self) -> Vec<Revocations> {
+        let items = self.missing_from(&Revocations::default());
+        items.chunks(CHUNK_MAX).map(Revocations::union).collect()
+    }
+
+    /// Returns the revocations of all `lists`, without dropping any.
+    pub(crate) fn union<'a>(lists: impl IntoIterator<Item = &'a Revocations>) -> Revocations {
+        let mut union = Revocations::default();
+        for list in lists {
+            union.include(list);
+        }
+        union
     }
 
     /// Returns whether every revocation in `other` is also one of these.
@@ -69,30 +124,36 @@ impl Revocations {
     }
 }
 
-/// Keeps the later time of each key, and the `count_max` latest keys. Returns whether `known` has changed.
+/// Keeps the later time of each key. At the bound, drops the keys dated after `latest`, and then the oldest.
+///
+/// Returns whether `known` has changed.
 fn merge_times(
     known: &mut BTreeMap<String, WallMs>,
     other: &BTreeMap<String, WallMs>,
-    count_max: usize,
+    bounds: &Bounds,
+    latest: WallMs,
 ) -> bool {
-    let mut has_changed = false;
+    let mut added = Vec::new();
     for (key, at) in other {
-        if known.get(key) >= Some(at) {
-            continue;
+        if key.len() <= bounds.key_bytes && known.get(key) < Some(at) {
+            known.insert(key.clone(), *at);
+            added.push(key);
         }
-
-        known.insert(key.clone(), *at);
-        if known.len() > count_max
-            && let Some((oldest, _)) = known.iter().min_by_key(|(_, at)| **at)
-        {
-            known.remove(&oldest.clone());
-        }
-
-        // A key that was dropped at once is no change. Otherwise, every repetition of it would cause a save.
-        has_changed |= known.contains_key(key);
     }
 
-    has_changed
+    if known.len() > bounds.count {
+        let surplus = known.len() - bounds.count;
+        let mut ranked = Vec::from_iter(known.iter().map(|(key, at)| (*at <= latest, *at, key)));
+        ranked.select_nth_unstable(surplus);
+
+        let dropped = Vec::from_iter(ranked[..surplus].iter().map(|(_, _, key)| (*key).clone()));
+        for key in &dropped {
+            known.remove(key);
+        }
+    }
+
+    // A key that was dropped at once is no change. Otherwise, every repetition of it would cause a save.
+    added.into_iter().any(|key| known.contains_key(key))
 }
 
 #[cfg(test)]
@@ -117,5 +178,24 @@ mod tests {
         assert_eq!(known.tokens.len(), REVOKED_TOKENS_MAX);
         assert!(!known.merge(&first));
         assert_eq!(first.missing_from(&known), [first]);
+    }
+
+    #[test]
+    fn full_list_drops_revocations_from_the_future_first() {
+        let mut known = Revocations::default();
+        let future = WallMs(2 * AHEAD_MAX_MS);
+        known
+            .tokens
+            .extend((0..REVOKED_TOKENS_MAX).map(|number| (number.to_string(), future)));
+
+        let new = Revocations::of_token("new".to_owned(), WallMs(1));
+        assert!(known.merge_at(&new, WallMs(1)));
+        assert_eq!(known.tokens.len(), REVOKED_TOKENS_MAX);
+    }
+
+    #[test]
+    fn oversized_key_is_ignored() {
+        let oversized = Revocations::of_person("a".repeat(PEOPLE.key_bytes + 1), WallMs(1));
+        assert!(!Revocations::default().merge(&oversized));
     }
 }

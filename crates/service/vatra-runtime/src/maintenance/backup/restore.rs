@@ -174,7 +174,7 @@ pub fn restore_archive(
 
     // The node's own ledger is newer than the backup's, but may have been lost and started again.
     revocations::saved(&archived.dir)
-        .and_then(|revoked| revocations::record(dir, &revoked))
+        .and_then(|revoked| revocations::record(dir, &revoked, now))
         .context("failed to restore the token revocations")?;
     let mut installed = install_missing(dir, &file, &archived.dir, &manifest, is_new)?;
     installed.extend(merge_sealing_keys(dir, &file, &archived.dir)?);
