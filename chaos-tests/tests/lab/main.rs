@@ -85,6 +85,7 @@ mod sources;
 mod stores;
 mod streams;
 mod subscriber_state;
+mod thefts;
 mod tombstones;
 mod traces;
 mod trust;

@@ -210,6 +210,13 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
 
     vatra(&lab, 0, "source remove feed")?;
     assert_eq!(status(&lab, 0)?, Value::Null);
+
+    // Whoever controls the feed can no longer publish.
+    server.put(
+        "/kev.json",
+        sample("cases/kev-v2.json")?.replace("99901", "99903"),
+    );
+    lab.cli(0).run(["source", "run", "feed"])?.expect_code(1)?;
     assert_eq!(lab.client(0).alert_count()?, 2);
 
     let audit = vatra(&lab, 0, "audit list --limit 1000")?.to_string();

@@ -289,6 +289,25 @@ fn first_matching_group_decides_until_the_person_is_revoked() {
 }
 
 #[test]
+fn removing_the_provider_ends_its_sessions() {
+    let authenticator = authenticator(100);
+    let open = || {
+        authenticator
+            .open_session("sso:oksana", of_provider(&["duty"]))
+            .unwrap()
+    };
+    let (secret, _) = open().unwrap();
+    assert!(admit(&authenticator, &secret).is_ok());
+
+    authenticator.configure(AccessConfig {
+        oidc: None,
+        ..two_tokens()
+    });
+    assert_eq!(open(), None);
+    assert_eq!(admit(&authenticator, &secret).unwrap_err(), 401);
+}
+
+#[test]
 fn session_limit_evicts_the_name_with_the_most_sessions() {
     let session = |name: &str, at| Session {
         name: name.to_owned(),
