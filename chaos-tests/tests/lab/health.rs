@@ -101,7 +101,7 @@ fn restarting_and_shrinking_a_site_rejects_nothing() -> Result<()> {
         Ok(metric_sum(&metrics, "vatra_rejects_total"))
     };
 
-    // No node has published, so each one forgets its siblings' certificates when it restarts.
+    // No node has published, so no log has the certificates of the siblings.
     for restarted in 0..site.size {
         site.while_stopped(restarted, |_| Ok(()))?;
         site.wait_for_group()?;

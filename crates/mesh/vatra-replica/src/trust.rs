@@ -232,6 +232,12 @@ impl Trust {
         self.nodes.values().map(|known| known.signed.certificate())
     }
 
+    /// Returns the certificates that admitted nodes have presented themselves, or have written under.
+    pub fn presented_certificates(&self) -> impl Iterator<Item = &SignedCertificate> {
+        let consenting = self.nodes.values().filter(|known| known.has_consented);
+        consenting.map(|known| &known.signed)
+    }
+
     /// Returns the certificate of an admitted node.
     #[must_use]
     pub fn node(&self, key: &NodeKey) -> Option<&NodeCertificate> {

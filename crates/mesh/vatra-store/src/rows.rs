@@ -106,6 +106,8 @@ impl MetaKey {
     pub const CHARTER: MetaKey = MetaKey("charter");
     /// The addresses of other nodes.
     pub const ADDRESS_BOOK: MetaKey = MetaKey("whereabouts");
+    /// The certificates that other nodes have presented.
+    pub const CERTIFICATES: MetaKey = MetaKey("certificates");
     /// The addresses to which host names were last resolved.
     pub const RESOLVED_NAMES: MetaKey = MetaKey("resolved-names");
 

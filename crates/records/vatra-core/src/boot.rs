@@ -30,7 +30,7 @@ pub struct CoreConfig {
     pub certificate: SignedCertificate,
     /// The charter from the node directory. The store may contain a newer one.
     pub charter: Charter,
-    /// Certificates of other nodes, from the node directory.
+    /// Certificates of other nodes, from the node directory and from earlier runs.
     pub certificates: Vec<SignedCertificate>,
     /// Software name and version, announced to peers.
     pub software: String,

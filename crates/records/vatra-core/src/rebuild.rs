@@ -234,7 +234,11 @@ impl<'a> Sources<'a> {
             incarnations::append(&mut commit, history, last);
         }
 
-        for key in [MetaKey::ADDRESS_BOOK, MetaKey::RESOLVED_NAMES] {
+        for key in [
+            MetaKey::ADDRESS_BOOK,
+            MetaKey::CERTIFICATES,
+            MetaKey::RESOLVED_NAMES,
+        ] {
             commit
                 .meta
                 .extend(self.meta(key).next().map(|value| (key, value)));

@@ -18,6 +18,7 @@ use vatra_stream::StoreId;
 use crate::crash_marker::CrashMarkerFile;
 use crate::metrics::Metrics;
 use crate::metrics::disk_wait::DiskWait;
+use crate::threads::address_book::stored_certificates;
 
 /// Opens or creates the node's store and starts a core on it. The core reports its writes to `disk_wait`.
 pub(crate) fn start_core(
@@ -38,16 +39,16 @@ pub(crate) fn start_core(
     let mut crash_marker = CrashMarkerFile::open(&crash_marker_path(config));
     crash_marker.observer = disk_wait.clone();
 
+    let listed = config.peers.iter().map(|peer| peer.certificate.clone());
+    let mut certificates = stored_certificates(&store.reader())?;
+    certificates.extend(listed);
+
     let core_config = CoreConfig {
         formats: &Formats,
         secret: config.key.secret(),
         certificate: config.certificate.clone(),
         charter: config.charter.clone(),
-        certificates: config
-            .peers
-            .iter()
-            .map(|peer| peer.certificate.clone())
-            .collect(),
+        certificates,
         software: version.to_owned(),
         seed: random()?,
         sealing: config.sealing.clone(),

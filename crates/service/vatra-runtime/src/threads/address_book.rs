@@ -3,11 +3,15 @@
 //! The addresses in the charter can become outdated, and a node that moves announces its new address only over its
 //! existing links. Saving the announcements lets this node reconnect after a restart. The last good addresses of host
 //! names are saved too, so that a restart during a DNS outage does not isolate the node.
+//!
+//! The book also keeps the certificates of other nodes. A node that has never published has no log from which a restart
+//! could recover its certificate, but its key is valid, so it must stay listed until somebody revokes it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::{MemberCode, NodeKey, codec};
 use vatra_replica::Trust;
 use vatra_store::{Commit, MetaKey, Reader};
@@ -23,6 +27,8 @@ type Row = (NodeKey, (MemberCode, Vec<SocketAddr>));
 #[derive(Debug)]
 pub(crate) struct AddressBook {
     nodes: BTreeMap<NodeKey, (MemberCode, Vec<SocketAddr>)>,
+    /// A subset of the trust store's certificates, and so within its limits.
+    certificates: BTreeMap<NodeKey, SignedCertificate>,
     names: ResolvedNames,
     is_dirty: bool,
     last_write: Option<Instant>,
@@ -49,8 +55,13 @@ impl AddressBook {
             .and_then(|bytes| codec::decode(&bytes, "resolved names").ok());
         let nodes = rows.into_iter().filter_map(row).collect();
         let names = names.unwrap_or_default();
+        let certificates = stored_certificates(reader)?
+            .into_iter()
+            .map(|signed| (signed.certificate().key, signed))
+            .collect();
         Ok(AddressBook {
             nodes,
+            certificates,
             names,
             is_dirty: false,
             last_write: None,
@@ -82,6 +93,26 @@ impl AddressBook {
         }
     }
 
+    /// Records the certificates that nodes other than `own` have presented, and removes those that are no longer
+    /// admitted. A new one is written at once.
+    ///
+    /// A certificate that is known only from `node.toml` is not recorded, so that `vatra peer remove` can withdraw it.
+    pub(crate) fn learn_certificates(&mut self, trust: &Trust, own: NodeKey) {
+        let before = self.certificates.len();
+        self.certificates
+            .retain(|node, _| trust.node(node).is_some());
+        self.is_dirty |= self.certificates.len() != before;
+
+        for signed in trust.presented_certificates() {
+            let node = signed.certificate().key;
+            if node != own && self.certificates.get(&node) != Some(signed) {
+                self.certificates.insert(node, signed.clone());
+                self.is_dirty = true;
+                self.expedite();
+            }
+        }
+    }
+
     /// Returns the last good addresses of host names.
     pub(crate) fn names(&self) -> &ResolvedNames {
         &self.names
@@ -107,6 +138,11 @@ impl AddressBook {
         self.last_write = None;
     }
 
+    /// Marks the changes of a commit that failed as pending again.
+    pub(crate) fn retry_later(&mut self) {
+        self.is_dirty = true;
+    }
+
     /// Returns a commit with the pending changes if a write is due, and marks them as written.
     pub(crate) fn take_pending_commit(&mut self, now: Instant) -> Option<Commit> {
         let is_due = self
@@ -130,6 +166,31 @@ impl AddressBook {
         commit
             .meta
             .push((MetaKey::RESOLVED_NAMES, codec::encode(&self.names)));
+
+        let certificates = Vec::from_iter(self.certificates.values().map(|signed| signed.encode()));
+        commit
+            .meta
+            .push((MetaKey::CERTIFICATES, codec::encode(&certificates)));
         Some(commit)
     }
+}
+
+/// Reads the certificates that other nodes presented in earlier runs, without verifying them.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub(crate) fn stored_certificates(reader: &Reader) -> anyhow::Result<Vec<SignedCertificate>> {
+    let Some(bytes) = reader.meta(MetaKey::CERTIFICATES)? else {
+        return Ok(Vec::new());
+    };
+
+    // An invalid row must not prevent startup, because running nodes present their certificates again.
+    let encoded: Vec<Vec<u8>> = codec::decode(&bytes, "certificates").unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to read the saved certificates of other nodes");
+        Vec::new()
+    });
+    let certificates = encoded
+        .iter()
+        .filter_map(|bytes| SignedCertificate::decode(bytes).ok());
+    Ok(certificates.collect())
 }

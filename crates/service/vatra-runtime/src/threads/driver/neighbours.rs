@@ -130,10 +130,12 @@ impl Driver {
 
         let address_book = &mut self.neighbours.address_book;
         address_book.set_names(self.mesh.resolved_names());
+        address_book.learn_certificates(self.core.replica().trust(), self.mesh.node());
         if let Some(commit) = address_book.take_pending_commit(now)
             && let Err(error) = self.core.commit_rows(&commit)
         {
-            tracing::warn!(%error, "failed to save peer addresses; peers will announce them again");
+            address_book.retry_later();
+            tracing::warn!(%error, "failed to save the addresses and certificates of peers");
         }
     }
 }
