@@ -24,7 +24,7 @@ fn arguments(lab: &Lab) -> Vec<String> {
 
 /// Creates a token at a node, and returns the argument that selects the node with that token.
 fn node_with_token(lab: &Lab, index: usize, role: &str, tlp: &str) -> anyhow::Result<String> {
-    let name = format!("{role}-{tlp}");
+    let name = format!("{role}-{tlp}-{index}");
     let options = ["--name", &name, "--role", role, "--tlp", tlp, "--json"];
     let added = lab
         .cli(index)
@@ -35,6 +35,15 @@ fn node_with_token(lab: &Lab, index: usize, role: &str, tlp: &str) -> anyhow::Re
     Ok(format!("{}={}", lab.client(index).url(), file.display()))
 }
 
+/// Returns `verify --json` with the URL and a new token of the verifier role for every node.
+fn verifier_arguments(lab: &Lab) -> anyhow::Result<Vec<String>> {
+    let mut arguments = vec!["verify".to_owned(), "--json".to_owned()];
+    for index in 0..lab.len() {
+        arguments.push(node_with_token(lab, index, "verifier", "amber")?);
+    }
+    Ok(arguments)
+}
+
 /// A running `vatra verify --watch`.
 struct Watch {
     child: Child,
@@ -42,10 +51,10 @@ struct Watch {
 }
 
 impl Watch {
-    fn start(lab: &Lab, timeout: &str) -> anyhow::Result<Watch> {
+    fn start(lab: &Lab, arguments: &[String], timeout: &str) -> anyhow::Result<Watch> {
         // `--for` ends the process, and with it every wait, if an expected change is never reported.
         let mut child = Command::new(lab.binary())
-            .args(arguments(lab))
+            .args(arguments)
             .args(["--watch", "--for", "60s", "--interval", "1s"])
             .args(["--timeout", timeout])
             .current_dir(lab.dir())
@@ -85,8 +94,9 @@ fn watch_fails_during_a_cut_and_passes_after_it() -> anyhow::Result<()> {
     let html_path = lab.dir().join("vatra-verify.html");
     fs::write(&html_path, "earlier report")?;
 
-    let mut whole = Watch::start(&lab, "30s")?;
-    let mut during = Watch::start(&lab, "1s")?;
+    let arguments = verifier_arguments(&lab)?;
+    let mut whole = Watch::start(&lab, &arguments, "30s")?;
+    let mut during = Watch::start(&lab, &arguments, "1s")?;
     assert_eq!(fs::read_to_string(&html_path)?, "earlier report");
 
     lab.client(0).cut(json!("all"), 600, "test")?;
@@ -118,7 +128,7 @@ fn watch_fails_during_a_cut_and_passes_after_it() -> anyhow::Result<()> {
 #[test]
 fn node_that_was_down_fails_the_watch_although_nothing_is_lost() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let mut watch = Watch::start(&lab, "30s")?;
+    let mut watch = Watch::start(&lab, &arguments(&lab), "30s")?;
 
     lab.node_mut(1).kill()?;
     watch.wait_for("lt-1 is unavailable")?;
@@ -135,7 +145,10 @@ fn node_that_was_down_fails_the_watch_although_nothing_is_lost() -> anyhow::Resu
 #[test]
 fn probes_are_invisible_and_cannot_carry_content() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let report = lab.vatra(arguments(&lab))?.expect_code(0)?.json()?;
+    let report = lab
+        .vatra(verifier_arguments(&lab)?)?
+        .expect_code(0)?
+        .json()?;
     let probe = text(&report["nodes"][0], "probe");
 
     for index in 0..lab.len() {
@@ -183,6 +196,21 @@ fn probes_are_invisible_and_cannot_carry_content() -> anyhow::Result<()> {
     ];
     let refusal = lab.cli(0).run(start)?.expect_code(1)?;
     assert!(refusal.stderr.contains("reserved"), "{refusal:?}");
+
+    // The digests include an exercise, and do not depend on the role.
+    let start = [
+        "exercise",
+        "start",
+        "LANTERN",
+        "--members",
+        "LT",
+        "--until",
+        "1h",
+    ];
+    lab.cli(0).run(start)?.expect_code(0)?;
+    let mut mixed = arguments(&lab);
+    mixed[3] = node_with_token(&lab, 1, "verifier", "red")?;
+    lab.vatra(mixed)?.expect_code(0)?;
     Ok(())
 }
 

@@ -86,7 +86,7 @@ fn start_prometheus(lab: &Lab, name: &str, address: SocketAddr) -> Result<Progra
 }
 
 fn add_token(lab: &Lab) -> Result<String> {
-    let added = vatra(lab, UA, "token add --name monitoring --role contributor")?;
+    let added = vatra(lab, UA, "token add --name monitoring --role alarm-sender")?;
     Ok(text(&added, "token"))
 }
 

@@ -48,7 +48,7 @@ fn refusal_at_a_sibling_pages_until_the_alarms_are_accepted_at_any_node() -> Res
     let paging = deliverer(&site, "pager")?;
     let other = 1 - paging;
 
-    let clients = site.token_on(&[paging, other], "monitoring", "contributor", "amber")?;
+    let clients = site.token_on(&[paging, other], "monitoring", "alarm-sender", "amber")?;
     assert_eq!(notify(&clients[0], "Disk")?, 200);
     expire(&site, other)?;
 

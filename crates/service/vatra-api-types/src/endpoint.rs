@@ -53,7 +53,7 @@ pub struct Route {
 pub enum Access {
     /// No token is required. Used for health probes and for signing in.
     Open,
-    /// A token with at least this role is required.
+    /// A token with at least this general role is required, or with a restricted role that lists the operation.
     Role(Role),
 }
 

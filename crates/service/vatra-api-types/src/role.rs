@@ -3,9 +3,30 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// Permission level of a token. Each role includes the permissions of the preceding roles.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+use crate::routes::Operation;
+use crate::{Access, Route};
+
+/// The operations of [`Role::Verifier`]. The node limits those on alerts to probes.
+const VERIFIER_OPERATIONS: &[Operation] = &[
+    Operation::CreateAlert,
+    Operation::ReadAlert,
+    Operation::ReadMe,
+    Operation::ReadCharter,
+    Operation::ReadStatus,
+    Operation::ListAudiences,
+    Operation::Diagnose,
+];
+
+/// The permissions of a token.
+///
+/// Each [general](Role::GENERAL) role includes those before it. A restricted role has only the operations that are listed
+/// for it, so a new route is closed to it. Roles are therefore not ordered: compare them with [`Role::includes`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
+    /// Restricted: may only post the notifications of Alertmanager.
+    AlarmSender,
+    /// Restricted: may only create and read probes, and read the status, digests and findings.
+    Verifier,
     /// May read records and subscribe to streams.
     Subscriber,
     /// May also publish alerts, respond to alerts and manage contacts.
@@ -17,18 +38,69 @@ pub enum Role {
 }
 
 impl Role {
-    /// All roles, in ascending order of privilege.
-    pub const ALL: [Role; 4] = [
+    /// All roles.
+    pub const ALL: [Role; 6] = [
+        Role::AlarmSender,
+        Role::Verifier,
         Role::Subscriber,
         Role::Contributor,
         Role::Operator,
         Role::Admin,
     ];
 
+    /// The roles that are not restricted, in ascending order of privilege.
+    pub const GENERAL: [Role; 4] = [
+        Role::Subscriber,
+        Role::Contributor,
+        Role::Operator,
+        Role::Admin,
+    ];
+
+    /// Returns whether this role has every permission of the general role `other`. A restricted role includes none.
+    #[must_use]
+    pub fn includes(self, other: Role) -> bool {
+        let rank = |role| Role::GENERAL.iter().position(|it| *it == role);
+        match (rank(self), rank(other)) {
+            (Some(own), Some(required)) => own >= required,
+            _ => false,
+        }
+    }
+
+    /// Returns the only operations of a restricted role, or `None` for a general role.
+    #[must_use]
+    pub fn only_operations(self) -> Option<&'static [Operation]> {
+        match self {
+            Role::AlarmSender => Some(&[Operation::ImportAlarms]),
+            Role::Verifier => Some(VERIFIER_OPERATIONS),
+            Role::Subscriber | Role::Contributor | Role::Operator | Role::Admin => None,
+        }
+    }
+
+    /// Returns whether this role is one for a single kind of program.
+    #[must_use]
+    pub fn is_restricted(self) -> bool {
+        self.only_operations().is_some()
+    }
+
+    /// Returns whether this role may call `route`.
+    #[must_use]
+    pub fn may_call(self, route: &Route) -> bool {
+        let Access::Role(required) = route.access else {
+            return true;
+        };
+
+        match self.only_operations() {
+            Some(allowed) => allowed.contains(&route.operation),
+            None => self.includes(required),
+        }
+    }
+
     /// Returns the role's name as used in configuration and JSON.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
+            Role::AlarmSender => "alarm-sender",
+            Role::Verifier => "verifier",
             Role::Subscriber => "subscriber",
             Role::Contributor => "contributor",
             Role::Operator => "operator",
@@ -56,5 +128,5 @@ impl FromStr for Role {
 
 /// Error returned when parsing an unknown role name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid role: expected subscriber, contributor, operator or admin")]
+#[error("invalid role: expected one of {}", Role::ALL.map(Role::as_str).join(", "))]
 pub struct ParseRoleError;

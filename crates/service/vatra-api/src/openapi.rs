@@ -5,7 +5,7 @@ use vatra_api_types::routes::ROUTES;
 use vatra_api_types::{Access, OperationSpec, Problem, Role, Route, Schemas};
 
 const DESCRIPTION: &str = "The HTTP API of a Vatra node. Errors are returned as problem documents (RFC 9457). Unknown fields and \
-     parameters are rejected with an error that names them. Each operation gives its minimum required role in \
+     parameters are rejected with an error that names them. Each operation gives its minimum general role in \
      `x-vatra-role`. Strings are UTF-8: `maxLength` counts characters and `x-max-bytes` counts bytes.";
 
 /// Returns the OpenAPI document that nodes serve at `/api/v1/openapi.json`.
@@ -34,11 +34,7 @@ pub fn document() -> Value {
             "securitySchemes": {"token": {
                 "type": "http",
                 "scheme": "bearer",
-                "description": format!(
-                    "Roles, in ascending order of privilege: {}. Each role includes the permissions of the \
-                         preceding roles.",
-                    Role::ALL.map(Role::as_str).join(", ")
-                ),
+                "description": describe_roles(),
             }},
             "schemas": schemas.into_components(),
             "responses": {"Problem": {
@@ -52,6 +48,23 @@ pub fn document() -> Value {
             }},
         },
     })
+}
+
+fn describe_roles() -> String {
+    let mut sentences = vec![format!(
+        "General roles, in ascending order of privilege: {}. Each includes the permissions of the preceding ones.",
+        Role::GENERAL.map(Role::as_str).join(", ")
+    )];
+
+    for role in Role::ALL {
+        if let Some(operations) = role.only_operations() {
+            let ids = Vec::from_iter(operations.iter().map(|operation| operation.id()));
+            let ids = ids.join(", ");
+            sentences.push(format!("The restricted role {role} may call only {ids}."));
+        }
+    }
+
+    sentences.join(" ")
 }
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Value {

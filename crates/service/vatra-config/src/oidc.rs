@@ -115,8 +115,14 @@ pub(crate) fn read(
     }
 
     let rule = |group: &RawGroup| {
-        let (role, clearance) =
-            read_permissions(config, "api.oidc.group", &group.role, group.tlp.as_ref())?;
+        // A person with a restricted role could not use the console.
+        let (role, clearance) = read_permissions(
+            config,
+            "api.oidc.group",
+            &Role::GENERAL,
+            &group.role,
+            group.tlp.as_ref(),
+        )?;
         Ok(GroupRule {
             name: group.name.clone(),
             role: role.into(),

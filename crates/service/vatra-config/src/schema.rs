@@ -261,7 +261,7 @@ pub(crate) struct RawGroup {
     /// Name of the group at the provider.
     pub name: String,
     /// Role of its members.
-    #[cfg_attr(test, schemars(with = "String", extend("enum" = TokenRole::NAMES)))]
+    #[cfg_attr(test, schemars(with = "String", extend("enum" = vatra_api_types::Role::GENERAL.map(vatra_api_types::Role::as_str))))]
     pub role: Spanned<String>,
     /// Most restrictive TLP label that its members may read.
     #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = Tlp::ALL, "default" = Tlp::Green)))]
@@ -301,7 +301,8 @@ pub(crate) struct RawToken {
     /// SHA-256 hash of the token, as 64 hexadecimal digits. Never store the token itself.
     #[cfg_attr(test, schemars(with = "String"))]
     pub sha256: Spanned<String>,
-    /// Role of the client. Each role includes the permissions of those before it.
+    /// Role of the client. `alarm-sender` is only for Alertmanager, and `verifier` only for `vatra verify`. Each of the
+    /// others includes the permissions of the one before it, starting with `subscriber`.
     #[cfg_attr(test, schemars(with = "String", extend("enum" = TokenRole::NAMES)))]
     pub role: Spanned<String>,
     /// Most restrictive TLP label that the client may read.

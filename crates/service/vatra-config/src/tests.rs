@@ -252,7 +252,13 @@ fn errors_name_file_line_key_and_expected_values() {
         (
             "role = \"admin\"",
             "role = \"root\"",
-            "api.token.role = \"root\": expected one of subscriber, contributor, operator, admin",
+            "api.token.role = \"root\": expected one of alarm-sender, verifier, subscriber, contributor, operator, admin",
+        ),
+        (
+            "[store]",
+            "[api.oidc]\nissuer = 'https://id.example'\nclient_id = 'vatra'\nredirect_url = 'https://node.example/'\n\
+             [[api.oidc.group]]\nname = 'desk'\nrole = \"verifier\"\n[store]",
+            "api.oidc.group.role = \"verifier\": expected one of subscriber, contributor, operator, admin",
         ),
         (
             "tlp = \"red\"",

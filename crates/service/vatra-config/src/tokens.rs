@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 use toml::Spanned;
+use vatra_api_types::Role;
 use vatra_protocol::{MemberCode, WallMs};
 use vatra_schema::enums::Tlp;
 
@@ -163,7 +164,8 @@ fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, Config
     let sha256 = parse_token_hash(raw.sha256.get_ref())
         .map_err(|allowed| config.error("api.token.sha256", &raw.sha256, allowed))?;
 
-    let (role, tlp) = read_permissions(config, "api.token", &raw.role, raw.tlp.as_ref())?;
+    let (role, tlp) =
+        read_permissions(config, "api.token", &Role::ALL, &raw.role, raw.tlp.as_ref())?;
     let time = |key: &str, raw: Option<&Spanned<String>>| {
         let invalid =
             |raw| config.error(key, raw, "expected a time such as \"2027-06-30T00:00:00Z\"");
@@ -184,15 +186,20 @@ fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, Config
     })
 }
 
-/// Validates the keys `role` and `tlp` of the table `table`.
+/// Validates the keys `role` and `tlp` of the table `table`, in which only the roles `allowed` are valid.
 pub(crate) fn read_permissions(
     config: &ConfigText,
     table: &str,
+    allowed: &[Role],
     role: &Spanned<String>,
     tlp: Option<&Spanned<String>>,
 ) -> Result<(TokenRole, Tlp), ConfigError> {
-    let invalid = || config.error(&format!("{table}.role"), role, one_of(TokenRole::NAMES));
-    let role = TokenRole::parse(role.get_ref()).ok_or_else(invalid)?;
+    let names = Vec::from_iter(allowed.iter().map(|role| role.as_str()));
+    let invalid = || config.error(&format!("{table}.role"), role, one_of(&names));
+    let role = TokenRole::parse(role.get_ref())
+        .filter(|role| allowed.contains(&Role::from(*role)))
+        .ok_or_else(invalid)?;
+
     let labels: Vec<&str> = Tlp::ALL.iter().map(|label| label.as_str()).collect();
     Ok((
         role,

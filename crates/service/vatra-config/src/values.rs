@@ -70,8 +70,12 @@ config_enum!(
 );
 
 config_enum!(
-    /// Role of an API client. Each role includes the permissions of those before it.
+    /// Role of an API client. To compare permissions, convert it to a [`Role`](vatra_api_types::Role).
     TokenRole {
+        /// Can only post the notifications of Alertmanager.
+        AlarmSender = "alarm-sender",
+        /// Can only do what `vatra verify` needs.
+        Verifier = "verifier",
         /// Can read records and follow streams.
         Subscriber = "subscriber",
         /// Can also publish and respond to alerts, and manage contacts.
@@ -86,6 +90,8 @@ config_enum!(
 impl From<TokenRole> for vatra_api_types::Role {
     fn from(role: TokenRole) -> Self {
         match role {
+            TokenRole::AlarmSender => Self::AlarmSender,
+            TokenRole::Verifier => Self::Verifier,
             TokenRole::Subscriber => Self::Subscriber,
             TokenRole::Contributor => Self::Contributor,
             TokenRole::Operator => Self::Operator,

@@ -157,7 +157,7 @@ fn call_options(caller: &Caller, if_match: IfMatch) -> CallOptions {
     CallOptions {
         clearance: caller.clearance(),
         may_address: caller.may_address().map(<[MemberCode]>::to_vec),
-        may_widen: caller.role() >= Role::Operator,
+        may_widen: caller.role().includes(Role::Operator),
         may_fill_quota: caller.role() == Role::Admin && caller.is_cleared_for(Tlp::Red),
         token_name: Some(caller.name().to_owned()),
         versions: if_match.0,

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use vatra_api_types::routes::Operation;
-use vatra_api_types::{Problem, Role, ServiceError, ServiceErrorKind};
+use vatra_api_types::{Access, Problem, Role, Route, ServiceError, ServiceErrorKind};
 use vatra_config::{HELPER_TOKEN_NAME, SSO_PREFIX};
 use vatra_protocol::MemberCode;
 use vatra_schema::enums::Tlp;
+use vatra_schema::view::Summary;
 
 /// Actor of the requests that have no valid token.
 pub const ANONYMOUS: &str = "anonymous";
@@ -167,6 +168,17 @@ impl Caller {
         label <= self.clearance
     }
 
+    /// Returns whether the client's role and clearance let it read the record that has `summary`.
+    #[must_use]
+    pub fn may_read(&self, summary: &Summary) -> bool {
+        let is_within_role = match self.role {
+            Role::Verifier => summary.is_probe(),
+            Role::AlarmSender => false,
+            Role::Subscriber | Role::Contributor | Role::Operator | Role::Admin => true,
+        };
+        is_within_role && self.is_cleared_for(summary.tlp)
+    }
+
     /// Returns the members to which the client may address records, or `None` if unrestricted.
     #[must_use]
     pub fn may_address(&self) -> Option<&[MemberCode]> {
@@ -188,22 +200,36 @@ impl Caller {
     /// Checks the client's role.
     ///
     /// # Errors
-    /// Fails with 403 if the role is lower than `required`.
+    /// Fails with 403 if the role does not include `required`.
     pub fn check_role(&self, required: Role) -> Result<(), Problem> {
-        if self.role >= required {
+        if self.role.includes(required) {
             return Ok(());
         }
-        Err(Problem::forbidden(format!(
-            "this operation requires the {required} role, but token {:?} has the {} role",
-            self.name, self.role
-        )))
+        Err(self.role_problem(required))
     }
 
-    /// Checks that the client may call `operation`.
+    /// Checks that the client may call `route`.
     ///
     /// # Errors
-    /// Fails with 403 if the token is restricted to other operations.
-    pub fn check_operation(&self, operation: Operation) -> Result<(), Problem> {
+    /// Fails with 403 if its role does not allow that, or if the token is restricted to other operations.
+    pub fn check_route(&self, route: &Route) -> Result<(), Problem> {
+        if let Access::Role(required) = route.access
+            && !self.role.may_call(route)
+        {
+            return Err(self.role_problem(required));
+        }
+
+        self.check_operation(route.operation)
+    }
+
+    fn role_problem(&self, required: Role) -> Problem {
+        Problem::forbidden(format!(
+            "this operation requires the {required} role, but token {:?} has the {} role",
+            self.name, self.role
+        ))
+    }
+
+    fn check_operation(&self, operation: Operation) -> Result<(), Problem> {
         if self
             .restrictions
             .operations

@@ -43,7 +43,8 @@ pub(crate) struct AddArgs {
     /// Name of the client, used in logs and to revoke the token.
     #[arg(long, value_name = "NAME", value_parser = check_token_name)]
     name: String,
-    /// Role of the client. Each role includes the permissions of those listed before it.
+    /// Role of the client. alarm-sender is only for Alertmanager, and verifier only for `vatra verify`. Each of the others
+    /// includes the permissions of the one before it, starting with subscriber.
     #[arg(long, value_name = "ROLE", value_parser = roles())]
     role: TokenRole,
     /// Most restrictive TLP label that the client may read.

@@ -30,7 +30,7 @@ const DEFAULT_REPORT: &str = "vatra-verify.html";
 
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// The API of each node, and a file with its token, which needs the role `operator`. Without a file, the token is
+    /// The API of each node, and a file with its token, which needs the role `verifier`. Without a file, the token is
     /// that of --token or VATRA_TOKEN.
     #[arg(value_name = "URL[=TOKEN_FILE]", required = true, num_args = 2..)]
     nodes: Vec<String>,

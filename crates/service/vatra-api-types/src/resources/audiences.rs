@@ -70,7 +70,7 @@ pub struct ReaddressResult {
     pub left_out: Vec<String>,
 }
 
-/// Summary of the records of one audience that the client may read.
+/// Summary of the records of one audience, up to the clearance of the client.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AudienceStatus {
     /// Members of the audience.
@@ -88,4 +88,7 @@ pub struct AudienceStatus {
 pub struct Audiences {
     /// Audiences, sorted by their members.
     pub items: Vec<AudienceStatus>,
+    /// The same for the alerts of all exercises, which `items` omits. Probes are in neither.
+    #[serde(default)]
+    pub exercises: Vec<AudienceStatus>,
 }

@@ -27,7 +27,7 @@ pub struct Identity {
 pub struct Me {
     /// Name of the token: a person, desk or application.
     pub name: String,
-    /// Role: `subscriber`, `contributor`, `operator` or `admin`.
+    /// Role: `subscriber`, `contributor`, `operator`, `admin` or `verifier`.
     pub role: Cow<'static, str>,
     /// Most restrictive TLP label that the client may read.
     pub clearance: Tlp,

@@ -38,8 +38,8 @@ pub(crate) async fn mesh(call: Call, _: ReadMesh) -> Handled<MeshStatus> {
 
 pub(crate) async fn audiences(call: Call, _: ListAudiences) -> Handled<Audiences> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let items = call.node().desk().audiences(&call.caller).await?;
-    Ok(Reply::json(&Audiences { items }))
+    let audiences = call.node().desk().audiences(&call.caller).await?;
+    Ok(Reply::json(&audiences))
 }
 
 pub(crate) async fn board(

@@ -19,7 +19,8 @@ use crate::response::{Handled, Reply, cursor_problem};
 
 pub(crate) async fn list(call: Call, _: ListSubscriptions) -> Handled<SubscriptionList> {
     let is_visible = |item: &NamedSubscription| {
-        call.caller.role() >= Role::Operator || item.token.as_deref() == Some(call.caller.name())
+        call.caller.role().includes(Role::Operator)
+            || item.token.as_deref() == Some(call.caller.name())
     };
     let items = call
         .node()
@@ -147,7 +148,7 @@ async fn control(
     };
 
     // Otherwise a lesser token could stop the forwarding of its own actions.
-    if call.caller.role() >= Role::Operator
+    if call.caller.role().includes(Role::Operator)
         && call.node().subscriptions().list().iter().any(is_audit_sink)
     {
         call.caller.check_role(Role::Admin)?;

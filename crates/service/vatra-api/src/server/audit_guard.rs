@@ -134,7 +134,7 @@ impl<'s> AuditGuard<'s> {
     }
 
     fn requires(&self, role: Role) -> bool {
-        matches!(self.route.access, Access::Role(required) if required >= role)
+        matches!(self.route.access, Access::Role(required) if required.includes(role))
     }
 
     /// Returns the label of the stored record that the path names.

@@ -1,4 +1,4 @@
-//! Detection of refusals that the client receives as 404, because the object exceeds its clearance.
+//! Detection of refusals that the client receives as 404, because it may not read the object.
 
 use uuid::Uuid;
 use vatra_api_types::routes::Operation;
@@ -8,7 +8,7 @@ use vatra_runtime::caller::Caller;
 
 use crate::blocking::blocking;
 
-/// Returns the ID of the record or submission that `path` names, if it exists and `caller` is not cleared for it.
+/// Returns the ID of the record or submission that `path` names, if it exists and `caller` may not read it.
 ///
 /// `path` is the path parameter of the request. For TAXII and the feeds, it has several segments.
 pub(super) async fn find(
@@ -31,8 +31,9 @@ pub(super) async fn find(
         .split(['/', '.'])
         .find_map(|segment| segment.parse::<RecordId>().ok())
     {
-        let label = reader.unchecked_label(record)?;
-        return (!caller.is_cleared_for(label)).then(|| record.to_string());
+        return reader
+            .unchecked_is_forbidden(record)
+            .then(|| record.to_string());
     }
 
     // A STIX ID ends with a UUID, and a MISP event is named by one.

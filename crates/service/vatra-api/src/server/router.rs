@@ -224,7 +224,7 @@ impl Api {
         };
 
         // Proxies and resolvers log URLs, so do not let operators get used to putting a powerful token there.
-        if is_token_in_url && caller.role() > Role::Subscriber {
+        if is_token_in_url && caller.role() != Role::Subscriber {
             let problem = Problem::forbidden("only a subscriber token may be sent in the URL");
             return Err(problem.with_remedy(
                 "revoke this token, and create one with `vatra token add --role subscriber`",
@@ -257,11 +257,7 @@ impl Api {
         mut call: Call,
     ) -> Result<Response, Problem> {
         let caller = call.caller.clone();
-        if let Access::Role(role) = route.access
-            && let Err(problem) = caller
-                .check_role(role)
-                .and_then(|()| caller.check_operation(route.operation))
-        {
+        if let Err(problem) = caller.check_route(route) {
             shared.metrics.auth_rejections.inc();
             return Err(problem);
         }

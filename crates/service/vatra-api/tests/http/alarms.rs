@@ -169,6 +169,50 @@ fn path_of(id: &str) -> String {
 }
 
 #[test]
+fn alarm_sender_follows_its_alarm_and_touches_no_other_alert() {
+    let site = Site::start();
+    let sender = site.server.client(Role::AlarmSender);
+    let notify = |alarm: Value| {
+        let response = sender.json("POST", WEBHOOK, &json!({"alerts": [alarm]}));
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json()
+    };
+
+    let first_report = notify(site.firing("Disk", 1));
+    let original = site.active().remove(0);
+    let alarm = site.read(&original);
+
+    // An ordinary alert cannot have the external ID of an alarm, and no other likeness counts.
+    let mut ordinary = alert("Link");
+    ordinary["kind"] = "outage".into();
+    ordinary["audience"] = json!(["UA"]);
+    ordinary["external_id"] = alarm["external_id"].clone();
+    let refusal = site.officer.json("POST", "/api/v1/alerts", &ordinary);
+    assert_eq!(refusal.status, 422);
+    ordinary["external_id"] = "Link".into();
+    let ordinary = id_of(&site.act("POST", "/api/v1/alerts", &ordinary));
+    let before = site.read(&ordinary);
+
+    let imitate = |mut alarm: Value| {
+        alarm["fingerprint"] = "Link".into();
+        alarm["labels"]["external_id"] = "Link".into();
+        alarm["labels"]["id"] = ordinary.clone().into();
+        alarm
+    };
+    assert_eq!(notify(imitate(site.firing("Link", 1))), first_report);
+    assert_eq!(notify(imitate(site.resolved("Link", 1)))["withdrawn"], 1);
+
+    let request = json!({"audience": ["@federation"]});
+    let copy = site.readdress(&original, &request);
+    assert_eq!(notify(site.firing("Disk", 1))["new"], 0);
+    notify(site.resolved("Disk", 1));
+    assert_eq!(site.read(&copy)["status"], "resolved");
+
+    assert_eq!(site.read(&ordinary), before);
+    assert_eq!(site.active(), [ordinary]);
+}
+
+#[test]
 fn refused_notification_of_a_token_is_a_finding_without_its_content() {
     let site = Site::start();
     let valid = json!({"alerts": [site.firing("secret", 1)]});

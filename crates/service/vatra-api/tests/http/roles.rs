@@ -2,10 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 use vatra_api_types::{Access, Role, Route, routes::ROUTES};
+use vatra_node::records::probes;
 use vatra_protocol::Sha256;
+use vatra_runtime::clock::wall;
 
+use crate::client::alert;
 use crate::harness::{Server, TestConfig, wait_until};
 
 const ATTACHMENT: &[u8] = b"A file";
@@ -85,7 +90,7 @@ fn every_route_requires_its_minimum_role() {
             let expected = match (route.access, role) {
                 (Access::Open, _) => None,
                 (Access::Role(_), None) => Some(401),
-                (Access::Role(needed), Some(role)) => (role < needed).then_some(403),
+                (Access::Role(needed), Some(role)) => (!role.includes(needed)).then_some(403),
             };
 
             let mut exchange =
@@ -110,6 +115,158 @@ fn every_route_requires_its_minimum_role() {
             }
         }
     }
+}
+
+#[test]
+fn general_roles_are_ordered_and_restricted_roles_include_none() {
+    let included = |role: Role| Role::ALL.into_iter().filter(move |it| role.includes(*it));
+    assert_eq!(
+        Role::ALL.map(|role| included(role).count()),
+        [0, 0, 1, 2, 3, 4]
+    );
+
+    for (rank, role) in Role::GENERAL.into_iter().enumerate() {
+        assert_eq!(Vec::from_iter(included(role)), Role::GENERAL[..=rank]);
+    }
+}
+
+#[test]
+fn restricted_roles_are_refused_on_all_other_routes() {
+    let server = Server::start(&TestConfig::default());
+    let records = create_records(&server);
+
+    let for_verifier = [
+        "POST /api/v1/alerts",
+        "GET /api/v1/alerts/{id}",
+        "GET /api/v1/me",
+        "GET /api/v1/charter",
+        "GET /api/v1/status",
+        "GET /api/v1/audiences",
+        "GET /api/v1/doctor",
+    ];
+    for (role, allowed) in [
+        (
+            Role::AlarmSender,
+            &["POST /api/v1/imports/alertmanager"][..],
+        ),
+        (Role::Verifier, &for_verifier[..]),
+    ] {
+        let client = server.client(role);
+        for route in ROUTES.iter().filter(|it| it.access != Access::Open) {
+            let name = format!("{} {}", route.method, route.path);
+            let path = path_of(route, &records);
+            let (status, _) = client.open(route.method.as_str(), &path, &[], b"").head();
+
+            let is_allowed = allowed.contains(&name.as_str());
+            assert_eq!(status != 403, is_allowed, "{role}: {name}: {status}");
+        }
+
+        // These routes are not in the table, and accept a token in other ways too.
+        let anonymous = server.with_token("");
+        let credentials = BASE64_STANDARD.encode(format!("user:token-{role}"));
+        let basic = format!("Basic {credentials}");
+        for path in [
+            "/taxii2/",
+            "/api/ops/collections/",
+            "/api/exercise/collections/",
+            "/feeds/misp/manifest.json",
+            "/feeds/indicators/domain.txt",
+        ] {
+            for method in ["GET", "POST"] {
+                let (status, _) = client.open(method, path, &[], b"").head();
+                assert_eq!(status, 403, "{role}: {method} {path}");
+            }
+
+            let headers = [("Authorization", basic.as_str())];
+            let (status, _) = anonymous.open("GET", path, &headers, b"").head();
+            assert_eq!(status, 403, "{role}: {path}");
+        }
+
+        let in_url = format!("/feeds/indicators/domain.txt?token=token-{role}");
+        assert_eq!(anonymous.open("GET", &in_url, &[], b"").head().0, 403);
+    }
+}
+
+#[test]
+fn verifier_creates_and_reads_only_probes() {
+    let server = Server::start(&TestConfig::default());
+    let verifier = server.client(Role::Verifier);
+    let admin = server.admin();
+    let create = |draft: &Value| verifier.json("POST", "/api/v1/alerts", draft);
+
+    let mut secret = alert("Secret");
+    secret["external_id"] = "ticket-1".into();
+    secret["audience"] = json!(["UA"]);
+    let written = admin.json("POST", "/api/v1/alerts", &secret).json();
+    let id = written["id"].as_str().unwrap();
+
+    let probe = json!(probes::draft(vec!["UA".to_owned()]));
+    let created = create(&probe);
+    assert_eq!(created.status, 201, "{}", created.text());
+    let location = created.header("location").unwrap();
+    assert_eq!(verifier.get(location).status, 200);
+
+    let unknown = "0".repeat(id.len());
+    let read = |id: &str| {
+        let response = verifier.get(&format!("/api/v1/alerts/{id}"));
+        (response.status, response.text().replace(id, ""))
+    };
+    assert_eq!(read(id).0, 404);
+    assert_eq!(read(id), read(&unknown));
+
+    // The refusal is the same whether or not the external ID or the exercise exists.
+    let position = server.status()["position"].clone();
+    let refusal = create(&alert("Other"));
+    assert_eq!(refusal.status, 403);
+    for (base, field, value) in [
+        (&secret, "external_id", json!("ticket-1")),
+        (&secret, "audience", json!(["@federation"])),
+        (&secret, "exercise", json!("LANTERN")),
+        (&secret, "exercise", json!(probes::EXERCISE)),
+        (&probe, "external_id", json!("ticket-1")),
+        (&probe, "title", json!("Hidden message")),
+    ] {
+        let mut draft = base.clone();
+        draft[field] = value;
+        assert_eq!(create(&draft).text(), refusal.text(), "{draft}");
+    }
+
+    let unsealed = json!(probes::draft(vec!["@federation".to_owned()]));
+    assert_eq!(create(&unsealed).status, 422);
+    assert_eq!(server.status()["position"], position);
+
+    for path in ["/api/v1/status", "/api/v1/doctor", "/api/v1/audiences"] {
+        let response = verifier.get(path);
+        let text = response.text();
+        assert_eq!(response.status, 200, "{path}");
+        assert!(!text.contains("Secret") && !text.contains(id), "{text}");
+    }
+}
+
+#[test]
+fn verifier_gets_the_digests_of_records_that_it_cannot_read() {
+    let server = Server::start(&TestConfig::default());
+    let verifier = server.client(Role::Verifier);
+    let admin = server.admin();
+
+    let mut sealed = alert("Sealed");
+    sealed["audience"] = json!(["UA"]);
+    let until = wall().plus(3_600_000);
+    let exercise = json!({"name": "LANTERN", "members": ["UA"], "until": until});
+    let probe = json!(probes::draft(vec!["UA".to_owned()]));
+    for (path, body) in [
+        ("/api/v1/alerts", sealed),
+        ("/api/v1/exercises", exercise),
+        ("/api/v1/alerts", probe),
+    ] {
+        let response = admin.json("POST", path, &body);
+        assert!(response.status < 300, "{}", response.text());
+    }
+
+    let audiences = verifier.get("/api/v1/audiences").json();
+    assert_eq!(audiences, admin.get("/api/v1/audiences").json());
+    assert_eq!(audiences["items"][0]["alerts"], 1);
+    assert_eq!(audiences["exercises"][0]["alerts"], 1, "the announcement");
 }
 
 #[test]

@@ -47,6 +47,7 @@ impl Admin {
         let (replica, health) = self.context.replica_status().await?;
         let admin = self.clone();
         let reader = self.catalog.reader(caller);
+        let is_restricted = caller.role().is_restricted();
 
         reader
             .read_unaudited(move |records| {
@@ -56,6 +57,14 @@ impl Admin {
                 let incarnations = Incarnations::of(&admin.logs, &replica)?;
                 let mut facts = admin.facts(&replica, health, incarnations);
                 facts.revoked = admin.revoked(&replica)?;
+                if is_restricted {
+                    // Retracted records are not in the listing, so the reader cannot withhold their IDs.
+                    for revoked in &mut facts.revoked {
+                        revoked.is_truncated |= !revoked.records.is_empty();
+                        revoked.records.clear();
+                    }
+                }
+
                 facts.contacts = own_contacts(records, member)?;
                 facts.records_near_limit = records.near_limit(member)?;
                 facts.store.has_erased_pages = vatra_projection::rows::garbage(&admin.logs.reader)

@@ -28,7 +28,7 @@ const SUPPRESSIONS_SHOWN_MAX: usize = 20;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Admin {
-    /// Returns the node's status. Its counts exclude the records above the caller's clearance.
+    /// Returns the node's status. Its counts exclude the records that the caller does not see.
     ///
     /// While the disk hangs, this is the last status before that, with a critical issue that says so.
     pub async fn status(self: &Arc<Self>, caller: &Caller) -> Result<Status, ServiceError> {
@@ -44,7 +44,7 @@ impl Admin {
             .map(|it| (it.origin, it.withheld))
             .collect();
 
-        if !caller.is_cleared_for(Tlp::Red) {
+        if !caller.is_cleared_for(Tlp::Red) || caller.role().is_restricted() {
             let counts = self
                 .catalog
                 .reader(caller)

@@ -111,7 +111,7 @@ impl Subscriptions {
                     .as_ref()
                     .and_then(|opened| opened.config())
                     .ok_or_else(cannot_open)?;
-                if caller.role() < Role::Admin || !caller.is_cleared_for(config.tlp) {
+                if !caller.role().includes(Role::Admin) || !caller.is_cleared_for(config.tlp) {
                     let remedy = format!(
                         "use an admin token that is cleared for tlp {}",
                         config.tlp.as_str()

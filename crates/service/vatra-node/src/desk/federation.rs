@@ -1,6 +1,6 @@
 //! The charter, the topology of the mesh and the audiences in use.
 
-use vatra_api_types::{AudienceStatus, CharterStatus, MemberInfo, MeshStatus, ServiceError};
+use vatra_api_types::{Audiences, CharterStatus, MemberInfo, MeshStatus, ServiceError};
 use vatra_runtime::caller::Caller;
 
 use super::Desk;
@@ -45,7 +45,7 @@ impl Desk {
     }
 
     /// Lists the audiences of the sealed records within the caller's clearance.
-    pub async fn audiences(&self, caller: &Caller) -> Result<Vec<AudienceStatus>, ServiceError> {
+    pub async fn audiences(&self, caller: &Caller) -> Result<Audiences, ServiceError> {
         self.catalog
             .reader(caller)
             .read_unaudited(|records| records.audience_totals())

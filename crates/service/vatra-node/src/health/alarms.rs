@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use vatra_api_types::IssueSeverity::{Critical, Warning};
-use vatra_api_types::{Problem, Role};
+use vatra_api_types::routes::ImportAlarms;
+use vatra_api_types::{Endpoint as _, Problem, Role};
 use vatra_config::TokenConfig;
 use vatra_protocol::{MonoMs, NodeKey, WallMs};
 
@@ -173,7 +174,7 @@ impl AlarmSenders {
         match (notification.token, delivering) {
             (Some(_), Some(_)) => true,
             (Some(token), None) => {
-                Role::from(token.role) >= Role::Contributor && !has_expired(token, now)
+                Role::from(token.role).may_call(ImportAlarms::ROUTE) && !has_expired(token, now)
             }
             // Either Alertmanager has failed over to a node that lacks its token, or the token has just been removed.
             (None, Some(sender)) => sender.defined_by != Some(notification.node_key),

@@ -84,7 +84,7 @@ impl Inbox {
 
     /// Counts the drafts that `caller` may review, by submitter. The result has no content of any draft.
     pub async fn waiting(&self, caller: &Caller) -> Vec<WaitingDrafts> {
-        if caller.role() < Role::Contributor {
+        if !caller.role().includes(Role::Contributor) {
             return Vec::new();
         }
 

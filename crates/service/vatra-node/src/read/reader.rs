@@ -196,6 +196,14 @@ impl RecordReader {
             .map(|summary| summary.tlp)
     }
 
+    /// Returns whether a record is stored that the caller may not read. Like [`RecordReader::unchecked_label`], it is only
+    /// for the audit log.
+    #[must_use]
+    pub fn unchecked_is_forbidden(&self, id: RecordId) -> bool {
+        let summary = self.catalog.unchecked_summary(id);
+        summary.is_some_and(|summary| !self.caller.may_read(&summary))
+    }
+
     pub(crate) async fn list(
         &self,
         action: &'static str,

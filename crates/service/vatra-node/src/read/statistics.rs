@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use vatra_api_types::AudienceStatus;
+use vatra_api_types::{AudienceStatus, Audiences};
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{MemberCode, RecordId};
 use vatra_schema::RecordKind;
-use vatra_schema::view::Digest;
+use vatra_schema::view::{Digest, Summary};
 
 use super::visible_records::VisibleRecords;
 
@@ -41,11 +41,20 @@ impl VisibleRecords<'_> {
     }
 
     /// Computes record counts and a digest for each audience, over the sealed records within the caller's clearance.
+    /// Its role does not matter, because a verifier compares the digests of records that it cannot read.
     ///
     /// The totals are never stored, because they would reveal the audiences to anyone who can read the disk.
-    pub(crate) fn audience_totals(&self) -> anyhow::Result<Vec<AudienceStatus>> {
+    pub(crate) fn audience_totals(&self) -> anyhow::Result<Audiences> {
+        let items = self.totals_of(|summary| !summary.is_exercise)?;
+        let exercises = self.totals_of(|summary| {
+            summary.is_exercise && summary.record_kind == RecordKind::Alert && !summary.is_probe()
+        })?;
+        Ok(Audiences { items, exercises })
+    }
+
+    fn totals_of(&self, is_wanted: fn(&Summary) -> bool) -> anyhow::Result<Vec<AudienceStatus>> {
         let is_counted =
-            |row: &&ListRow| !row.is_hidden && row.summary.is_sealed && !row.summary.is_exercise;
+            |row: &&ListRow| !row.is_hidden && row.summary.is_sealed && is_wanted(&row.summary);
         let records = Vec::from_iter(
             self.lock_listing()
                 .all()
@@ -66,10 +75,11 @@ impl VisibleRecords<'_> {
                 continue;
             }
 
+            let audience = audience.clone().with_exercise(None);
             let total = totals
                 .entry(audience.clone())
                 .or_insert_with(|| AudienceStatus {
-                    audience: audience.clone(),
+                    audience,
                     alerts: 0,
                     contacts: 0,
                     digest: Digest::ZERO,

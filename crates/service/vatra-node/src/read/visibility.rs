@@ -4,7 +4,8 @@
 //!
 //! 1. **Existence.** This node can decrypt the record, and it has not been erased, retracted, pruned or withheld by a
 //!    quarantine. The projection decides this for all callers alike.
-//! 2. **Clearance.** The record's TLP label does not exceed the caller's clearance.
+//! 2. **Clearance and role.** The record's TLP label does not exceed the caller's clearance. A verifier sees only probes,
+//!    and an alarm sender nothing.
 //! 3. **Realm.** For TAXII and the feeds, the record is in the realm of the caller's token. Lists and streams select a
 //!    realm with a filter instead, which is not a permission.
 
@@ -12,6 +13,7 @@ use vatra_api_types::Problem;
 use vatra_projection::listing::ListRow;
 use vatra_runtime::caller::Caller;
 use vatra_schema::enums::{AlertKind, Tlp};
+use vatra_schema::view::Summary;
 
 /// What one caller may see.
 #[derive(Clone, Copy)]
@@ -28,7 +30,12 @@ impl<'a> Scope<'a> {
     ///
     /// The listing can be one commit behind the store, so whatever is then loaded must be checked too.
     pub(super) fn shows_row(&self, row: &ListRow) -> bool {
-        !row.is_hidden && self.is_cleared_for(row.summary.tlp)
+        !row.is_hidden && self.shows_record(&row.summary)
+    }
+
+    /// Returns whether the caller sees a record that exists.
+    pub(super) fn shows_record(&self, summary: &Summary) -> bool {
+        self.caller.may_read(summary)
     }
 
     /// Returns whether the caller sees the record of `row`, or may have seen it before it was erased or relabelled.

@@ -71,7 +71,7 @@ impl<'a> VisibleRecords<'a> {
             return Ok(None);
         };
 
-        let is_shown = self.shows(view.summary().tlp);
+        let is_shown = self.scope.shows_record(&view.summary());
         Ok(is_shown.then_some(view))
     }
 
@@ -95,7 +95,7 @@ impl<'a> VisibleRecords<'a> {
             return Ok(None);
         };
 
-        let is_shown = self.shows(item.summary.tlp);
+        let is_shown = self.scope.shows_record(&item.summary);
         Ok(is_shown.then_some(item))
     }
 
@@ -110,7 +110,7 @@ impl<'a> VisibleRecords<'a> {
         };
 
         let view = ViewJson::of(&item, self.expiry_time);
-        let is_shown = view.summary.record_kind == kind && self.shows(view.summary.tlp);
+        let is_shown = view.summary.record_kind == kind && self.scope.shows_record(&view.summary);
         Ok(is_shown.then_some(view))
     }
 

@@ -62,7 +62,7 @@ impl Records {
             .catalog
             .unchecked_summary(id)
             .is_some_and(|summary| summary.is_exercise);
-        if !is_exercise || caller.role() >= Role::Operator {
+        if !is_exercise || caller.role().includes(Role::Operator) {
             return Ok(());
         }
 
@@ -156,7 +156,7 @@ fn check_announcement(
     name: &str,
     all: &[ExerciseStatus],
 ) -> Result<(), ServiceError> {
-    if caller.role() < Role::Operator {
+    if !caller.role().includes(Role::Operator) {
         let detail = "starting an exercise requires the operator role";
         return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail));
     }

@@ -38,6 +38,24 @@ pub fn draft(readers: Vec<String>) -> AlertDraft {
     }
 }
 
+/// Rejects anything but a probe from a verifier. This precedes every check whose error could depend on a stored record.
+pub(super) fn check_within_role(caller: &Caller, alert: &AlertDraft) -> Result<(), ServiceError> {
+    if caller.role() != Role::Verifier || is_probe(alert) {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "token {:?} has the verifier role, which may publish only the probes of `vatra verify`",
+        caller.name()
+    );
+    Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+        .with_remedy("use a token with the contributor role"))
+}
+
+fn is_probe(alert: &AlertDraft) -> bool {
+    *alert == draft(alert.audience.clone().unwrap_or_default())
+}
+
 impl Records {
     /// Rejects a response to a probe, which nobody would see.
     pub(super) fn check_not_probe(&self, op: &LocalOp) -> Result<(), ServiceError> {
@@ -60,14 +78,14 @@ impl Records {
         probe: &AlertDraft,
     ) -> Result<(), ServiceError> {
         // Nobody reads a probe, so one with free content would be a hidden channel, and could be of any size.
-        if *probe != draft(probe.audience.clone().unwrap_or_default()) {
+        if !is_probe(probe) {
             let detail = format!("the exercise {EXERCISE} is reserved for `vatra verify`");
             return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
                 .with_field("exercise")
                 .with_remedy("choose another name"));
         }
-        if caller.role() < Role::Operator {
-            let detail = "publishing a probe requires the operator role";
+        if caller.role() != Role::Verifier && !caller.role().includes(Role::Operator) {
+            let detail = "publishing a probe requires the verifier or the operator role";
             return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail));
         }
 

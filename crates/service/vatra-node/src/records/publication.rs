@@ -17,7 +17,7 @@ use vatra_schema::draft::{AlertCreates, AlertDraft};
 use vatra_schema::enums::{AlertKind, Tlp};
 
 use super::labels::LabelAudit;
-use super::{Records, check_clearance, nonce};
+use super::{Records, check_clearance, nonce, probes};
 use crate::context::Queue;
 
 /// How far the date of an imported version may be ahead of the node's clock. It allows for any wrong time zone.
@@ -151,6 +151,7 @@ impl Records {
         mut alert: NewAlert,
         cache: &mut CallCache,
     ) -> Result<(LocalOp, Option<LabelAudit<'_>>), ServiceError> {
+        probes::check_within_role(caller, &alert.draft)?;
         self.join_exercise(caller, &mut alert.draft, &mut cache.exercises)
             .await?;
         let audience = self.resolve_audience(caller, &mut alert.draft.audience)?;

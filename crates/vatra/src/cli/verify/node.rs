@@ -6,18 +6,17 @@ use std::{panic, thread};
 
 use anyhow::anyhow;
 use vatra_api_types::routes::{
-    CreateAlert, Diagnose, ListAlerts, ListAudiences, ReadAlert, ReadCharter, ReadMe, ReadStatus,
+    CreateAlert, Diagnose, ListAudiences, ReadAlert, ReadCharter, ReadMe, ReadStatus,
 };
-use vatra_api_types::{CharterStatus, Filters, FindingCode, LinkState, ListParameters, Status};
+use vatra_api_types::{CharterStatus, FindingCode, LinkState, Status};
 use vatra_client::Error;
 use vatra_client::reqwest::Url;
 use vatra_node::records::probes;
 use vatra_protocol::{MemberCode, NodeKey, RecordId};
 use vatra_schema::enums::Tlp;
-use vatra_schema::view::Digest;
 
 use super::verdict::Observation;
-use crate::cli::api::{Api, join_pages};
+use crate::cli::api::Api;
 use crate::cli::exit::usage;
 
 /// Time without a response after which a node counts as unavailable.
@@ -77,10 +76,11 @@ impl Node {
             ..Observation::default()
         };
 
-        for sealed in self.api.call(ListAudiences {})?.items {
-            observation.audiences.insert(sealed.audience, sealed.digest);
+        let audiences = self.api.call(ListAudiences {})?;
+        for sealed in audiences.items.into_iter().chain(audiences.exercises) {
+            let digest = observation.audiences.entry(sealed.audience).or_default();
+            digest.add(&sealed.digest.0);
         }
-        self.add_exercise_digests(&mut observation)?;
 
         for peer in status.members.iter().flat_map(|member| &member.nodes) {
             observation.admitted.insert(peer.node, peer.name.clone());
@@ -95,30 +95,6 @@ impl Node {
 
         Ok(observation)
     }
-
-    /// Computes the digests of the exercise alerts, which the node's own digests omit.
-    fn add_exercise_digests(&self, observation: &mut Observation) -> Result<(), Error> {
-        let alerts = join_pages(None, usize::MAX, |cursor, _| {
-            let query = ListParameters {
-                cursor,
-                filters: Filters::default().with("realm", "exercise"),
-                ..ListParameters::default()
-            };
-            self.api.call(ListAlerts { query })
-        })?;
-
-        for item in alerts.items {
-            let alert = item.alert.view;
-            let digest = match &alert.audience {
-                Some(audience) => observation.audiences.entry(audience.clone()).or_default(),
-                None => &mut observation.digest,
-            };
-            let json = serde_json::json!(alert).to_string();
-            digest.add(&Digest::item(alert.id, json.as_bytes()));
-        }
-
-        Ok(())
-    }
 }
 
 /// A node with the facts that decide whether it can be compared with others.
@@ -129,7 +105,7 @@ pub(super) struct Identified {
     clearance: Tlp,
 }
 
-/// Asks the API at `url` which node it is. Fails unless its token has the role `operator`, which the diagnosis needs.
+/// Asks the API at `url` which node it is. Fails unless its token may read the diagnosis, as a verifier or an operator.
 pub(super) fn identify(url: &str, api: Api) -> anyhow::Result<Identified> {
     let me = api.call(ReadMe {})?;
     let diagnosis = api.call(Diagnose {})?;
@@ -220,7 +196,7 @@ pub(super) fn comparable(identified: Vec<Identified>) -> anyhow::Result<Vec<Node
             )));
         }
 
-        // A node computes the digests of sealed records over those that the token may read.
+        // A node computes the digests of sealed records over those within the clearance of the token.
         if first.clearance != second.clearance {
             return Err(usage(format!(
                 "the token of {} has the clearance {}, and that of {} has {}; use tokens with the same clearance",

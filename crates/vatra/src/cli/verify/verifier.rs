@@ -6,7 +6,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
-use vatra_api_types::routes::ListQuarantine;
 use vatra_client::Error;
 use vatra_protocol::{MemberCode, RecordId};
 
@@ -254,15 +253,15 @@ pub(in crate::cli) fn warn_of_interference(nodes: &[Node], partition: Option<&Pa
     // A node that does not respond here fails a later check.
     concurrently(nodes, |node| -> Result<(), Error> {
         let name = &node.name;
-        for item in node.api.call(ListQuarantine {})?.items {
-            let origin = item.origin;
+        let status = node.status()?;
+        for origin in status.quarantined.keys() {
             print::warning(&format!(
                 "{name} has {origin} in quarantine; its probes are withheld there, and count as lost until the release"
             ));
         }
 
         if partition.is_none() {
-            for cut in node.status()?.cuts {
+            for cut in status.cuts {
                 let peers = cut.peers();
                 print::warning(&format!("a drill cuts {name} off from {peers}"));
             }

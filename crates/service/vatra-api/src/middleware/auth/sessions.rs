@@ -65,6 +65,11 @@ impl Session {
             }
         };
 
+        // The token may have been given this role since the sign-in.
+        if token.role.is_restricted() {
+            return None;
+        }
+
         let expires = self.expires.min(self.created.plus(config.session_ms));
         Some(Token {
             sha256,

@@ -263,6 +263,19 @@ fn session_survives_a_restart_but_not_its_token() {
 }
 
 #[test]
+fn session_ends_when_its_token_gets_a_restricted_role() {
+    for role in [Role::AlarmSender, Role::Verifier] {
+        let authenticator = authenticator(100);
+        let open = || authenticator.open_session("boss", of_token("b")).unwrap();
+        let (secret, _) = open().unwrap();
+
+        authenticator.configure(config(&[token("boss", "b", role)]));
+        assert_eq!(admit(&authenticator, &secret).unwrap_err(), 401);
+        assert_eq!(open(), None);
+    }
+}
+
+#[test]
 fn first_matching_group_decides_until_the_person_is_revoked() {
     let authenticator = authenticator(100);
     assert_eq!(

@@ -13,7 +13,7 @@ fn token(name: &str) -> TokenConfig {
     TokenConfig {
         name: name.to_owned(),
         sha256: [0; 32],
-        role: TokenRole::Contributor,
+        role: TokenRole::AlarmSender,
         tlp: Tlp::Green,
         may_address: None,
         exercises: false,
