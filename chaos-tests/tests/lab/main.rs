@@ -27,6 +27,7 @@ mod bad_input;
 mod blocklists;
 mod chaos;
 mod charter_review;
+mod charter_updates;
 mod clients;
 mod clock_faults;
 mod clocks;

@@ -220,6 +220,33 @@ impl Part for Option<ReceiptFile> {
     }
 }
 
+/// An encoded charter with its signatures, as the body of a request.
+#[derive(Clone, Debug)]
+pub struct CharterFile(pub Bytes);
+
+impl CharterFile {
+    const MEDIA_TYPE: &str = "application/octet-stream";
+}
+
+impl Part for CharterFile {
+    fn describe(_: &'static str, description: &str, spec: &mut OperationSpec<'_>) {
+        let schema = json!({"type": "string", "format": "binary"});
+        spec.body(true, description, CharterFile::MEDIA_TYPE, schema);
+    }
+
+    fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+        let media_type = HeaderValue::from_static(CharterFile::MEDIA_TYPE);
+        request.headers.insert(CONTENT_TYPE, media_type);
+        request.body = self.0.clone();
+        Ok(())
+    }
+
+    fn decode(_: &'static str, request: &mut RawRequest) -> Result<CharterFile, Problem> {
+        check_content_type(&request.headers, &[CharterFile::MEDIA_TYPE])?;
+        Ok(CharterFile(std::mem::take(&mut request.body)))
+    }
+}
+
 /// Converts a patch error into a problem. A patch of `audience` is well formed but the audience is immutable, so it
 /// returns 409 instead of 422.
 #[must_use]

@@ -36,7 +36,9 @@ pub mod routes;
 mod schemas;
 mod spec;
 
-pub use bodies::{AlertmanagerBody, ReceiptFile, check_content_type, exceeds_depth, patch_problem};
+pub use bodies::{
+    AlertmanagerBody, CharterFile, ReceiptFile, check_content_type, exceeds_depth, patch_problem,
+};
 pub use endpoint::{Access, Endpoint, Lines, Raw, RequestClass, Route};
 pub use error::{ServiceError, ServiceErrorKind};
 pub use parameters::*;

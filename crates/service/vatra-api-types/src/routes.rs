@@ -225,7 +225,16 @@ routes! {
     GET "/api/v1/audiences" READ ListAudiences {} -> Audiences => desk::audiences;
 
     /// Get the current charter
-    GET "/api/v1/charter" READ ReadCharter {} -> CharterStatus => desk::charter;
+    GET "/api/v1/charter" READ ReadCharter {
+        /// Also return the whole charter with its signatures. Requires the operator role
+        signed: bool,
+    } -> CharterStatus => desk::charter;
+
+    /// Apply signed revocations, sealing key rotations and epochs to the charter
+    POST "/api/v1/charter" ADMINISTER UpdateCharter {
+        /// A charter file, which the node merges with its own charter.
+        body: CharterFile,
+    } -> CharterUpdate => node::update_charter;
 
     /// Get the mesh topology
     GET "/api/v1/mesh" READ ReadMesh {} -> MeshStatus => desk::mesh;

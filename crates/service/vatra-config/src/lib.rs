@@ -5,6 +5,7 @@
 
 pub mod backup_keys;
 mod changes;
+pub mod charter_update;
 pub mod directory;
 mod error;
 mod file;

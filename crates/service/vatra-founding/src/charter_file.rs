@@ -1,6 +1,7 @@
 //! Access to the charter file in a node directory.
 //!
-//! A running node keeps this file up to date, so commands treat it as the node's current charter.
+//! Commands write this file only while the node is stopped. A running node takes updates through its API, and keeps the
+//! file up to date if it can.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ pub fn current_charter(dir: &Path) -> anyhow::Result<Charter> {
     Ok(read_charter(&charter_path_and_certificate(dir)?.0)?)
 }
 
-/// Merges `charter` into the charter file of the node in `dir`. Returns `false` if it adds nothing new.
+/// Merges `charter` into the charter file of the stopped node in `dir`. Returns `false` if it adds nothing new.
 ///
 /// # Errors
 ///

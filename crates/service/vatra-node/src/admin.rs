@@ -1,9 +1,10 @@
-//! What an operator does with a running node: status and diagnosis, logs, drills, quarantine, tokens, bundles and
-//! reloads.
+//! What an operator does with a running node: status and diagnosis, logs, drills, quarantine, tokens, bundles,
+//! charter updates and reloads.
 //!
 //! These operations concern log entries and the node itself. Where they mention records, they use a reader.
 
 mod bundles;
+mod charter;
 mod doctor;
 mod drills;
 mod logs;

@@ -71,11 +71,8 @@ pub(crate) async fn confirm_name(
     shared: &Arc<Shared>,
     name: &str,
 ) -> BTreeMap<NodeKey, Confirmation> {
-    update_siblings(shared);
-    let siblings = Vec::from_iter(shared.ledger.shares().siblings.keys().copied());
-
     let mut calls = JoinSet::new();
-    for node in siblings {
+    for node in all_siblings(shared) {
         let shared = shared.clone();
         let name = name.to_owned();
         calls.spawn(async move { (node, confirm_name_at(&shared, node, &name).await) });
@@ -179,6 +176,12 @@ async fn is_saved(shared: &Shared) -> bool {
     timeout(REVOCATION_TIMEOUT, shared.ledger.flushed())
         .await
         .unwrap_or(false)
+}
+
+/// Returns the siblings, including those that have not linked since this node started.
+pub(crate) fn all_siblings(shared: &Shared) -> Vec<NodeKey> {
+    update_siblings(shared);
+    Vec::from_iter(shared.ledger.shares().siblings.keys().copied())
 }
 
 /// Records in the ledger which nodes must confirm.

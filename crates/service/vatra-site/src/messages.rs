@@ -90,6 +90,8 @@ pub(crate) enum Request {
     TestSink { name: String, proof: [u8; 32] },
     /// Returns whether the receiver accepts a token with this name.
     HasToken(String),
+    /// Asks whether the receiver has the secret of the sealing key with this ID.
+    HasSealingKey([u8; 32]),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -111,6 +113,7 @@ pub(crate) enum Response {
     /// The result of the test of a sink, or `None` if it was declined.
     Tested(Option<String>),
     HasToken(bool),
+    HasSealingKey(bool),
 }
 
 /// A node's Raft ID and group membership.

@@ -42,6 +42,9 @@ const RETRY: Duration = Duration::from_millis(20);
 /// senders retry.
 const REQUESTS_MAX: usize = 64;
 
+/// Maximum time to wait for a sibling to say whether it has a sealing key.
+const SEALING_KEY_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Another node of the same site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sibling {
@@ -171,6 +174,8 @@ pub(crate) struct Shared {
     incoming_snapshot: Mutex<IncomingSnapshot>,
     /// The latest [`Packet::AlarmSenders`] of each sibling, until the node takes it.
     alarm_senders: Mutex<BTreeMap<NodeKey, Vec<u8>>>,
+    /// The IDs of the sealing keys whose secrets this node has.
+    sealing_keys: Mutex<Vec<[u8; 32]>>,
     /// The hash of each of the node's tokens by name, once the node has loaded them.
     pub(crate) tokens: Mutex<Option<BTreeMap<String, String>>>,
     /// Each sibling has its own slots, so that its requests cannot crowd out those of the others.
@@ -295,6 +300,11 @@ impl Shared {
             return Some(Response::Offers(self.election.offers(self, names)));
         }
 
+        if let Request::HasSealingKey(id) = incoming {
+            let has_key = self.sealing_keys.lock().contains(&id);
+            return Some(Response::HasSealingKey(has_key));
+        }
+
         if let Request::TestSink { name, proof } = incoming {
             return match self.sink_tests.run(&name, proof).await {
                 Ok(result) => Some(Response::Tested(Some(result))),
@@ -354,6 +364,7 @@ impl Shared {
             | Request::PreVote { .. }
             | Request::Install { .. }
             | Request::Offers(_)
+            | Request::HasSealingKey(_)
             | Request::TestSink { .. }
             | Request::HasToken(_)
             | Request::Revoke(_) => return None,
@@ -407,6 +418,7 @@ impl Site {
             member: Mutex::default(),
             incoming_snapshot: Mutex::default(),
             alarm_senders: Mutex::default(),
+            sealing_keys: Mutex::default(),
             tokens: Mutex::default(),
             request_slots: Mutex::default(),
             sink_tests: SinkTests::default(),
@@ -677,6 +689,28 @@ impl Site {
     /// Sets the hexadecimal hash of each of this node's tokens by name, for the siblings that revoke a name.
     pub fn set_tokens(&self, tokens: BTreeMap<String, String>) {
         *self.shared.tokens.lock() = Some(tokens);
+    }
+
+    /// Sets the IDs of the sealing keys that this node has, about which its siblings may ask.
+    pub fn set_sealing_keys(&self, ids: Vec<[u8; 32]>) {
+        *self.shared.sealing_keys.lock() = ids;
+    }
+
+    /// Returns for each sibling whether it has the sealing key `id`, or `None` if it has not responded in time.
+    pub async fn find_sealing_key(&self, id: [u8; 32]) -> BTreeMap<NodeKey, Option<bool>> {
+        let mut calls = JoinSet::new();
+        for key in confirmations::all_siblings(&self.shared) {
+            let rpc = self.shared.rpc.clone();
+            let request = Request::HasSealingKey(id);
+            calls.spawn(async move {
+                match rpc.call(key, request, SEALING_KEY_TIMEOUT).await {
+                    Some(Response::HasSealingKey(has_key)) => (key, Some(has_key)),
+                    _ => (key, None),
+                }
+            });
+        }
+
+        BTreeMap::from_iter(calls.join_all().await)
     }
 
     /// Sends what this node knows about the tokens that deliver alarms to the linked siblings. Delivery is not confirmed,

@@ -1,11 +1,13 @@
 //! `vatra charter`: drafts charter epochs, signs copies of a draft and merges the signatures.
 //!
 //! All subcommands work offline except `revoke` and `extend-cut`, which query a node for the heights of logs.
+//! `verify` sends a finished epoch to the selected node.
 //! If a node is selected, its log heads are recorded in the draft, and a draft is also compared with that node before it is displayed.
 
 mod erase;
 mod found;
 mod heads;
+mod holder;
 mod impact;
 mod quota;
 mod review;
@@ -21,8 +23,7 @@ use vatra_founding::charter_changes::{
     revoked_nodes,
 };
 use vatra_founding::{
-    CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft,
-    is_request, write_public,
+    CharterDraft, PublicMember, fingerprint_of, is_draft, is_request, write_public,
 };
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::charter::{
@@ -31,12 +32,13 @@ use vatra_protocol::charter::{
 use vatra_protocol::{Audience, MemberCode};
 
 use self::heads::{extended_cutoff, record_heads};
+pub(super) use self::holder::CharterHolder;
+use self::holder::{Installed, selected_charter};
 use self::review::{Review, Witness};
 pub(super) use self::revoke::{RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::{Exit, usage};
 use super::input::read_charter;
 use super::print::{self, Printer};
-use super::reload;
 use super::target::Target;
 
 #[derive(Debug, Subcommand)]
@@ -96,7 +98,7 @@ that the selected node stores of the member becomes valid. The member regains no
     Sign(sign::SignArgs),
     /// Verify a charter or draft, merge signed copies of a draft, and install the result.
     Verify(VerifyArgs),
-    /// Show a charter, draft or join request, or the current charter of the node in --dir.
+    /// Show a charter, draft or join request, or the current charter of the selected node.
     Show(ShowArgs),
 }
 
@@ -108,7 +110,7 @@ pub(crate) struct NewArgs {
     /// Name of a new federation whose first epoch all members sign. `vatra charter found` takes fewer steps.
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     federation: Option<String>,
-    /// Charter file to extend (default: the current charter of the node in --dir).
+    /// Charter file to extend (default: the current charter of the selected node).
     #[arg(long, value_name = "CHARTER")]
     from: Option<PathBuf>,
     /// Join request of a member to add to the draft. Can be repeated.
@@ -144,7 +146,7 @@ pub(crate) struct RemoveArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "With --dir, a draft that has enough signatures is installed on that node, which replicates it to the others."
+    after_help = "With --api or --dir, a draft that has enough signatures is sent to that node, which replicates it to the others."
 )]
 pub(crate) struct VerifyArgs {
     /// Charter or draft file to verify.
@@ -159,7 +161,7 @@ pub(crate) struct VerifyArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Charter, draft or join request file (default: the current charter of the node in --dir).
+    /// Charter, draft or join request file (default: the current charter of the selected node).
     file: Option<PathBuf>,
 }
 
@@ -227,13 +229,13 @@ pub(crate) fn run(
 }
 
 fn new(args: &NewArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut draft = match (&args.federation, &args.from, &target.dir) {
-        (Some(name), _, _) => CharterDraft::first(name),
-        (None, Some(path), _) => CharterDraft::after(read_charter(path)?),
-        (None, None, Some(dir)) => CharterDraft::after(current_charter(dir)?),
-        (None, None, None) => {
+    let mut draft = match (&args.federation, &args.from) {
+        (Some(name), _) => CharterDraft::first(name),
+        (None, Some(path)) => CharterDraft::after(read_charter(path)?),
+        (None, None) if target.is_selected() => CharterDraft::after(selected_charter(target)?),
+        (None, None) => {
             return Err(usage(
-                "no charter selected; use --dir DIR or --from CHARTER to extend a charter, or --federation NAME \
+                "no charter selected; use --dir DIR, --api URL or --from CHARTER to extend a charter, or --federation NAME \
                      to start a new one",
             ));
         }
@@ -300,6 +302,10 @@ fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         ))?;
     }
 
+    if target.is_selected() {
+        print::hint("nothing was installed; install a finished charter with `vatra join accept`");
+    }
+
     Ok(Exit::Success)
 }
 
@@ -325,33 +331,29 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
         write_public(path, &charter.encode())?;
     }
 
-    let mut exit = Exit::Success;
-    if let Some(dir) = &target.dir {
-        if install_charter(dir, &charter)? {
-            exit = reload::apply(target)?;
-            print::note(&format!(
-                "installed in {}; the node replicates it to the federation",
-                dir.display()
-            ));
-        } else {
-            print::note(&format!("already installed in {}", dir.display()));
-        }
+    let mut installed = None;
+    if target.is_selected() {
+        installed = Some(CharterHolder::select(target)?.install(&charter)?);
     }
 
-    if out.is_json() {
-        out.json(&json!({"epoch": draft.epoch_number(), "signatures": votes.have, "signatures_required": votes.need, "valid": true}))?;
-    } else {
-        out.line(&format!("epoch {} is valid: {votes}", draft.epoch_number()))?;
-    }
+    let result = json!({
+        "epoch": draft.epoch_number(), "signatures": votes.have, "signatures_required": votes.need, "valid": true,
+        "held": installed.as_ref().map(Installed::to_json),
+    });
+    let line = format!("epoch {} is valid: {votes}", draft.epoch_number());
+    out.json_or_line(&result, &line)?;
 
-    if args.out.is_none() && target.dir.is_none() {
+    if let Some(installed) = installed {
+        return installed.report(out);
+    }
+    if args.out.is_none() {
         print::hint(
-            "add --dir DIR to install the charter on a node, which replicates it to all others, or --out FILE \
-                 to save it",
+            "nothing was installed; add --api URL or --dir DIR to send the charter to a node, which replicates it to \
+             all others, or --out FILE to save it",
         );
     }
 
-    Ok(exit)
+    Ok(Exit::Success)
 }
 
 fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -361,11 +363,11 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             return print_draft(&CharterDraft::read(file)?, target, out);
         }
         Some(file) => read_charter(file)?,
+        None if target.is_selected() => selected_charter(target)?,
         None => {
-            let dir = target.dir.as_ref().ok_or_else(|| {
-                usage("no charter selected; specify a file, or a node with --dir DIR")
-            })?;
-            current_charter(dir)?
+            return Err(usage(
+                "no charter selected; specify a file, or a node with --dir DIR or --api URL",
+            ));
         }
     };
 

@@ -124,7 +124,7 @@ fn erase_now(
     keys: &MemberKeys,
 ) -> anyhow::Result<Erasure> {
     // Check the key first, so that a wrong one erases nothing.
-    let charter = api.call(ReadCharter {})?;
+    let charter = api.call(ReadCharter { signed: false })?;
     let own = api.call(ReadStatus {})?.status.member;
     let code = keys.public.code;
     anyhow::ensure!(

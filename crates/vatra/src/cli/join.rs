@@ -12,16 +12,15 @@ use vatra_config::directory::NodePlan;
 use vatra_config::keys::Purpose;
 use vatra_config::privileges::{as_owner, without_aliases};
 use vatra_config::{CHARTER_FILE, EngineKind, PeerDiscovery};
-use vatra_founding::{MemberKeys, PublicMember, current_charter, install_charter, write_public};
+use vatra_founding::{MemberKeys, PublicMember, write_public};
 use vatra_protocol::MemberCode;
 use vatra_transport::DialAddress;
 
-use super::charter::{members_json, print_members};
+use super::charter::{CharterHolder, members_json, print_members};
 use super::exit::{Exit, usage};
 use super::input;
 use super::node::parse_socket_address;
 use super::print::{self, Printer};
-use super::reload;
 use super::target::Target;
 
 /// Default port for links.
@@ -254,18 +253,16 @@ fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
 }
 
 fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let dir = target.directory()?;
     let charter = input::read_charter(&args.charter)?;
-    let is_first = !dir.join(CHARTER_FILE).exists();
-    let is_changed = install_charter(dir, &charter)?;
-    let exit = if is_first || !is_changed {
-        Exit::Success
-    } else {
-        reload::apply(target)?
-    };
+    let holder = CharterHolder::select(target)?;
+    let new_dir = target
+        .dir
+        .as_deref()
+        .filter(|dir| !holder.is_running() && !dir.join(CHARTER_FILE).exists());
 
-    let installed = current_charter(dir)?;
-    let current = installed.current();
+    let installed = holder.install(&charter)?;
+    let is_changed = installed.is_changed;
+    let current = installed.charter.current();
     if !is_changed {
         let file_epoch = charter.current().epoch;
         print::note(&format!(
@@ -276,10 +273,10 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
 
     if out.is_json() {
         out.json(&json!({
-            "federation": current.federation, "epoch": current.epoch, "hash": hex::encode(installed.hash()),
-            "members": members_json(&current.members), "changed": is_changed,
+            "federation": current.federation, "epoch": current.epoch, "hash": hex::encode(installed.charter.hash()),
+            "members": members_json(&current.members), "changed": is_changed, "held": installed.to_json(),
         }))?;
-        return Ok(exit);
+        return installed.report(out);
     }
 
     let name = print::sanitize(&current.federation);
@@ -289,7 +286,8 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     ))?;
     print_members(&current.members, out)?;
 
-    if is_first {
+    let exit = installed.report(out)?;
+    if let Some(dir) = new_dir {
         let start = match dir.strip_prefix("/var/lib/vatra") {
             Ok(name) if name.components().count() == 1 => {
                 format!("systemctl enable --now vatra@{}", name.display())

@@ -6,21 +6,20 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
-use vatra_config::{ConfigFile, NodeConfig, PeerDiscovery};
+use vatra_config::{NodeConfig, PeerDiscovery};
 use vatra_founding::signing_request::{
     DraftRevocation, NodeToCertify, SigningRequest, kept_entries,
 };
-use vatra_founding::{MemberKeys, current_charter, fingerprint_of, install_charter, write_charter};
+use vatra_founding::{MemberKeys, current_charter, fingerprint_of, write_charter};
 use vatra_protocol::MemberCode;
 use vatra_protocol::charter::{Charter, OwnRevocation, Revocation};
 use vatra_runtime::maintenance;
 use vatra_runtime::maintenance::replace_key;
 
-use super::charter::{RevocationPlan, RevokedNode, plan_revocation};
+use super::charter::{CharterHolder, RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
-use super::reload;
 use super::signing::{self, RootKey, RootKeyArgs};
 use super::target::Target;
 
@@ -48,8 +47,9 @@ pub(crate) struct RotateArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Use this command if a node's host or key was lost or stolen. --dir must be another node, which supplies the \
-     charter and the log heights. Entries of the revoked node that it already stores remain valid, unless --keep \
+    after_help = "Use this command if a node's host or key was lost or stolen. --api or --dir must select another running node, \
+     which supplies the charter and the log heights, and receives the signed revocation. Entries of the revoked \
+     node that it already stores remain valid, unless --keep \
      sets an earlier limit. Later entries are retracted on every node, regardless of when they arrived. \
      Erasures and pruning checkpoints that are still in their grace period are void, unless --keep-statement names \
      them. The revocation is replicated like an alert, needs no other member's signature, and cannot be undone."
@@ -171,15 +171,13 @@ pub(super) fn revoke(
     target: &Target,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let dir = target.directory()?;
+    let queried = CharterHolder::running(target)?;
     let plan = plan_revocation(&args.node, target)?;
-    let queried = ConfigFile::read(dir)?.identity()?.certificate;
     let key = plan.revocation.key;
     anyhow::ensure!(
-        queried.certificate().key != key,
-        "cannot revoke the key of the queried node; select another node with --dir. If this is your only node, \
-             stop it, create a new one with `vatra node init`, wait until the new node is linked, and pass its \
-             directory to --dir"
+        queried.key != key,
+        "cannot revoke the key of the queried node; select another node with --api or --dir. If this is your only node, \
+             stop it, create a new one with `vatra node init`, wait until the new node is linked, and select that one"
     );
 
     let (code, keys) = match args.root.get() {
@@ -187,7 +185,7 @@ pub(super) fn revoke(
             let keys = MemberKeys::load(keys_dir)?;
             (keys.public.code, Some(keys))
         }
-        RootKey::Offline(_) => (queried.certificate().member, None),
+        RootKey::Offline(_) => (queried.member, None),
     };
 
     if let Some(member) = plan.member
@@ -200,7 +198,7 @@ pub(super) fn revoke(
     }
 
     let (voided, warnings) = plan.impact(&target.connect()?)?;
-    let summary = json!({
+    let mut summary = json!({
         "key": key,
         "node": plan.revocation.name,
         "member": code,
@@ -230,7 +228,7 @@ pub(super) fn revoke(
         let request = SigningRequest {
             revoke,
             stored_entries: Some(plan.stored_entries()),
-            ..SigningRequest::new(code, current_charter(dir)?)
+            ..SigningRequest::new(code, queried.charter()?)
         };
         return signing::write_request(&request, file, out);
     }
@@ -240,10 +238,11 @@ pub(super) fn revoke(
     }
 
     let keys = keys.context("the member's keys are required")?;
-    let charter = with_revocation(current_charter(dir)?, &keys, plan.revocation.clone())?;
-    install_charter(dir, &charter)?;
+    let charter = with_revocation(queried.charter()?, &keys, plan.revocation.clone())?;
+    let installed = queried.install(&charter)?;
 
-    let exit = reload::apply(target)?;
+    summary["held"] = installed.to_json();
+    let exit = installed.report(out)?;
     if out.is_json() {
         out.json(&summary)?;
     } else {

@@ -14,12 +14,14 @@ use vatra_config::directory::{
 use vatra_config::keys::{Key, KeyKind, Purpose};
 use vatra_config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
 use vatra_config::privileges::as_owner;
-use vatra_config::{CONFIG_FILE, EngineKind, NodeConfig, PeerDiscovery, decode_certificate};
+use vatra_config::{
+    CONFIG_FILE, EngineKind, NodeConfig, PeerDiscovery, charter_update, decode_certificate,
+};
 use vatra_founding::node_register::NodeRegister;
 use vatra_founding::signing_request::{
     EncodedCharter, NewNode, NodeToCertify, Sibling, SigningRequest, SigningResponse, kept_entries,
 };
-use vatra_founding::{MemberKeys, current_charter, install_charter, write_charter, write_public};
+use vatra_founding::{MemberKeys, write_charter, write_public};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::Charter;
 use vatra_protocol::{MemberCode, NodeKey};
@@ -27,10 +29,11 @@ use vatra_runtime::maintenance;
 use vatra_runtime::maintenance::install_key;
 use vatra_store::replace_file;
 
+use super::charter::CharterHolder;
 use super::exit::Exit;
 use super::print::{self, Printer};
 use super::target::Target;
-use super::{input, node_keys, reload, sealing_keys};
+use super::{input, node_keys, sealing_keys};
 
 /// The two ways to obtain a signature by the root key.
 #[derive(Debug, Args)]
@@ -188,10 +191,16 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
             file.display()
         ));
     }
-    print::hint(&format!(
-        "on the node, run: vatra node accept {} --dir DIR",
-        args.out.display()
-    ));
+    let name = args.out.display();
+    if response.certificate.is_some() {
+        print::hint(&format!(
+            "on the node, run: vatra node accept {name} --dir DIR"
+        ));
+    } else {
+        print::hint(&format!(
+            "then run: vatra node accept {name} --api URL (or --dir DIR)"
+        ));
+    }
     Ok(Exit::Success)
 }
 
@@ -315,39 +324,40 @@ pub(super) fn accept(
     target: &Target,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let dir = target.directory()?;
     let response = SigningResponse::read(&args.signed)?;
-
     match &response.certificate {
-        Some(certificate) => accept_certificate(args, dir, certificate, &response, out),
-        None => {
-            accept_charter(args, dir, &response.signed_charter.0, out)?;
-            reload::apply(target)
+        Some(certificate) => {
+            accept_certificate(args, target.directory()?, certificate, &response, out)
         }
+        None => accept_charter(args, target, &response.signed_charter.0, out),
     }
 }
 
-/// Installs the charter of a response that has no certificate.
+/// Gives the selected node the charter of a response that has no certificate.
 fn accept_charter(
     args: &AcceptArgs,
-    dir: &Path,
+    target: &Target,
     charter: &Charter,
     out: &mut Printer,
-) -> anyhow::Result<()> {
-    let before = current_charter(dir)?;
-    install_charter(dir, charter)?;
-    let after = current_charter(dir)?;
+) -> anyhow::Result<Exit> {
+    let holder = CharterHolder::select(target)?;
+    let before = holder.charter()?;
+    let file = args.signed.display();
 
-    // Report what has changed, because the file may be an older one that the operator has brought by mistake.
-    let changes = own_changes(&before, &after);
+    // The file may be an older one that the operator has brought by mistake.
+    let expected = charter_update::merge(&before, charter)
+        .with_context(|| format!("{file} does not fit the charter of this node"))?;
     ensure!(
-        !changes.is_empty(),
-        "{} contains no revocation or sealing key that is new to this node; check that it is the right file, and \
-             what is in effect with `vatra charter show`",
-        args.signed.display()
+        !own_changes(&before, &expected).is_empty(),
+        "{file} contains no revocation or sealing key that is new to this node; check that it is the right file, and \
+             what is in effect with `vatra charter show`"
     );
-    out.json_or_line(&json!({"changes": changes}), &changes.join("\n"))?;
-    Ok(())
+
+    let installed = holder.install(charter)?;
+    let changes = own_changes(&before, &installed.charter);
+    let result = json!({"changes": changes, "held": installed.to_json()});
+    out.json_or_line(&result, &changes.join("\n"))?;
+    installed.report(out)
 }
 
 /// Describes the unilateral revocations and the sealing keys that are in `after` but not in `before`.

@@ -161,6 +161,11 @@ impl Target {
         }
     }
 
+    /// Returns whether `--dir` or `--api` selects a node, for commands that also work without one.
+    pub(crate) fn is_selected(&self) -> bool {
+        self.dir.is_some() || self.api.is_some()
+    }
+
     /// Returns `--dir`, for commands that need the node's files. Returns a usage error if the option is not set.
     pub(crate) fn directory(&self) -> anyhow::Result<&Path> {
         self.dir.as_deref().ok_or_else(|| {

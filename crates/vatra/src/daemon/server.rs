@@ -23,11 +23,14 @@ use super::logging::LogControl;
 /// Maximum time for requests in progress to finish during shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The operations of the helper token: those of `vatra status`, `doctor`, `token`, `node reload` and `node backup`.
+/// The operations of the helper token: those of `vatra status`, `doctor`, `token`, `node reload` and `node backup`,
+/// and the submission of a charter, which a reload would also apply.
 const HELPER_OPERATIONS: &[Operation] = &[
     Operation::ReadStatus,
     Operation::Diagnose,
     Operation::Reload,
+    Operation::ReadCharter,
+    Operation::UpdateCharter,
     Operation::WriteSnapshot,
     Operation::RevokeToken,
 ];

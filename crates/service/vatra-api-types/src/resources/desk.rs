@@ -55,6 +55,28 @@ pub struct CharterStatus {
     pub groups: BTreeMap<String, Audience>,
     /// Hash of the first epoch, which uniquely identifies the federation.
     pub founding_hash: String,
+    /// The whole charter with its signatures, in base64. Present only if `signed` was requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signed: Option<String>,
+}
+
+/// The state of a node after it has accepted a signed charter.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CharterUpdate {
+    /// Key of the node that responded.
+    pub node: NodeKey,
+    /// Name of that node.
+    pub name: String,
+    /// The charter that the node now applies, in base64.
+    pub signed: String,
+    /// Whether the request added anything to the node's charter.
+    pub changed: bool,
+    /// Whether that charter is durable. If not, the node applies and replicates it, but may lose it in a restart.
+    pub saved: bool,
+    /// After a rekey, the other reading nodes of the site that lack the new sealing key.
+    pub siblings_without_key: Vec<String>,
+    /// After a rekey, the other reading nodes of the site that did not say whether they have the new sealing key.
+    pub siblings_unconfirmed: Vec<String>,
 }
 
 /// A member as listed in the charter.

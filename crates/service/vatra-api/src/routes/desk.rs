@@ -6,7 +6,7 @@ use vatra_api_types::routes::{
 };
 use vatra_api_types::{
     Audiences, BoardAlert, CharterStatus, DutyReport, Me, MeshStatus, OnCallList, PageResponse,
-    WriteResult,
+    Problem, Role, WriteResult,
 };
 use vatra_node::read::filter_problem;
 
@@ -28,8 +28,20 @@ pub(crate) async fn me(call: Call, _: ReadMe) -> Handled<Me> {
     Ok(Reply::json(&me))
 }
 
-pub(crate) async fn charter(call: Call, _: ReadCharter) -> Handled<CharterStatus> {
-    Ok(Reply::json(&call.node().desk().charter()))
+pub(crate) async fn charter(call: Call, request: ReadCharter) -> Handled<CharterStatus> {
+    // The cutoffs describe logs, which are listed only for operators.
+    if request.signed && !call.caller.role().includes(Role::Operator) {
+        let problem = Problem::forbidden("the signed charter requires the operator role");
+        return Err(problem.with_field("signed"));
+    }
+
+    let desk = call.node().desk();
+    let mut status = desk.charter();
+    if request.signed {
+        status.signed = Some(desk.signed_charter());
+    }
+
+    Ok(Reply::json(&status))
 }
 
 pub(crate) async fn mesh(call: Call, _: ReadMesh) -> Handled<MeshStatus> {

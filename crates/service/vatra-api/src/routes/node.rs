@@ -7,11 +7,11 @@ use std::sync::LazyLock;
 use axum::http::StatusCode;
 use vatra_api_types::routes::{
     Diagnose, EndRecovery, ListContactChanges, ListLogs, Live, ReadMetrics, ReadOpenapi,
-    ReadStatus, Ready, Reload, WriteSnapshot,
+    ReadStatus, Ready, Reload, UpdateCharter, WriteSnapshot,
 };
 use vatra_api_types::{
-    ContactChanges, Diagnosis, Logs, Problem, Raw, RecoveryEnded, ReloadResult, StatusResponse,
-    StreamsStatus,
+    CharterUpdate, ContactChanges, Diagnosis, Logs, Problem, Raw, RecoveryEnded, ReloadResult,
+    StatusResponse, StreamsStatus,
 };
 use vatra_node::admin::LogsQuery;
 use vatra_protocol::Seq;
@@ -95,6 +95,11 @@ pub(crate) async fn contact_changes(
 
 pub(crate) async fn reload(call: Call, _: Reload) -> Handled<ReloadResult> {
     Ok(Reply::json(&call.node().admin().reload().await?))
+}
+
+pub(crate) async fn update_charter(call: Call, request: UpdateCharter) -> Handled<CharterUpdate> {
+    let update = call.node().admin().update_charter(request.body.0).await?;
+    Ok(Reply::json(&update))
 }
 
 pub(crate) async fn snapshot(call: Call, _: WriteSnapshot) -> Handled<Raw> {

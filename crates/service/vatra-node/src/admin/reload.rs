@@ -46,6 +46,7 @@ impl Reloader {
         mut requests: mpsc::Receiver<ReloadReply>,
         mut revocations: watch::Receiver<()>,
     ) {
+        self.announce_sealing_keys(&self.config.borrow());
         self.sync_charter_file().await;
 
         loop {
@@ -90,8 +91,13 @@ impl Reloader {
         warnings
     }
 
-    /// Writes the current charter to the charter file, which CLI commands read. A file that is newer or has diverged is
-    /// left alone.
+    /// Tells the site which sealing keys this node has, so that a rekey at a sibling can name the nodes that lack one.
+    fn announce_sealing_keys(&self, config: &NodeConfig) {
+        let ids = config.sealing.keys.public().copied();
+        self.shared.site.set_sealing_keys(ids.collect());
+    }
+
+    /// Writes the current charter to the charter file, which CLI commands read. A file that has diverged is left alone.
     async fn sync_charter_file(&self) {
         let charter = self.shared.trust.read().charter().clone();
         let config = self.config.borrow().clone();
@@ -179,6 +185,7 @@ impl Reloader {
             result.warnings.push(warning.to_owned());
         }
 
+        self.announce_sealing_keys(&config);
         self.origin_rate
             .store(config.limits.origin_entries_per_second, Ordering::Relaxed);
         if let Some(tls) = &config.api.tls {
@@ -260,22 +267,26 @@ fn token_warnings(running: &ApiConfig, newer: &ApiConfig, site: &Site) -> Vec<St
     warnings
 }
 
-fn write_charter(config: &NodeConfig, charter: &Charter) -> anyhow::Result<()> {
+/// Merges `charter` into the charter file. Fails if the file is on a branch that `charter` does not replace.
+pub(super) fn write_charter(config: &NodeConfig, charter: &Charter) -> anyhow::Result<()> {
     let _lock = lock_files(&config.dir)?;
     let path = &config.charter_file;
+    let mut bytes = charter.encode();
 
     if path.exists() {
-        let merged = charter.merged(&read_charter(path)?.encode())?;
+        let merged = read_charter(path)?.merged(&bytes)?;
         anyhow::ensure!(
             merged.diverged.is_none(),
             "the charter file has diverged from the current charter"
         );
-        if merged.charter.is_some() || !merged.peer_is_behind {
+
+        let Some(newer) = merged.charter else {
             return Ok(());
-        }
+        };
+        bytes = newer.encode();
     }
 
-    Ok(replace_file(path, &charter.encode())?)
+    Ok(replace_file(path, &bytes)?)
 }
 
 fn log_result(result: &Result<ReloadResult, ServiceError>) {

@@ -1,5 +1,7 @@
 //! The charter, the topology of the mesh and the audiences in use.
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use vatra_api_types::{Audiences, CharterStatus, MemberInfo, MeshStatus, ServiceError};
 use vatra_runtime::caller::Caller;
 
@@ -36,7 +38,14 @@ impl Desk {
             members: members.collect(),
             groups: current.groups.clone(),
             founding_hash: hex::encode(charter.founding_hash()),
+            signed: None,
         }
+    }
+
+    /// Returns the whole charter with its signatures, in base64.
+    #[must_use]
+    pub fn signed_charter(&self) -> String {
+        BASE64_STANDARD.encode(self.context.trust().charter().encode())
     }
 
     /// Returns the topology of the mesh and the number of entries that each node is missing.

@@ -112,7 +112,7 @@ fn import_file(
     if let Some(api) = api
         && may_be_export
     {
-        let charter = api.call(ReadCharter {})?;
+        let charter = api.call(ReadCharter { signed: false })?;
         federation = Some(federation_id(&charter.founding_hash));
     }
 

@@ -130,7 +130,7 @@ fn seal(
     response: impl Read,
     file: impl Write,
 ) -> anyhow::Result<Summary> {
-    let charter = api.call(ReadCharter {})?;
+    let charter = api.call(ReadCharter { signed: false })?;
     let recipient = charter
         .members
         .iter()

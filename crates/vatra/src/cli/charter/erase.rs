@@ -64,7 +64,7 @@ pub(super) fn review(epoch: &CharterEpoch, target: &Target) -> Vec<String> {
     let mut warnings = Vec::new();
     for (&member, changes) in &epoch.erasures {
         let mut contacts = Vec::new();
-        if (target.dir.is_some() || target.api.is_some())
+        if target.is_selected()
             && let Ok(api) = target.connect()
             && let Ok(listed) = api.call(ListContactChanges { member })
         {

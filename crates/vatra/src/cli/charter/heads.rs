@@ -126,7 +126,7 @@ pub(super) fn extended_cutoff(
 ///
 /// The store of a stopped node is read directly. A failure is only a warning, because most drafts need no heads.
 pub(super) fn record_heads(draft: &mut CharterDraft, target: &Target) {
-    if draft.previous().is_none() || (target.dir.is_none() && target.api.is_none()) {
+    if draft.previous().is_none() || !target.is_selected() {
         return;
     }
 

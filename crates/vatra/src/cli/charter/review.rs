@@ -9,14 +9,15 @@ use std::time::Instant;
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogEntry, LogStatement, Status};
 use vatra_config::{ConfigFile, decode_certificate};
+use vatra_founding::CharterDraft;
 use vatra_founding::charter_changes::{abbreviate, revoked_nodes};
-use vatra_founding::{CharterDraft, current_charter};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::{Charter, CharterEpoch, Cutoff, PinnedRange, Revocation};
 use vatra_protocol::erasure::ChangeRef;
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
 
 use super::heads::{ListedLog, entry_at};
+use super::holder::selected_charter;
 use super::impact::{self, CATCH_UP_TIMEOUT, Voided};
 use crate::cli::api::Api;
 use crate::cli::target::Target;
@@ -109,7 +110,7 @@ impl Witness {
             );
         }
 
-        if target.dir.is_some() || target.api.is_some() {
+        if target.is_selected() {
             witness.failure = witness
                 .query_api(target)
                 .err()
@@ -344,10 +345,11 @@ fn check_member_cutoffs(
         }
     }
 
-    let installed = target
-        .dir
-        .as_deref()
-        .and_then(|dir| current_charter(dir).ok());
+    let mut installed = None;
+    if target.is_selected() {
+        installed = selected_charter(target).ok();
+    }
+
     let root = |epoch: &CharterEpoch, member| epoch.member(member).map(|listed| listed.root);
     for own in installed.iter().flat_map(Charter::own_revocations) {
         let member = own.member;
@@ -385,9 +387,13 @@ pub(super) fn certificates_in(logs: &[ListedLog], status: &Status) -> Vec<Signed
         .collect()
 }
 
-/// Returns a warning if the charter that the draft extends is not the current charter of the node in `--dir`.
+/// Returns a warning if the charter that the draft extends is not the current charter of the selected node.
 fn compare_previous(draft: &CharterDraft, target: &Target) -> Option<String> {
-    let installed = match current_charter(target.dir.as_deref()?) {
+    if !target.is_selected() {
+        return None;
+    }
+
+    let installed = match selected_charter(target) {
         Ok(installed) => installed,
         // A node has no charter until its federation is founded.
         Err(_) if draft.previous().is_none() => return None,

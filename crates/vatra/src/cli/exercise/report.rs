@@ -261,7 +261,7 @@ impl ExerciseState {
 
 fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow::Result<Report> {
     let status = api.call(ReadStatus {})?.status;
-    let charter = api.call(ReadCharter {})?;
+    let charter = api.call(ReadCharter { signed: false })?;
     // Observers cannot respond to alerts.
     let mut responders = progress.exercise.members.members().to_vec();
     responders.retain(|member| {

@@ -109,7 +109,7 @@ pub(super) struct Identified {
 pub(super) fn identify(url: &str, api: Api) -> anyhow::Result<Identified> {
     let me = api.call(ReadMe {})?;
     let diagnosis = api.call(Diagnose {})?;
-    let charter = api.call(ReadCharter {})?;
+    let charter = api.call(ReadCharter { signed: false })?;
 
     let own = charter
         .members
