@@ -705,3 +705,162 @@ fn import_cannot_republish_an_alert_to_more_readers() -> anyhow::Result<()> {
     lab.wait_until(SECONDS_MAX, "the audit", is_audited)
         .map(drop)
 }
+
+#[test]
+fn label_rises_in_every_state_on_every_read_path() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let green = token(&lab, LT, "portal --role subscriber --tlp green")?;
+    let live = green.follow(Start::Query("from=start"))?;
+
+    let draft = alert(json!({"title": "Informant", "audience": ["LT"]}));
+    let publish = || ua.publish(&draft).map(|new| new.id);
+    let [cancelled, resolved, first] = [publish()?, publish()?, publish()?];
+    for (id, action) in [(&cancelled, "/cancel"), (&resolved, "/resolve")] {
+        ua.post(&path(id, action), &json!({"reason": "Wrong label"}))?
+            .expect_status(200)?;
+    }
+    let second = ua.post(&path(&first, "/readdress"), &json!({"audience": ["LT"]}))?;
+    let second = text(&second.expect_status(201)?, "id");
+    live.wait(SECONDS_MAX, "the copy", |events| {
+        events.iter().any(|event| event.subject == second)
+    })?;
+
+    let paths = [
+        "/api/v1/alerts",
+        "/api/v1/alerts?text=Informant",
+        "/api/v1/board",
+        "/api/ops/collections/alerts/objects/",
+    ];
+    let read = |path: &str| {
+        let response = green.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?;
+        anyhow::ensure!(response.status == 200, "{path}: {}", response.text);
+        Ok(response.text)
+    };
+    assert!(read(paths[3])?.contains("Informant"));
+
+    for id in [&cancelled, &resolved] {
+        let with_text = json!({"tlp": "red", "title": "Other"});
+        ua.json(Method::PATCH, &path(id, ""), &with_text)?
+            .expect_status(409)?;
+        lab.cli(UA)
+            .run(["alert", "update", id, "--tlp", "red"])?
+            .expect_code(0)?;
+
+        let patch = |tlp: &str| ua.json(Method::PATCH, &path(id, ""), &json!({"tlp": tlp}));
+        assert_eq!(patch("red")?.expect_status(200)?["changed"], false);
+        patch("green")?.expect_status(403)?;
+    }
+    let output = lab
+        .cli(UA)
+        .run(["alert", "readdress", &second, "--to", "UA", "--tlp", "red"])?
+        .expect_code(0)?;
+    assert!(!output.stderr.contains("vatra erase"), "{output:?}");
+
+    let raised = [
+        (&cancelled, "cancelled"),
+        (&resolved, "resolved"),
+        (&first, "superseded"),
+        (&second, "superseded"),
+    ];
+    for (id, status) in raised {
+        lab.wait_until(SECONDS_MAX, "the label", || Ok(!green.has_alert(id)?))?;
+        green.get(&path(id, "/history"))?.expect_status(404)?;
+
+        let view = lab.client(LT).alert(id)?;
+        assert_eq!(json!([view["tlp"], view["status"]]), json!(["red", status]));
+        live.wait(SECONDS_MAX, "the retraction", |events| {
+            let mut own = events.iter().filter(|event| event.subject == *id);
+            own.any(|event| event.kind == "vatra.alert.retracted")
+        })?;
+    }
+    for path in paths {
+        assert!(!read(path)?.contains("Informant"), "{path}");
+    }
+
+    let last = ua.publish(&alert(json!({})))?.id;
+    let replay = green.follow(Start::Query("from=start"))?;
+    replay.wait(SECONDS_MAX, "the last alert", |events| {
+        assert!(!format!("{events:?}").contains("Informant"));
+        events.iter().any(|event| event.subject == last)
+    })?;
+    Ok(())
+}
+
+#[test]
+fn original_that_cannot_rise_is_reported_with_its_remedy() -> anyhow::Result<()> {
+    let lab = lone_node()?;
+    let ua = lab.client(UA);
+    let unsealed = ua.publish(&alert(json!({"tlp": "clear"})))?.id;
+
+    // A retry must say the same.
+    for _ in 0..2 {
+        let output = lab
+            .cli(UA)
+            .run([
+                "alert",
+                "readdress",
+                &unsealed,
+                "--to",
+                "LT",
+                "--tlp",
+                "red",
+            ])?
+            .expect_code(0)?;
+        assert!(output.stderr.contains("stays readable"), "{output:?}");
+        assert!(output.stderr.contains(&format!("vatra erase {unsealed}")));
+    }
+    assert_eq!(ua.alert(&unsealed)?["tlp"], "green");
+
+    let refusal = ua.json(Method::PATCH, &path(&unsealed, ""), &json!({"tlp": "red"}))?;
+    assert!(text(&refusal.expect_status(409)?, "remedy").contains("vatra erase"));
+
+    let bound = token(&lab, UA, "bound --role operator --tlp red --may-address LT")?;
+    let wide = ua.publish(&alert(json!({"audience": ["LT", "PL"]})))?.id;
+    let narrow = ua.post(&path(&wide, "/readdress"), &json!({"audience": ["LT"]}))?;
+    let narrow = text(&narrow.expect_status(201)?, "id");
+
+    let request = json!({"audience": ["LT"], "tlp": "red"});
+    let result = bound.post(&path(&narrow, "/readdress"), &request)?;
+    assert_eq!(result.expect_status(201)?["still_readable"], json!([wide]));
+    assert_eq!(ua.alert(&wide)?["tlp"], "green");
+    Ok(())
+}
+
+#[test]
+fn note_gets_no_indicators_and_no_other_readers() -> anyhow::Result<()> {
+    let lab = lone_node()?;
+    let ua = lab.client(UA);
+    let indicators = json!([{"value": "bank-of-lt.com"}]);
+    let put = |kind: &str, indicators: &Value| {
+        let draft =
+            json!({"kind": kind, "audience": ["UA"], "external_id": "x", "indicators": indicators});
+        ua.json(
+            Method::PUT,
+            "/api/v1/alerts/by-external-id/x",
+            &alert(draft),
+        )
+    };
+
+    assert_eq!(
+        put("note", &indicators)?.expect_status(422)?["field"],
+        "indicators"
+    );
+    let note = text(&put("note", &json!([]))?.expect_status(201)?, "id");
+    let before = ua.alert(&note)?;
+
+    put("threat", &indicators)?.expect_status(422)?;
+    ua.json(
+        Method::PATCH,
+        &path(&note, ""),
+        &json!({"indicators": {"add": indicators}}),
+    )?
+    .expect_status(422)?;
+    for audience in ["@federation", "LT", "UA"] {
+        ua.post(&path(&note, "/readdress"), &json!({"audience": [audience]}))?
+            .expect_status(422)?;
+    }
+
+    assert_eq!(ua.alert(&note)?, before);
+    Ok(())
+}

@@ -86,7 +86,7 @@ impl ChangeGroup {
     ///
     /// The alert goes first, and its parts are sent no more urgently than routine, or bulk for a file. Parts are large
     /// and must not delay other urgent alerts on a low-bandwidth link.
-    fn split(writes: Writes) -> [ChangeGroup; 3] {
+    fn split(writes: Writes) -> Vec<ChangeGroup> {
         let parts_class = if writes.is_upload() {
             Class::Bulk
         } else {
@@ -105,12 +105,11 @@ impl ChangeGroup {
             is_secondary: false,
             kept_fields: writes.kept_fields,
         };
-        let superseded = Vec::from_iter(writes.superseded.map(|change| *change));
-        [
-            own,
-            secondary(parts_class, writes.parts),
-            secondary(writes.class, superseded),
-        ]
+        let mut groups = vec![own, secondary(parts_class, writes.parts)];
+        for change in writes.superseded {
+            groups.push(secondary(writes.class, vec![change]));
+        }
+        groups
     }
 
     /// Returns whether the author waits for a receipt that the group's class does not cause. That applies to a question,
@@ -183,8 +182,8 @@ impl Calls {
 pub(crate) enum Outcome {
     /// Changes must be written.
     Writes(Writes),
-    /// The record already exists, but some of its parts are missing and must be written.
-    MissingParts(WriteResult, Writes),
+    /// The record already exists, but some of the changes that accompany it are missing and must be written.
+    Incomplete(WriteResult, Writes),
     /// Erasure statements must be written.
     Statements(WriteResult, Vec<Vec<u8>>),
     /// The operation has already taken effect.
@@ -193,22 +192,25 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// Returns the outcome of a repeated create. `missing_parts` are the parts that the first attempt failed to store.
+    ///
+    /// For `superseded`, see [`Writes::superseded`].
     pub(crate) fn repeated(
         written: WriteResult,
         class: Class,
         missing_parts: Vec<Change>,
+        superseded: Vec<Change>,
     ) -> Outcome {
-        if missing_parts.is_empty() {
+        if missing_parts.is_empty() && superseded.is_empty() {
             return Outcome::Unchanged(written);
         }
-        Outcome::MissingParts(
+        Outcome::Incomplete(
             written,
             Writes {
                 class,
                 own: Vec::new(),
                 parts: missing_parts,
                 kept_fields: Vec::new(),
-                superseded: None,
+                superseded,
             },
         )
     }
@@ -396,7 +398,7 @@ impl NodeCore {
                     .or_default()
                     .extend(needed);
             }
-            Outcome::MissingParts(written, writes) => {
+            Outcome::Incomplete(written, writes) => {
                 self.submit_writes(now, id, record, writes, effects)?;
 
                 // The result describes the first attempt. The call still waits for the parts, and fails if they do.

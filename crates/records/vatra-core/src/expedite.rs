@@ -33,7 +33,7 @@ impl NodeCore {
             return needed;
         }
 
-        for change in writes.own.iter().chain(writes.superseded.as_deref()) {
+        for change in writes.own.iter().chain(&writes.superseded) {
             let is_exercise = change
                 .audience()
                 .is_some_and(|audience| audience.exercise().is_some());

@@ -153,7 +153,7 @@ impl NodeCore {
 
         if ops.is_empty() {
             let written = self.latest_receipt(snapshot, alert.id)?;
-            return Ok(Outcome::repeated(written, class, parts));
+            return Ok(Outcome::repeated(written, class, parts, Vec::new()));
         }
 
         check_open(alert)?;

@@ -5,7 +5,9 @@
 use thiserror::Error;
 use vatra_projection::ProjectionError;
 use vatra_protocol::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
-use vatra_protocol::{Class, FieldError, LogId, MemberCode, Position, RecordId, Seq, WallMs};
+use vatra_protocol::{
+    Audience, Class, FieldError, LogId, MemberCode, Position, RecordId, Seq, WallMs,
+};
 use vatra_record::{Editor, Record};
 use vatra_schema::change::{Create, Edit, Initiator, TLP, record_id};
 use vatra_schema::draft::audience::check_addressable;
@@ -132,8 +134,8 @@ pub(crate) struct Writes {
     pub(crate) parts: Vec<Change>,
     /// See [`WriteResult::kept_fields`].
     pub(crate) kept_fields: Vec<String>,
-    /// The edit that marks the replaced record as superseded.
-    pub(crate) superseded: Option<Box<Change>>,
+    /// Edits of the records that a readdressed copy replaces. Each can have another audience.
+    pub(crate) superseded: Vec<Change>,
 }
 
 impl Writes {
@@ -144,7 +146,7 @@ impl Writes {
             own: vec![change],
             parts: Vec::new(),
             kept_fields: Vec::new(),
-            superseded: None,
+            superseded: Vec::new(),
         }
     }
 
@@ -232,7 +234,7 @@ pub enum LocalError {
     DeletionUnauthorised,
     /// The alert is no longer active.
     #[error(
-        "the alert is {0} and can no longer be changed; publish a new alert that supersedes it"
+        "the alert is {0} and can no longer be changed, except to raise its label; publish a new alert that supersedes it"
     )]
     Ended(AlertStatus),
     /// A field is invalid.
@@ -389,7 +391,13 @@ impl LocalOp {
         let (section, class, ops) = match (self, view) {
             (LocalOp::PatchAlert { patch, .. }, View::Alert(alert)) => {
                 check_writer(member, &alert.writers)?;
-                check_open(alert)?;
+                if let Err(ended) = check_open(alert) {
+                    // An ended alert can still be read, so its label must be able to rise.
+                    let label = patch.sole_label().ok_or(ended)?;
+                    if label == alert.tlp {
+                        return Ok(None);
+                    }
+                }
                 check_label(view, patch.tlp.as_new())?;
 
                 let class = patch.class(alert);
@@ -460,7 +468,7 @@ pub(crate) fn patch_writes(
         own,
         parts: changes.parts,
         kept_fields: Vec::new(),
-        superseded: None,
+        superseded: Vec::new(),
     }))
 }
 
@@ -557,8 +565,16 @@ fn check_label(view: &View, tlp: Option<&Tlp>) -> Result<(), LocalError> {
             let problem = format!("cannot be lowered from {current} to {tlp} by an edit");
             Err(LocalError::Forbidden(FieldError::new(TLP, problem, remedy)))
         }
-        Some(tlp) if *tlp > Tlp::Green && view.audience().is_none() => Err(LocalError::NotSealed),
+        Some(tlp) if *tlp > strictest_label(view.audience()) => Err(LocalError::NotSealed),
         _ => Ok(()),
+    }
+}
+
+/// Returns the strictest label that a record with `audience` can have.
+pub(crate) fn strictest_label(audience: Option<&Audience>) -> Tlp {
+    match audience {
+        Some(_) => Tlp::Red,
+        None => Tlp::Green,
     }
 }
 

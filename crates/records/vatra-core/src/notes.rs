@@ -7,7 +7,7 @@ use vatra_projection::views::has_position;
 use vatra_projection::{ProjectionError, follow_up};
 use vatra_protocol::RecordId;
 use vatra_replica::Now;
-use vatra_schema::draft::{AlertPatch, Patched};
+use vatra_schema::draft::AlertPatch;
 use vatra_schema::view::View;
 use vatra_store::Snapshot;
 
@@ -65,10 +65,7 @@ impl NodeCore {
         let record = views
             .record(snapshot, note.id)?
             .ok_or(LocalError::NotFound(note.id))?;
-        let patch = AlertPatch {
-            tlp: Patched::To(alert.tlp),
-            ..AlertPatch::default()
-        };
+        let patch = AlertPatch::label(alert.tlp);
         let Some(writes) = patch_writes(patch, note.class, self.editor(), &record, &note, &[])?
         else {
             return Ok(Progress::Watching);

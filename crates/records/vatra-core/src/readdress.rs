@@ -4,6 +4,7 @@
 
 mod authorship;
 mod endings;
+mod labels;
 
 use std::collections::BTreeSet;
 
@@ -12,13 +13,15 @@ use vatra_record::Record;
 use vatra_replica::Now;
 use vatra_schema::alert_elements::TimelineEntry;
 use vatra_schema::change::{Create, Initiator, TLP};
-use vatra_schema::draft::{AlertCreates, AlertDraft, AlertPatch, SetPatch};
-use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::draft::{AlertCreates, AlertDraft, AlertPatch, Patched, SetPatch};
+use vatra_schema::enums::{AlertKind, AlertStatus, Tlp};
 use vatra_schema::view::AlertView;
 use vatra_schema::{Change, record_id};
 use vatra_store::Snapshot;
 
 use self::authorship::OwnContent;
+pub use self::labels::originals_of;
+use self::labels::raised_label;
 use crate::NodeCore;
 use crate::calls::Outcome;
 use crate::local::{CallOptions, LocalError, Writes, check_open, patch_writes};
@@ -91,6 +94,8 @@ impl ReaddressParams {
 
 impl NodeCore {
     /// Builds a copy of `alert` for the new audience, and the edit that marks the original as superseded.
+    ///
+    /// A stricter label also applies to `alert` and to the alerts that it was copied from.
     pub(crate) fn readdress(
         &self,
         now: Now,
@@ -102,6 +107,13 @@ impl NodeCore {
     ) -> Result<Outcome, LocalError> {
         let member = self.me.member;
         request.authorise(member, alert, options)?;
+        if alert.kind == AlertKind::Note {
+            return Err(LocalError::Invalid(FieldError::new(
+                "audience",
+                "cannot be changed for a note",
+                "publish its text in an alert of another kind",
+            )));
+        }
         if alert.exercise.is_some() {
             return Err(LocalError::Invalid(FieldError::new(
                 "audience",
@@ -166,8 +178,13 @@ impl NodeCore {
                 ..entry
             }));
         draft.check().map_err(LocalError::Invalid)?;
-        let class = draft.class();
+        let mut class = draft.class();
         let tlp = draft.tlp;
+
+        let mut replaced = Vec::new();
+        if tlp > alert.tlp {
+            replaced = originals_of(views, snapshot, alert)?;
+        }
 
         // Derive the new ID from the old one, so that a retried call finds the same record.
         let AlertCreates {
@@ -201,7 +218,11 @@ impl NodeCore {
                 .filter(is_lost)
                 .map(Change::Create)
                 .collect();
-            return Ok(Outcome::repeated(written, class, missing_parts));
+
+            // The copy may have got this label by an edit, which has not raised the original.
+            replaced.push(alert.clone());
+            let raises = self.raise_labels(snapshot, &replaced, tlp, options, &mut class)?;
+            return Ok(Outcome::repeated(written, class, missing_parts, raises));
         }
 
         // This must follow the check for a retry, because the first attempt has already ended the original.
@@ -211,20 +232,26 @@ impl NodeCore {
             author: None,
             text: REPLACED.to_owned(),
         }];
-        let ending = AlertPatch {
+        let mut ending = AlertPatch {
             timeline: SetPatch::Change {
                 add,
                 remove: Vec::new(),
             },
             ..AlertPatch::status(AlertStatus::Superseded)
         };
+        if let Some(label) = raised_label(alert, tlp) {
+            ending.tlp = Patched::To(label);
+            class = class.min(self.class_of_restriction(snapshot, alert.id));
+        }
+
+        let mut superseded = self.raise_labels(snapshot, &replaced, tlp, options, &mut class)?;
+        let writes = patch_writes(ending, class, self.editor(), record, alert, &[])?;
+        superseded.extend(writes.into_iter().flat_map(|writes| writes.own));
 
         Ok(Outcome::Writes(Writes {
             parts: parts.into_iter().map(Change::Create).collect(),
             kept_fields: left_out,
-            superseded: patch_writes(ending, class, self.editor(), record, alert, &[])?
-                .and_then(|mut writes| writes.own.pop())
-                .map(Box::new),
+            superseded,
             ..Writes::one(class, Change::Create(create))
         }))
     }

@@ -1,10 +1,14 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
+use std::collections::BTreeSet;
+
 use vatra_projection::views::SOURCE_STATES;
-use vatra_protocol::{Class, Position};
+use vatra_protocol::{Class, FieldError, Position};
+use vatra_record::Record;
 use vatra_schema::alert_elements::{SourceState, write_element};
-use vatra_schema::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, Value, record_id};
+use vatra_schema::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, TLP, Value, record_id};
 use vatra_schema::draft::split_edits;
+use vatra_schema::enums::AlertKind;
 use vatra_schema::view::{AlertView, View};
 use vatra_schema::{Change, SectionId};
 use vatra_store::{IdRow, Snapshot};
@@ -31,7 +35,11 @@ impl NodeCore {
         options: &CallOptions,
     ) -> Result<Outcome, LocalError> {
         match options.check(self.me.member, view) {
-            Err(LocalError::NotFound(_)) => return Err(LocalError::ExternalIdTaken),
+            Err(LocalError::NotFound(_)) => {
+                if !self.reports_hidden_ending(snapshot, &op, view, options)? {
+                    return Err(LocalError::ExternalIdTaken);
+                }
+            }
             checked => checked?,
         }
 
@@ -64,10 +72,42 @@ impl NodeCore {
                 let missing_parts =
                     self.check_repeated_create(snapshot, id, view, &create, parts)?;
                 let written = self.existing_write(snapshot, record, id.created)?;
-                Ok(Outcome::repeated(written, class, missing_parts))
+                Ok(Outcome::repeated(written, class, missing_parts, Vec::new()))
             }
             _ => Err(LocalError::NotFound(record)),
         }
+    }
+
+    /// Returns whether `op` reports that the source has ended an alert which has ended here too, and whose label was
+    /// raised above the client's clearance.
+    ///
+    /// That changes nothing which a reader sees, and without it the item could never fire again.
+    fn reports_hidden_ending(
+        &self,
+        snapshot: &Snapshot,
+        op: &LocalOp,
+        view: &View,
+        client: &CallOptions,
+    ) -> Result<bool, LocalError> {
+        let (
+            LocalOp::Upsert {
+                create, options, ..
+            },
+            View::Alert(alert),
+        ) = (op, view)
+        else {
+            return Ok(false);
+        };
+
+        let is_ending = SourceState::in_ops(&create.ops).is_some_and(|state| state.ended);
+        let is_late_ending = options.records_ending && is_ending && check_open(alert).is_err();
+        if !is_late_ending || client.versions.is_some() {
+            return Ok(false);
+        }
+
+        let record = self.views().record(snapshot, alert.id)?;
+        let first_label = record.and_then(|record| record.first_label());
+        Ok(first_label.is_some_and(|label| label <= client.clearance))
     }
 
     /// Returns the changes that bring `alert` to the source's version in `create` and `parts`, or `None` if that version
@@ -101,26 +141,22 @@ impl NodeCore {
         }
         check_writer(self.me.member, &alert.writers)?;
 
-        // An alarm can fire again only after its source has ended it, so that must be known.
-        let is_late_ending = options.records_ending && state.ended && check_open(alert).is_err();
-        if !is_late_ending {
-            check_open(alert)?;
-        }
-
         let loaded = self
             .views()
             .record(snapshot, alert.id)?
             .ok_or(LocalError::NotFound(alert.id))?;
-        if is_late_ending {
-            if alert.newest_source_state().is_some_and(|known| known.ended) {
-                return Ok(None);
-            }
+        if check_open(alert).is_err() {
+            return self.update_ended(&loaded, alert, &create, state, options);
+        }
 
-            let ops = vec![source_state_op(alert, state)];
-            let change = Change::Edit(edit(&loaded, self.editor(), SectionId::Core, ops)?);
-            return Ok(Some(Writes::one(
-                Class::Routine,
-                change.with_initiator(Initiator::Import),
+        // The kind of an alert never changes, so the check of the draft does not cover this.
+        if alert.kind == AlertKind::Note
+            && (!parts.is_empty() || create.ops.iter().any(is_indicator_op))
+        {
+            return Err(LocalError::Invalid(FieldError::new(
+                "external_id",
+                "belongs to a note, which cannot have indicators",
+                "use another external id",
             )));
         }
 
@@ -189,7 +225,48 @@ impl NodeCore {
             own,
             parts,
             kept_fields: changes.kept.into_iter().collect(),
-            superseded: None,
+            superseded: Vec::new(),
+        }))
+    }
+
+    /// Returns the edit that gives an ended `alert` the source's stricter label, or records the source's own ending.
+    ///
+    /// Fails if the version in `create` has neither.
+    fn update_ended(
+        &self,
+        record: &Record,
+        alert: &AlertView,
+        create: &Create,
+        state: SourceState,
+        options: UpsertOptions,
+    ) -> Result<Option<Writes>, LocalError> {
+        let mut changes = record.source_changes(&create.ops, options.is_partial);
+        changes.ops.retain(|op| options.covers(field_of(op)));
+        let (mut ops, ignored): (Vec<Op>, Vec<Op>) =
+            changes.ops.into_iter().partition(|op| field_of(op) == TLP);
+
+        let mut kept = BTreeSet::new();
+        if options.records_ending && state.ended {
+            // An alarm can fire again only after its source has ended it, so that must be known.
+            if !alert.newest_source_state().is_some_and(|known| known.ended) {
+                ops.push(source_state_op(alert, state));
+            }
+        } else if ops.is_empty() {
+            return Err(LocalError::Ended(alert.status));
+        } else {
+            kept.extend(ignored.iter().map(|op| field_of(op).to_owned()));
+            if !state.ended {
+                kept.insert("status".to_owned());
+            }
+        }
+        if ops.is_empty() {
+            return Ok(None);
+        }
+
+        let change = Change::Edit(edit(record, self.editor(), SectionId::Core, ops)?);
+        Ok(Some(Writes {
+            kept_fields: kept.into_iter().collect(),
+            ..Writes::one(Class::Routine, change.with_initiator(Initiator::Import))
         }))
     }
 

@@ -11,11 +11,11 @@ use std::sync::{Arc, OnceLock};
 
 use vatra_protocol::{ChangeId, Hlc, MemberCode, Sha256, WallMs};
 use vatra_schema::Value;
-use vatra_schema::change::{ActorId, Initiator};
+use vatra_schema::change::{ActorId, Initiator, MODIFIED_AT, TLP};
 use vatra_schema::enums::{AlertStatus, Tlp};
 
 use crate::budget::Usage;
-use crate::effect::KeyHash;
+use crate::effect::{FieldKey, KeyHash};
 use crate::record::SuppressionReason;
 use crate::text::Outline;
 
@@ -145,6 +145,16 @@ impl Node {
 
     pub(crate) fn is_applied(&self) -> bool {
         self.suppression.is_none()
+    }
+
+    /// Returns whether the change is an edit that assigns a label and nothing else.
+    pub(crate) fn only_relabels(&self) -> bool {
+        if self.label.is_none() || self.is_create || self.is_newer {
+            return false;
+        }
+
+        let keys = [TLP, MODIFIED_AT].map(|name| FieldKey::from_key(name).hash());
+        self.writes.iter().all(|write| keys.contains(&write.key))
     }
 
     /// Returns whether `vector` includes this change.
@@ -358,12 +368,26 @@ impl Graph {
             .filter(|node| node.author == member)
             .filter_map(|node| node.label)
             .max();
-        let created = self
-            .applied()
-            .filter(|node| node.is_create)
-            .filter_map(|node| node.label)
-            .min();
-        self.label().filter(|label| Some(*label) > own.max(created))
+        self.label()
+            .filter(|label| Some(*label) > own.max(self.first_label()))
+    }
+
+    /// Returns the lowest label that a create assigns.
+    pub(crate) fn first_label(&self) -> Option<Tlp> {
+        let creates = self.applied().filter(|node| node.is_create);
+        creates.filter_map(|node| node.label).min()
+    }
+
+    /// Returns the strictest label that the authors of the latest endings had seen or assigned, if there are any.
+    pub(crate) fn label_at_ending(&self) -> Option<Tlp> {
+        let mut latest = self.latest_statuses();
+        latest.retain(|(_, status)| status.is_terminal());
+        let endings = || latest.iter().map(|(node, _)| *node);
+
+        let past = self.past_of(endings());
+        let known = self.marked(&past).chain(endings());
+        let applied = known.filter(|node| node.is_applied());
+        applied.filter_map(|node| node.label).max()
     }
 
     /// Merges the status of the alert.
@@ -429,7 +453,10 @@ impl Graph {
     }
 
     /// Returns whether the change `terminal` is concurrent with a person's change that does not set a terminal status.
+    ///
+    /// A label says nothing about whether an alert still applies, so it disputes only a replacement, which lacks it.
     fn is_disputed(&self, terminal: &Node) -> bool {
+        let is_replacement = terminal.status == Some(AlertStatus::Superseded);
         let past = self.past(&terminal.deps, &terminal.seen);
         let future = self.future(terminal);
         self.nodes.iter().enumerate().any(|(index, node)| {
@@ -437,6 +464,7 @@ impl Graph {
             is_concurrent
                 && !node.initiator.is_automatic()
                 && !node.status.is_some_and(AlertStatus::is_terminal)
+                && (is_replacement || !node.only_relabels())
         })
     }
 }

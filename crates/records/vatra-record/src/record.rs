@@ -9,7 +9,7 @@ use vatra_protocol::{Audience, ChangeId, Hlc, Incarnation, MemberCode, NodeKey, 
 use vatra_schema::SectionId;
 use vatra_schema::change::{Change, Create, Edit, Initiator, Op, Seen, TLP, Value};
 use vatra_schema::draft::StoredPart;
-use vatra_schema::enums::AlertStatus;
+use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::fields::SectionSchema;
 use vatra_schema::view::View;
 
@@ -470,15 +470,27 @@ impl Record {
             .is_some_and(|section| section.graph.contains(change))
     }
 
-    /// Returns whether no person has changed the core section.
+    /// Returns whether no person has changed the core section, apart from its label.
     #[must_use]
     pub fn is_automatic(&self) -> bool {
         let core = self.sections.get(&SectionId::Core);
         core.is_none_or(|core| {
             core.graph
                 .applied()
-                .all(|node| node.initiator.is_automatic())
+                .all(|node| node.initiator.is_automatic() || node.only_relabels())
         })
+    }
+
+    /// Returns the label with which the record was created, or `None` while the create is missing.
+    #[must_use]
+    pub fn first_label(&self) -> Option<Tlp> {
+        self.sections.get(&SectionId::Core)?.graph.first_label()
+    }
+
+    /// Returns the label that an alert had when it was ended, or `None` if no change has ended it.
+    #[must_use]
+    pub fn label_at_ending(&self) -> Option<Tlp> {
+        self.sections.get(&SectionId::Core)?.graph.label_at_ending()
     }
 
     /// Returns the concurrent statuses of an alert, including those of imports, which the view hides behind a person's.

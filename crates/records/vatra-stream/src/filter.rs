@@ -327,7 +327,7 @@ impl Filter {
             return false;
         }
 
-        if summary.alert_kind == Some(AlertKind::Note) && !self.has("kind") {
+        if summary.is_note() && !self.has("kind") {
             return false;
         }
 

@@ -84,7 +84,9 @@ pub fn service_error(error: LocalError) -> ServiceError {
             rejection.with_remedy("install the key with `vatra node key add`, or publish on a node that has it")
         }
         LocalError::NotSealed => {
-            rejection.with_field("tlp").with_remedy("readdress the alert to the members that may still read it")
+            rejection.with_field("tlp").with_remedy(
+                "readdress an active alert to the members that may still read it, and remove this record with `vatra erase`",
+            )
         }
         LocalError::OtherSource(_) => rejection
             .with_field("external_id")

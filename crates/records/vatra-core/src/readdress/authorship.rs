@@ -32,8 +32,8 @@ pub(super) struct OwnContent {
 }
 
 /// One alert in a chain of readdressed copies.
-struct Link {
-    alert: AlertView,
+pub(super) struct Link {
+    pub(super) alert: AlertView,
     /// The alert as it was created, if it is a copy. The owner signed that content, but may not be its author.
     inherited: Option<AlertView>,
 }
@@ -291,7 +291,7 @@ fn own_blocks(body: &str, is_own: impl Fn(&str) -> bool) -> Option<String> {
 /// Returns `alert` and the alerts that it was copied from, newest first.
 ///
 /// The chain ends early at an alert that was erased or pruned, and after [`LINEAGE_MAX`] alerts.
-fn chain_of_copies(
+pub(super) fn chain_of_copies(
     views: &Views,
     snapshot: &Snapshot,
     alert: &AlertView,

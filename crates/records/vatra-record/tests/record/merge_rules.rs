@@ -265,6 +265,37 @@ fn cancel_concurrent_with_update_is_disputed_until_resolved() {
 }
 
 #[test]
+fn raised_label_disputes_only_a_replacement() {
+    for (status, expected) in [
+        ("cancelled", (AlertStatus::Cancelled, false)),
+        ("resolved", (AlertStatus::Resolved, false)),
+        ("superseded", (AlertStatus::Active, true)),
+    ] {
+        let raise = vec![set("tlp", "red"), set_int("modified_at", 1)];
+        let view = concurrent(vec![set("status", status)], raise);
+        assert_eq!((view.status, view.cancel_disputed), expected);
+        assert_eq!(view.tlp, Tlp::Red);
+
+        let update = vec![set("tlp", "red"), set("title", "Confirmed")];
+        assert!(concurrent(vec![set("status", status)], update).cancel_disputed);
+    }
+}
+
+#[test]
+fn raised_label_does_not_make_an_import_a_persons_alert() {
+    let mut imported = create(1, 0, alert_ops());
+    if let vatra_schema::Change::Create(create) = &mut imported.change {
+        create.initiator = vatra_schema::change::Initiator::Import;
+    }
+
+    // A tombstone ends only an automatic record.
+    for (op, is_automatic) in [(set("tlp", "red"), true), (set("title", "Mine"), false)] {
+        let record = built(&[imported.clone(), edit(2, "UA", 1, &[1], vec![op])]);
+        assert_eq!(record.is_automatic(), is_automatic);
+    }
+}
+
+#[test]
 fn concurrent_terminal_statuses_are_not_disputed() {
     let both = |second: &str| {
         status_of(&[

@@ -39,10 +39,14 @@ use crate::view::AlertView;
 #[serde(deny_unknown_fields)]
 #[schemars(extend(
     "if" = {"properties": {"kind": {"const": "note"}}},
-    "then" = {"required": ["audience"], "properties": {"audience": {"type": "array", "items": {"type": "string"}}}},
+    "then" = {"required": ["audience"], "properties": {
+        "audience": {"type": "array", "items": {"type": "string"}},
+        "indicators": {"type": "array", "items": {}, "maxItems": 0},
+    }},
 ))]
 pub struct AlertDraft {
-    /// Type of alert. Cannot be changed later. A `note` requires an `audience` of the publishing member alone.
+    /// Type of alert. Cannot be changed later. A `note` requires an `audience` of the publishing member alone, and
+    /// has no `indicators`.
     pub kind: AlertKind,
     /// Single-line headline.
     #[schemars(with = "Line")]
@@ -356,6 +360,7 @@ impl AlertDraft {
     /// Returns an error for the first invalid field.
     pub fn check(&self) -> CheckResult {
         self.to_patch().check()?;
+        rules::indicators_for(self.kind, self.indicators.len())?;
         match &self.exercise {
             Some(name) => drop(Exercise::from_name(name)?),
             None => {

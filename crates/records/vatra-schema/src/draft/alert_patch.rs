@@ -37,7 +37,7 @@ pub struct AlertPatch {
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Severity")]
     pub severity: Patched<Severity>,
-    /// TLP 2.0 label. It can only be raised: to lower it, readdress the alert.
+    /// TLP 2.0 label. It can be raised even after the alert has ended. To lower it, readdress the alert.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Tlp")]
     pub tlp: Patched<Tlp>,
@@ -193,6 +193,26 @@ impl AlertPatch {
             status: Patched::To(status),
             ..AlertPatch::default()
         }
+    }
+
+    /// Creates a patch that changes only the label.
+    #[must_use]
+    pub fn label(tlp: Tlp) -> AlertPatch {
+        AlertPatch {
+            tlp: Patched::To(tlp),
+            ..AlertPatch::default()
+        }
+    }
+
+    /// Returns the label that the patch sets, if it changes nothing else.
+    #[must_use]
+    pub fn sole_label(&self) -> Option<Tlp> {
+        let tlp = *self.tlp.as_new()?;
+        let sole = AlertPatch {
+            minor: self.minor,
+            ..AlertPatch::label(tlp)
+        };
+        (*self == sole).then_some(tlp)
     }
 
     /// Validates the patch. [`from_json`](Self::from_json) does this automatically.
@@ -388,13 +408,15 @@ impl AlertPatch {
     ///
     /// # Errors
     /// Returns an error if a set has duplicate elements or would exceed its limit, if no sector would remain, if a
-    /// real alert would get the title of an exercise, or if the fields other than indicators do not fit in one change.
+    /// real alert would get the title of an exercise, if a note would get indicators, or if the fields other than
+    /// indicators do not fit in one change.
     pub fn into_changes(
         self,
         member: MemberCode,
         view: &AlertView,
         parts: &[StoredPart],
     ) -> Result<AlertChanges, FieldError> {
+        rules::indicators_for(view.kind, self.indicators.added().len())?;
         if view.exercise.is_none() {
             check::optional(&self.title.as_new(), |title| rules::real_title(title))?;
         }

@@ -8,6 +8,7 @@
 use vatra_protocol::FieldError;
 
 use crate::check::{self, CheckResult};
+use crate::enums::AlertKind;
 use crate::exercise::TITLE_PREFIX;
 use crate::fields::ELEMENTS_MAX;
 
@@ -35,6 +36,18 @@ pub(super) fn real_title(title: &str) -> CheckResult {
             "title",
             problem,
             "change the title, or publish the alert in an exercise",
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that an alert of `kind` may be given `count` indicators.
+pub(super) fn indicators_for(kind: AlertKind, count: usize) -> CheckResult {
+    if kind == AlertKind::Note && count > 0 {
+        return Err(FieldError::new(
+            "indicators",
+            "cannot be added to a note, because lists and searches omit notes",
+            "publish them in an alert of another kind",
         ));
     }
     Ok(())

@@ -218,6 +218,7 @@ fn indicator_is_actionable_only_if_every_condition_holds() {
             && is_actionable(exercise.clone(), json!({}), true)
     );
     assert!(!is_actionable(json!({}), json!({}), true));
+    assert!(!is_actionable(json!({"kind": "note"}), json!({}), false));
 
     let open = json!({"expires": later, "handling": ["pap:green", "chatham-house"]});
     assert!(is_actionable(

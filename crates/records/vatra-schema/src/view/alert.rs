@@ -398,9 +398,13 @@ impl AlertView {
 
     /// Returns whether `indicator` is only information for analysts, because of its detection flag or the alert's
     /// handling.
+    ///
+    /// So is any indicator that a modified node has signed in a note, because nobody could find what it blocks.
     #[must_use]
     pub fn is_context(&self, indicator: &Indicator) -> bool {
-        indicator.to_ids == Some(false) || self.handling.iter().any(Handling::forbids_blocking)
+        indicator.to_ids == Some(false)
+            || self.kind == AlertKind::Note
+            || self.handling.iter().any(Handling::forbids_blocking)
     }
 
     /// Returns which kinds of optional content the alert has.

@@ -122,10 +122,16 @@ impl Summary {
         self.class == Some(Class::Bulk) && self.attention == AttentionLevel::None
     }
 
+    /// Returns whether the record is a note, which lists, streams and feeds omit.
+    #[must_use]
+    pub fn is_note(&self) -> bool {
+        self.alert_kind == Some(AlertKind::Note)
+    }
+
     /// Returns whether the record is a probe of `vatra verify`. No other record of an exercise is a note.
     #[must_use]
     pub fn is_probe(&self) -> bool {
-        self.is_exercise && self.alert_kind == Some(AlertKind::Note)
+        self.is_exercise && self.is_note()
     }
 
     fn of_alert(alert: &AlertView) -> Summary {

@@ -315,6 +315,44 @@ fn resolution_of_a_relabelled_recurrence_is_refused() {
 }
 
 #[test]
+fn item_fires_again_after_its_ended_alert_was_relabelled() {
+    let site = Site::start();
+    let first = id_of(&site.put(&site.version(1, None)).json());
+    site.readdress(&first, &json!({"audience": ["UA"], "tlp": "red"}));
+    assert_eq!(site.monitor.get(&path_of(&first)).status, 404);
+
+    assert_eq!(site.put(&site.version(2, None)).status, 409);
+    assert_eq!(site.put(&site.version(3, Some("resolved"))).status, 200);
+    assert_eq!(site.put(&site.version(4, None)).status, 201);
+}
+
+#[test]
+fn source_raises_the_label_of_an_ended_alert() {
+    let site = Site::start();
+    let id = id_of(&site.put(&site.version(1, None)).json());
+    site.act("POST", &format!("{}/resolve", path_of(&id)), &json!({}));
+
+    let mut stricter = site.version(2, None);
+    stricter["tlp"] = "red".into();
+    let result = site.act("PUT", LINK, &stricter);
+    assert_eq!(result["kept"], json!(["body", "status"]));
+
+    let view = site.read(&id);
+    let state = json!([view["tlp"], view["status"], view["body"]]);
+    assert_eq!(state, json!(["red", "resolved", "1"]));
+
+    // A token that never saw an alert cannot report its end.
+    stricter["external_id"] = "secret".into();
+    let path = "/api/v1/alerts/by-external-id/secret";
+    let secret = id_of(&site.act("PUT", path, &stricter));
+    site.act("POST", &format!("{}/resolve", path_of(&secret)), &json!({}));
+
+    let mut ending = site.version(3, Some("resolved"));
+    ending["external_id"] = "secret".into();
+    assert_eq!(site.monitor.json("PUT", path, &ending).status, 409);
+}
+
+#[test]
 fn future_or_earlier_onset_silences_no_recurrence() {
     let site = Site::start();
     let version = |minute, onset, status| {

@@ -175,7 +175,12 @@ impl Planner<'_> {
             {
                 return Ok(plan);
             } else if latest.status.is_terminal() {
-                return Err(service_error(LocalError::Ended(latest.status)));
+                if draft.tlp <= latest.tlp {
+                    return Err(service_error(LocalError::Ended(latest.status)));
+                }
+
+                // The core takes only the stricter label from this version, so no other alert must change with it.
+                plan = Plan::default();
             }
         }
 

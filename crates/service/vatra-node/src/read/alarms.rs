@@ -40,6 +40,8 @@ pub(crate) struct AlarmOccurrence {
     pub(crate) is_hold_gone: bool,
     /// The label that its alert had when it was erased, if the last notification before that still counts.
     pub(crate) erased_label: Option<Tlp>,
+    /// The labels that those of its alerts which were relabelled had when they ended.
+    labels_at_ending: BTreeMap<RecordId, Tlp>,
 }
 
 impl AlarmOccurrence {
@@ -51,7 +53,14 @@ impl AlarmOccurrence {
             hold: None,
             is_hold_gone: false,
             erased_label: None,
+            labels_at_ending: BTreeMap::new(),
         }
+    }
+
+    /// Returns the label that it takes to end `alert`, or that it took. Raising it later does not confirm the ending.
+    pub(crate) fn guarding_label(&self, alert: &AlertView) -> Tlp {
+        let at_ending = self.labels_at_ending.get(&alert.id);
+        at_ending.copied().unwrap_or(alert.tlp)
     }
 
     /// Returns the alerts that nobody has ended. They may have expired.
@@ -131,7 +140,28 @@ impl Lookup<'_, '_> {
             alarm.occurrences.extend(series.into_values().rev());
         }
 
+        for occurrence in &mut alarm.occurrences {
+            self.add_labels_at_ending(occurrence)?;
+        }
         Ok(alarm)
+    }
+
+    fn add_labels_at_ending(&self, occurrence: &mut AlarmOccurrence) -> anyhow::Result<()> {
+        for alert in &occurrence.alerts {
+            if !alert.status.is_terminal() || self.first_label(alert) == alert.tlp {
+                continue;
+            }
+
+            let snapshot = self.records.snapshot()?;
+            let record = self.records.views.record(&snapshot, alert.id)?;
+
+            // An alert that a tombstone has ended has no ending of its own.
+            let label = record.and_then(|record| record.label_at_ending());
+            let label = label.unwrap_or_else(|| self.first_label(alert));
+            occurrence.labels_at_ending.insert(alert.id, label);
+        }
+
+        Ok(())
     }
 
     /// Groups the `stored` alerts and notes, and the copies of those alerts, by their first label and their occurrence.

@@ -363,12 +363,15 @@ pub(super) fn segment_of(row: &ListRow) -> u64 {
 }
 
 /// Returns whether the alert of `row` can have a value to list, or a false-positive report, which outlasts its end.
+///
+/// A record that the list of alerts omits has neither, because nobody could find the reason for its effect.
 fn is_indexed(row: &ListRow) -> bool {
     let summary = &row.summary;
     let has_values =
         summary.contents.has_indicators && !summary.status.is_terminal() && !summary.is_expired;
     summary.record_kind == RecordKind::Alert
         && !row.is_hidden
+        && !summary.is_note()
         && (has_values || summary.contents.has_responses)
 }
 

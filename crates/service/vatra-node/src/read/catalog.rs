@@ -5,14 +5,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use vatra_api_types::ServiceError;
-use vatra_core::StreamPoint;
+use vatra_core::{StreamPoint, originals_of};
 use vatra_protocol::{Audience, LogId, Position, RecordId, WallMs};
 use vatra_runtime::audit::{Disclosure, Reads, is_restricted};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::errors::read_store;
 use vatra_runtime::threads::driver::{DriverHandle, UnscopedRecords};
 use vatra_schema::enums::Tlp;
-use vatra_schema::view::Summary;
+use vatra_schema::view::{Summary, View};
 use vatra_store::PAGE_ROWS_MAX;
 use vatra_stream::{Hub, HubConfig, HubStats, Origin};
 
@@ -128,6 +128,26 @@ impl Catalog {
         read_store(move || {
             let view = views.view(&views.reader.snapshot()?, record)?;
             Ok(view.map(|view| (view.summary().tlp, view.audience().cloned())))
+        })
+        .await
+    }
+
+    /// Returns the alerts that `copy` replaces and that have a lower label, which whoever sees `copy` also sees.
+    pub(crate) async fn unchecked_laxer_originals(
+        &self,
+        copy: RecordId,
+    ) -> Result<Vec<RecordId>, ServiceError> {
+        let views = self.unscoped.views.clone();
+
+        read_store(move || {
+            let snapshot = views.reader.snapshot()?;
+            let Some(View::Alert(copy)) = views.view(&snapshot, copy)? else {
+                return Ok(Vec::new());
+            };
+
+            let originals = originals_of(&views, &snapshot, &copy)?.into_iter();
+            let laxer = originals.filter(|original| original.tlp < copy.tlp);
+            Ok(laxer.map(|original| original.id).collect())
         })
         .await
     }

@@ -12,7 +12,7 @@
 use vatra_api_types::Problem;
 use vatra_projection::listing::ListRow;
 use vatra_runtime::caller::Caller;
-use vatra_schema::enums::{AlertKind, Tlp};
+use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
 
 /// What one caller may see.
@@ -94,7 +94,6 @@ impl Realm {
 
     /// Returns whether the feeds of this realm have the record. Desk notes are in none.
     pub(super) fn contains(self, row: &ListRow) -> bool {
-        row.summary.is_exercise == self.is_exercise()
-            && row.summary.alert_kind != Some(AlertKind::Note)
+        row.summary.is_exercise == self.is_exercise() && !row.summary.is_note()
     }
 }

@@ -130,6 +130,7 @@ impl Records {
         }
 
         Ok(ReaddressResult {
+            still_readable: self.catalog.unchecked_laxer_originals(written.id).await?,
             left_out,
             written,
             already_delivered_to: dropped,

@@ -62,7 +62,7 @@ pub(crate) struct ReaddressArgs {
     /// Complete new list of recipients: member codes, @GROUP or @all. Use @federation to publish unsealed.
     #[arg(long, required = true, value_name = "MEMBER", value_delimiter = ',')]
     to: Vec<String>,
-    /// New TLP label. Lowering it, like adding recipients, requires the operator role.
+    /// New TLP label. Raising it also raises that of a sealed original. Lowering it, like adding recipients, requires the operator role.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Option<Tlp>,
     /// Reason for the change, visible only to the new audience.
@@ -234,6 +234,13 @@ pub(crate) fn readdress(
         print::warning(&format!(
             "the new alert omits what other members wrote in: {}",
             result.left_out.join(", ")
+        ));
+    }
+
+    for original in &result.still_readable {
+        print::warning(&format!(
+            "the text of the old version stays readable under a lower label; to remove it, run \
+             `vatra erase {original} --reason TEXT`"
         ));
     }
 

@@ -290,6 +290,25 @@ fn ended_copy_holds_only_at_the_label_of_the_notification() {
 }
 
 #[test]
+fn label_that_is_raised_after_an_ending_neither_lifts_nor_extends_its_hold() {
+    let site = Site::start();
+    for (name, is_readdressed) in [("Disk", false), ("Fan", true)] {
+        let mut id = site.apply(site.firing(name, 0)).remove(0);
+        if is_readdressed {
+            id = site.readdress(&id, &json!({"audience": ["LT"]}));
+        }
+        site.end(&id);
+        site.act("PATCH", &path_of(&id), &json!({"tlp": "red"}));
+        assert!(site.apply(site.firing(name, 0)).is_empty(), "{name}");
+
+        // A green token could have ended the alert, so that must not silence an amber alarm.
+        site.act("POST", WEBHOOK, &json!({"alerts": [site.firing(name, 0)]}));
+        assert_eq!(site.active().len(), 1, "{name}");
+        site.end(&site.active()[0]);
+    }
+}
+
+#[test]
 fn last_refused_notification_decides_whether_an_ending_holds() {
     let site = Site::start();
     for refusals in 1..=4 {

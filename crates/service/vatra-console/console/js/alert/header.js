@@ -196,7 +196,11 @@ function assignmentButton(alert, actions) {
 function actionMenu(alert, canWrite, actions) {
   const isActive = alert.status === 'active' && !alert.expired;
   const canEnd = canWrite && isActive;
-  const canReaddress = canEnd && !alert.exercise && alert.owner === ownMember();
+  const canReaddress =
+    canEnd &&
+    !alert.exercise &&
+    alert.kind !== 'note' &&
+    alert.owner === ownMember();
 
   /**
    * @param {string} text

@@ -182,6 +182,28 @@ export const removedRecipients = (before, after) =>
   );
 
 /**
+ * Names the replaced alerts that keep a lower label. A toast would disappear before the command can be copied.
+ * @param {string[]} ids
+ * @returns {Promise<void>}
+ */
+const warnStillReadable = ids =>
+  new Promise(resolve => {
+    const dialog = openDialog(
+      { class: 'prompt', 'aria-label': t('readdress.title') },
+      [
+        h('p', t('readdress.stillReadable')),
+        ids.map(id => h('p', h('code', `vatra erase ${id} --reason TEXT`))),
+        h(
+          'p',
+          { class: 'reason' },
+          h('button', { onclick: () => dialog.close() }, t('common.close')),
+        ),
+      ],
+      () => resolve(),
+    );
+  });
+
+/**
  * @param {Alert} alert
  * @param {string | null} etag
  */
@@ -266,6 +288,9 @@ export function openReaddressDialog(alert, etag) {
         [missingKeyWarning(data), leftOut].filter(Boolean).join(' ') ||
           t('readdress.done'),
       );
+
+      // Navigating closes any dialog, so it must wait for this one.
+      if (data.still_readable) await warnStillReadable(data.still_readable);
       location.hash = `#/alert/${data.id}`;
     } catch (error) {
       setChildren(problem, messageOf(error));

@@ -576,6 +576,8 @@ export const MESSAGES = {
     'You need the Operator role to lower the label or add recipients.',
   'readdress.leftOut':
     'Alert replaced. The new version omits what other members wrote in: {fields}.',
+  'readdress.stillReadable':
+    'Alert replaced, but the text of the old version stays readable under a lower label. To remove it, ask an operator to run:',
   'readdress.submit': 'Replace alert',
   'readdress.done': 'Alert replaced. Delivery has started.',
 

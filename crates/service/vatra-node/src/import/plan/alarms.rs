@@ -320,7 +320,7 @@ fn is_over(occurrence: &AlarmOccurrence) -> bool {
 /// Returns whether `occurrence` has ended in a copy with a label below `label`, which a lesser token could end.
 fn has_lesser_ending(occurrence: &AlarmOccurrence, label: Tlp) -> bool {
     let last_copy = occurrence.alerts.iter().rfind(|alert| is_copy(alert));
-    last_copy.is_some_and(|copy| copy.tlp < label)
+    last_copy.is_some_and(|copy| occurrence.guarding_label(copy) < label)
 }
 
 /// Returns whether a person has chosen the audience of `alert`, by readdressing it or an expired predecessor.
@@ -330,7 +330,7 @@ fn has_chosen_readers(alert: &AlertView) -> bool {
 
 fn highest_label(occurrence: &AlarmOccurrence) -> Tlp {
     let records = occurrence.alerts.iter().chain(&occurrence.hold);
-    let labels = records.map(|alert| alert.tlp);
+    let labels = records.map(|alert| occurrence.guarding_label(alert));
     labels
         .chain(occurrence.erased_label)
         .fold(occurrence.first_label, Tlp::max)
