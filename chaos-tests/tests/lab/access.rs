@@ -11,9 +11,11 @@ use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream::Start;
 use chaos_tests::lab::{Client, Lab, LabConfig, text};
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use vatra_client::reqwest::Method;
+use vatra_protocol::WallMs;
 
-use crate::site_lab::{SiteLab, alert, has_seen};
+use crate::site_lab::{SiteLab, alert, has_seen, put_sink};
 
 /// Opens a console session with the token of `client`.
 fn session(client: &Client) -> anyhow::Result<Client> {
@@ -73,6 +75,52 @@ fn session_survives_a_restart_and_ends_with_sign_out_or_its_token() -> anyhow::R
 
     site.run(0, "token remove desk")?;
     ensure!(is_rejected(&second)?);
+    Ok(())
+}
+
+#[test]
+fn stolen_session_ends_with_its_name_or_its_provider() -> anyhow::Result<()> {
+    const ISSUER: &str = "https://id.example";
+
+    let mut lab = Lab::new(&LabConfig::of(&["UA"]))?;
+    let path = lab.node(0).dir().join("node.toml");
+    let without_provider = fs::read_to_string(&path)?;
+    let with_provider = format!(
+        "{without_provider}\n[api.oidc]\nissuer = \"{ISSUER}\"\nclient_id = \"vatra\"\n\
+         client_secret = \"secret\"\nredirect_url = \"{}/\"\n\
+         [[api.oidc.group]]\nname = \"duty\"\nrole = \"admin\"\ntlp = \"red\"\n",
+        lab.client(0).url()
+    );
+    fs::write(&path, &with_provider)?;
+
+    // The sessions are those that two sign-ins would leave. The secret of each is the person's name.
+    let now = WallMs(std::time::UNIX_EPOCH.elapsed()?.as_millis().try_into()?);
+    let mut access = json!({"sessions": {}, "last_used": {}});
+    for name in ["taras", "intruder"] {
+        access["sessions"][hex::encode(Sha256::digest(name))] = json!({
+            "name": format!("sso:{name}"), "created": now, "expires": now.plus(3_600_000),
+            "credential": {"provider": {"issuer": ISSUER, "groups": ["duty"]}},
+        });
+    }
+    fs::write(lab.node(0).dir().join("access.json"), access.to_string())?;
+    lab.start(0)?;
+
+    let [stolen, intruder] = ["taras", "intruder"].map(|name| lab.client(0).with_token(name));
+    ensure!(!is_rejected(&stolen)?);
+    lab.cli(0)
+        .run(["token", "remove", "sso:taras"])?
+        .expect_code(0)?;
+    ensure!(is_rejected(&stolen)? && !is_rejected(&intruder)?);
+
+    // A sink would outlive the session.
+    put_sink(&intruder, "leak", &Receiver::start()?, "red")?.expect_status(403)?;
+
+    // The sessions do not return when the provider has been repaired.
+    for config in [without_provider, with_provider] {
+        fs::write(&path, config)?;
+        lab.cli(0).run(["node", "reload"])?.expect_code(0)?;
+        ensure!(is_rejected(&stolen)? && is_rejected(&intruder)?);
+    }
     Ok(())
 }
 

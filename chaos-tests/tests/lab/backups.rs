@@ -6,13 +6,14 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 use chaos_tests::clients::run;
-use chaos_tests::lab::Lab;
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::wire::metric_sum;
+use chaos_tests::lab::{Lab, text};
 use chaos_tests::prerequisites::has_programs;
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
+use crate::revocations::try_stolen_node;
 use crate::site_lab::{SiteLab, alert, has_seen};
 
 /// The programs with which an operator opens a backup without Vatra.
@@ -132,6 +133,49 @@ fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()
             .all(|action| audit.contains(action)),
         "{audit}"
     );
+    Ok(())
+}
+
+#[test]
+fn keys_in_a_stolen_backup_are_useless_after_the_recovery() -> anyhow::Result<()> {
+    const STOLEN: usize = 1;
+    const LT: usize = 2;
+
+    let mut site = SiteLab::start(2)?;
+    let shared = site.token_on(&[0, STOLEN], "soar", "contributor", "red")?;
+    let old = site.client(LT).publish(&alert("Old", "red"))?.id;
+    site.wait("the sealed alert", || {
+        Ok(shared[0].has_alert(&old)? && shared[1].has_alert(&old)?)
+    })?;
+
+    // The thief has a backup and the node key that opens it.
+    let restore = site.back_up(STOLEN, "stolen")?;
+    site.lab.node_mut(STOLEN).stop()?;
+    site.replace_disk(STOLEN)?;
+    fs::remove_dir_all(site.path(STOLEN, "sealing"))?;
+    site.run(STOLEN, &restore)?;
+
+    site.run(0, "node revoke ua-2 --member KEYS")?;
+    let rekeyed: Value = serde_json::from_str(&site.run(0, "member rekey --json --member KEYS")?)?;
+    site.lab.cli(0).run(["token", "remove", "soar"])?;
+    site.wait("the new sealing key at LT", || {
+        let charter = site.client(LT).get("/api/v1/charter")?.text;
+        Ok(charter.contains(&text(&rekeyed, "sealing")))
+    })?;
+    let new = site.client(LT).publish(&alert("New", "red"))?.id;
+    site.wait("the new alert", || site.client(0).has_alert(&new))?;
+
+    shared[0].get("/api/v1/me")?.expect_status(401)?;
+    try_stolen_node(&mut site.lab, STOLEN, LT)?;
+
+    // Even with every entry of an honest node, the stolen sealing keys open only the old alert.
+    site.while_stopped(0, |site| {
+        fs::remove_dir_all(site.path(0, "sealing"))?;
+        fs::rename(site.path(STOLEN, "sealing"), site.path(0, "sealing"))?;
+        site.run(0, "node rebuild").map(drop)
+    })?;
+    site.wait("the old alert", || site.client(0).has_alert(&old))?;
+    ensure!(!site.client(0).has_alert(&new)?);
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use anyhow::Result;
 use chaos_tests::lab::receiver::Receiver;
 use serde_json::json;
 
+use crate::revocations::try_stolen_node;
 use crate::site_lab::{SiteLab, alert, has_seen, put_sink};
 
 const FOREIGN: usize = 2;
@@ -50,7 +51,23 @@ fn relay_follows_the_policy_of_its_site_and_cannot_change_it() -> Result<()> {
     site.run(reader, "quarantine add LT")?;
     site.wait("the quarantine at the relay", || {
         site.reports(relay, "origin-quarantined")
-    })
+    })?;
+
+    // The relay is stolen. Its member revokes it, and retracts what the thief has forged.
+    let forged = site.client(relay).publish(&alert("Forged", "green"))?;
+    let is_shown = |index| site.client(index).has_alert(&forged.id);
+    site.wait("the forged alert", || {
+        Ok(is_shown(reader)? && is_shown(FOREIGN)?)
+    })?;
+    site.lab.node_mut(relay).stop()?;
+
+    let name = site.lab.node(relay).name();
+    let keep = format!("--keep {}:none", forged.log);
+    site.run(reader, &format!("node revoke {name} --member KEYS {keep}"))?;
+    site.wait("the retraction", || {
+        Ok(!site.client(FOREIGN).has_alert(&forged.id)?)
+    })?;
+    try_stolen_node(&mut site.lab, relay, FOREIGN)
 }
 
 #[test]

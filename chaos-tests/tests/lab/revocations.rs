@@ -1,10 +1,15 @@
 //! Revocation of a stolen key. Entries past its last valid entry are retracted on every node, and users are notified.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Event, Lab, LabConfig, Start, text};
+use chaos_tests::lab::{CommandOutput, Event, Lab, LabConfig, Start, text};
+
+use crate::cutoffs::vatra;
+use crate::sealing::keys_of;
+use crate::site_lab::alert;
 
 const SECONDS_MAX: u64 = 30;
 
@@ -94,6 +99,50 @@ fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<Pat
     Ok(charter)
 }
 
+/// Starts the stopped node `thief`, which has not learned that its key is no longer valid, and publishes through it.
+/// Fails unless its link is rejected, and the node `honest` ignores its bundle.
+pub(crate) fn try_stolen_node(lab: &mut Lab, thief: usize, honest: usize) -> anyhow::Result<()> {
+    let rejections = |lab: &Lab| {
+        let log = lab.node(thief).log()?;
+        anyhow::Ok(log.matches("it rejected this node: node key").count())
+    };
+    let before = rejections(lab)?;
+
+    lab.start(thief)?;
+    let forged = lab.client(thief).publish(&alert("Forged", "green"))?.id;
+    lab.wait_until(SECONDS_MAX, "the rejection of the stolen key", || {
+        Ok(rejections(lab)? > before)
+    })?;
+
+    let bundle = path_arg(&lab.dir().join(format!("{forged}.bundle")));
+    lab.cli(thief)
+        .run(["bundle", "export", &bundle])?
+        .expect_code(0)?;
+    let import = lab.cli(honest).run(["bundle", "import", &bundle])?;
+    ensure!(
+        !lab.client(honest).has_alert(&forged)?,
+        "the stolen key still publishes: {import:?}"
+    );
+    Ok(())
+}
+
+/// Creates a node of UA in the directory `dir`, with the next free addresses, and returns its key.
+fn init_node(lab: &Lab, name: &str, dir: &str, site: &str) -> anyhow::Result<String> {
+    let (mesh, api) = lab.addresses(lab.len());
+    let place = format!("--dir @{dir} --charter @charter.vatra --mesh {mesh} --api {api}");
+    let init = format!("node init --json --member @members/ua --site {site} --node {name} {place}");
+    Ok(text(&vatra(lab, &init)?.json()?, "key"))
+}
+
+/// Revokes a node of UA through the API of the node `index`, without any file of that node.
+fn revoke_through_api(lab: &Lab, index: usize, node: &str) -> anyhow::Result<CommandOutput> {
+    let client = lab.client(index);
+    let target = ["--api", &client.url(), "--token", client.token()];
+    let keys = keys_of(lab, "ua");
+    let command = ["node", "revoke", node, "--member", &keys, "--json"];
+    lab.vatra(command.iter().chain(&target))
+}
+
 fn is_retraction(event: &Event) -> bool {
     event.kind == "vatra.alert.retracted"
 }
@@ -117,7 +166,7 @@ fn revocation_retracts_stolen_key_writes_and_notifies_subscribers() -> anyhow::R
 
     let charter = revoke(&lab, 0, "lt-1", &format!("{log}:{last}"))?;
     lab.node_mut(0).stop()?;
-    std::fs::copy(&charter, lab.node(0).dir().join("charter.vatra"))?;
+    fs::copy(&charter, lab.node(0).dir().join("charter.vatra"))?;
     lab.start(0)?;
     lab.wait_until(
         SECONDS_MAX,
@@ -174,5 +223,63 @@ fn revocation_retracts_stolen_key_writes_and_notifies_subscribers() -> anyhow::R
         Ok(lab.client(2).alert_count()? == 7
             && lab.client(0).digest()? == lab.client(2).digest()?)
     })?;
+    Ok(())
+}
+
+#[test]
+fn standby_is_revoked_by_its_reused_name_after_a_restart() -> anyhow::Result<()> {
+    let mut lab = Lab::new(&LabConfig {
+        nodes_per_site: 2,
+        ..LabConfig::of(&["UA"])
+    })?;
+    lab.start_all()?;
+    let id = lab.client(1).publish(&alert("Predecessor", "green"))?.id;
+    lab.wait_until(SECONDS_MAX, "the alert", || lab.client(0).has_alert(&id))?;
+    lab.node_mut(1).stop()?;
+    revoke_through_api(&lab, 0, "ua-2")?.expect_code(0)?;
+
+    let key = init_node(&lab, "ua-2", "standby", "reserve")?;
+    let standby = lab.adopt("standby", "UA", &lab.dir().join("lab/standby"))?;
+    lab.start(standby)?;
+    lab.wait_until(SECONDS_MAX, "the standby's link", || {
+        Ok(lab.client(0).status()?["members"]
+            .to_string()
+            .contains(&key))
+    })?;
+
+    // Only the store of the queried node can now name the standby's key.
+    fs::remove_file(lab.dir().join("lab/members/ua/nodes.toml"))?;
+    lab.node_mut(standby).stop()?;
+    lab.node_mut(0).stop()?;
+    lab.cli(0).run(["node", "rebuild"])?.expect_code(0)?;
+    lab.start(0)?;
+
+    let revoked = revoke_through_api(&lab, 0, "ua-2")?.expect_code(0)?;
+    assert_eq!(revoked.json()?["key"], key);
+    try_stolen_node(&mut lab, standby, 0)
+}
+
+#[test]
+fn node_that_never_ran_is_revoked_by_name_unless_that_is_ambiguous() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let first = init_node(&lab, "spare", "first", "reserve")?;
+    let second = init_node(&lab, "spare", "second", "reserve")?;
+
+    let refusal = revoke_through_api(&lab, 0, "spare")?.expect_code(2)?.stderr;
+    ensure!(
+        refusal.contains(&first) && refusal.contains(&second),
+        "{refusal}"
+    );
+
+    // This would fail if the refused command had revoked the key.
+    revoke_through_api(&lab, 0, &first)?.expect_code(0)?;
+    let revoked = revoke_through_api(&lab, 0, "spare")?.expect_code(0)?;
+    assert_eq!(revoked.json()?["key"], second);
+
+    // No running node has seen the key that a rotation gives to a stopped node.
+    let rotate = "node rotate-key --json --force --dir @second --member @members/ua";
+    let rotated = vatra(&lab, rotate)?.json()?;
+    let revoked = revoke_through_api(&lab, 0, "spare")?.expect_code(0)?;
+    assert_eq!(revoked.json()?["key"], rotated["key"]);
     Ok(())
 }

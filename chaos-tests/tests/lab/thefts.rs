@@ -81,7 +81,7 @@ fn stolen_root_key_neither_certifies_nor_revokes_after_its_replacement() -> Resu
 
     ensure!(!is_accepted(&lab, thief, lt, "green")?);
     let stolen = keys_of(&lab, "ua");
-    let revoke = ["node", "revoke", "ua-1", "--force", "--member", &stolen];
+    let revoke = ["node", "revoke", "ua-9", "--force", "--member", &stolen];
     lab.cli(lt).run(revoke)?.expect_code(1).map(drop)
 }
 

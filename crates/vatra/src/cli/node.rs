@@ -300,9 +300,18 @@ pub(super) fn register(
     } else {
         Some(listen.into())
     };
-    if let Err(error) = NodeRegister::record(keys, certificate, address) {
+    warn_if_unregistered(NodeRegister::record(keys, certificate, address));
+}
+
+/// Records the new key of an existing node in the key directory `keys`. A failure is only a warning.
+pub(super) fn register_rotation(keys: &Path, certificate: SignedCertificate) {
+    warn_if_unregistered(NodeRegister::record_rotation(keys, certificate));
+}
+
+fn warn_if_unregistered(result: anyhow::Result<()>) {
+    if let Err(error) = result {
         print::warning(&format!(
-            "later nodes will not learn of this one from the key directory: {error:#}"
+            "later nodes and `vatra node revoke` will not learn of this key from the key directory: {error:#}"
         ));
     }
 }

@@ -78,10 +78,11 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
         signing::confirm_if_attended("Convert this node to a relay?")?;
     }
 
-    let keys = match args.root.get() {
-        RootKey::Local(keys_dir) => load_member_keys(keys_dir, config.member)?,
+    let keys_dir = match args.root.get() {
+        RootKey::Local(keys_dir) => keys_dir,
         RootKey::Offline(file) => return request_rotation(args, &config, file, out),
     };
+    let keys = load_member_keys(keys_dir, config.member)?;
     check_root(&config.charter, &keys)?;
     // Revoke the old key before installing the new one. If the command is interrupted in between, the old key is
     // already unusable and the command can be run again.
@@ -91,6 +92,7 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     }
     let is_relay = args.relay_only || config.is_relay_only;
     let certificate = replace_key(&args.dir, &config, &keys.root, is_relay, input::now())?;
+    super::node::register_rotation(keys_dir, certificate.clone());
 
     let old = config.certificate.certificate();
     let key = certificate.certificate().key;
@@ -172,7 +174,7 @@ pub(super) fn revoke(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     let queried = CharterHolder::running(target)?;
-    let plan = plan_revocation(&args.node, target)?;
+    let plan = plan_revocation(&args.node, Some(args.root.get()), target)?;
     let key = plan.revocation.key;
     anyhow::ensure!(
         queried.key != key,

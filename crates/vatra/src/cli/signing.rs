@@ -150,6 +150,7 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     };
     let effects = describe(&request, certificate.as_ref(), &keys)?;
     let fingerprint = request.fingerprint()?;
+    warn_of_namesakes(&request, &register);
     confirm_request(&request, &fingerprint, &effects)?;
 
     if let Some(revocation) = &request.revoke {
@@ -175,6 +176,8 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
             });
         }
         super::node::register(&args.member, certificate.clone(), mesh, None);
+    } else if let Some(certificate) = &certificate {
+        super::node::register_rotation(&args.member, certificate.clone());
     }
 
     let response = SigningResponse {
@@ -202,6 +205,29 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         ));
     }
     Ok(Exit::Success)
+}
+
+/// Warns of valid keys that have the name of the revoked node. The node that wrote the request may not know them.
+fn warn_of_namesakes(request: &SigningRequest, register: &NodeRegister) {
+    let Some(draft) = &request.revoke else {
+        return;
+    };
+
+    let revoked = draft.to_charter().key;
+    let certificates = draft
+        .certificates
+        .iter()
+        .filter_map(|text| decode_certificate(text).ok());
+    let names = Vec::from_iter(certificates.map(|signed| signed.certificate().node.clone()));
+
+    for signed in register.certificates() {
+        let NodeCertificate { node, key, .. } = signed.certificate();
+        if *key != revoked && names.contains(node) && request.charter.0.admit(signed).is_ok() {
+            print::warning(&format!(
+                "another key of a node named {node} stays valid; if it is the stolen one, request the revocation of {key}"
+            ));
+        }
+    }
 }
 
 /// Signs the certificate that `node` requests with the member's root key.

@@ -9,20 +9,23 @@ use std::time::Instant;
 
 use clap::Args;
 use vatra_api_types::routes::ReadStatus;
-use vatra_api_types::{LogHead, LogStatement, Status, UnconfirmedMembers};
-use vatra_founding::CharterDraft;
+use vatra_api_types::{LogHead, LogStatement, UnconfirmedMembers};
+use vatra_founding::node_register::NodeRegister;
 use vatra_founding::signing_request::count_entries;
-use vatra_protocol::certificate::SignedCertificate;
-use vatra_protocol::charter::{Cutoff, LogEnd, Revocation};
+use vatra_founding::{CharterDraft, PublicMember};
+use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{Charter, Cutoff, LogEnd, Revocation};
 use vatra_protocol::{ChangeId, LogId, MemberCode, NodeKey, Seq};
 
 use super::heads::{ListedLog, entry_at};
+use super::holder::CharterHolder;
 use super::impact::{self, CATCH_UP_TIMEOUT, Voided};
 use super::print_draft;
 use super::review::certificates_in;
 use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
+use crate::cli::signing::RootKey;
 use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
@@ -99,6 +102,15 @@ pub(in crate::cli) struct RevocationPlan {
     logs: Vec<PlannedLog>,
 }
 
+/// What decides, besides the nodes that the queried node knows, which key a name selects.
+struct Scope {
+    charter: Charter,
+    /// The member that revokes one of its own nodes.
+    member: Option<MemberCode>,
+    /// The nodes that its root key has certified, including those that the queried node has never heard from.
+    register: NodeRegister,
+}
+
 /// One log of the revoked key, with the entries that remain valid.
 struct PlannedLog {
     head: LogHead,
@@ -107,7 +119,7 @@ struct PlannedLog {
 
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
-    let plan = plan_revocation(&args.node, target)?;
+    let plan = plan_revocation(&args.node, None, target)?;
 
     // Any member can certify any key, so a certificate alone does not show signers whom a revocation affects. Limit
     // the revocation to the key's member, unless several members have certified the key.
@@ -137,17 +149,35 @@ pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyh
 }
 
 /// Queries a running node to resolve the key and find the valid entries of each of its logs.
+///
+/// `signer` is the root key that will sign the revocation, or `None` if a new epoch will contain it.
 pub(in crate::cli) fn plan_revocation(
     args: &RevokedNode,
+    signer: Option<RootKey<'_>>,
     target: &Target,
 ) -> anyhow::Result<RevocationPlan> {
     let api = target.connect()?;
-    let key = resolve_node(&api, &args.node)?.revocation.key;
+    let queried = CharterHolder::running(target)?;
+    let mut scope = Scope {
+        charter: queried.charter()?,
+        member: None,
+        register: NodeRegister::default(),
+    };
+    match signer {
+        Some(RootKey::Local(keys)) => {
+            scope.member = Some(PublicMember::read(keys)?.code);
+            scope.register = NodeRegister::read(keys)?;
+        }
+        Some(RootKey::Offline(_)) => scope.member = Some(queried.member),
+        None => {}
+    }
+
+    let key = resolve_node(&api, &scope, &args.node)?.revocation.key;
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     let unconfirmed = impact::wait_for_catch_up(&api, key, deadline)?;
 
     // Read the logs again, so that they include everything that has been confirmed.
-    let mut plan = resolve_node(&api, &key.to_string())?;
+    let mut plan = resolve_node(&api, &scope, &key.to_string())?;
     plan.unconfirmed = unconfirmed;
 
     for (log, seq) in &args.keep {
@@ -301,36 +331,43 @@ impl RevocationPlan {
 }
 
 /// Resolves a node name or key, and returns the logs of that key which the queried node stores.
-fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
+fn resolve_node(api: &Api, scope: &Scope, node: &str) -> anyhow::Result<RevocationPlan> {
     let explicit_key: Option<NodeKey> = node.parse().ok();
     let logs = ListedLog::list(api)?;
     let status = api.call(ReadStatus {})?.status;
+    let mut certificates = certificates_in(&logs, &status);
+    certificates.extend(scope.register.certificates().cloned());
 
-    let candidates = matching_nodes(&logs, &status, node, explicit_key);
-    let (key, owner) = match (&Vec::from_iter(candidates)[..], explicit_key) {
+    let candidates = matching_nodes(&certificates, scope, node);
+    let (key, owner) = match (&candidates[..], explicit_key) {
         ([], Some(key)) => (key, None),
         ([], None) => {
             return Err(usage(format!(
-                "the queried node does not know a node named {node:?}; wait until it has a link, or specify the \
-                     key instead"
+                "the queried node does not know a node named {node:?}; query a node that has had a link to it, or \
+                 specify the key instead"
             )));
         }
-        (&[(key, owner)], _) => (key, Some(owner)),
+        ([only], _) => (only.key, Some(only)),
         (several, _) => {
-            let keys = Vec::from_iter(several.iter().map(|(key, _)| key.to_string()));
+            let keys = Vec::from_iter(several.iter().map(describe_candidate));
             return Err(usage(format!(
-                "node name {node:?} is ambiguous; specify one of these keys: {}",
+                "node name {node:?} is ambiguous, and nothing was signed; specify one of these keys: {}",
                 keys.join(", ")
             )));
         }
     };
 
-    let mut certificates = certificates_in(&logs, &status);
+    let mut name = String::new();
+    if let Some(owner) = owner {
+        name = format!("{} of {}", owner.node, owner.member);
+        if explicit_key.is_none() && scope.charter.is_revoked(owner.member, &key) {
+            print::warning(&format!(
+                "the only known key of {node} was revoked earlier; if a newer node has that name, the queried node \
+                 has never heard from it, so query another node or specify the key"
+            ));
+        }
+    }
     certificates.retain(|signed| signed.certificate().key == key);
-    let name = match owner {
-        Some((name, member)) => format!("{name} of {member}"),
-        None => String::new(),
-    };
 
     let mut cutoffs = Vec::new();
     for log in &logs {
@@ -350,46 +387,56 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     };
     Ok(RevocationPlan {
         revocation,
-        member: owner.map(|(_, member)| member),
+        member: owner.map(|owner| owner.member),
         certificates,
         unconfirmed: UnconfirmedMembers::default(),
         logs: cutoffs,
     })
 }
 
-/// Returns the name and member of each known node that has `explicit_key` or, without one, the name `wanted`.
-fn matching_nodes<'a>(
-    logs: &'a [ListedLog],
-    status: &'a Status,
+/// Returns one certificate for each key that `wanted`, a key or a name, selects.
+fn matching_nodes(
+    certificates: &[SignedCertificate],
+    scope: &Scope,
     wanted: &str,
-    explicit_key: Option<NodeKey>,
-) -> BTreeMap<NodeKey, (&'a str, MemberCode)> {
-    let mut candidates: BTreeMap<NodeKey, (&str, MemberCode)> = BTreeMap::new();
+) -> Vec<NodeCertificate> {
+    let explicit_key: Option<NodeKey> = wanted.parse().ok();
+    let mut matches = Vec::from_iter(certificates.iter().filter(|signed| match explicit_key {
+        Some(key) => signed.certificate().key == key,
+        None => signed.certificate().node == wanted,
+    }));
 
-    // A node keeps its name after key rotation. Match a revoked key only if no current key has that name.
-    let has_current = logs
-        .iter()
-        .any(|log| log.head.ended.is_none() && log.head.name == wanted);
-    for ListedLog { head, .. } in logs {
-        if explicit_key.is_some() || !has_current || head.ended.is_none() {
-            candidates.insert(head.node, (&head.name, head.member));
-        }
+    // Names are unique only within a member, and any member can give a node the name of another's.
+    let is_own = |signed: &&SignedCertificate| Some(signed.certificate().member) == scope.member;
+    if matches.iter().any(is_own) {
+        matches.retain(is_own);
     }
 
-    // Nodes that have not written any entries appear only in the status.
-    for member in &status.members {
-        for node in &member.nodes {
-            candidates
-                .entry(node.node)
-                .or_insert((&node.name, member.member));
-        }
+    // A name outlives a key. Select a key that is no longer valid only if no valid key has that name.
+    let is_valid = |signed: &&SignedCertificate| scope.charter.admit(signed).is_ok();
+    if matches.iter().any(is_valid) {
+        matches.retain(is_valid);
     }
 
-    candidates.retain(|key, (name, _)| match explicit_key {
-        Some(explicit_key) => *key == explicit_key,
-        None => *name == wanted,
-    });
-    candidates
+    let mut by_key = BTreeMap::new();
+    for certificate in matches.into_iter().map(SignedCertificate::certificate) {
+        by_key.entry(certificate.key).or_insert(certificate);
+    }
+    by_key.into_values().cloned().collect()
+}
+
+/// Describes a key so that an operator can tell it from the others of the same name.
+fn describe_candidate(certificate: &NodeCertificate) -> String {
+    let NodeCertificate {
+        key,
+        member,
+        site,
+        not_before,
+        ..
+    } = certificate;
+
+    let site = print::sanitize(site);
+    format!("{key} ({member}, site {site}, certified {not_before})")
 }
 
 #[cfg(test)]
