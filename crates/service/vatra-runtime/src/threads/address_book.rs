@@ -17,6 +17,8 @@ use vatra_replica::Trust;
 use vatra_store::{Commit, MetaKey, Reader};
 use vatra_transport::ResolvedNames;
 
+use crate::startup::stored_certificates;
+
 /// Minimum interval between writes. Address changes tend to come in bursts, so they are batched.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -173,24 +175,4 @@ impl AddressBook {
             .push((MetaKey::CERTIFICATES, codec::encode(&certificates)));
         Some(commit)
     }
-}
-
-/// Reads the certificates that other nodes presented in earlier runs, without verifying them.
-///
-/// # Errors
-/// Fails if the store cannot be read.
-pub(crate) fn stored_certificates(reader: &Reader) -> anyhow::Result<Vec<SignedCertificate>> {
-    let Some(bytes) = reader.meta(MetaKey::CERTIFICATES)? else {
-        return Ok(Vec::new());
-    };
-
-    // An invalid row must not prevent startup, because running nodes present their certificates again.
-    let encoded: Vec<Vec<u8>> = codec::decode(&bytes, "certificates").unwrap_or_else(|error| {
-        tracing::warn!(%error, "failed to read the saved certificates of other nodes");
-        Vec::new()
-    });
-    let certificates = encoded
-        .iter()
-        .filter_map(|bytes| SignedCertificate::decode(bytes).ok());
-    Ok(certificates.collect())
 }
