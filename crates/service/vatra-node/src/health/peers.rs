@@ -259,7 +259,7 @@ fn check_node(
         let remedy = match other {
             Some(other) if is_rebuilt(facts, other) => revocation_remedy(facts, other),
             _ => "check that the node is running and that its mesh port is open for UDP and TCP; this node reconnects \
-                  automatically"
+                  automatically; if it is gone for good, its member must revoke it with `vatra node revoke`"
                 .to_owned(),
         };
         findings.add(
