@@ -40,6 +40,7 @@ BEYOND_SCHEMAS = (
     "does not match the id in the path",
     "is not a member of this federation",  # the addressee of a comment
     "is not a complete vCard",
+    "malformed charter",  # a signed binary file
     "bytes that arrived have the hash",
     "text is empty",
     "body is empty",  # white space only, or a file without content

@@ -769,9 +769,9 @@ fn label_rises_in_every_state_on_every_read_path() -> anyhow::Result<()> {
 
         let view = lab.client(LT).alert(id)?;
         assert_eq!(json!([view["tlp"], view["status"]]), json!(["red", status]));
-        live.wait(SECONDS_MAX, "the retraction", |events| {
+        live.wait(SECONDS_MAX, "the alert to leave", |events| {
             let mut own = events.iter().filter(|event| event.subject == *id);
-            own.any(|event| event.kind == "vatra.alert.retracted")
+            own.any(|event| event.kind == "vatra.alert.left")
         })?;
     }
     for path in paths {
