@@ -3,7 +3,7 @@
 //! A handling restriction limits what recipients may do with an item, not who may receive it. It is therefore read apart
 //! from the label, and no import option lifts it.
 //!
-//! [`split_level`] defines how a PAP level is written. An unrecognised level counts as PAP:RED only where the source
+//! `split_level` defines how a PAP level is written. An unrecognised level counts as PAP:RED only where the source
 //! declares that it gives one. In free text, "PAP" is as likely to be the Password Authentication Protocol.
 
 use std::collections::BTreeSet;
