@@ -317,7 +317,7 @@ fn link_to_the_old_key_of_a_rebuilt_host_asks_for_its_revocation() {
         let mut findings = diagnose(facts).findings.into_iter();
         findings.find(|it| it.code == Code::LinkDown).unwrap()
     };
-    assert!(!link_down(&facts).remedy.contains("revoke"));
+    assert!(!link_down(&facts).remedy.contains("old key"));
 
     facts.received_certificates.push(NodeCertificate {
         serial: 6,
