@@ -828,6 +828,44 @@ fn original_that_cannot_rise_is_reported_with_its_remedy() -> anyhow::Result<()>
 }
 
 #[test]
+fn edit_raises_originals_and_copies_or_names_them() -> anyhow::Result<()> {
+    let lab = lone_node()?;
+    let ua = lab.client(UA);
+    let publish = |fields: Value| ua.publish(&alert(fields)).map(|new| new.id);
+    let readdress = |id: &str, request: Value| -> anyhow::Result<String> {
+        let response = ua.post(&path(id, "/readdress"), &request)?;
+        Ok(text(&response.expect_status(201)?, "id"))
+    };
+    let raise = |id: &str| -> anyhow::Result<String> {
+        let output = lab.cli(UA).run(["alert", "update", id, "--tlp", "red"])?;
+        Ok(output.expect_code(0)?.stderr)
+    };
+
+    for edited in 0..3 {
+        let first = publish(json!({"audience": ["LT"]}))?;
+        let second = readdress(&first, json!({"audience": ["LT", "PL"]}))?;
+        let third = readdress(&second, json!({"audience": ["PL"]}))?;
+        let versions = [first, second, third];
+
+        assert!(!raise(&versions[edited])?.contains("stays readable"));
+        for id in &versions {
+            assert_eq!(ua.alert(id)?["tlp"], "red", "edited version {edited}");
+        }
+    }
+
+    let unsealed = publish(json!({"tlp": "clear"}))?;
+    let copy = readdress(&unsealed, json!({"audience": ["LT"]}))?;
+    assert!(raise(&copy)?.contains(&format!("vatra erase {unsealed}")));
+    assert_eq!(ua.alert(&unsealed)?["tlp"], "green");
+
+    let original = publish(json!({"tlp": "amber", "audience": ["LT"]}))?;
+    let released = readdress(&original, json!({"audience": ["LT"], "tlp": "green"}))?;
+    assert!(raise(&original)?.contains(&format!("vatra erase {released}")));
+    assert_eq!(ua.alert(&released)?["tlp"], "green");
+    Ok(())
+}
+
+#[test]
 fn note_gets_no_indicators_and_no_other_readers() -> anyhow::Result<()> {
     let lab = lone_node()?;
     let ua = lab.client(UA);

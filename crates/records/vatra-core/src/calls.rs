@@ -63,7 +63,7 @@ struct PendingCall {
 struct Publication {
     op: OpId,
     kept_fields: Vec<String>,
-    /// Whether the changes affect the record's parts or a record that it supersedes. The operation waits for secondary
+    /// Whether the changes affect the record's parts or its other versions. The operation waits for secondary
     /// changes, but its result describes the record itself.
     is_secondary: bool,
     /// The result to return if the changes are statements, which have no stream position.
@@ -106,7 +106,7 @@ impl ChangeGroup {
             kept_fields: writes.kept_fields,
         };
         let mut groups = vec![own, secondary(parts_class, writes.parts)];
-        for change in writes.superseded {
+        for change in writes.versions {
             groups.push(secondary(writes.class, vec![change]));
         }
         groups
@@ -193,14 +193,14 @@ pub(crate) enum Outcome {
 impl Outcome {
     /// Returns the outcome of a repeated create. `missing_parts` are the parts that the first attempt failed to store.
     ///
-    /// For `superseded`, see [`Writes::superseded`].
+    /// For `versions`, see [`Writes::versions`].
     pub(crate) fn repeated(
         written: WriteResult,
         class: Class,
         missing_parts: Vec<Change>,
-        superseded: Vec<Change>,
+        versions: Vec<Change>,
     ) -> Outcome {
-        if missing_parts.is_empty() && superseded.is_empty() {
+        if missing_parts.is_empty() && versions.is_empty() {
             return Outcome::Unchanged(written);
         }
         Outcome::Incomplete(
@@ -210,7 +210,7 @@ impl Outcome {
                 own: Vec::new(),
                 parts: missing_parts,
                 kept_fields: Vec::new(),
-                superseded,
+                versions,
             },
         )
     }
@@ -675,15 +675,27 @@ impl NodeCore {
             (LocalOp::Attach { upload, .. }, Some(alert)) => {
                 self.attach(snapshot, &loaded, alert, *upload)
             }
-            (op, _) => {
+            (op, alert) => {
+                let label = match &op {
+                    LocalOp::PatchAlert { patch, .. } => patch.tlp.as_new().copied(),
+                    _ => None,
+                };
+
                 let parts = |alert: &AlertView| Ok(views.stored_parts(snapshot, alert)?);
-                match op.into_writes(self.editor(), &loaded, &view, parts, now.wall)? {
-                    Some(mut writes) => {
-                        self.overrule_withheld_edits(&view, &mut writes.own);
-                        Ok(Outcome::Writes(writes.classified(&view)))
-                    }
-                    None => Ok(Outcome::Unchanged(self.latest_receipt(snapshot, record)?)),
+                let writes = op.into_writes(self.editor(), &loaded, &view, parts, now.wall)?;
+                let Some(mut writes) = writes else {
+                    return Ok(Outcome::Unchanged(self.latest_receipt(snapshot, record)?));
+                };
+
+                self.overrule_withheld_edits(&view, &mut writes.own);
+                let mut writes = writes.classified(&view);
+
+                if let (Some(alert), Some(label)) = (alert, label)
+                    && label > alert.tlp
+                {
+                    self.raise_versions(snapshot, alert, label, options, &mut writes)?;
                 }
+                Ok(Outcome::Writes(writes))
             }
         }
     }

@@ -33,7 +33,7 @@ impl NodeCore {
             return needed;
         }
 
-        for change in writes.own.iter().chain(&writes.superseded) {
+        for change in writes.own.iter().chain(&writes.versions) {
             let is_exercise = change
                 .audience()
                 .is_some_and(|audience| audience.exercise().is_some());

@@ -111,7 +111,7 @@ pub use self::files::Upload;
 pub use self::imports::{ImportResult, LogInventory};
 use self::local::{CallOptions, LocalOp, LocalResult};
 use self::metrics::CoreMetrics;
-pub use self::readdress::{ReaddressParams, originals_of};
+pub use self::readdress::{ReaddressParams, laxer_versions_of};
 pub use self::sealing::SealingConfig;
 pub use self::stream_point::{CURSOR_LOGS_MAX, StreamPoint};
 

@@ -134,8 +134,8 @@ pub(crate) struct Writes {
     pub(crate) parts: Vec<Change>,
     /// See [`WriteResult::kept_fields`].
     pub(crate) kept_fields: Vec<String>,
-    /// Edits of the records that a readdressed copy replaces. Each can have another audience.
-    pub(crate) superseded: Vec<Change>,
+    /// Edits of the alerts from which or to which the record was readdressed. Each can have another audience.
+    pub(crate) versions: Vec<Change>,
 }
 
 impl Writes {
@@ -146,7 +146,7 @@ impl Writes {
             own: vec![change],
             parts: Vec::new(),
             kept_fields: Vec::new(),
-            superseded: Vec::new(),
+            versions: Vec::new(),
         }
     }
 
@@ -468,7 +468,7 @@ pub(crate) fn patch_writes(
         own,
         parts: changes.parts,
         kept_fields: Vec::new(),
-        superseded: Vec::new(),
+        versions: Vec::new(),
     }))
 }
 

@@ -20,8 +20,8 @@ use vatra_schema::{Change, record_id};
 use vatra_store::Snapshot;
 
 use self::authorship::OwnContent;
-pub use self::labels::originals_of;
-use self::labels::raised_label;
+pub use self::labels::laxer_versions_of;
+use self::labels::{originals_of, raised_label};
 use crate::NodeCore;
 use crate::calls::Outcome;
 use crate::local::{CallOptions, LocalError, Writes, check_open, patch_writes};
@@ -219,7 +219,7 @@ impl NodeCore {
                 .map(Change::Create)
                 .collect();
 
-            // The copy may have got this label by an edit, which has not raised the original.
+            // The first attempt may have failed to raise the originals, or have had a token that could not.
             replaced.push(alert.clone());
             let raises = self.raise_labels(snapshot, &replaced, tlp, options, &mut class)?;
             return Ok(Outcome::repeated(written, class, missing_parts, raises));
@@ -251,7 +251,7 @@ impl NodeCore {
         Ok(Outcome::Writes(Writes {
             parts: parts.into_iter().map(Change::Create).collect(),
             kept_fields: left_out,
-            superseded,
+            versions: superseded,
             ..Writes::one(class, Change::Create(create))
         }))
     }

@@ -225,7 +225,7 @@ impl NodeCore {
             own,
             parts,
             kept_fields: changes.kept.into_iter().collect(),
-            superseded: Vec::new(),
+            versions: Vec::new(),
         }))
     }
 

@@ -199,6 +199,7 @@ fn api_write_result(written: local::WriteResult) -> WriteResult {
         changed: written.changed,
         kept: written.kept_fields,
         without_key: written.without_key,
+        still_readable: Vec::new(),
         limit_used_percent: written.limit_used_percent,
     }
 }

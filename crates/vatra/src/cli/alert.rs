@@ -160,6 +160,13 @@ fn print_warnings(written: &WriteResult) {
             print::flat(&written.without_key)
         ));
     }
+
+    for version in &written.still_readable {
+        print::warning(&format!(
+            "the text of another version stays readable under a lower label; to remove it, run \
+             `vatra erase {version} --reason TEXT`"
+        ));
+    }
 }
 
 /// Prints the result of a successful write: the response with `--json`, otherwise `summary` and the stream position.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::limits::MEMBERS_MAX;
-use vatra_protocol::{Audience, MemberCode, RecordId};
+use vatra_protocol::{Audience, MemberCode};
 use vatra_schema::draft::audience::AUDIENCE_NAME_BYTES_MAX;
 use vatra_schema::enums::Tlp;
 use vatra_schema::string_schemas::{Line, Token};
@@ -68,10 +68,6 @@ pub struct ReaddressResult {
     /// Fields in which the copy omits text that other members wrote, because it has a lower label or more readers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
-    /// Replaced alerts whose text stays readable under a lower label than that of the copy, as that of an unsealed
-    /// original does. Remove them with `vatra erase`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub still_readable: Vec<RecordId>,
 }
 
 /// Summary of the records of one audience, up to the clearance of the client.

@@ -36,6 +36,10 @@ pub struct WriteResult {
     /// usable sealing key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without_key: Vec<MemberCode>,
+    /// After readdressing or an edit of the label: the alert's originals and readdressed copies that stay readable under
+    /// a lower label, as an unsealed one does. Remove them with `vatra erase`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub still_readable: Vec<RecordId>,
     /// Percentage of the record's size or history limit that this member has used. Present from 80.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_used_percent: Option<u8>,

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use vatra_api_types::ServiceError;
-use vatra_core::{StreamPoint, originals_of};
+use vatra_core::{StreamPoint, laxer_versions_of};
 use vatra_protocol::{Audience, LogId, Position, RecordId, WallMs};
 use vatra_runtime::audit::{Disclosure, Reads, is_restricted};
 use vatra_runtime::caller::Caller;
@@ -132,22 +132,21 @@ impl Catalog {
         .await
     }
 
-    /// Returns the alerts that `copy` replaces and that have a lower label, which whoever sees `copy` also sees.
-    pub(crate) async fn unchecked_laxer_originals(
+    /// Returns the originals and copies of `alert` that have a lower label, which whoever sees `alert` also sees.
+    pub(crate) async fn unchecked_laxer_versions(
         &self,
-        copy: RecordId,
+        alert: RecordId,
     ) -> Result<Vec<RecordId>, ServiceError> {
         let views = self.unscoped.views.clone();
 
         read_store(move || {
             let snapshot = views.reader.snapshot()?;
-            let Some(View::Alert(copy)) = views.view(&snapshot, copy)? else {
+            let Some(View::Alert(alert)) = views.view(&snapshot, alert)? else {
                 return Ok(Vec::new());
             };
 
-            let originals = originals_of(&views, &snapshot, &copy)?.into_iter();
-            let laxer = originals.filter(|original| original.tlp < copy.tlp);
-            Ok(laxer.map(|original| original.id).collect())
+            let versions = laxer_versions_of(&views, &snapshot, &alert)?;
+            Ok(versions.iter().map(|version| version.id).collect())
         })
         .await
     }

@@ -46,7 +46,12 @@ impl Records {
             record: id,
             patch: Box::new(patch),
         };
-        self.submit_patch(caller, op, tlp, if_match).await
+        let mut written = self.submit_patch(caller, op, tlp, if_match).await?;
+
+        if tlp.is_some() {
+            written.still_readable = self.catalog.unchecked_laxer_versions(id).await?;
+        }
+        Ok(written)
     }
 
     /// Sets this member's response to an alert, or adds a comment to it.

@@ -129,8 +129,9 @@ impl Records {
             left_out.push("attachments".to_owned());
         }
 
+        written.still_readable = self.catalog.unchecked_laxer_versions(written.id).await?;
+
         Ok(ReaddressResult {
-            still_readable: self.catalog.unchecked_laxer_originals(written.id).await?,
             left_out,
             written,
             already_delivered_to: dropped,

@@ -237,13 +237,6 @@ pub(crate) fn readdress(
         ));
     }
 
-    for original in &result.still_readable {
-        print::warning(&format!(
-            "the text of the old version stays readable under a lower label; to remove it, run \
-             `vatra erase {original} --reason TEXT`"
-        ));
-    }
-
     if !result.already_delivered_to.is_empty() {
         let members = print::flat(&result.already_delivered_to);
         print::warning(&format!(

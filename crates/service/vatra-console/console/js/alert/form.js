@@ -46,6 +46,7 @@ import {
   needsAudience,
   recipientsOf,
   recipientsPreview,
+  warnStillReadable,
 } from './recipients.js';
 import { toast } from '../lib/toast.js';
 import { draftFiles, upload } from './uploads.js';
@@ -427,6 +428,9 @@ function renderForm(main, draft, onDiscard, onConflict) {
         missingKeyWarning(data) ??
           (id ? t('form.updated') : t('form.published')),
       );
+
+      // Navigating closes any dialog, so it must wait for this one.
+      if (data.still_readable) await warnStillReadable(data.still_readable);
       location.hash = `#/alert/${data.id}`;
     } catch (error) {
       isSending = false;

@@ -182,14 +182,14 @@ export const removedRecipients = (before, after) =>
   );
 
 /**
- * Names the replaced alerts that keep a lower label. A toast would disappear before the command can be copied.
+ * Names the versions of an alert that keep a lower label. A toast would disappear before the command can be copied.
  * @param {string[]} ids
  * @returns {Promise<void>}
  */
-const warnStillReadable = ids =>
+export const warnStillReadable = ids =>
   new Promise(resolve => {
     const dialog = openDialog(
-      { class: 'prompt', 'aria-label': t('readdress.title') },
+      { class: 'prompt', 'aria-label': t('readdress.stillReadable') },
       [
         h('p', t('readdress.stillReadable')),
         ids.map(id => h('p', h('code', `vatra erase ${id} --reason TEXT`))),

@@ -577,7 +577,7 @@ export const MESSAGES = {
   'readdress.leftOut':
     'Alert replaced. The new version omits what other members wrote in: {fields}.',
   'readdress.stillReadable':
-    'Alert replaced, but the text of the old version stays readable under a lower label. To remove it, ask an operator to run:',
+    'Saved, but the text of another version of this alert stays readable under a lower label. To remove it, ask an operator to run:',
   'readdress.submit': 'Replace alert',
   'readdress.done': 'Alert replaced. Delivery has started.',
 
