@@ -83,13 +83,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     alarms::check(&facts.alarm_senders, facts.at, &mut findings);
     tokens::check(facts, &mut findings);
 
-    // Raft stops while the store rejects writes, which has its own finding.
-    let is_writable = facts.store.read_only_reason.is_none();
-    if facts.lacks_site_quorum && is_writable && !facts.is_in_grace_period() {
-        let message = "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";
-        let remedy = "start the other nodes of the site; if one is permanently gone, revoke it with `vatra node revoke`";
-        findings.add(finding(Warning, Code::SiteQuorum, message, remedy));
-    }
+    peers::check_site_quorum(facts, &mut findings);
 
     if let Some(problem) = &facts.search_problem {
         let message = format!(

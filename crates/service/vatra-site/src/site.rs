@@ -778,6 +778,13 @@ impl Site {
         }
     }
 
+    /// Returns the siblings to which this node has no link.
+    pub fn unlinked_siblings(&self) -> Vec<NodeKey> {
+        let siblings = self.shared.host.siblings().into_iter();
+        let unlinked = siblings.filter(|sibling| !sibling.is_linked);
+        unlinked.map(|sibling| sibling.key).collect()
+    }
+
     /// Returns a receiver that is notified when a subscription is added, removed or given a new version.
     pub fn subscription_changes(&self) -> watch::Receiver<()> {
         self.shared.ledger.subscriptions.subscribe()

@@ -159,6 +159,12 @@ impl Admin {
             traffic: self.traffic(),
             quarantined_origins: self.quarantined_origins(),
             lacks_site_quorum: !site.status().has_quorum,
+            unlinked_siblings: site
+                .unlinked_siblings()
+                .iter()
+                .filter_map(|key| trust.node(key))
+                .map(|certificate| certificate.node.clone())
+                .collect(),
             site_state_lost_at: self.site_state_lost_at(),
             cuts: self.active_drills(),
             warnings: [config.warnings.clone(), self.catalog.blocklists.warnings()].concat(),

@@ -71,6 +71,8 @@ pub(crate) struct Facts {
     pub traffic: TrafficCounters,
     /// Whether the node is running but cannot reach a majority of its site's voters.
     pub lacks_site_quorum: bool,
+    /// The names of the other nodes of the site to which this node has no link.
+    pub unlinked_siblings: Vec<String>,
     /// The members and nodes whose new records the site withholds.
     pub quarantined_origins: Vec<QuarantinedOrigin>,
     /// The time at which the site lost its state, unless a subscription has been created or changed since.

@@ -270,6 +270,28 @@ fn check_node(
     }
 }
 
+/// Reports that the site cannot agree on claims, and names the siblings that this node is waiting for.
+pub(super) fn check_site_quorum(facts: &Facts, findings: &mut Findings) {
+    // Raft stops while the store rejects writes, which has its own finding.
+    let is_writable = facts.store.read_only_reason.is_none();
+    if !facts.lacks_site_quorum || !is_writable || facts.is_in_grace_period() {
+        return;
+    }
+
+    let message = "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";
+    let remedy = match facts.unlinked_siblings.as_slice() {
+        [] => "run `vatra doctor` on the other nodes of the site".to_owned(),
+        [name] => format!(
+            "start {name}; if it is permanently gone, revoke it with `vatra node revoke {name}`"
+        ),
+        names => format!(
+            "start {}; if one is permanently gone, revoke it with `vatra node revoke NAME`",
+            names.join(" and ")
+        ),
+    };
+    findings.add(finding(Warning, Code::SiteQuorum, message, remedy));
+}
+
 /// Returns whether a node with a newer key has taken the name of `old`, as when a host is rebuilt.
 fn is_rebuilt(facts: &Facts, old: &NodeCertificate) -> bool {
     let mut certificates = facts.received_certificates.iter();

@@ -169,6 +169,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         traffic: TrafficCounters::default(),
         quarantined_origins: Vec::new(),
         lacks_site_quorum: false,
+        unlinked_siblings: Vec::new(),
         cuts: Vec::new(),
         warnings: config.warnings.clone(),
         unapplied: Ok(Vec::new()),

@@ -116,6 +116,7 @@ fn healthy() -> Facts {
         traffic: TrafficCounters::default(),
         quarantined_origins: Vec::new(),
         lacks_site_quorum: false,
+        unlinked_siblings: Vec::new(),
         cuts: Vec::new(),
         warnings: Vec::new(),
         unapplied: Ok(Vec::new()),
@@ -327,6 +328,17 @@ fn link_to_the_old_key_of_a_rebuilt_host_asks_for_its_revocation() {
     assert_eq!(finding.severity, Warning);
     assert!(finding.remedy.contains("ask LT to revoke"), "{finding:?}");
     assert!(finding.remedy.contains(&format!("node revoke {PEER} ")));
+}
+
+#[test]
+fn site_without_a_quorum_names_the_sibling_that_it_waits_for() {
+    let mut facts = healthy();
+    facts.lacks_site_quorum = true;
+    facts.unlinked_siblings = vec!["kyiv-2".to_owned()];
+
+    let findings = diagnose(&facts).findings;
+    assert_eq!(findings[0].code, Code::SiteQuorum);
+    assert!(findings[0].remedy.contains("`vatra node revoke kyiv-2`"));
 }
 
 #[test]
