@@ -1,7 +1,10 @@
 //! `vatra verify`: verdicts on a federation that it knows only by URLs and tokens.
 
+mod proxy;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Lines};
+use std::os::unix::fs::MetadataExt;
 use std::process::{Child, ChildStderr, Command, Stdio};
 
 use anyhow::{Context, bail};
@@ -9,6 +12,7 @@ use chaos_tests::lab::{Lab, LabConfig, text};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use self::proxy::Proxy;
 use crate::cutoffs;
 use crate::site_lab::SiteLab;
 
@@ -97,11 +101,16 @@ fn watch_fails_during_a_cut_and_passes_after_it() -> anyhow::Result<()> {
     let arguments = verifier_arguments(&lab)?;
     let mut whole = Watch::start(&lab, &arguments, "30s")?;
     let mut during = Watch::start(&lab, &arguments, "1s")?;
+    let impatient = ["--max-delay", "4s", "--out", "late.html"].map(String::from);
+    let mut late = Watch::start(&lab, &[&arguments[..], &impatient].concat(), "30s")?;
     assert_eq!(fs::read_to_string(&html_path)?, "earlier report");
+    assert!(!lab.dir().join("late.html").exists());
+    let earlier_file = fs::File::open(&html_path)?;
 
     lab.client(0).cut(json!("all"), 600, "test")?;
     during.wait_for("ua-1 does not reach lt-1")?;
     whole.wait_for("ua-1 does not reach lt-1")?;
+    late.wait_for("ua-1 does not reach lt-1")?;
 
     let report = during.verdict(1)?;
     assert_eq!(report["outages"], json!([]));
@@ -118,6 +127,14 @@ fn watch_fails_during_a_cut_and_passes_after_it() -> anyhow::Result<()> {
     assert_eq!(route["arrived"], route["sent"]);
     assert!(route["interruptions"][0]["to_ms"].is_u64(), "{route}");
 
+    // The same interruption fails a tester who accepts less.
+    let report = late.verdict(1)?;
+    assert_eq!(report["lost_probes"], json!([]));
+    let too_slow = report["too_slow"].to_string();
+    assert!(too_slow.contains("ua-1 to lt-1: a probe took"), "{report}");
+
+    // The earlier report was replaced, and never truncated.
+    assert_ne!(earlier_file.metadata()?.ino(), html_path.metadata()?.ino());
     let html = fs::read_to_string(&html_path)?;
     for expected in ["vatra verify: PASS", "<svg", "ua-1 to lt-1: from"] {
         assert!(html.contains(expected), "{expected:?} is missing");
@@ -139,6 +156,37 @@ fn node_that_was_down_fails_the_watch_although_nothing_is_lost() -> anyhow::Resu
     assert_eq!(report["outages"][0]["node"], "lt-1");
     assert_eq!(report["lost_probes"], json!([]));
     assert!(report["convergence_ms"].is_u64());
+    Ok(())
+}
+
+#[test]
+fn watch_tells_which_probes_a_lost_disk_had_passed_on() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut watch = Watch::start(&lab, &verifier_arguments(&lab)?, "8s")?;
+    let probes_at_lt = |lab: &Lab| lab.client(1).alerts("exercise=PROBE&kind=note");
+    lab.wait_until(30, "some probes", || Ok(probes_at_lt(&lab)?.len() >= 3))?;
+
+    lab.client(0).cut(json!("all"), 600, "test")?;
+    watch.wait_for("lt-1 does not reach ua-1")?;
+    lab.node_mut(1).kill()?;
+    watch.wait_for("lt-1 is unavailable")?;
+
+    fs::remove_dir_all(lab.node(1).dir().join("store"))?;
+    lab.client(0).heal()?;
+    lab.start(1)?;
+    watch.wait_for("lt-1 is available again")?;
+
+    // The lost probes use up the whole timeout, which is therefore short, and must not include the recovery.
+    crate::quarantine::wait_replicated(&lab, &[0, 1])?;
+    let report = watch.verdict(1)?;
+    let lost = report["lost_probes"].as_array().context("no list")?;
+    assert!(!lost.is_empty());
+    for probe in lost {
+        assert_eq!(probe["origin"], "lt-1", "{report}");
+        assert_eq!(probe["replicated"], false, "{report}");
+    }
+    assert_eq!(report["behind"], json!({}));
+    assert_eq!(report["divergence"], json!([]));
     Ok(())
 }
 
@@ -215,14 +263,104 @@ fn probes_are_invisible_and_cannot_carry_content() -> anyhow::Result<()> {
 }
 
 #[test]
-fn relay_only_node_passes_without_probes() -> anyhow::Result<()> {
+fn relay_only_node_passes_only_while_it_stores_the_probes() -> anyhow::Result<()> {
     let mut site = SiteLab::start(2)?;
     site.make_relay_only(1)?;
 
     // The last node of the lab is not running.
-    let running = &arguments(&site.lab)[..5];
-    let report = site.lab.vatra(running)?.expect_code(0)?.json()?;
+    let mut running = arguments(&site.lab)[..5].to_vec();
+    running[3] = node_with_token(&site.lab, 1, "verifier", "red")?;
+    let report = site.lab.vatra(&running)?.expect_code(0)?.json()?;
     assert_eq!(report["probes"], 2);
+    assert_eq!(report["not_compared"], json!([]));
+    assert_eq!(report["routes"][0]["to"], "ua-2");
+    assert_eq!(report["routes"][0]["arrived"], 1);
+
+    // Probes are sealed, so the relay's digest stays equal to that of the others.
+    site.client(1).cut(json!("all"), 600, "test")?;
+    site.lab.wait_until(30, "the relay to lose its links", || {
+        Ok(site.client(1).links_up()?.is_empty())
+    })?;
+
+    running.extend(["--timeout", "1s"].map(String::from));
+    let report = site.lab.vatra(&running)?.expect_code(1)?.json()?;
+    assert!(report["behind"]["ua-2"].is_u64(), "{report}");
+    assert_eq!(report["lost_probes"].as_array().map(Vec::len), Some(2));
+    Ok(())
+}
+
+#[test]
+fn digests_are_judged_only_at_equal_version_vectors() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let sealed = json!({
+        "kind": "outage", "title": "Sealed", "severity": "minor", "sectors": ["energy"],
+        "tlp": "amber", "audience": ["UA", "LT"],
+    });
+    lab.client(0).publish(&sealed)?;
+
+    let proxy = Proxy::start(lab.client(1))?;
+    let mut arguments = verifier_arguments(&lab)?;
+    arguments[3] = arguments[3].replace(&lab.client(1).url(), &proxy.url());
+    lab.vatra(&arguments)?.expect_code(0)?;
+
+    // A loaded machine may need more than the short timeout for the probes, and the run is then repeated.
+    arguments.extend(["--timeout", "1s"].map(String::from));
+    let verdict = |code| {
+        let mut report = Value::Null;
+        lab.wait_until(60, "a run in which all probes arrive", || {
+            report = lab.vatra(&arguments)?.json()?;
+            Ok(report["lost_probes"] == json!([]) && report["behind"] == json!({}))
+        })?;
+        assert_eq!(report["passed"], code == 0, "{report}");
+        anyhow::Ok(report)
+    };
+
+    // A node of a busy federation always has entries that the others lack so far.
+    proxy.rewrite(|path, body| {
+        if path == "/api/v1/status" {
+            body["frontier"]["hash"] = json!("ab".repeat(32));
+            body["digest"] = json!("ab".repeat(32));
+        }
+    });
+    assert_eq!(verdict(0)?["not_compared"], json!([["ua-1", "lt-1"]]));
+
+    proxy.rewrite(|path, body| {
+        if path == "/api/v1/status" {
+            let issue =
+                json!({"severity": "warning", "code": "diverged", "message": "PL/pl-1 differs"});
+            body["issues"] = json!([issue]);
+        }
+    });
+    let own_finding = "lt-1 reports diverged: PL/pl-1 differs";
+    assert_eq!(verdict(1)?["divergence"], json!([own_finding]));
+
+    proxy.rewrite(|path, body| {
+        if path == "/api/v1/audiences" {
+            body["items"] = json!([]);
+        }
+    });
+    lab.wait_until(60, "a comparison of the sealed records", || {
+        let report = lab.vatra(&arguments)?.json()?;
+        let divergence = report["divergence"].to_string();
+        Ok(report["passed"] == false && divergence.contains("records sealed for"))
+    })?;
+    Ok(())
+}
+
+#[test]
+fn request_that_succeeds_on_its_retry_is_no_failure() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let proxy = Proxy::start(lab.client(1))?;
+    let mut arguments = verifier_arguments(&lab)?;
+    arguments[3] = arguments[3].replace(&lab.client(1).url(), &proxy.url());
+
+    proxy.drop_next(&["/api/v1/me", "/api/v1/alerts"]);
+    let report = lab.vatra(&arguments)?.expect_code(0)?.json()?;
+    assert!(report["retries"].as_u64() >= Some(2), "{report}");
+
+    proxy.drop_next(&["/api/v1/alerts", "/api/v1/alerts"]);
+    let report = lab.vatra(&arguments)?.expect_code(1)?.json()?;
+    assert_eq!(report["nodes"][1]["available"], false);
     Ok(())
 }
 

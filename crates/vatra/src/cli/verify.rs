@@ -2,23 +2,25 @@
 //!
 //! The command uses only the HTTP API, and injects no faults. `vatra lab verify` runs the same [`Verifier`] on a lab.
 
+mod digests;
 mod measurements;
 mod node;
 mod report;
+mod retry;
 mod verdict;
 mod verifier;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Args;
 
-pub(super) use self::node::{Node, REQUEST_TIMEOUT, concurrently};
+pub(super) use self::node::{Node, concurrently};
 use self::report::Report;
+pub(super) use self::retry::{REQUEST_TIMEOUT, RetryingApi};
 pub(super) use self::verdict::{Partition, Phase, Probe};
 pub(super) use self::verifier::{Coverage, PROBES_MAX, Verifier, warn_of_interference};
 use super::exit::{Exit, usage};
@@ -46,6 +48,9 @@ pub(crate) struct VerifyArgs {
     /// Maximum time to wait for convergence before the verdict, such as 30s or 5m.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     timeout: Duration,
+    /// Fail if a probe takes longer than this to reach a node, such as 10s. Default: any delay is acceptable.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    max_delay: Option<Duration>,
     /// Write the report with its timeline to this HTML file. Default with --watch: vatra-verify.html.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -64,13 +69,12 @@ pub(super) fn run(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyh
 
     let (nodes, unusable) = connect(&args.nodes, target)?;
 
-    // An unwritable path must not be discovered only after an hour of measurements. An earlier report stays intact
-    // until there is a new one.
+    // An unwritable path must not be discovered only after an hour of measurements.
     let default_path = args.watch.then(|| PathBuf::from(DEFAULT_REPORT));
     let report_path = args.out.clone().or(default_path);
     if let Some(path) = &report_path {
-        let file = File::options().create(true).append(true).open(path);
-        file.with_context(|| format!("failed to write {}", path.display()))?;
+        report::check_writable(path)
+            .with_context(|| format!("failed to write {}", path.display()))?;
     }
 
     warn_of_interference(&nodes, None);
@@ -80,17 +84,21 @@ pub(super) fn run(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyh
         watch::run(&verifier, args.interval, args.duration)?;
     }
 
+    // A probe is not lost while its delay is still acceptable.
+    let timeout = args.timeout.max(args.max_delay.unwrap_or_default());
+
     let started = Instant::now();
     let availability = verifier.publish_probes(None);
-    let mut phase = verifier.wait_for_convergence(availability, None, started, args.timeout);
+    let mut phase = verifier.wait_for_convergence(availability, None, started, timeout);
     for (url, error) in unusable {
         phase.add_unusable_node(url, error);
     }
 
-    let report = Report::new(phase, &nodes, &verifier.measurements());
+    let report = Report::new(phase, &nodes, &verifier.measurements(), args.max_delay);
     report.print(out)?;
     if let Some(path) = &report_path {
-        std::fs::write(path, report.to_html())
+        report
+            .save(path)
             .with_context(|| format!("failed to write {}", path.display()))?;
         print::note(&format!("wrote the timeline to {}", path.display()));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_protocol::{Incarnation, MemberCode, NodeKey, Position, WallMs};
+use vatra_protocol::{Incarnation, LogId, MemberCode, NodeKey, Position, WallMs};
 use vatra_schema::view::Digest;
 
 use crate::{
@@ -271,6 +271,12 @@ pub struct FrontierStatus {
     pub entries: u64,
     /// Hash of the frontier, in hexadecimal. Equal frontiers have equal hashes.
     pub hash: String,
+    /// Number of contiguous entries in each log that has any.
+    #[serde(default)]
+    pub heights: BTreeMap<LogId, u64>,
+    /// Number of entries beyond a gap. They are applied, but the frontier does not cover them.
+    #[serde(default)]
+    pub beyond_gaps: u64,
 }
 
 /// Result of a configuration reload. Keys are named as in `node.toml`, such as `limits.subscribers`.

@@ -106,11 +106,7 @@ impl Admin {
             state: diagnosis.state,
             healthy: diagnosis.healthy,
             issues: diagnosis.clone().issues(),
-            frontier: FrontierStatus {
-                logs: replica.logs.len() as u64,
-                entries: replica.logs.iter().map(|log| log.head.height).sum(),
-                hash: hex::encode(replica.frontier_hash),
-            },
+            frontier: frontier_status(replica),
         };
         Report { status, diagnosis }
     }
@@ -174,6 +170,19 @@ impl Admin {
             at: change.at,
         });
         status.collect()
+    }
+}
+
+fn frontier_status(replica: &ReplicaStatus) -> FrontierStatus {
+    let logs = &replica.logs;
+    let filled = logs.iter().filter(|log| log.head.height > 0);
+
+    FrontierStatus {
+        logs: logs.len() as u64,
+        entries: logs.iter().map(|log| log.head.height).sum(),
+        hash: hex::encode(replica.frontier_hash),
+        heights: filled.map(|log| (log.log, log.head.height)).collect(),
+        beyond_gaps: logs.iter().map(|log| log.ahead as u64).sum(),
     }
 }
 

@@ -232,7 +232,7 @@ impl Node {
             member: self.location.member,
             is_relay_only: self.is_relay_only,
             is_observer: self.is_observer,
-            api: self.api.clone(),
+            api: verify::RetryingApi::new(self.api.clone()),
         }
     }
 

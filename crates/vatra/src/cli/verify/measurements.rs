@@ -10,6 +10,7 @@ use serde::Serialize;
 use vatra_protocol::RecordId;
 use vatra_timeline::Sample;
 
+use super::digests::Comparisons;
 use super::verdict::{Outage, Probe};
 
 /// Delay after which a probe counts as held up, in milliseconds. A healthy satellite route takes about three seconds.
@@ -21,11 +22,28 @@ pub(super) struct Measurements {
     pub(super) probes: Vec<Probe>,
     /// When the publication of each probe began. The probes of earlier runs have no time.
     sent_ms: BTreeMap<RecordId, u64>,
-    /// When each node was first seen to have each probe.
-    arrivals_ms: BTreeMap<String, BTreeMap<RecordId, u64>>,
+    /// The probes that each node has been seen to have.
+    arrivals: BTreeMap<String, BTreeMap<RecordId, Arrival>>,
     /// The latency of each publication.
     pub(super) writes: Vec<Sample>,
     pub(super) outages: Vec<Outage>,
+    pub(super) comparisons: Comparisons,
+}
+
+/// The first sighting of a probe at a node.
+#[derive(Clone, Copy)]
+struct Arrival {
+    at_ms: u64,
+    presence: Presence,
+}
+
+/// Whether a probe is still there. A node can lose one again, for example in a restore.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Confirmed,
+    /// The node has to be asked again.
+    Outdated,
+    Missing,
 }
 
 /// The journey of one probe to one node.
@@ -66,9 +84,10 @@ impl Measurements {
             started: Instant::now(),
             probes: earlier,
             sent_ms: BTreeMap::new(),
-            arrivals_ms: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
             writes: Vec::new(),
             outages: Vec::new(),
+            comparisons: Comparisons::default(),
         }
     }
 
@@ -76,7 +95,7 @@ impl Measurements {
         self.ms_at(Instant::now())
     }
 
-    fn ms_at(&self, instant: Instant) -> u64 {
+    pub(super) fn ms_at(&self, instant: Instant) -> u64 {
         let elapsed = instant.saturating_duration_since(self.started);
         u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
@@ -89,32 +108,63 @@ impl Measurements {
         self.probes.push(probe);
     }
 
-    /// Records whether `node` has a probe now. A node can lose one again, for example in a restore.
+    /// Records whether `node` has a probe now. The delay of a probe that was lost and recovered stays that of its first
+    /// arrival.
     pub(super) fn record_presence(&mut self, node: &str, id: RecordId, is_present: bool) {
-        let now_ms = self.now_ms();
-        let arrivals = self.arrivals_ms.entry(node.to_owned()).or_default();
-        if is_present {
-            arrivals.entry(id).or_insert(now_ms);
+        let at_ms = self.now_ms();
+        let presence = if is_present {
+            Presence::Confirmed
         } else {
-            arrivals.remove(&id);
+            Presence::Missing
+        };
+
+        let arrivals = self.arrivals.entry(node.to_owned()).or_default();
+        if let Some(arrival) = arrivals.get_mut(&id) {
+            arrival.presence = presence;
+        } else if is_present {
+            arrivals.insert(id, Arrival { at_ms, presence });
         }
     }
 
+    /// Makes the probes that were first seen before `before_ms` outstanding again. Returns whether there are any.
+    pub(super) fn outdate_arrivals(&mut self, before_ms: u64) -> bool {
+        let mut has_any = false;
+        for arrival in self.arrivals.values_mut().flat_map(BTreeMap::values_mut) {
+            if arrival.at_ms < before_ms && arrival.presence == Presence::Confirmed {
+                arrival.presence = Presence::Outdated;
+                has_any = true;
+            }
+        }
+        has_any
+    }
+
     pub(super) fn has_arrived(&self, node: &str, id: RecordId) -> bool {
-        self.arrived_ms(node, id).is_some()
+        self.arrival(node, id)
+            .is_some_and(|arrival| arrival.presence == Presence::Confirmed)
+    }
+
+    /// Returns whether a probe was ever seen at a node other than its `origin`.
+    pub(super) fn was_replicated(&self, id: RecordId, origin: &str) -> bool {
+        let mut nodes = self.arrivals.iter();
+        nodes.any(|(node, arrivals)| node != origin && arrivals.contains_key(&id))
     }
 
     fn arrived_ms(&self, node: &str, id: RecordId) -> Option<u64> {
-        self.arrivals_ms.get(node)?.get(&id).copied()
+        let arrival = self.arrival(node, id)?;
+        (arrival.presence != Presence::Missing).then_some(arrival.at_ms)
+    }
+
+    fn arrival(&self, node: &str, id: RecordId) -> Option<Arrival> {
+        self.arrivals.get(node)?.get(&id).copied()
     }
 
     /// Returns the probes that `node` has not been seen to have, by origin and oldest first.
-    pub(super) fn outstanding(&self, node: &str) -> BTreeMap<String, Vec<RecordId>> {
-        let mut outstanding: BTreeMap<String, Vec<RecordId>> = BTreeMap::new();
+    pub(super) fn outstanding(&self, node: &str) -> BTreeMap<String, Vec<Probe>> {
+        let mut outstanding: BTreeMap<String, Vec<Probe>> = BTreeMap::new();
         for probe in &self.probes {
             if !self.has_arrived(node, probe.id) {
                 let of_origin = outstanding.entry(probe.origin.clone()).or_default();
-                of_origin.push(probe.id);
+                of_origin.push(probe.clone());
             }
         }
         outstanding
@@ -211,7 +261,34 @@ fn interruptions(deliveries: &[Delivery], now_ms: u64) -> Vec<Interruption> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    #[test]
+    fn probe_that_a_node_loses_again_is_missing_but_was_replicated() {
+        let probe = Probe::example("ua", 0);
+        let id = probe.id;
+        let mut measurements = Measurements::new(Vec::new());
+        measurements.record_probe(probe, Instant::now());
+
+        measurements.record_presence("ua", id, true);
+        measurements.record_presence("lt", id, false);
+        assert!(!measurements.was_replicated(id, "ua"));
+
+        measurements.record_presence("lt", id, true);
+        let first_delay_ms = measurements.route("ua", "lt").slowest_ms;
+        assert!(measurements.outdate_arrivals(u64::MAX));
+        assert!(!measurements.has_arrived("lt", id));
+
+        measurements.record_presence("lt", id, false);
+        assert_eq!(measurements.route("ua", "lt").arrived, 0);
+        assert!(measurements.was_replicated(id, "ua"));
+
+        measurements.started -= Duration::from_secs(1);
+        measurements.record_presence("lt", id, true);
+        assert_eq!(measurements.route("ua", "lt").slowest_ms, first_delay_ms);
+    }
 
     #[test]
     fn overdue_probes_merge_into_interruptions() {

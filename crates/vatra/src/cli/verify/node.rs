@@ -1,26 +1,24 @@
 //! A node under verification, and the requests that are sent to it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 use std::{panic, thread};
 
 use anyhow::anyhow;
 use vatra_api_types::routes::{
     CreateAlert, Diagnose, ListAudiences, ReadAlert, ReadCharter, ReadMe, ReadStatus,
 };
-use vatra_api_types::{CharterStatus, FindingCode, LinkState, Status};
+use vatra_api_types::{CharterStatus, FindingCode, LinkState, Status, WriteResult};
 use vatra_client::Error;
 use vatra_client::reqwest::Url;
 use vatra_node::records::probes;
-use vatra_protocol::{MemberCode, NodeKey, RecordId};
+use vatra_protocol::{MemberCode, NodeKey};
 use vatra_schema::enums::Tlp;
 
-use super::verdict::Observation;
+use super::digests::{DigestSample, Inputs};
+use super::retry::RetryingApi;
+use super::verdict::{Observation, Probe};
 use crate::cli::api::Api;
 use crate::cli::exit::usage;
-
-/// Time without a response after which a node counts as unavailable.
-pub(in crate::cli) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node, or the load balancer of a site.
 pub(in crate::cli) struct Node {
@@ -28,11 +26,11 @@ pub(in crate::cli) struct Node {
     pub(in crate::cli) name: String,
     pub(in crate::cli) key: NodeKey,
     pub(in crate::cli) member: MemberCode,
-    /// Probes are sealed, so a relay-only node neither publishes nor serves them.
+    /// Probes are sealed, so a relay-only node neither publishes nor serves them. It only stores their entries.
     pub(in crate::cli) is_relay_only: bool,
     /// An observer receives probes, but publishes none.
     pub(in crate::cli) is_observer: bool,
-    pub(in crate::cli) api: Api,
+    pub(in crate::cli) api: RetryingApi,
 }
 
 impl Node {
@@ -40,46 +38,78 @@ impl Node {
         !self.is_relay_only && !self.is_observer
     }
 
+    /// Reads the status. Fails if it lacks the version vector, without which a partitioned relay would pass.
     pub(super) fn status(&self) -> Result<Status, Error> {
-        Ok(self.api.call(ReadStatus {})?.status)
+        let status = self.api.call(|| ReadStatus {})?.status;
+        if status.frontier.entries > 0 && status.frontier.heights.is_empty() {
+            return Err(Error::Unexpected {
+                url: self.api.url().to_owned(),
+                reason: "its status has no version vector; upgrade the node".to_owned(),
+            });
+        }
+
+        Ok(status)
     }
 
-    /// Publishes a probe with a single request. A retry would hide that the node was unavailable.
-    pub(super) fn publish_probe(&self, readers: &BTreeSet<MemberCode>) -> Result<RecordId, Error> {
-        let readers = readers.iter().map(ToString::to_string).collect();
-        let written = self.api.call(CreateAlert {
+    /// Publishes a probe. An attempt whose response is lost may leave a second one, which nobody looks for.
+    pub(super) fn publish_probe(
+        &self,
+        readers: &BTreeSet<MemberCode>,
+    ) -> Result<WriteResult, Error> {
+        self.api.call(|| CreateAlert {
             key: None,
             republish: false,
-            body: probes::draft(readers),
-        })?;
-        Ok(written.id)
+            body: probes::draft(readers.iter().map(ToString::to_string).collect()),
+        })
     }
 
-    pub(super) fn has_probe(&self, id: RecordId) -> Result<bool, Error> {
-        match self.api.call(ReadAlert { id }) {
-            Ok(_) => Ok(true),
-            // The probe was erased deliberately, and the erasure has arrived in its place.
-            Err(error) if error.status() == Some(410) => Ok(true),
-            Err(error) if error.status() == Some(404) => Ok(false),
-            Err(error) => Err(error),
+    /// Returns whether the node serves a probe. A relay-only node serves none.
+    pub(super) fn serves(&self, probe: &Probe) -> Result<bool, Error> {
+        self.api.exists(|| ReadAlert { id: probe.id })
+    }
+
+    /// Reads the digests. Returns `None` if the node changed meanwhile, so that they belong to no one version vector.
+    pub(super) fn sample_digests(&self) -> Result<Option<DigestSample>, Error> {
+        let before = self.status()?;
+        let audiences = self.api.call(|| ListAudiences {})?;
+        let after = self.status()?;
+
+        let inputs = Inputs::of(&before.frontier);
+        let is_unchanged = after.node == before.node
+            && after.position == before.position
+            && after.digest == before.digest
+            && Inputs::of(&after.frontier) == inputs;
+        if !is_unchanged {
+            return Ok(None);
         }
+
+        let mut sample = DigestSample {
+            inputs,
+            reader: (!self.is_relay_only).then_some(self.member),
+            unsealed: before.digest,
+            sealed: BTreeMap::new(),
+        };
+        for sealed in audiences.items.into_iter().chain(audiences.exercises) {
+            let digest = sample.sealed.entry(sealed.audience).or_default();
+            digest.add(&sealed.digest.0);
+        }
+        Ok(Some(sample))
     }
 
-    /// Reads the digests and the links of the node. `verified` are all nodes under verification.
+    /// Reads the version vector, the links and the findings of the node. `verified` are all nodes under verification.
     pub(super) fn observe(&self, verified: &[Node]) -> Result<Observation, Error> {
         let status = self.status()?;
         let mut observation = Observation {
             node: self.name.clone(),
             key: Some(status.node),
-            reader: (!self.is_relay_only).then_some(self.member),
-            digest: status.digest,
+            heights: status.frontier.heights,
             ..Observation::default()
         };
 
-        let audiences = self.api.call(ListAudiences {})?;
-        for sealed in audiences.items.into_iter().chain(audiences.exercises) {
-            let digest = observation.audiences.entry(sealed.audience).or_default();
-            digest.add(&sealed.digest.0);
+        for issue in status.issues {
+            if issue.code == FindingCode::Diverged {
+                observation.diverged.push(issue.message);
+            }
         }
 
         for peer in status.members.iter().flat_map(|member| &member.nodes) {
@@ -107,9 +137,10 @@ pub(super) struct Identified {
 
 /// Asks the API at `url` which node it is. Fails unless its token may read the diagnosis, as a verifier or an operator.
 pub(super) fn identify(url: &str, api: Api) -> anyhow::Result<Identified> {
-    let me = api.call(ReadMe {})?;
-    let diagnosis = api.call(Diagnose {})?;
-    let charter = api.call(ReadCharter { signed: false })?;
+    let api = RetryingApi::new(api);
+    let me = api.call(|| ReadMe {})?;
+    let diagnosis = api.call(|| Diagnose {})?;
+    let charter = api.call(|| ReadCharter { signed: false })?;
 
     let own = charter
         .members

@@ -1,6 +1,9 @@
 //! The report of `vatra verify`, as text, JSON and HTML.
 
+use std::fs::{self, File};
 use std::io;
+use std::path::Path;
+use std::time::Duration;
 
 use askama::Template;
 use serde::Serialize;
@@ -20,19 +23,19 @@ pub(super) struct Report {
     phase: Phase,
     routes: Vec<Route>,
     duration_ms: u64,
-    /// The nodes that serve probes, which are the columns of the table of routes.
+    /// The names of the nodes, which are the columns of the table of routes.
     #[serde(skip)]
     receivers: Vec<String>,
     #[serde(skip)]
     writes: Vec<Sample>,
 }
 
-/// Summarises the route from each node that publishes probes to each other node that serves them.
+/// Summarises the route from each node that publishes probes to each other node.
 pub(super) fn routes(nodes: &[Node], measurements: &Measurements) -> Vec<Route> {
     let mut routes = Vec::new();
     for from in nodes.iter().filter(|node| node.publishes_probes()) {
         for to in nodes {
-            if to.name != from.name && !to.is_relay_only {
+            if to.name != from.name {
                 routes.push(measurements.route(&from.name, &to.name));
             }
         }
@@ -40,15 +43,40 @@ pub(super) fn routes(nodes: &[Node], measurements: &Measurements) -> Vec<Route> 
     routes
 }
 
+/// Fails if [`Report::save`] could not write to `path`. Changes nothing there.
+pub(super) fn check_writable(path: &Path) -> io::Result<()> {
+    if !path.exists() {
+        let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+        return tempfile::tempfile_in(parent.unwrap_or(Path::new("."))).map(drop);
+    }
+
+    File::options().append(true).open(path)?;
+    if path.is_file()
+        && let Some(parent) = path.canonicalize()?.parent()
+    {
+        tempfile::tempfile_in(parent)?;
+    }
+    Ok(())
+}
+
 impl Report {
-    pub(super) fn new(phase: Phase, nodes: &[Node], measurements: &Measurements) -> Report {
-        let receivers = nodes.iter().filter(|node| !node.is_relay_only);
+    pub(super) fn new(
+        mut phase: Phase,
+        nodes: &[Node],
+        measurements: &Measurements,
+        max_delay: Option<Duration>,
+    ) -> Report {
+        let routes = routes(nodes, measurements);
+        if let Some(max_delay) = max_delay {
+            phase.limit_delay(max_delay, &routes);
+        }
+
         Report {
             passed: phase.passed(),
             phase,
-            routes: routes(nodes, measurements),
+            routes,
             duration_ms: measurements.now_ms(),
-            receivers: receivers.map(|node| node.name.clone()).collect(),
+            receivers: nodes.iter().map(|node| node.name.clone()).collect(),
             writes: measurements.writes.clone(),
         }
     }
@@ -94,8 +122,16 @@ impl Report {
         out.line(&format!("Verdict: {verdict}"))
     }
 
-    pub(super) fn to_html(&self) -> String {
-        self.to_string() + "\n"
+    /// Writes the HTML report. An earlier one at `path` stays intact until the new one is complete.
+    pub(super) fn save(&self, path: &Path) -> io::Result<()> {
+        let html = self.to_string() + "\n";
+
+        // A pipe or a device must not be replaced, and a new file has no earlier report to lose.
+        if !path.is_file() {
+            return fs::write(path, html);
+        }
+
+        vatra_store::replace_file(&path.canonicalize()?, html.as_bytes())
     }
 
     /// Returns one row for each origin: its name, and a cell for each of the `receivers`.

@@ -5,13 +5,17 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
-use vatra_protocol::{Audience, MemberCode, NodeKey, RecordId, WallMs};
-use vatra_schema::view::Digest;
+use vatra_api_types::Status;
+use vatra_protocol::{LogId, NodeKey, RecordId, Seq, WallMs};
 
+use super::measurements::Route;
 use crate::cli::print::{self, Printer};
 
 /// Maximum number of details printed for one check. `--json` has all.
 const DETAILS_MAX: usize = 6;
+
+/// A version vector: the number of contiguous entries that a node has of each log.
+pub(super) type Heights = BTreeMap<LogId, u64>;
 
 /// A division of the nodes into groups that must not reach each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,15 +48,41 @@ pub(in crate::cli) struct Probe {
     pub(super) origin: String,
     /// Start time of the partition during which it was published, if any.
     pub(super) partition: Option<WallMs>,
+    /// The log of the entry that contains the probe.
+    pub(super) log: LogId,
+    pub(super) seq: Seq,
+}
+
+impl Probe {
+    /// Returns whether the version vector in `status` covers the entry of the probe.
+    pub(super) fn is_stored_at(&self, status: &Status) -> bool {
+        // The height of a forked log ends at the fork, although the node stores the entries after it.
+        let fork = status.forks.iter().find(|fork| fork.log == self.log);
+        if fork.is_some_and(|fork| fork.seq <= self.seq.0) {
+            return true;
+        }
+
+        let height = status.frontier.heights.get(&self.log);
+        height.is_some_and(|height| *height > self.seq.0)
+    }
+
+    #[cfg(test)]
+    pub(super) fn example(origin: &str, seq: u64) -> Probe {
+        Probe {
+            id: "ab".repeat(16).parse().unwrap(),
+            origin: origin.into(),
+            partition: None,
+            log: LogId([1; 16]),
+            seq: Seq(seq),
+        }
+    }
 }
 
 /// The state of one node at one moment.
 #[derive(Debug, Default)]
 pub(super) struct Observation {
     pub(super) node: String,
-    /// The member whose sealed records the node reads, or `None` for a relay-only node.
-    pub(super) reader: Option<MemberCode>,
-    /// The probes that the node serves.
+    /// The probes that the node serves or, if it is relay-only, stores.
     pub(super) probes: BTreeSet<RecordId>,
     /// Names of the nodes to which it has a link.
     pub(super) links: Vec<String>,
@@ -60,10 +90,9 @@ pub(super) struct Observation {
     pub(super) key: Option<NodeKey>,
     /// The nodes that it admits, with their names.
     pub(super) admitted: BTreeMap<NodeKey, String>,
-    /// Digest of the unsealed records.
-    pub(super) digest: Digest,
-    /// Digests of the sealed records.
-    pub(super) audiences: BTreeMap<Audience, Digest>,
+    pub(super) heights: Heights,
+    /// The messages of its own `diverged` findings.
+    pub(super) diverged: Vec<String>,
 }
 
 /// Whether one node accepted and served a probe of its own. A node that publishes no probes only has to respond.
@@ -76,6 +105,9 @@ pub(in crate::cli) struct Availability {
     /// Time until that acknowledgement.
     pub(super) publish_ms: Option<u128>,
     pub(super) error: Option<String>,
+    /// The node's version vector when it had written the probe.
+    #[serde(skip)]
+    pub(super) written_at: Heights,
 }
 
 /// A period of a watch in which a node refused requests or did not respond. Times are since the start of the run.
@@ -105,9 +137,11 @@ pub(super) fn seconds(ms: u64) -> String {
 /// A probe that is missing from nodes that should have it.
 #[derive(Debug, Serialize)]
 pub(super) struct LostProbe {
-    id: RecordId,
-    origin: String,
+    pub(super) id: RecordId,
+    pub(super) origin: String,
     missing_at: Vec<String>,
+    /// Whether it was ever seen at a node other than its origin.
+    pub(super) replicated: bool,
 }
 
 /// Everything that is wrong with one set of observations.
@@ -120,16 +154,22 @@ pub(super) struct Findings {
     /// Descriptions of the links and probes that cross the partition.
     pub(super) leaks: BTreeSet<String>,
     pub(super) lost_probes: Vec<LostProbe>,
-    /// Descriptions of the digests that differ within a group.
+    /// The nodes that have not reached the version vector of the probes, each with the number of missing entries.
+    pub(super) behind: BTreeMap<String, u64>,
+    /// Descriptions of the digests that differ at equal version vectors, and the nodes' own `diverged` findings.
     pub(super) divergence: Vec<String>,
+    /// The pairs of nodes whose version vectors were never equal. This is no failure.
+    pub(super) not_compared: Vec<[String; 2]>,
 }
 
 impl Findings {
     /// Checks that each probe is on exactly the nodes of its origin's group, that no link leaves a group, and that
-    /// the nodes of each group have equal digests. Without a partition, all nodes are one group.
+    /// each node has reached the version vectors of the `writers` in its group. Without a partition, all nodes are one
+    /// group.
     pub(super) fn judge(
         observations: &[Observation],
         probes: &[Probe],
+        writers: &[Availability],
         partition: Option<&Partition>,
     ) -> Findings {
         let mut findings = Findings::default();
@@ -137,13 +177,22 @@ impl Findings {
             findings.check_probe(probe, observations, partition);
         }
 
+        let group_of = |node: &str| partition.and_then(|partition| partition.group_of(node));
         let mut groups: BTreeMap<Option<usize>, Vec<&Observation>> = BTreeMap::new();
         for observation in observations {
-            let group = partition.and_then(|partition| partition.group_of(&observation.node));
-            groups.entry(group).or_default().push(observation);
+            let group = groups.entry(group_of(&observation.node)).or_default();
+            group.push(observation);
         }
-        for group in groups.values() {
-            findings.check_digests(group);
+        for (group, nodes) in groups {
+            let writers = writers.iter().filter(|it| group_of(&it.node) == group);
+            findings.check_positions(&nodes, &join(writers.map(|it| &it.written_at)));
+        }
+
+        for Observation { node, diverged, .. } in observations {
+            for message in diverged {
+                let problem = format!("{node} reports diverged: {message}");
+                findings.divergence.push(problem);
+            }
         }
 
         if let Some(partition) = partition {
@@ -152,9 +201,14 @@ impl Findings {
         findings
     }
 
-    /// Returns whether all nodes responded, and each agrees with the rest of its group.
+    /// Returns whether all nodes responded, and each has the probes and the entries of its group.
+    pub(super) fn has_delivered(&self) -> bool {
+        self.unreachable.is_empty() && self.lost_probes.is_empty() && self.behind.is_empty()
+    }
+
+    /// Returns whether, in addition, no node is known to derive different records.
     pub(super) fn has_converged(&self) -> bool {
-        self.unreachable.is_empty() && self.lost_probes.is_empty() && self.divergence.is_empty()
+        self.has_delivered() && self.divergence.is_empty()
     }
 
     fn check_probe(
@@ -165,8 +219,7 @@ impl Findings {
     ) {
         let origin = &probe.origin;
         let mut missing_at = Vec::new();
-        let readers = observations.iter().filter(|node| node.reader.is_some());
-        for Observation { node, probes, .. } in readers {
+        for Observation { node, probes, .. } in observations {
             let is_separated = partition.is_some_and(|partition| partition.separates(origin, node));
             let has_probe = probes.contains(&probe.id);
             if is_separated && has_probe {
@@ -182,6 +235,7 @@ impl Findings {
                 id: probe.id,
                 origin: origin.clone(),
                 missing_at,
+                replicated: false,
             });
         }
     }
@@ -198,48 +252,34 @@ impl Findings {
         }
     }
 
-    fn check_digests(&mut self, group: &[&Observation]) {
-        self.compare("unsealed records", group, |node| node.digest);
+    fn check_positions(&mut self, group: &[&Observation], written_at: &Heights) {
+        // A revocation, a restore or pruning can shorten a log. An entry that no node has any more cannot arrive, and if
+        // it contained a probe, that probe is reported as lost.
+        let available = join(group.iter().map(|node| &node.heights));
 
-        let audiences: BTreeSet<&Audience> = group
-            .iter()
-            .flat_map(|node| node.audiences.keys())
-            .collect();
-        for audience in audiences {
-            let mut readers = group.to_vec();
-            readers.retain(|node| node.reader.is_some_and(|member| audience.contains(member)));
+        for node in group {
+            let mut missing: u64 = 0;
+            for (log, written) in written_at {
+                let height_in = |heights: &Heights| heights.get(log).copied().unwrap_or(0);
+                let required = height_in(&available).min(*written);
+                missing = missing.saturating_add(required.saturating_sub(height_in(&node.heights)));
+            }
 
-            // A reader that has none of the records does not list the audience.
-            let digest_of =
-                |node: &Observation| node.audiences.get(audience).copied().unwrap_or_default();
-            self.compare(
-                &format!("records sealed for {audience}"),
-                &readers,
-                digest_of,
-            );
+            if missing > 0 {
+                self.behind.insert(node.node.clone(), missing);
+            }
         }
     }
+}
 
-    fn compare(
-        &mut self,
-        records: &str,
-        nodes: &[&Observation],
-        digest_of: impl Fn(&Observation) -> Digest,
-    ) {
-        let mut by_digest: BTreeMap<Digest, Vec<&str>> = BTreeMap::new();
-        for node in nodes {
-            by_digest
-                .entry(digest_of(node))
-                .or_default()
-                .push(&node.node);
-        }
-
-        if by_digest.len() > 1 {
-            let sides: Vec<String> = by_digest.values().map(|names| names.join(", ")).collect();
-            self.divergence
-                .push(format!("{records} differ: {}", sides.join(" | ")));
-        }
+/// Returns the least version vector that covers all `vectors`.
+fn join<'a>(vectors: impl Iterator<Item = &'a Heights>) -> Heights {
+    let mut joined = Heights::new();
+    for (log, height) in vectors.flatten() {
+        let highest = joined.entry(*log).or_default();
+        *highest = (*highest).max(*height);
     }
+    joined
 }
 
 /// The result of verifying a federation in one state: partitioned or connected.
@@ -255,12 +295,18 @@ pub(in crate::cli) struct Phase {
     pub(super) outages: Vec<Outage>,
     /// The longest time until a probe was acknowledged, including those of the watch.
     pub(super) slowest_write_ms: Option<u64>,
+    /// Number of requests that succeeded only on their retry.
+    pub(super) retries: u64,
     /// Number of probes that were looked for.
     pub(super) probes: usize,
     /// `None` if the nodes did not converge within `timeout`.
     pub(super) convergence_ms: Option<u128>,
     #[serde(skip)]
     pub(super) timeout: Duration,
+    /// The longest acceptable delay of a probe, if the tester has stated one.
+    pub(super) max_delay_ms: Option<u64>,
+    /// Descriptions of the routes that exceeded it.
+    pub(super) too_slow: Vec<String>,
     #[serde(flatten)]
     pub(super) findings: Findings,
 }
@@ -315,6 +361,23 @@ impl Phase {
         self.findings.unreachable.insert(url, error);
     }
 
+    /// Adds the check that no probe took longer than `max_delay` on any of the `routes`.
+    pub(super) fn limit_delay(&mut self, max_delay: Duration, routes: &[Route]) {
+        let max_delay_ms = u64::try_from(max_delay.as_millis()).unwrap_or(u64::MAX);
+        self.max_delay_ms = Some(max_delay_ms);
+
+        for route in routes {
+            let Route { from, to, .. } = route;
+            if route.arrived < route.sent {
+                let problem = format!("{from} to {to}: a probe has not arrived");
+                self.too_slow.push(problem);
+            } else if let Some(slowest_ms) = route.slowest_ms.filter(|ms| *ms > max_delay_ms) {
+                let problem = format!("{from} to {to}: a probe took {}", seconds(slowest_ms));
+                self.too_slow.push(problem);
+            }
+        }
+    }
+
     /// Prints the checks as text. Prints nothing with `--json`.
     pub(in crate::cli) fn print(&self, heading: &str, out: &mut Printer) -> io::Result<()> {
         if out.is_json() {
@@ -332,7 +395,22 @@ impl Phase {
             }
         }
 
+        if let Some(note) = self.not_compared() {
+            out.line(&print::sanitize(&note))?;
+        }
         Ok(())
+    }
+
+    /// Names the nodes whose digests the verdict says nothing about, if there are any.
+    pub(super) fn not_compared(&self) -> Option<String> {
+        let pairs = &self.findings.not_compared;
+        let mut names = Vec::from_iter(pairs.iter().take(DETAILS_MAX).map(|it| it.join(" and ")));
+        if pairs.len() > DETAILS_MAX {
+            names.push(format!("{} more pairs", pairs.len() - DETAILS_MAX));
+        }
+
+        let note = "Digests not compared, because the version vectors were never equal";
+        (!names.is_empty()).then(|| format!("{note}: {}", names.join("; ")))
     }
 
     pub(super) fn checks(&self) -> Vec<Check> {
@@ -351,6 +429,19 @@ impl Phase {
         }
 
         checks.push(self.delivery());
+        if let Some(max_delay_ms) = self.max_delay_ms {
+            let routes = match self.too_slow.len() {
+                0 => "no route is".to_owned(),
+                1 => "1 route is".to_owned(),
+                count => format!("{count} routes are"),
+            };
+            checks.push(Check {
+                name: "delay",
+                summary: format!("{routes} slower than {}", seconds(max_delay_ms)),
+                problems: self.too_slow.clone(),
+            });
+        }
+
         checks.push(self.convergence());
         checks
     }
@@ -371,6 +462,9 @@ impl Phase {
         if let Some(slowest_ms) = self.slowest_write_ms {
             summary.push_str(&format!(" (slowest write: {slowest_ms} ms)"));
         }
+        if self.retries > 0 {
+            summary.push_str(&format!("; requests that needed a retry: {}", self.retries));
+        }
 
         Check {
             name: "availability",
@@ -381,15 +475,16 @@ impl Phase {
 
     fn delivery(&self) -> Check {
         let mut problems = Vec::new();
-        for LostProbe {
-            id,
-            origin,
-            missing_at,
-        } in &self.findings.lost_probes
-        {
+        for probe in &self.findings.lost_probes {
+            let LostProbe { id, origin, .. } = probe;
+            let nodes = probe.missing_at.join(", ");
+            let history = if probe.replicated {
+                "it had reached a second node"
+            } else {
+                "it was never seen at a second node"
+            };
             problems.push(format!(
-                "{id} from {origin} is missing at {}",
-                missing_at.join(", ")
+                "{id} from {origin} is missing at {nodes}; {history}"
             ));
         }
 
@@ -407,11 +502,16 @@ impl Phase {
 
     fn convergence(&self) -> Check {
         let mut problems = self.findings.divergence.clone();
+        for (node, entries) in &self.findings.behind {
+            problems.push(format!(
+                "{node} has not reached the version vector of the probes; missing entries: {entries}"
+            ));
+        }
         for (node, error) in &self.findings.unreachable {
             problems.push(format!("the state of {node} is unknown: {error}"));
         }
         if problems.is_empty() && self.convergence_ms.is_none() {
-            problems.push("the digests are equal, but probes are lost".to_owned());
+            problems.push("no node is behind, but probes are lost".to_owned());
         }
 
         let summary = match self.convergence_ms {
@@ -421,6 +521,9 @@ impl Phase {
             ),
             Some(ms) if !self.findings.unreachable.is_empty() => {
                 format!("the nodes that respond agree after {ms} ms")
+            }
+            Some(ms) if !self.findings.not_compared.is_empty() => {
+                format!("every node reached the version vector of the probes after {ms} ms")
             }
             Some(ms) if self.after_heal => format!("all nodes agree {ms} ms after the heal"),
             Some(ms) if self.partition.is_some() => format!("each group agrees after {ms} ms"),
@@ -440,18 +543,23 @@ mod tests {
     use super::*;
 
     fn observations() -> [Observation; 3] {
-        ["UA", "LT", "PL"].map(|code| Observation {
-            node: code.to_lowercase(),
-            reader: code.parse().ok(),
+        ["ua", "lt", "pl"].map(|name| Observation {
+            node: name.to_owned(),
             ..Observation::default()
         })
     }
 
-    fn probe_from_lt() -> Probe {
-        Probe {
-            id: "ab".repeat(16).parse().unwrap(),
-            origin: "lt".into(),
-            partition: None,
+    /// Returns a version vector with the given height for each of the first logs.
+    fn heights(heights: &[u64]) -> Heights {
+        let logs = (0..=u8::MAX).map(|log| LogId([log; 16]));
+        logs.zip(heights.iter().copied()).collect()
+    }
+
+    fn writer(node: &str, written_at: &[u64]) -> Availability {
+        Availability {
+            node: node.to_owned(),
+            written_at: heights(written_at),
+            ..Availability::default()
         }
     }
 
@@ -464,7 +572,7 @@ mod tests {
 
     #[test]
     fn probe_that_all_nodes_lost_fails_despite_equal_digests() {
-        let findings = Findings::judge(&observations(), &[probe_from_lt()], None);
+        let findings = Findings::judge(&observations(), &[Probe::example("lt", 0)], &[], None);
 
         assert!(!findings.has_converged());
         assert_eq!(findings.lost_probes[0].missing_at, ["ua", "lt", "pl"]);
@@ -472,13 +580,13 @@ mod tests {
 
     #[test]
     fn probe_that_crosses_without_a_link_is_a_leak() {
-        let probe = probe_from_lt();
+        let probe = Probe::example("lt", 0);
         let mut nodes = observations();
         for node in &mut nodes {
             node.probes.insert(probe.id);
         }
 
-        let findings = Findings::judge(&nodes, &[probe], Some(&ua_isolated()));
+        let findings = Findings::judge(&nodes, &[probe], &[], Some(&ua_isolated()));
         assert_eq!(
             Vec::from_iter(findings.leaks),
             ["a probe from lt reached ua"]
@@ -486,37 +594,39 @@ mod tests {
     }
 
     #[test]
-    fn relay_only_node_need_not_serve_probes() {
-        let probe = probe_from_lt();
+    fn every_node_must_reach_the_version_vector_of_the_probes_and_may_exceed_it() {
+        let writers = [writer("ua", &[5, 2]), writer("lt", &[3, 4])];
         let mut nodes = observations();
-        nodes[0].reader = None;
-        nodes[1].probes.insert(probe.id);
-        nodes[2].probes.insert(probe.id);
+        nodes[0].heights = heights(&[9, 4]);
+        nodes[1].heights = heights(&[5, 8, 1]);
+        nodes[2].heights = heights(&[9, 3, 7]);
 
-        assert!(Findings::judge(&nodes, &[probe], None).has_converged());
+        let findings = Findings::judge(&nodes, &[], &writers, None);
+        assert_eq!(findings.behind, [("pl".to_owned(), 1)].into());
+        assert!(!findings.has_converged());
+
+        nodes[2].heights = heights(&[5, 4]);
+        assert!(Findings::judge(&nodes, &[], &writers, None).has_converged());
     }
 
     #[test]
-    fn digests_may_differ_only_between_groups() {
+    fn entries_that_a_revocation_or_a_restore_has_removed_are_not_awaited() {
         let mut nodes = observations();
-        nodes[0].digest = Digest([1; 32]);
-        assert!(Findings::judge(&nodes, &[], Some(&ua_isolated())).has_converged());
+        for node in &mut nodes {
+            node.heights = heights(&[3]);
+        }
 
-        let findings = Findings::judge(&nodes, &[], None);
-        assert_eq!(
-            findings.divergence,
-            ["unsealed records differ: lt, pl | ua"]
-        );
+        let writers = [writer("ua", &[5, 2])];
+        assert!(Findings::judge(&nodes, &[], &writers, None).has_converged());
     }
 
     #[test]
-    fn sealed_records_must_reach_exactly_their_readers() {
-        let audience: Audience = serde_json::from_str(r#"["LT","UA"]"#).unwrap();
+    fn version_vectors_need_not_cross_a_partition() {
+        let writers = [writer("ua", &[5])];
         let mut nodes = observations();
-        nodes[0].audiences.insert(audience.clone(), Digest([1; 32]));
-        assert!(!Findings::judge(&nodes, &[], None).has_converged());
+        nodes[0].heights = heights(&[5]);
 
-        nodes[1].audiences.insert(audience, Digest([1; 32]));
-        assert!(Findings::judge(&nodes, &[], None).has_converged());
+        assert!(Findings::judge(&nodes, &[], &writers, Some(&ua_isolated())).has_converged());
+        assert_eq!(Findings::judge(&nodes, &[], &writers, None).behind.len(), 2);
     }
 }

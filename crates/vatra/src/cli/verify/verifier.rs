@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use vatra_client::Error;
-use vatra_protocol::{MemberCode, RecordId};
+use vatra_protocol::MemberCode;
 
 use super::measurements::Measurements;
 use super::node::{Node, concurrently};
@@ -19,6 +19,8 @@ pub(in crate::cli) const PROBES_MAX: usize = 10_000;
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// Time for which a partition is watched for leaks after its groups have converged.
 const LEAK_WATCH: Duration = Duration::from_secs(2);
+/// Time for which nodes that have converged are sampled for equal version vectors, which busy ones may never have.
+const COMPARISON_WAIT: Duration = Duration::from_secs(10);
 
 /// The nodes that a verdict is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,14 @@ pub(in crate::cli) struct Verifier<'a> {
     /// The members for which probes are sealed. Other members only relay them.
     readers: BTreeSet<MemberCode>,
     measurements: Mutex<Measurements>,
+}
+
+/// What the nodes must have in the end.
+struct Expected<'a> {
+    probes: &'a [Probe],
+    /// The publication of the last probes, with the version vectors at which they were written.
+    writers: &'a [Availability],
+    partition: Option<&'a Partition>,
 }
 
 impl<'a> Verifier<'a> {
@@ -61,12 +71,24 @@ impl<'a> Verifier<'a> {
         self.measurements().probes.clone()
     }
 
-    /// Publishes one probe at every node that can, and reads it back.
+    /// Publishes one probe at every node that can, and reads it back with the version vector at which it was written.
     pub(in crate::cli) fn publish_probes(
         &self,
         partition: Option<&Partition>,
     ) -> Vec<Availability> {
-        concurrently(self.nodes, |node| self.check_availability(node, partition))
+        concurrently(self.nodes, |node| {
+            let mut availability = self.check_availability(node, partition);
+            if availability.available && node.publishes_probes() {
+                match node.status() {
+                    Ok(status) => availability.written_at = status.frontier.heights,
+                    Err(error) => {
+                        availability.available = false;
+                        availability.error = Some(error.to_string());
+                    }
+                }
+            }
+            availability
+        })
     }
 
     pub(super) fn check_availability(
@@ -97,29 +119,56 @@ impl<'a> Verifier<'a> {
         availability: &mut Availability,
     ) -> Result<(), Error> {
         let started = Instant::now();
-        let id = node.publish_probe(&self.readers)?;
-        availability.probe = Some(id);
+        let written = node.publish_probe(&self.readers)?;
+        availability.probe = Some(written.id);
         availability.publish_ms = Some(started.elapsed().as_millis());
 
         let probe = Probe {
-            id,
+            id: written.id,
             origin: node.name.clone(),
             partition: partition.map(|partition| partition.since),
+            log: written.log,
+            seq: written.seq,
         };
-        self.measurements().record_probe(probe, started);
+        self.measurements().record_probe(probe.clone(), started);
 
         // Behind a load balancer, the read may reach a node that does not have the probe yet. It is then looked for
         // like any other.
-        self.look_for(node, id)?;
+        self.look_for(node, &probe)?;
         Ok(())
     }
 
-    /// Asks `node` for a probe, and records whether it has it.
-    pub(super) fn look_for(&self, node: &Node, id: RecordId) -> Result<bool, Error> {
-        let has_probe = node.has_probe(id)?;
+    /// Asks `node`, which is not relay-only, for a probe, and records whether it has it.
+    pub(super) fn look_for(&self, node: &Node, probe: &Probe) -> Result<bool, Error> {
+        let has_probe = node.serves(probe)?;
         self.measurements()
-            .record_presence(&node.name, id, has_probe);
+            .record_presence(&node.name, probe.id, has_probe);
         Ok(has_probe)
+    }
+
+    /// Records which of the outstanding probes a relay stores. It cannot read them, so its version vector decides.
+    pub(super) fn look_at_relay(&self, relay: &Node) -> Result<(), Error> {
+        let outstanding = self.measurements().outstanding(&relay.name);
+        if outstanding.is_empty() {
+            return Ok(());
+        }
+
+        let status = relay.status()?;
+        let mut measurements = self.measurements();
+        for probe in outstanding.values().flatten() {
+            measurements.record_presence(&relay.name, probe.id, probe.is_stored_at(&status));
+        }
+        Ok(())
+    }
+
+    /// Reads the digests of `node`, and compares them with those that other nodes had at the same version vector.
+    pub(super) fn compare_digests(&self, node: &Node) -> Result<(), Error> {
+        if let Some(sample) = node.sample_digests()? {
+            let mut measurements = self.measurements();
+            let now_ms = measurements.now_ms();
+            measurements.comparisons.record(&node.name, sample, now_ms);
+        }
+        Ok(())
     }
 
     /// Waits until each group of `partition`, or else all nodes, have converged. The time is measured from `started`.
@@ -142,36 +191,29 @@ impl<'a> Verifier<'a> {
         let progress = ProgressBar::new_spinner().with_message("waiting for convergence");
         progress.enable_steady_tick(Duration::from_millis(100));
 
-        let wait_started = Instant::now();
-        let mut findings = loop {
-            let inspection_started = Instant::now();
-            let findings = self.inspect(partition.as_ref(), &probes);
-            if findings.has_converged() || wait_started.elapsed() >= timeout {
-                break findings;
-            }
-
-            progress.set_message(format!(
-                "waiting for convergence: {} of {} probes outstanding",
-                findings.lost_probes.len(),
-                probes.len()
-            ));
-
-            // A node reads every sealed record for its digests, so leave it at least half of the time for its users.
-            thread::sleep(inspection_started.elapsed().max(POLL_INTERVAL_MIN));
+        let expected = Expected {
+            probes: &probes,
+            writers: &availability,
+            partition: partition.as_ref(),
         };
-        let elapsed_ms = started.elapsed().as_millis();
+        let (mut findings, converged_at) = self.poll(&expected, started, timeout, &progress);
 
         if partition.is_some() {
             // The absence of a leak has no condition to wait for. A probe that crosses meanwhile stays visible.
             progress.set_message("watching for probes that cross the partition");
             thread::sleep(LEAK_WATCH);
-            let later = self.inspect(partition.as_ref(), &probes);
+            let later = self.inspect(&expected);
             findings.leaks = later.leaks;
             findings.unreachable.extend(later.unreachable);
         }
         progress.finish_and_clear();
 
         let measurements = self.measurements();
+        for lost in &mut findings.lost_probes {
+            lost.replicated = measurements.was_replicated(lost.id, &lost.origin);
+        }
+
+        let converged_at = converged_at.filter(|_| findings.has_converged());
         let writes_ms = measurements.writes.iter().map(|it| it.latency_us / 1_000);
         Phase {
             partition_holds: partition.as_ref().map(|_| findings.leaks.is_empty()),
@@ -180,16 +222,122 @@ impl<'a> Verifier<'a> {
             nodes: availability,
             outages: measurements.outages.clone(),
             slowest_write_ms: writes_ms.max(),
+            retries: self.nodes.iter().map(|node| node.api.retries()).sum(),
             probes: probes.len(),
-            convergence_ms: findings.has_converged().then_some(elapsed_ms),
+            convergence_ms: converged_at.map(|at| (at - started).as_millis()),
             timeout,
+            max_delay_ms: None,
+            too_slow: Vec::new(),
             findings,
         }
     }
 
-    /// Observes all nodes once and judges the result.
-    fn inspect(&self, partition: Option<&Partition>, probes: &[Probe]) -> Findings {
-        let results = concurrently(self.nodes, |node| self.observe(node, probes));
+    /// Inspects the nodes until they have converged and their digests are compared, or until `timeout` has passed.
+    ///
+    /// Returns the last findings, and the time since which the nodes have converged, if they have.
+    fn poll(
+        &self,
+        expected: &Expected<'_>,
+        started: Instant,
+        mut timeout: Duration,
+        progress: &ProgressBar,
+    ) -> (Findings, Option<Instant>) {
+        let started_ms = self.measurements().ms_at(started);
+        let wait_started = Instant::now();
+        let mut is_watch_rechecked = false;
+        let mut converged_at = None;
+
+        loop {
+            let mut round_started = Instant::now();
+            let mut findings = self.inspect(expected);
+            let inspected_at = Instant::now();
+            let is_overdue = wait_started.elapsed() >= timeout;
+
+            // A node may have lost the probes of a watch after it was seen to have them. Asking for thousands of probes
+            // takes long, so it comes after the last arrival has been timed, and does not count towards the timeout.
+            if !is_watch_rechecked && (findings.has_delivered() || is_overdue) {
+                is_watch_rechecked = true;
+                if self.measurements().outdate_arrivals(started_ms) {
+                    findings = self.inspect(expected);
+                    timeout = timeout.saturating_add(inspected_at.elapsed());
+                    round_started = Instant::now();
+                }
+            }
+
+            let mut is_compared = false;
+            if findings.has_delivered() || is_overdue {
+                self.sample_all_digests(&mut findings);
+                is_compared = self.judge_digests(&mut findings, expected.partition, started_ms);
+            }
+
+            if findings.has_converged() {
+                let since = *converged_at.get_or_insert(inspected_at);
+                if is_compared || since.elapsed() >= COMPARISON_WAIT {
+                    return (findings, converged_at);
+                }
+            } else {
+                converged_at = None;
+            }
+            if is_overdue {
+                return (findings, converged_at);
+            }
+
+            progress.set_message(format!(
+                "waiting for convergence: {} of {} probes outstanding",
+                findings.lost_probes.len(),
+                expected.probes.len()
+            ));
+
+            // A node reads every sealed record for its digests, so leave it at least half of the time for its users.
+            thread::sleep(round_started.elapsed().max(POLL_INTERVAL_MIN));
+        }
+    }
+
+    fn sample_all_digests(&self, findings: &mut Findings) {
+        let mut nodes = Vec::from_iter(self.nodes);
+        nodes.retain(|node| !findings.unreachable.contains_key(&node.name));
+
+        let results = concurrently(&nodes, |node| self.compare_digests(node));
+        for (node, result) in nodes.iter().zip(results) {
+            if let Err(error) = result {
+                let name = node.name.clone();
+                findings.unreachable.insert(name, error.to_string());
+            }
+        }
+    }
+
+    /// Adds the latest comparison of each pair in a group to `findings`. Returns whether all date from `since_ms` or later.
+    fn judge_digests(
+        &self,
+        findings: &mut Findings,
+        partition: Option<&Partition>,
+        since_ms: u64,
+    ) -> bool {
+        let mut names = Vec::from_iter(self.nodes.iter().map(|node| &node.name));
+        names.retain(|name| !findings.unreachable.contains_key(*name));
+
+        let measurements = self.measurements();
+        let mut are_all_recent = true;
+        for (index, &first) in names.iter().enumerate() {
+            for &second in &names[index + 1..] {
+                if partition.is_some_and(|partition| partition.separates(first, second)) {
+                    continue;
+                }
+
+                let latest = measurements.comparisons.latest(first, second);
+                are_all_recent &= latest.is_some_and(|comparison| comparison.at_ms >= since_ms);
+                match latest {
+                    Some(latest) => findings.divergence.extend_from_slice(&latest.differences),
+                    None => findings.not_compared.push([first.clone(), second.clone()]),
+                }
+            }
+        }
+        are_all_recent
+    }
+
+    /// Observes all nodes once and judges the result, except for the digests.
+    fn inspect(&self, expected: &Expected<'_>) -> Findings {
+        let results = concurrently(self.nodes, |node| self.observe(node, expected.probes));
 
         let mut observations = Vec::new();
         let mut unreachable = BTreeMap::new();
@@ -227,24 +375,32 @@ impl<'a> Verifier<'a> {
         Findings {
             unreachable,
             not_verified,
-            ..Findings::judge(&observations, probes, partition)
+            ..Findings::judge(
+                &observations,
+                expected.probes,
+                expected.writers,
+                expected.partition,
+            )
         }
     }
 
     fn observe(&self, node: &Node, probes: &[Probe]) -> Result<Observation, Error> {
-        // Read the digests first, so that all nodes report them at nearly the same time.
-        let mut observation = node.observe(self.nodes)?;
         if node.is_relay_only {
-            return Ok(observation);
+            self.look_at_relay(node)?;
         }
 
+        let mut present = BTreeSet::new();
         for probe in probes {
             let has_arrived = self.measurements().has_arrived(&node.name, probe.id);
-            if has_arrived || self.look_for(node, probe.id)? {
-                observation.probes.insert(probe.id);
+            if has_arrived || (!node.is_relay_only && self.look_for(node, probe)?) {
+                present.insert(probe.id);
             }
         }
-        Ok(observation)
+
+        Ok(Observation {
+            probes: present,
+            ..node.observe(self.nodes)?
+        })
     }
 }
 

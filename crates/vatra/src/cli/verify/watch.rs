@@ -9,13 +9,15 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use vatra_client::Error;
 
-use super::node::{Node, concurrently};
+use super::node::Node;
 use super::report::routes;
 use super::verifier::{PROBES_MAX, Verifier};
 use crate::cli::exit::usage;
 use crate::cli::print;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A node reads every sealed record for its digests, so a watch pauses for this multiple of the time that it took.
+const DIGEST_PAUSE_FACTOR: u32 = 10;
 
 /// Fails if `nodes` nodes would publish more than [`PROBES_MAX`] probes in `duration`.
 pub(super) fn check_budget(
@@ -56,6 +58,7 @@ pub(super) fn run(
     thread::scope(|scope| {
         for node in verifier.nodes {
             scope.spawn(|| watch_node(verifier, node, interval, &is_over));
+            scope.spawn(|| watch_digests(verifier, node, interval, &is_over));
         }
 
         let mut held_up = BTreeMap::new();
@@ -76,14 +79,6 @@ pub(super) fn run(
         }
     });
 
-    // A node may have lost probes after it was seen to have them. One that does not respond fails the verdict anyway.
-    let probes = verifier.probes();
-    concurrently(verifier.nodes, |node| -> Result<(), Error> {
-        for probe in probes.iter().filter(|_| !node.is_relay_only) {
-            verifier.look_for(node, probe.id)?;
-        }
-        Ok(())
-    });
     Ok(())
 }
 
@@ -92,27 +87,56 @@ fn watch_node(verifier: &Verifier<'_>, node: &Node, interval: Duration, is_over:
     let mut last_probe: Option<Instant> = None;
     while !is_over.load(Ordering::Relaxed) {
         let now = Instant::now();
-        let mut error = None;
         if last_probe.is_none_or(|last| now - last >= interval) {
             last_probe = Some(now);
-            error = verifier.check_availability(node, None).error;
 
             // Only a write ends an outage, because a node with a full disk still serves reads.
-            if error.is_none() && verifier.measurements().end_outage(name) {
+            if let Some(error) = verifier.check_availability(node, None).error {
+                report_outage(verifier, node, now, &error);
+            } else if verifier.measurements().end_outage(name) {
                 report(verifier, &format!("{name} is available again"));
             }
         }
 
-        let error = error.or_else(|| poll(verifier, node).err().map(|it| it.to_string()));
-        if let Some(error) = error
-            && verifier
-                .measurements()
-                .begin_outage(name, now, error.clone())
-        {
-            report(verifier, &format!("{name} is unavailable: {error}"));
+        let now = Instant::now();
+        if let Err(error) = poll(verifier, node) {
+            report_outage(verifier, node, now, &error.to_string());
         }
 
         thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Samples the digests of `node`. This has its own thread, so that it does not add to the measured delays.
+fn watch_digests(verifier: &Verifier<'_>, node: &Node, interval: Duration, is_over: &AtomicBool) {
+    let mut last_sample = Instant::now();
+
+    // The nodes publish at about the same times, so their version vectors are most likely equal between those.
+    let mut pause = interval / 2;
+    while !is_over.load(Ordering::Relaxed) {
+        if last_sample.elapsed() >= pause {
+            last_sample = Instant::now();
+            pause = match verifier.compare_digests(node) {
+                Ok(()) => interval.max(last_sample.elapsed() * DIGEST_PAUSE_FACTOR),
+                Err(error) => {
+                    report_outage(verifier, node, last_sample, &error.to_string());
+                    interval
+                }
+            };
+        }
+
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Starts and reports an outage, unless one is in progress.
+fn report_outage(verifier: &Verifier<'_>, node: &Node, since: Instant, error: &str) {
+    let name = &node.name;
+    let is_new = verifier
+        .measurements()
+        .begin_outage(name, since, error.to_owned());
+    if is_new {
+        report(verifier, &format!("{name} is unavailable: {error}"));
     }
 }
 
@@ -122,21 +146,21 @@ fn watch_node(verifier: &Verifier<'_>, node: &Node, interval: Duration, is_over:
 /// oldest probe shows that the route has returned, and the newest ones that it works although a probe was lost.
 fn poll(verifier: &Verifier<'_>, node: &Node) -> Result<(), Error> {
     if node.is_relay_only {
-        return Ok(());
+        return verifier.look_at_relay(node);
     }
 
     let outstanding = verifier.measurements().outstanding(&node.name);
-    for ids in outstanding.into_values() {
-        let mut ids = ids.into_iter();
-        for id in ids.by_ref() {
-            if !verifier.look_for(node, id)? {
+    for probes in outstanding.values() {
+        let mut probes = probes.iter();
+        for probe in probes.by_ref() {
+            if !verifier.look_for(node, probe)? {
                 break;
             }
         }
 
         // The newest probe may still be in transit, so its absence says nothing about the one before it.
-        for (age, id) in ids.rev().enumerate() {
-            if !verifier.look_for(node, id)? && age > 0 {
+        for (age, probe) in probes.rev().enumerate() {
+            if !verifier.look_for(node, probe)? && age > 0 {
                 break;
             }
         }
