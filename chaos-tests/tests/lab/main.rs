@@ -57,6 +57,7 @@ mod many_audiences;
 mod markings;
 mod merging_consumers;
 mod meshes;
+mod mounted_files;
 mod network;
 mod non_interference;
 mod outputs;

@@ -467,7 +467,7 @@ routes! {
 
     /// Check that the node can store alerts (readiness probe)
     GET "/readyz" OPEN Ready {
-        /// Also require that the node reaches another member
+        /// Also require that the node has its member's current sealing key, is not recovering, and reaches another member
         connected: bool,
     } -> Raw => node::ready, class: Probe, describe: |spec| spec.text("The node is ready");
 }

@@ -114,6 +114,8 @@ impl NodeConfig {
             blocklists: newer.blocklists,
             log_level: newer.log_level,
             warnings: newer.warnings,
+            credential_versions: newer.credential_versions,
+            load_failures: newer.load_failures,
         }
     }
 }

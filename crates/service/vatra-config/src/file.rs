@@ -26,7 +26,7 @@ use super::{
     PeerConfig, ProxySetting, StoreConfig, TlsConfig, TokenConfig,
 };
 use crate::keys::Purpose;
-use crate::{Tls, TlsFiles};
+use crate::{TOKENS_FILE, Tls, TlsFiles, TokenSource, TokensFile};
 
 /// Maximum number of configured peers.
 const PEERS_MAX: usize = 256;
@@ -203,7 +203,19 @@ impl ConfigFile {
             Some(raw) => Some(self.tls(dir, raw)?),
             None => None,
         };
-        let tokens = self.tokens()?;
+
+        // Without this check, a missing mount would leave the node running and every client rejected.
+        let tokens_file = self.tokens_file(dir)?;
+        if let Some(raw) = &api.tokens_file
+            && let Err(error) = std::fs::metadata(&tokens_file)
+        {
+            return Err(self.error("api.tokens_file", raw, error));
+        }
+
+        let mut tokens = self.tokens()?;
+        let inline_tokens = TokenSource::new(&self.config.path, tokens.clone());
+        let file_tokens = TokensFile::read(&tokens_file)?.load_into(&mut tokens)?;
+
         let origins = api
             .origins
             .iter()
@@ -223,6 +235,8 @@ impl ConfigFile {
             listen,
             tls,
             tokens,
+            inline_tokens,
+            file_tokens,
             origins,
             oidc,
             session_hours,
@@ -237,6 +251,12 @@ impl ConfigFile {
         let mut tokens = Vec::new();
         add_tokens(&self.config, &self.raw.api.token, &mut tokens)?;
         Ok(tokens)
+    }
+
+    /// Returns the path of the tokens file of the node in `dir`.
+    pub fn tokens_file(&self, dir: &Path) -> Result<PathBuf, ConfigError> {
+        let raw = self.raw.api.tokens_file.as_ref();
+        Ok(dir.join(self.file_name("api.tokens_file", raw, TOKENS_FILE)?))
     }
 
     /// Returns the `[api.tls]` section.
@@ -478,8 +498,9 @@ impl ConfigFile {
         Ok(recipients)
     }
 
-    /// Returns this configuration without the settings that read a secret from a file.
-    pub(crate) fn without_secret_files(mut self) -> ConfigFile {
+    /// Returns this configuration without the settings that require a file of secrets or tokens.
+    pub(crate) fn without_supplied_files(mut self) -> ConfigFile {
+        self.raw.api.tokens_file = None;
         self.raw.mesh.proxy_file = None;
         if let Some(oidc) = &mut self.raw.api.oidc {
             oidc.client_secret_file = None;
@@ -487,11 +508,12 @@ impl ConfigFile {
         self
     }
 
-    /// Returns the paths of all TLS files and secret files, as they are written in the file.
+    /// Returns the paths of the TLS files, the secret files and `api.tokens_file`, as they are written in the file.
     pub fn referenced_files(&self) -> impl Iterator<Item = &Path> {
         let Raw { api, mesh, .. } = &self.raw;
 
         let mut files: Vec<&String> = Vec::new();
+        files.extend(api.tokens_file.as_ref().map(Spanned::get_ref));
         if let Some(tls) = &api.tls {
             files.push(tls.certificate_file.get_ref());
             files.push(tls.key_file.get_ref());

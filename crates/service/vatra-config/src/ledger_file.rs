@@ -1,7 +1,7 @@
 //! The file in the node directory that holds the node's ledger of the site's state (ADR 0060).
 //!
 //! Like the fence, it is outside the store, so that restoring the store does not roll it back. Its content is a SHA-256
-//! checksum followed by the ledger, or one of two markers until the node has first run.
+//! checksum followed by the ledger, or one of three markers until the node has first run.
 
 use std::io;
 use std::path::Path;
@@ -10,16 +10,34 @@ use vatra_protocol::Sha256;
 use vatra_site::{LedgerContent, SavedLedger};
 use vatra_store::replace_file;
 
-use crate::layout::SITE_STATE_FILE;
+use crate::layout::{FENCE_FILE, SITE_STATE_FILE, STORE_DIR};
 use crate::read_file;
 
 const BYTES_MAX: usize = 16 << 20;
 const NEW_NODE: &[u8] = b"new node\n";
+const NEW_SITE: &[u8] = b"new site\n";
 const NEW_MEMBER: &[u8] = b"new member\n";
 
 /// Records that the node in `dir` has never run, so that its first start is not mistaken for the loss of a disk.
 pub(crate) fn mark_new_node(dir: &Path) -> io::Result<()> {
     replace_file(&dir.join(SITE_STATE_FILE), NEW_NODE)
+}
+
+/// Records that the site of the node in `dir` has never run, and so has lost nothing. Returns `false`, and changes
+/// nothing, unless the directory is as empty as a new volume.
+///
+/// # Errors
+///
+/// Fails if the node directory is not accessible.
+pub fn mark_new_site(dir: &Path) -> io::Result<bool> {
+    for name in [SITE_STATE_FILE, FENCE_FILE, STORE_DIR] {
+        if dir.join(name).try_exists()? {
+            return Ok(false);
+        }
+    }
+
+    replace_file(&dir.join(SITE_STATE_FILE), NEW_SITE)?;
+    Ok(true)
 }
 
 /// Records that the member of the new node in `dir` has never published an alert. The node then knows that no
@@ -42,6 +60,7 @@ pub fn load(dir: &Path, has_fence: bool) -> SavedLedger {
         Some((_, bytes)) if has_fence => SavedLedger::Current(bytes.to_vec()),
         Some((_, bytes)) => SavedLedger::Restored(bytes.to_vec()),
         None if file == NEW_MEMBER => SavedLedger::NewMember,
+        None if file == NEW_SITE => SavedLedger::NewSite,
         None if file == NEW_NODE => SavedLedger::NewNode,
         None => SavedLedger::Lost,
     }
@@ -54,6 +73,27 @@ pub fn content(dir: &Path) -> anyhow::Result<LedgerContent> {
     };
 
     Ok(LedgerContent::decode(&bytes)?)
+}
+
+/// Merges the ledger of the backup that is extracted in `archived` into that of the stopped node in `dir`, if it has one.
+///
+/// The node's own ledger is newer, but need not be complete: a pod starts on its empty volume before anybody can restore it.
+///
+/// # Errors
+///
+/// Fails if the backup's ledger is of another version, or if the node directory is not writable.
+pub fn restore(dir: &Path, archived: &Path) -> anyhow::Result<()> {
+    let SavedLedger::Current(bytes) = load(dir, true) else {
+        return Ok(());
+    };
+
+    // A ledger of a later version must not prevent a downgrade. The node treats it as lost.
+    let Ok(mut own) = LedgerContent::decode(&bytes) else {
+        return Ok(());
+    };
+
+    own.add_restored(content(archived)?);
+    Ok(save(dir, &own.encode())?)
 }
 
 /// Reduces the ledger of a node that becomes a relay to the site's token revocations and quarantine rules.

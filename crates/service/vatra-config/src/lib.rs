@@ -6,9 +6,11 @@
 pub mod backup_keys;
 mod changes;
 pub mod charter_update;
+mod credentials;
 pub mod directory;
 mod error;
 mod file;
+mod file_versions;
 pub mod keys;
 mod kind;
 pub mod layout;
@@ -55,6 +57,7 @@ pub use self::backup_keys::BackupRecipients;
 pub use self::changes::Change;
 pub use self::error::ConfigError;
 pub use self::file::{ConfigFile, decode_certificate};
+pub use self::file_versions::FileVersions;
 pub use self::kind::FileKind;
 pub use self::layout::{
     ACCESS_FILE, ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, HELPER_TOKEN_FILE, KEY_FILE,
@@ -63,7 +66,7 @@ pub use self::layout::{
 pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
 pub use self::oidc::{GroupRule, OidcConfig};
 pub use self::tls::{Tls, TlsFiles};
-pub use self::tokens::{TokensFile, check_token_name, parse_token_hash};
+pub use self::tokens::{TokenSource, TokensFile, check_token_name, parse_token_hash};
 pub use self::values::{EngineKind, LogLevel, PeerDiscovery, TokenRole};
 use crate::keys::{Key, KeyKind, Purpose};
 
@@ -124,6 +127,10 @@ pub struct NodeConfig {
     pub log_level: LogLevel,
     /// Problems that do not prevent the node from running.
     pub warnings: Vec<String>,
+    /// The versions of the tokens file and the sealing keys when they were last read.
+    pub credential_versions: FileVersions,
+    /// The reasons why the node uses earlier tokens or sealing keys than its files have. Set only in a running node.
+    pub load_failures: Vec<String>,
 }
 
 /// Settings of the `[api]` section.
@@ -135,8 +142,13 @@ pub struct ApiConfig {
     pub tls: Option<TlsConfig>,
     /// API tokens from `node.toml` and `tokens.toml`. A running node moves the revoked ones to `revoked_tokens`.
     pub tokens: Vec<TokenConfig>,
-    /// The tokens that the files define, but the site has revoked. Set only in a running node.
+    /// The tokens that the site has revoked, and that the files have defined since the last reload. Set only in a running
+    /// node.
     pub revoked_tokens: Vec<TokenConfig>,
+    /// The tokens that `node.toml` lists, including revoked ones.
+    pub inline_tokens: TokenSource,
+    /// The tokens that the tokens file lists, including revoked ones.
+    pub file_tokens: TokenSource,
     /// Web origins allowed to make cross-origin (CORS) requests.
     pub origins: Vec<String>,
     /// The identity provider, if single sign-on is enabled.
@@ -376,8 +388,8 @@ impl NodeConfig {
 
     /// Loads an extracted backup, in which the key and the charter have their default names.
     pub fn load_archived(dir: &Path) -> anyhow::Result<NodeConfig> {
-        // A backup must also restore on a machine that lacks the secret files from outside the node directory.
-        let file = ConfigFile::read(dir)?.without_secret_files();
+        // A backup must also restore on a machine that lacks the supplied files from outside the node directory.
+        let file = ConfigFile::read(dir)?.without_supplied_files();
         let identity = file::Identity {
             key_file: KEY_FILE.into(),
             charter_file: CHARTER_FILE.into(),
@@ -439,15 +451,9 @@ impl NodeConfig {
             }
         }
 
-        let keys = sealing::load(dir)?;
-        anyhow::ensure!(
-            !certified.is_relay || keys.is_empty(),
-            "this node is a relay, but has sealing keys; delete them from {} and from the service's credentials",
-            dir.join(layout::SEALING_DIR).display()
-        );
-
-        let mut api = file.api(dir, key.purpose())?;
-        TokensFile::read(dir)?.add_to(&mut api.tokens)?;
+        let credential_versions = credentials::versions(dir, &file.tokens_file(dir)?);
+        let keys = sealing::load(dir, certified.is_relay)?;
+        let api = file.api(dir, key.purpose())?;
 
         Ok(NodeConfig {
             dir: dir.to_owned(),
@@ -476,6 +482,8 @@ impl NodeConfig {
             charter_file,
             peers,
             warnings,
+            credential_versions,
+            load_failures: Vec::new(),
         })
     }
 

@@ -208,6 +208,10 @@ pub(crate) struct RawApi {
     pub origins: Vec<Spanned<String>>,
     #[serde(default)]
     pub token: Vec<RawToken>,
+    /// Path of a file that replaces `tokens.toml`, such as [one file for the site](../operations/access.md#one-file-for-the-site).
+    /// The node does not start if it is missing.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub tokens_file: Option<Spanned<String>>,
     /// Hours after which a console session ends and the user must sign in again.
     #[cfg_attr(test, schemars(with = "Option<u32>", transform = SESSION_HOURS.annotate()))]
     pub session_hours: Option<Spanned<toml::Value>>,

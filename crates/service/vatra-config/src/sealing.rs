@@ -13,17 +13,29 @@ use crate::layout::SEALING_DIR;
 /// Prefix of the names of sealing key files and of credentials.
 const FILE_PREFIX: &str = "sealing";
 
-/// Loads all sealing keys of a node, from its directory and from systemd credentials.
-pub(crate) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
-    let mut keys = node_keys(dir)?;
+/// Lists the sealing key files of a node, in its directory and among its systemd credentials.
+pub(crate) fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut files = files_in(&dir.join(SEALING_DIR))?;
+
     // See systemd.exec(5), section "Credentials".
-    for path in env::var_os("CREDENTIALS_DIRECTORY")
-        .map(|dir| files_in(dir.as_ref()))
-        .transpose()?
-        .unwrap_or_default()
-    {
+    if let Some(credentials) = env::var_os("CREDENTIALS_DIRECTORY") {
+        files.extend(files_in(credentials.as_ref())?);
+    }
+    Ok(files)
+}
+
+/// Loads all sealing keys of a node. Fails if a relay has any.
+pub(crate) fn load(dir: &Path, is_relay: bool) -> anyhow::Result<SealingKeys> {
+    let mut keys = Vec::new();
+    for path in files(dir)? {
         keys.push(Key::load(&path, KeyKind::Sealing)?);
     }
+
+    ensure!(
+        !is_relay || keys.is_empty(),
+        "this node is a relay, but has sealing keys; delete them from {} and from the service's credentials",
+        dir.join(SEALING_DIR).display()
+    );
 
     let keys = SealingKeys::new(keys.iter().map(Key::seed));
     check_count(dir, keys.public().count())?;

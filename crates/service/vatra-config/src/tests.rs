@@ -30,6 +30,16 @@ fn load_error(dir: &Path, from: &str, to: &str) -> String {
 }
 
 #[test]
+fn configured_tokens_file_must_exist() {
+    let (_home, dir) = lab();
+    let error = load_error(&dir, "[api]\n", "[api]\ntokens_file = 'site/tokens.toml'\n");
+    assert!(
+        error.contains("api.tokens_file") && error.contains("site/tokens.toml"),
+        "{error}"
+    );
+}
+
+#[test]
 fn invalid_mesh_settings_are_rejected_without_showing_password() {
     let (_home, dir) = lab();
     let error = load_error(

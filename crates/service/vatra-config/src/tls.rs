@@ -3,7 +3,6 @@
 //! The PEM files are reloaded automatically when they change, so renewing a certificate needs no restart.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +19,8 @@ use vatra_protocol::WallMs;
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode as _;
 use x509_cert::time::Time;
+
+use crate::FileVersions;
 
 /// Minimum interval between checks for changed files. Checks run on demand, for example when a client connects.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -58,7 +59,7 @@ pub struct Tls {
 #[derive(Debug)]
 struct TlsState {
     loaded: Option<LoadedConfig>,
-    versions: Vec<Option<FileVersion>>,
+    versions: FileVersions,
     checked_at: Instant,
     /// Error from the latest attempt to load the files.
     error: Option<String>,
@@ -71,10 +72,6 @@ struct LoadedConfig {
     not_after: WallMs,
 }
 
-/// Change stamp of a file: ctime in seconds and nanoseconds, and inode. It detects changed content or permissions, and
-/// replacement of the file.
-type FileVersion = (i64, i64, u64);
-
 impl Tls {
     /// Loads the files.
     ///
@@ -84,7 +81,7 @@ impl Tls {
     pub fn open(files: TlsFiles) -> Tls {
         let state = TlsState {
             loaded: None,
-            versions: Vec::new(),
+            versions: FileVersions::default(),
             checked_at: Instant::now(),
             error: None,
         };
@@ -145,7 +142,6 @@ impl Tls {
 
         current.checked_at = Instant::now();
 
-        // Read the versions before the contents, so that a change during loading is detected by the next check.
         let versions = self.files.versions();
         if versions == current.versions && current.error.is_none() {
             return current;
@@ -175,16 +171,9 @@ impl Tls {
 }
 
 impl TlsFiles {
-    fn versions(&self) -> Vec<Option<FileVersion>> {
-        let version = |path: &PathBuf| {
-            let file = fs::metadata(path).ok()?;
-            Some((file.ctime(), file.ctime_nsec(), file.ino()))
-        };
-        [&self.certificate, &self.key]
-            .into_iter()
-            .chain(&self.client_ca)
-            .map(version)
-            .collect()
+    fn versions(&self) -> FileVersions {
+        let required = [&self.certificate, &self.key];
+        FileVersions::of(required.into_iter().chain(&self.client_ca))
     }
 
     fn load(&self) -> Result<LoadedConfig, TlsError> {

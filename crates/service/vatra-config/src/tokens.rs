@@ -1,8 +1,9 @@
 //! API token definitions, from `node.toml` and from the `tokens.toml` file that `vatra token` manages.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use serde::Deserialize;
 use toml::Spanned;
 use vatra_api_types::Role;
@@ -44,10 +45,44 @@ struct RawApi {
     token: Vec<RawToken>,
 }
 
+/// A file that defines tokens, and the tokens that it listed when it was read.
+#[derive(Clone, Debug)]
+pub struct TokenSource {
+    /// Path of the file.
+    pub path: PathBuf,
+    /// Whether the file is read-only or a symbolic link, as a mounted one is. Its original is maintained elsewhere, so
+    /// commands do not edit it, and it outlives the node's disk.
+    pub is_supplied: bool,
+    /// The tokens, whether or not they are revoked.
+    pub tokens: Vec<TokenConfig>,
+}
+
+impl TokenSource {
+    /// Describes the file at `path`, which lists `tokens`.
+    #[must_use]
+    pub fn new(path: &Path, tokens: Vec<TokenConfig>) -> TokenSource {
+        TokenSource {
+            path: path.to_owned(),
+            is_supplied: is_supplied(path),
+            tokens,
+        }
+    }
+}
+
+fn is_supplied(path: &Path) -> bool {
+    let Ok(file) = path.symlink_metadata() else {
+        return false;
+    };
+
+    let is_read_only_mount =
+        statvfs(path).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY));
+    file.is_symlink() || file.permissions().readonly() || is_read_only_mount
+}
+
 impl TokensFile {
-    /// Reads the `tokens.toml` of a node directory. A missing file is treated as empty.
-    pub fn read(dir: &Path) -> Result<TokensFile, ConfigError> {
-        let path = dir.join(TOKENS_FILE);
+    /// Reads the tokens file at `path`. A missing file is treated as empty.
+    pub fn read(path: &Path) -> Result<TokensFile, ConfigError> {
+        let path = path.to_owned();
         let config = match ConfigText::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => ConfigText {
                 path,
@@ -66,6 +101,23 @@ impl TokensFile {
     /// Returns the text of the file.
     pub fn text(&self) -> &str {
         &self.config.text
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        &self.config.path
+    }
+
+    /// Returns whether commands must leave the file alone. See [`TokenSource::is_supplied`].
+    pub fn is_supplied(&self) -> bool {
+        is_supplied(self.path())
+    }
+
+    /// Like [`TokensFile::add_to`], but also returns this file's own tokens.
+    pub fn load_into(&self, tokens: &mut Vec<TokenConfig>) -> Result<TokenSource, ConfigError> {
+        let first = tokens.len();
+        self.add_to(tokens)?;
+        Ok(TokenSource::new(self.path(), tokens[first..].to_vec()))
     }
 
     /// Validates this file's tokens and appends them to `tokens`. Names identify clients, so duplicates are rejected.
@@ -252,7 +304,7 @@ mod tests {
     #[test]
     fn tokens_round_trip_and_duplicate_names_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        let file = TokensFile::read(dir.path()).unwrap();
+        let file = TokensFile::read(&dir.path().join(TOKENS_FILE)).unwrap();
         assert!(file.without("desk").is_none());
 
         let one = file.with(&token("desk \"7\" \\ ї")).unwrap();
@@ -277,12 +329,31 @@ mod tests {
     }
 
     #[test]
+    fn linked_or_read_only_file_is_supplied() {
+        use std::fs::{self, Permissions};
+        use std::os::unix::fs::{PermissionsExt, symlink};
+
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(TOKENS_FILE);
+        assert!(!is_supplied(&file));
+        fs::write(&file, "").unwrap();
+        assert!(!is_supplied(&file));
+
+        let link = dir.path().join("link");
+        symlink(&file, &link).unwrap();
+        assert!(is_supplied(&link));
+
+        fs::set_permissions(&file, Permissions::from_mode(0o440)).unwrap();
+        assert!(is_supplied(&file));
+    }
+
+    #[test]
     fn token_count_is_bounded() {
         let dir = tempfile::tempdir().unwrap();
         let mut tokens: Vec<_> = (0..TOKENS_MAX)
             .map(|number| token(&number.to_string()))
             .collect();
-        let file = TokensFile::read(dir.path())
+        let file = TokensFile::read(&dir.path().join(TOKENS_FILE))
             .unwrap()
             .with(&token("one more"))
             .unwrap();

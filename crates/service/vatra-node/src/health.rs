@@ -51,7 +51,7 @@ pub(crate) use self::sealing::SealingFacts;
 pub use self::sinks::DeliveryDelay;
 pub(crate) use self::sinks::conceal_late_consumers;
 pub use self::stopped::diagnose_offline;
-pub(crate) use self::tokens::TokenFacts;
+pub(crate) use self::tokens::{ListedToken, TokenFacts};
 
 /// Maximum number of findings in a diagnosis. A large outage produces more, but they are repetitive.
 const FINDINGS_MAX: usize = 200;

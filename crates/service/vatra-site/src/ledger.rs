@@ -32,6 +32,8 @@ const SAVE_FAILED: u64 = u64::MAX;
 pub enum SavedLedger {
     /// The node has never run, and belongs to a member that has never published an alert.
     NewMember,
+    /// No node of the site has ever run, but its member may have another site.
+    NewSite,
     /// The node has never run, but its site may have.
     NewNode,
     /// The bytes that the node last passed to [`Host::save_ledger`].
@@ -87,6 +89,11 @@ impl LedgerContent {
     #[must_use]
     pub fn unconfirmed(&self) -> Vec<Unconfirmed> {
         self.shares.unconfirmed()
+    }
+
+    /// Adds the state of a backup. Its subscriptions are unconfirmed unless this ledger has them, and its claims are dropped.
+    pub fn add_restored(&mut self, backup: LedgerContent) {
+        self.state.merge(&backup.state.into_unconfirmed());
     }
 
     /// Returns the part that a relay keeps: the revocations and the quarantine rules.
@@ -337,7 +344,7 @@ pub(crate) fn initial_state(
             .map(|content| content.state)
     };
     let known = match saved {
-        SavedLedger::NewMember => Some(SiteState::complete()),
+        SavedLedger::NewMember | SavedLedger::NewSite => Some(SiteState::complete()),
         SavedLedger::NewNode => Some(SiteState::default()),
         SavedLedger::Current(bytes) => decode(&bytes),
         SavedLedger::Restored(bytes) => decode(&bytes).map(SiteState::into_unconfirmed),

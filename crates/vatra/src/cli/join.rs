@@ -79,6 +79,10 @@ pub(crate) struct RequestArgs {
 pub(crate) struct AcceptArgs {
     /// Charter file received from the federation.
     charter: PathBuf,
+    /// Declare that no node of this site has ever run, so that an empty volume is not reported as a lost one. Use it once,
+    /// at the first installation, and never in a command that runs at every start.
+    #[arg(long)]
+    new_site: bool,
 }
 
 /// Runs a `vatra join` subcommand.
@@ -261,6 +265,10 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         .filter(|dir| !holder.is_running() && !dir.join(CHARTER_FILE).exists());
 
     let installed = holder.install(&charter)?;
+    if args.new_site {
+        mark_new_site(target.directory()?)?;
+    }
+
     let is_changed = installed.is_changed;
     let current = installed.charter.current();
     if !is_changed {
@@ -300,4 +308,13 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     }
 
     Ok(exit)
+}
+
+fn mark_new_site(dir: &Path) -> anyhow::Result<()> {
+    let is_marked =
+        vatra_config::ledger_file::mark_new_site(dir).with_context(|| dir.display().to_string())?;
+    if !is_marked {
+        print::note("--new-site has no effect, because the node directory is not an empty volume");
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use vatra_api_types::routes::{ListAudiences, Live, ReadStatus};
+use vatra_api_types::routes::{ListAudiences, Live, ReadStatus, Ready};
 use vatra_api_types::{
     CutStatus, Issue, LinkState, LinkStatus, MemberStatus, Reachability, ReplicationLag, RunState,
     SiteMember, Status, StoreStatus,
@@ -22,6 +22,9 @@ pub(crate) struct StatusArgs {
     /// Check only that the process responds (GET /livez), as the health check of a container must.
     #[arg(long)]
     live: bool,
+    /// Check only that the node can store alerts (GET /readyz), as the readiness probe of a container must.
+    #[arg(long, conflicts_with = "live")]
+    ready: bool,
 }
 
 /// Prints a node's status: overall health, then members, then node details and links.
@@ -33,6 +36,12 @@ pub(crate) fn status(
     if args.live {
         wait(target.connect_without_token()?.download(Live {}))?;
         out.json_or_line(&json!({"live": true}), "live")?;
+        return Ok(Exit::Success);
+    }
+    if args.ready {
+        let api = target.connect_without_token()?;
+        wait(api.download(Ready { connected: false }))?;
+        out.json_or_line(&json!({"ready": true}), "ready")?;
         return Ok(Exit::Success);
     }
 

@@ -15,13 +15,13 @@ use vatra_config::directory::{lock_files, random_token};
 use vatra_config::revocations::{self, Revocations};
 use vatra_config::{
     ACCESS_FILE, CONFIG_FILE, ConfigFile, SSO_PREFIX, TOKENS_FILE, TokenConfig, TokenRole,
-    TokensFile, check_token_name, parse_token_hash,
+    TokenSource, TokensFile, check_token_name, parse_token_hash,
 };
 use vatra_protocol::{MemberCode, Sha256, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_store::replace_file;
 
-use super::exit::Exit;
+use super::exit::{Exit, usage};
 use super::input;
 use super::print::{self, Printer};
 use super::reload;
@@ -99,9 +99,20 @@ pub(crate) fn run(
     }
 }
 
+/// Returns whether `dir` belongs to no node, and has the original of a tokens file that is distributed to a site.
+fn has_only_tokens(dir: &Path) -> bool {
+    dir.join(TOKENS_FILE).exists() && !dir.join(CONFIG_FILE).exists()
+}
+
 /// Returns the tokens defined in `node.toml`, and the tokens file that these commands manage.
 fn read_tokens(dir: &Path) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)> {
-    Ok((ConfigFile::read(dir)?.tokens()?, TokensFile::read(dir)?))
+    if has_only_tokens(dir) {
+        return Ok((Vec::new(), TokensFile::read(&dir.join(TOKENS_FILE))?));
+    }
+
+    let config = ConfigFile::read(dir)?;
+    let file = TokensFile::read(&config.tokens_file(dir)?)?;
+    Ok((config.tokens()?, file))
 }
 
 fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -154,17 +165,27 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         }))?;
     } else if let Some(token) = &token {
         out.line(token)?;
-        print::note(&format!(
-            "only this node accepts the token; to install it on another, repeat the command there with --sha256 {sha256}"
-        ));
     } else {
         out.line(&format!("installed token {}", print::sanitize(name)))?;
     }
 
+    if has_only_tokens(dir) {
+        print::hint(&format!(
+            "distribute {TOKENS_FILE} to the nodes, which then load it by themselves"
+        ));
+        return Ok(Exit::Success);
+    }
+
+    if token.is_some() && !out.is_json() {
+        print::note(&format!(
+            "only this node accepts the token; to install it on another, repeat the command there with --sha256 {sha256}"
+        ));
+    }
     reload::apply(target)
 }
 
-/// Adds `new` to the tokens file in `dir`. Fails if its hash is revoked, or if its name or hash is in use.
+/// Adds `new` to the tokens file in `dir`. Fails if the file is supplied, if the hash is revoked, or if the name or hash
+/// is in use.
 fn install(new: &TokenConfig, dir: &Path) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let revoked = revocations::saved(dir)?;
@@ -174,6 +195,13 @@ fn install(new: &TokenConfig, dir: &Path) -> anyhow::Result<()> {
     );
 
     let (mut tokens, mut file) = read_tokens(dir)?;
+    anyhow::ensure!(
+        !file.is_supplied(),
+        "{} is read-only or a link, so no token was added; run this command with --dir on the directory that has the \
+         original of the file, and distribute the file again; the nodes then load it by themselves",
+        file.path().display()
+    );
+
     file.add_to(&mut tokens)?;
     if let Some(other) = tokens.iter().find(|other| other.sha256 == new.sha256) {
         anyhow::bail!(
@@ -196,7 +224,7 @@ fn install(new: &TokenConfig, dir: &Path) -> anyhow::Result<()> {
         })??;
     }
 
-    save(&file.with(new)?, dir)
+    save(&file.with(new)?)
 }
 
 fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -281,6 +309,12 @@ fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
 }
 
 fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    if target.api.is_none() && target.dir.as_deref().is_some_and(has_only_tokens) {
+        return Err(usage(
+            "only a node can revoke a token, and --dir has none; add --api with the address of the site",
+        ));
+    }
+
     let name = &args.name;
     let request = || RevokeToken {
         body: RevokeTokenBody {
@@ -478,10 +512,13 @@ fn remove_in_files(
 }
 
 /// Deletes the token `name` from the tokens file in `dir`, if it is there. Fails unless its hash is `revoked_sha256`.
+///
+/// If a supplied file lists the token, only tells the operator to delete it.
 fn delete_definition(name: &str, revoked_sha256: &str, dir: &Path) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let (mut tokens, file) = read_tokens(dir)?;
-    file.add_to(&mut tokens)?;
+    let inline = TokenSource::new(&dir.join(CONFIG_FILE), tokens.clone());
+    let listed = file.load_into(&mut tokens)?;
 
     let is_other =
         |token: &TokenConfig| token.name == name && hex::encode(token.sha256) != revoked_sha256;
@@ -491,13 +528,28 @@ fn delete_definition(name: &str, revoked_sha256: &str, dir: &Path) -> anyhow::Re
          to revoke it, run `vatra node reload` and repeat this command"
     );
 
+    for source in [inline, listed] {
+        if source.is_supplied && source.tokens.iter().any(|token| token.name == name) {
+            print::warning(&format!(
+                "{} is read-only or a link, and still lists the hash {revoked_sha256}; the revocation is lost if the \
+                 site loses its disks",
+                source.path.display()
+            ));
+            print::hint(
+                "delete the token from the original of that file, and distribute the file again; until then, the nodes \
+                 report `revoked-token-listed`",
+            );
+            return Ok(());
+        }
+    }
+
     match file.without(name) {
-        Some(file) => save(&file?, dir),
+        Some(file) => save(&file?),
         None => Ok(()),
     }
 }
 
-fn save(file: &TokensFile, dir: &Path) -> anyhow::Result<()> {
-    let path = dir.join(TOKENS_FILE);
-    replace_file(&path, file.text().as_bytes()).with_context(|| path.display().to_string())
+fn save(file: &TokensFile) -> anyhow::Result<()> {
+    let path = file.path();
+    replace_file(path, file.text().as_bytes()).with_context(|| path.display().to_string())
 }

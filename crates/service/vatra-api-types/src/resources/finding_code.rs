@@ -110,6 +110,7 @@ finding_codes! {
     RelayOnly = "relay-only",
     RevocationUnconfirmed = "revocation-unconfirmed",
     RevokedEntries = "revoked-entries",
+    RevokedTokenListed = "revoked-token-listed",
     RootKeyExposed = "root-key-exposed",
     SealingHold = "sealing-hold",
     SealingKey = "sealing-key",

@@ -141,6 +141,13 @@ pub(crate) async fn ready(call: Call, Ready { connected }: Ready) -> Handled<Raw
     if let Some(code) = readiness.failure {
         return Err(not_ready(format!("the node cannot store alerts: {code}")));
     }
+    if connected && let Some(code) = readiness.limitation {
+        return Err(not_ready(format!(
+            "the node cannot show every alert: {code}"
+        )));
+    }
+
+    // Isolation comes last, because `haproxy.cfg` recognises by this text the nodes that lack nothing else.
     if connected && readiness.is_isolated {
         return Err(not_ready(
             "the node is isolated from all other members".to_owned(),

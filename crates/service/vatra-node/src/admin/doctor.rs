@@ -122,6 +122,7 @@ impl Admin {
             defined: config.api.tokens.clone(),
             last_used: self.token_use.lock().clone(),
             unconfirmed: site.unconfirmed(),
+            revoked: health::ListedToken::revoked(&config.api),
         };
 
         Facts {
@@ -168,6 +169,7 @@ impl Admin {
             site_state_lost_at: self.site_state_lost_at(),
             cuts: self.active_drills(),
             warnings: [config.warnings.clone(), self.catalog.blocklists.warnings()].concat(),
+            load_failures: config.load_failures.clone(),
             unapplied: Ok(Vec::new()),
             suspect_clock: health::SuspectClock::of(
                 context.judged_clock().verdict(),

@@ -29,6 +29,8 @@ pub(crate) struct Report {
 pub struct Readiness {
     /// The code of the finding that prevents the node from storing alerts, or `None` if it is ready.
     pub failure: Option<FindingCode>,
+    /// The code of a finding that keeps the node from showing every alert, such as the lack of the current sealing key.
+    pub limitation: Option<FindingCode>,
     /// Whether the node reaches no other member.
     pub is_isolated: bool,
 }
@@ -40,6 +42,7 @@ impl Admin {
         let health = self.context.health();
         Readiness {
             failure: health.storage_failure().map(|it| it.code),
+            limitation: health.limitation(),
             is_isolated: health.is_isolated(),
         }
     }

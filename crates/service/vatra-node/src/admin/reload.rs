@@ -1,14 +1,16 @@
-//! Configuration reload at runtime.
+//! Configuration reload at runtime: of everything on request, and of sealing keys and tokens when their files change.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::sleep;
 use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
 use vatra_config::directory::lock_files;
 use vatra_config::layout::WARNINGLISTS_DIR;
-use vatra_config::{ApiConfig, NodeConfig, read_charter, revocations};
+use vatra_config::{ApiConfig, FileVersions, NodeConfig, read_charter, revocations};
 use vatra_protocol::charter::Charter;
 use vatra_replica::Input;
 use vatra_runtime::threads::driver::{DriverHandle, DriverInput};
@@ -22,6 +24,9 @@ use crate::read::Catalog;
 
 /// Maximum number of queued reload requests.
 pub(crate) const RELOADS_QUEUED_MAX: usize = 16;
+
+/// Interval between checks of the tokens file and the sealing keys.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Channel for the result of a reload request.
 pub(crate) type ReloadReply = oneshot::Sender<Result<ReloadResult, ServiceError>>;
@@ -40,11 +45,26 @@ pub(crate) struct Reloader {
 }
 
 impl Reloader {
-    /// Handles reload requests one at a time, applies token revocations and keeps the charter file up to date.
+    /// Keeps the active configuration up to date. Never returns.
     pub(crate) async fn run(
         self: Arc<Self>,
+        requests: mpsc::Receiver<ReloadReply>,
+        revocations: watch::Receiver<()>,
+    ) {
+        // The files are checked concurrently, so that a slow mount does not delay a revocation.
+        let (changes, changed_files) = mpsc::channel(1);
+        tokio::join!(
+            self.watch_credentials(changes),
+            self.serve(requests, revocations, changed_files)
+        );
+    }
+
+    /// Applies reloads, token revocations and changed files one at a time, and keeps the charter file up to date.
+    async fn serve(
+        &self,
         mut requests: mpsc::Receiver<ReloadReply>,
         mut revocations: watch::Receiver<()>,
+        mut changed_files: mpsc::Receiver<FileVersions>,
     ) {
         self.announce_sealing_keys(&self.config.borrow());
         self.sync_charter_file().await;
@@ -63,9 +83,87 @@ impl Reloader {
                     let config = NodeConfig::clone(&self.config.borrow());
                     self.activate(Arc::new(self.with_revocations(config)));
                 }
+                Some(versions) = changed_files.recv() => self.load_credentials(versions).await,
                 () = self.shared.charter_changed.notified() => self.sync_charter_file().await,
             }
         }
+    }
+
+    /// Sends the versions of the tokens file and the sealing keys whenever those files must be loaded. Never returns.
+    async fn watch_credentials(&self, changes: mpsc::Sender<FileVersions>) {
+        let mut previous = FileVersions::default();
+        loop {
+            sleep(FILE_CHECK_INTERVAL).await;
+            let config = self.config.borrow().clone();
+            let is_retry = !config.load_failures.is_empty();
+            let loaded = config.credential_versions.clone();
+
+            let read = tokio::task::spawn_blocking(move || config.read_credential_versions());
+            let Ok(versions) = read.await else {
+                continue;
+            };
+
+            // The first half of a tokens file can be valid, so wait until the files have stopped changing.
+            let is_stable = versions == previous;
+            if is_stable && (is_retry || versions != loaded) {
+                // If the channel is full, the next check sends the versions again.
+                let _ = changes.try_send(versions.clone());
+            }
+            previous = versions;
+        }
+    }
+
+    /// Applies the tokens file and the sealing keys, unless they have changed again since they were at `versions`.
+    async fn load_credentials(&self, versions: FileVersions) {
+        let running = self.config.borrow().clone();
+        let base = running.clone();
+        let read = tokio::task::spawn_blocking(move || base.with_credentials_at(versions)).await;
+        let Ok(Some(newer)) = read else {
+            return;
+        };
+
+        let mut newer = self.with_revocations(newer);
+        if newer.sealing != running.sealing
+            && !self.post(DriverInput::Sealing(newer.sealing.clone()))
+        {
+            newer.sealing = running.sealing.clone();
+            let failure = "the sealing keys were not loaded: the node is overloaded";
+            newer.load_failures.push(failure.to_owned());
+        }
+
+        let changed = Vec::from_iter(running.changes_to(&newer).iter().map(|change| change.key));
+        let is_repetition = changed.is_empty()
+            && newer.credential_versions == running.credential_versions
+            && newer.load_failures == running.load_failures;
+        if is_repetition {
+            return;
+        }
+
+        if !changed.is_empty() {
+            tracing::info!(changed = changed.join(", "), "loaded changed files");
+        }
+        for error in &newer.load_failures {
+            tracing::warn!(
+                error,
+                "failed to load a changed file; keeping the previous state"
+            );
+        }
+        for warning in token_warnings(&running.api, &newer.api, &self.shared.site) {
+            tracing::warn!("{warning}");
+        }
+
+        // `vatra token remove` deletes the token from the file, and must remain repeatable for the siblings' sake.
+        for token in &running.api.revoked_tokens {
+            let api = &mut newer.api;
+            let is_known = api.revoked_tokens.iter().any(|it| it.name == token.name);
+            if !is_known && api.revoked_hashes.contains(&hex::encode(token.sha256)) {
+                api.revoked_tokens.push(token.clone());
+            }
+        }
+
+        let config = Arc::new(newer);
+        self.activate(config.clone());
+        self.announce_sealing_keys(&config);
     }
 
     /// Calls `listener` with the active configuration, and from now on with each new one.

@@ -201,7 +201,7 @@ fn unknown_token(name: &str, answers: &Answers) -> ServiceError {
     }
 
     ServiceError::new(kind, detail).with_field("name").with_remedy(
-        "use a node whose `vatra token list` shows the token, and reload it if you have edited its files",
+        "use a node whose `vatra token list` shows the token, and reload it if you have edited node.toml",
     )
 }
 

@@ -100,6 +100,8 @@ pub(crate) struct Facts {
     pub cuts: Vec<CutStatus>,
     /// Configuration warnings.
     pub warnings: Vec<String>,
+    /// The reasons why the node has not loaded its changed tokens file or sealing keys.
+    pub load_failures: Vec<String>,
     /// Configuration changes on disk that the running node has not applied, or the error that makes the file unusable.
     pub unapplied: Result<Vec<Change>, String>,
     /// The state of the clock, if it is suspect. `None` for a stopped node.

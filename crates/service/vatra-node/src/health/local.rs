@@ -432,6 +432,13 @@ fn check_configuration(facts: &Facts, findings: &mut Findings) {
         findings.add(finding(Warning, Code::Configuration, warning, remedy));
     }
 
+    for failure in &facts.load_failures {
+        let message = format!("{failure}; the node keeps what it had loaded before");
+        let remedy = "correct the file, which the node then loads by itself; if the removal of the current key or of all \
+             tokens is intended, run `vatra node reload`";
+        findings.add(finding(Warning, Code::Configuration, message, remedy));
+    }
+
     check_unapplied_changes(facts, findings);
     if facts.has_no_peers {
         let message = "no peers are configured, so the node does not connect to any other node";
@@ -460,6 +467,7 @@ fn check_unapplied_changes(facts: &Facts, findings: &mut Findings) {
     let dir = facts.paths.dir.display();
     let changes = match &facts.unapplied {
         Ok(changes) => changes,
+        Err(error) if facts.load_failures.iter().any(|it| it.ends_with(error)) => return,
         Err(error) => {
             let message = format!(
                 "the changed configuration is invalid, so the node is still using the previous one: {error}"

@@ -18,6 +18,8 @@ use super::{Code, finding};
 const CHECK_FAILURES: [Code; 2] = [Code::StoreStalled, Code::HealthUnknown];
 /// The other findings that prevent a node from storing new alerts.
 const STORAGE_FAILURES: [Code; 3] = [Code::StoreReadOnly, Code::KeyRevoked, Code::NotAdmitted];
+/// The findings of a node that shows its clients less than a sibling may.
+const LIMITATIONS: [Code; 3] = [Code::SealingKey, Code::RelayOnly, Code::Recovering];
 
 /// The findings of a running node, each with the time since which it has applied.
 #[derive(Debug, Default)]
@@ -85,6 +87,13 @@ impl NodeHealth {
             .iter()
             .find(|it| prevents_storing(it))
             .cloned()
+    }
+
+    /// Returns the code of a finding that keeps the node from showing every alert of its member, if there is one.
+    pub(crate) fn limitation(&self) -> Option<Code> {
+        let findings = self.findings.read();
+        let limitation = findings.iter().find(|it| LIMITATIONS.contains(&it.code))?;
+        Some(limitation.code.clone())
     }
 
     /// Returns the reason why the latest health check could not run, if it could not.
@@ -168,6 +177,20 @@ mod tests {
             assert!(health.publish(vec![critical(code.clone())], WallMs(1)));
             assert_eq!(health.is_ready(), is_ready, "{code}");
         }
+    }
+
+    #[test]
+    fn node_that_cannot_show_every_alert_is_ready_but_limited() {
+        let health = NodeHealth::default();
+        for code in [Code::SealingKey, Code::RelayOnly, Code::Recovering] {
+            let findings = vec![critical(Code::Isolated), critical(code.clone())];
+            health.publish(findings, WallMs(1));
+            assert!(health.is_ready());
+            assert_eq!(health.limitation(), Some(code));
+        }
+
+        health.publish(vec![critical(Code::Isolated)], WallMs(1));
+        assert_eq!(health.limitation(), None);
     }
 
     #[test]

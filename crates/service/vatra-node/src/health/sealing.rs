@@ -40,7 +40,7 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
                  visible here",
             hex::encode(&key[..8])
         );
-        let remedy = "copy the key file to this host and install it with `vatra node key add`; if the node is meant only to \
+        let remedy = "install the key with `vatra node key add`, or add it to the mounted sealing keys; if the node is meant only to \
              relay, convert it with `vatra node rotate-key --relay-only`";
         findings.add(finding(Critical, Code::SealingKey, message, remedy));
     }

@@ -118,7 +118,7 @@ fn stopped_finding(dir: &Path, is_expected: bool) -> Finding {
     finding(severity, Code::NodeStopped, message, remedy)
 }
 
-fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool) -> Facts {
+fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: bool) -> Facts {
     let stored = stored.unwrap_or_default();
     let own = config.certificate.certificate().clone();
     let peers = config
@@ -127,6 +127,9 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         .map(|peer| peer.certificate.certificate().clone());
     let configured = config.charter.current().epoch;
     let ledger = vatra_config::ledger_file::content(&config.dir).unwrap_or_default();
+    let revoked = vatra_config::revocations::saved(&config.dir).unwrap_or_default();
+    config.api.apply_revocations(&revoked);
+
     Facts {
         at: wall(),
         node: own.key,
@@ -172,6 +175,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         unlinked_siblings: Vec::new(),
         cuts: Vec::new(),
         warnings: config.warnings.clone(),
+        load_failures: Vec::new(),
         unapplied: Ok(Vec::new()),
         suspect_clock: None,
         hlc_time: stored.hlc_time,
@@ -192,6 +196,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         sources: Vec::new(),
         alarm_senders: Default::default(),
         tokens: super::TokenFacts {
+            revoked: super::ListedToken::revoked(&config.api),
             defined: config.api.tokens,
             last_used: Default::default(),
             unconfirmed: ledger.unconfirmed(),

@@ -119,6 +119,7 @@ fn healthy() -> Facts {
         unlinked_siblings: Vec::new(),
         cuts: Vec::new(),
         warnings: Vec::new(),
+        load_failures: Vec::new(),
         unapplied: Ok(Vec::new()),
         shared_keys: Vec::new(),
         api_certificate: None,

@@ -1,9 +1,10 @@
-//! Diagnostic rules for API tokens that are about to expire, and for revocations that a sibling has not confirmed.
+//! Diagnostic rules for API tokens that are about to expire, and for revocations that are incomplete.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use vatra_api_types::IssueSeverity::{Note, Warning};
-use vatra_config::TokenConfig;
+use vatra_config::{ApiConfig, TokenConfig};
 use vatra_protocol::WallMs;
 use vatra_site::Unconfirmed;
 
@@ -25,6 +26,35 @@ pub(crate) struct TokenFacts {
     pub(crate) last_used: BTreeMap<String, WallMs>,
     /// The siblings that may accept a credential that this node has revoked.
     pub(crate) unconfirmed: Vec<Unconfirmed>,
+    /// The revoked tokens that a file still lists.
+    pub(crate) revoked: Vec<ListedToken>,
+}
+
+/// A token, and the file that lists it.
+#[derive(Clone, Debug)]
+pub(crate) struct ListedToken {
+    name: String,
+    file: PathBuf,
+    is_file_supplied: bool,
+}
+
+impl ListedToken {
+    /// Returns the tokens in the files of `api` whose hashes are revoked.
+    pub(crate) fn revoked(api: &ApiConfig) -> Vec<ListedToken> {
+        let mut revoked = Vec::new();
+        for source in [&api.inline_tokens, &api.file_tokens] {
+            for token in &source.tokens {
+                if api.revoked_hashes.contains(&hex::encode(token.sha256)) {
+                    revoked.push(ListedToken {
+                        name: token.name.clone(),
+                        file: source.path.clone(),
+                        is_file_supplied: source.is_supplied,
+                    });
+                }
+            }
+        }
+        revoked
+    }
 }
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
@@ -32,6 +62,26 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     for sibling in &facts.tokens.unconfirmed {
         check_revocations(sibling, findings);
     }
+    for token in &facts.tokens.revoked {
+        check_listing(token, findings);
+    }
+}
+
+fn check_listing(token: &ListedToken, findings: &mut Findings) {
+    // An ordinary file is lost together with the revocations. A supplied one is given to the next disk too.
+    let (severity, remedy) = if token.is_file_supplied {
+        let remedy = "delete its [[api.token]] table from the original of that file, and distribute the file again";
+        (Warning, remedy)
+    } else {
+        (Note, "delete its [[api.token]] table from that file")
+    };
+
+    let message = format!(
+        "token {:?} is revoked, but {} still lists it; a node that starts with that file on an empty disk accepts it again",
+        token.name,
+        token.file.display()
+    );
+    findings.add(finding(severity, Code::RevokedTokenListed, message, remedy).about(&token.name));
 }
 
 fn check_revocations(sibling: &Unconfirmed, findings: &mut Findings) {

@@ -154,7 +154,7 @@ impl NodeRuntime {
         let ledger = ledger_file::load(&config.dir, fence_path(&config.dir).exists());
         let first_start = match ledger {
             SavedLedger::NewMember => FirstStart::OfMember,
-            SavedLedger::NewNode => FirstStart::OfNode,
+            SavedLedger::NewSite | SavedLedger::NewNode => FirstStart::OfNode,
             _ => FirstStart::Unknown,
         };
         let disk = Arc::new(DiskWait::new(&metrics));

@@ -131,6 +131,9 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
         "{error}"
     );
 
+    // The probe of a container needs no client certificate.
+    succeed(home, "status --ready --dir lab/ua-1");
+
     // Renew the node's certificate with another CA.
     other_ca.issue(home, "node");
     succeed(home, "node reload --dir lab/ua-1");

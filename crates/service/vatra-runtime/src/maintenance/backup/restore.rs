@@ -16,7 +16,7 @@ use vatra_config::layout::{
 use vatra_config::privileges::as_owner;
 use vatra_config::retired_keys::local_secrets;
 use vatra_config::{
-    ConfigFile, NodeConfig, TokensFile, read_charter, read_file, revocations, sealing,
+    ConfigFile, NodeConfig, TokensFile, ledger_file, read_charter, read_file, revocations, sealing,
 };
 use vatra_protocol::{NodeKey, WallMs};
 use vatra_seal::SEALING_KEYS_MAX;
@@ -176,6 +176,7 @@ pub fn restore_archive(
     revocations::saved(&archived.dir)
         .and_then(|revoked| revocations::record(dir, &revoked, now))
         .context("failed to restore the token revocations")?;
+    ledger_file::restore(dir, &archived.dir).context("failed to restore the site's state")?;
     let mut installed = install_missing(dir, &file, &archived.dir, &manifest, is_new)?;
     installed.extend(merge_sealing_keys(dir, &file, &archived.dir)?);
     if crate::audit::restore(dir, &archived.dir, now).context("failed to restore the audit log")? {
@@ -275,7 +276,7 @@ fn omitted_tokens(
     archived: &NodeConfig,
 ) -> anyhow::Result<Vec<String>> {
     let mut tokens = config.tokens()?;
-    TokensFile::read(dir)?.add_to(&mut tokens)?;
+    TokensFile::read(&config.tokens_file(dir)?)?.add_to(&mut tokens)?;
 
     let mut omitted = Vec::new();
     for old in &archived.api.tokens {
