@@ -10,6 +10,8 @@ tests:
       # The node misses one scrape while an upgrade restarts it.
       - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x9 0 1x50'}
       - {series: 'process_cpu_seconds_total{job="vatra", instance="kyiv-1"}', values: '100+1x9 _ 1+1x50'}
+      # The balancer misses one scrape during a failover.
+      - {series: 'up{job="vatra-balancer", instance="vatra.cert.example"}', values: '1x9 0 1x50'}
       # A link is down for ten minutes.
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="link-down", severity="warning"}', values: '_x9 1x10 stale'}
       # LT is unreachable, a sink fails, and there are two critical findings. All of them clear by the next scrape.
@@ -28,8 +30,8 @@ tests:
       - {series: 'vatra_forks_total{job="vatra", instance="kyiv-1"}', values: '2x60'}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
-      # Guard against a vacuous test: eight rules were pending.
-      - {expr: 'count(count by (alertname) (count_over_time(ALERTS[1h])))', eval_time: 1h, exp_samples: [{labels: '{}', value: 8}]}
+      # Guard against a vacuous test: nine rules were pending.
+      - {expr: 'count(count by (alertname) (count_over_time(ALERTS[1h])))', eval_time: 1h, exp_samples: [{labels: '{}', value: 9}]}
 
   - name: a down node and a restarting node fire critical alerts
     interval: 1m
@@ -46,6 +48,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="VatraNodeDown", severity="critical", instance="kyiv-1"}', value: 1}
           - {labels: '{alertname="VatraRestarting", severity="critical", instance="lviv-1"}', value: 1}
+
+  - name: a dead balancer fires a critical alert although the nodes are up
+    interval: 1m
+    input_series:
+      - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x20'}
+      - {series: 'up{job="vatra-balancer", instance="vatra.cert.example"}', values: '1x4 0x15'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="VatraBalancerDown", severity="critical", instance="vatra.cert.example"}', value: 1}]
 
   - name: a missing scrape job fires VatraNotWatched
     interval: 1m

@@ -1,5 +1,5 @@
 # Prometheus alerting rules for Vatra. See docs/operations/monitoring.md for how to load them. The rules use only the nodes'
-# own metrics, and expect the nodes to be scraped as the job `vatra`.
+# own metrics, and expect the nodes to be scraped as the job `vatra`, and the address of a load balancer as `vatra-balancer`.
 #
 # `critical` should page the on-call operator: the node is not accepting, storing or replicating alerts, or soon will not be.
 # `warning` can wait until working hours. A node exports the results of its health checks as `vatra_finding`, with the same
@@ -17,6 +17,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not responding"
           description: "Run `vatra doctor --dir DIR` on its host. If the node is healthy, check the address and token in the Prometheus configuration."
+      - alert: VatraBalancerDown
+        expr: up{job="vatra-balancer"} == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The site's address {{ $labels.instance }} is not responding, so its clients and consoles receive no alerts"
+          description: "Run `systemctl status haproxy` on its host. If HAProxy is running, check its log, its certificate and the token in the Prometheus configuration."
       - alert: VatraNotWatched
         expr: absent(up{job="vatra"})
         for: 5m

@@ -1,14 +1,18 @@
 //! A site of three nodes behind a real HAProxy, with the configuration that is shipped.
 
 use std::fs::{self, File};
+use std::io::{Write, read_to_string};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use chaos_tests::clients::{run, scripts_dir};
 use chaos_tests::lab::faults::set_writable;
 use chaos_tests::lab::{Lab, LabConfig, text};
 use chaos_tests::prerequisites::has_programs;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
 use crate::erasure::vatra;
@@ -19,6 +23,9 @@ const NODES: usize = 3;
 const OTHER_MEMBER: usize = NODES;
 /// The balancer's log, in the lab's directory.
 const HAPROXY_LOG: &str = "haproxy.log";
+/// The balancer's limits for one address, as the manual states them.
+const CONNECTIONS_MAX: usize = 2000;
+const CONNECTIONS_ACCEPTED_MAX: usize = 2500;
 
 struct Process(Child);
 
@@ -31,11 +38,16 @@ impl Drop for Process {
 
 struct Site {
     lab: Lab,
+    address: SocketAddr,
     url: String,
+    /// The TLS address of each node.
+    node_addresses: Vec<SocketAddr>,
     certificate: PathBuf,
     /// A token that every node accepts.
     token: String,
-    _haproxy: Process,
+    /// The shipped configuration, with the lab's addresses and files.
+    config: String,
+    haproxy: Process,
 }
 
 /// Waits until `node` passes the balancer's check for a node that reaches another member.
@@ -45,6 +57,25 @@ fn wait_connected(lab: &Lab, node: usize) -> Result<()> {
         Ok(client.get("/readyz?connected=true")?.status == 200)
     })?;
     Ok(())
+}
+
+/// Starts HAProxy with `config`, a socket for its statistics and further `options`.
+fn start_haproxy(lab: &Lab, config: &str, options: &[&str]) -> Result<Process> {
+    let path = lab.dir().join("haproxy.cfg");
+    let socket = lab.dir().join("stats.sock");
+    fs::write(&path, format!("global\n stats socket {socket:?}\n{config}"))?;
+
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(lab.dir().join(HAPROXY_LOG))?;
+    let haproxy = Command::new("haproxy")
+        .arg("-f")
+        .arg(path)
+        .args(options)
+        .stdout(log)
+        .spawn()?;
+    Ok(Process(haproxy))
 }
 
 impl Site {
@@ -92,6 +123,7 @@ impl Site {
             .replace("/etc/haproxy/vatra.pem", &certificate.display().to_string());
 
         let created = vatra(&lab, 0, "token add --name desk --role contributor")?;
+        let mut node_addresses = Vec::new();
         for node in 0..NODES {
             if node > 0 {
                 let hash = text(&created, "sha256");
@@ -109,6 +141,7 @@ impl Site {
             );
             fs::write(&path, fs::read_to_string(&path)? + &tls)?;
             config = config.replace(&format!("192.0.2.1{}:4443", node + 1), &listen.to_string());
+            node_addresses.push(listen);
             lab.start(node)?;
         }
         lab.start(OTHER_MEMBER)?;
@@ -119,23 +152,53 @@ impl Site {
             wait_connected(&lab, node)?;
         }
 
-        let path = lab.dir().join("haproxy.cfg");
-        fs::write(&path, config)?;
-        let haproxy = Command::new("haproxy")
-            .arg("-f")
-            .arg(path)
-            .stdout(File::create(lab.dir().join(HAPROXY_LOG))?)
-            .spawn()?;
+        let haproxy = start_haproxy(&lab, &config, &[])?;
         let site = Site {
             lab,
+            address,
             url: format!("https://{address}"),
+            node_addresses,
             certificate,
             token: text(&created, "token"),
-            _haproxy: Process(haproxy),
+            config,
+            haproxy,
         };
 
         site.wait_for_node("ua-1")?;
         Ok(Some(site))
+    }
+
+    /// Restarts the balancer with the shipped configuration, in which each of the `replacements` has been made.
+    fn restart_balancer(&mut self, replacements: &[(&str, &str)]) -> Result<()> {
+        let mut config = self.config.clone();
+        for (old, new) in replacements {
+            ensure!(config.contains(old), "haproxy.cfg lacks {old}");
+            config = config.replace(old, new);
+        }
+
+        self.haproxy.0.kill()?;
+        self.haproxy.0.wait()?;
+        self.haproxy = start_haproxy(&self.lab, &config, &[])?;
+        self.wait_for_node("ua-1")
+    }
+
+    /// Reloads the balancer with the shipped configuration.
+    fn reload_balancer(&mut self) -> Result<()> {
+        // A process hands over its tables only after it has stopped waiting for those of a predecessor.
+        self.lab
+            .wait_until(SECONDS_MAX, "synchronised tables", || {
+                let mut socket = UnixStream::connect(self.lab.dir().join("stats.sock"))?;
+                socket.write_all(b"show peers\n")?;
+                Ok(read_to_string(socket)?.contains("resync_timeout=<PAST>"))
+            })?;
+
+        let pid = self.haproxy.0.id().to_string();
+        let new = start_haproxy(&self.lab, &self.config, &["-sf", &pid])?;
+        let mut old = std::mem::replace(&mut self.haproxy, new);
+        self.lab.wait_until(SECONDS_MAX, "the reload", || {
+            Ok(old.0.try_wait()?.is_some())
+        })?;
+        Ok(())
     }
 
     /// Sends a request through the balancer with the bearer `token` and further `options` of curl. Fails unless it succeeds.
@@ -156,6 +219,55 @@ impl Site {
             .args(options)
             .arg(format!("{}{path}", self.url)))?;
         Ok(serde_json::from_str(&body)?)
+    }
+
+    /// Sends a request for each URL in curl's pattern `url`, and returns the statuses. 0 stands for no response.
+    fn statuses(&self, url: &str, options: &[&str]) -> Result<Vec<u16>> {
+        let output = Command::new("curl")
+            .args(["--silent", "--max-time", "20", "--noproxy", "*"])
+            .args([
+                "--no-progress-meter",
+                "--write-out",
+                "%{stderr}%{http_code} ",
+            ])
+            .arg("--cacert")
+            .arg(&self.certificate)
+            .args(options)
+            .arg(url)
+            .output()?;
+
+        let mut statuses = Vec::new();
+        for status in String::from_utf8(output.stderr)?.split_whitespace() {
+            statuses.push(status.parse()?);
+        }
+        Ok(statuses)
+    }
+
+    /// Waits until one line of the balancer's log contains all `parts`, and returns the whole log.
+    fn wait_for_log(&self, parts: &[&str]) -> Result<String> {
+        let path = self.lab.dir().join(HAPROXY_LOG);
+        self.lab.wait_until(SECONDS_MAX, &parts.join(" "), || {
+            let log = fs::read_to_string(&path)?;
+            Ok(log
+                .lines()
+                .any(|line| parts.iter().all(|part| line.contains(part))))
+        })?;
+        Ok(fs::read_to_string(&path)?)
+    }
+
+    /// Returns the value of the browser's routing cookie.
+    fn cookie(&self) -> Result<String> {
+        let jar = fs::read_to_string(self.lab.dir().join("cookies"))?;
+        let line = jar.lines().find_map(|line| line.split_once("vatra_node\t"));
+        let (_, value) = line.context("no routing cookie")?;
+        Ok(value.to_owned())
+    }
+
+    /// Returns the node that serves an API token if the routing cookie is `value`.
+    fn node_for_cookie(&self, value: &str) -> Result<String> {
+        let header = format!("Cookie: vatra_node={value}");
+        let me = self.request(&self.token, "/api/v1/me", &["--header", &header])?;
+        Ok(text(&me, "node"))
     }
 
     /// Publishes an alert through the balancer under the idempotency key `key`, and returns its ID.
@@ -201,7 +313,14 @@ fn requests_avoid_an_isolated_node_and_a_session_stays_on_its_own() -> Result<()
     let Some(mut site) = Site::start()? else {
         return Ok(());
     };
+    site.restart_balancer(&[("date(86400)", "date(0)")])?;
+    site.sign_in()?;
+    let expired_cookie = site.cookie()?;
+
+    site.reload_balancer()?;
+    site.wait_for_node("ua-1")?;
     let session = site.sign_in()?;
+    let cookie = site.cookie()?;
 
     let siblings = [
         site.lab.client(1).status()?["node"].take(),
@@ -215,6 +334,26 @@ fn requests_avoid_an_isolated_node_and_a_session_stays_on_its_own() -> Result<()
     site.wait_for_node("ua-2")?;
     assert_eq!(site.browse(&session, "/api/v1/me", &[])?["node"], "ua-1");
 
+    // No other value reaches the isolated node, although it is the first that is ready.
+    let (expiry, random) = cookie.split_once('-').context("no expiry")?;
+    assert!(!expired_cookie.contains(random), "{expired_cookie}");
+    for guess in [
+        expired_cookie,
+        "kyiv-1".to_owned(),
+        "kyiv-3".to_owned(),
+        String::new(),
+        format!("{expiry}-"),
+        format!("{expiry}-{}", "0".repeat(random.len())),
+        format!("{}-{random}", expiry.parse::<u64>()? + 1),
+    ] {
+        assert_eq!(site.node_for_cookie(&guess)?, "ua-2", "{guess}");
+    }
+
+    // A reload keeps the session.
+    site.reload_balancer()?;
+    site.wait_for_node("ua-2")?;
+    assert_eq!(site.browse(&session, "/api/v1/me", &[])?["node"], "ua-1");
+
     // The cookie of the earlier session must not send the next sign-in to the wrong node.
     let session = site.sign_in()?;
     assert_eq!(site.browse(&session, "/api/v1/me", &[])?["node"], "ua-2");
@@ -222,6 +361,139 @@ fn requests_avoid_an_isolated_node_and_a_session_stays_on_its_own() -> Result<()
     site.lab.node_mut(OTHER_MEMBER).kill()?;
     site.wait_for_node("ua-1")?;
     assert_eq!(site.browse(&session, "/api/v1/me", &[])?["node"], "ua-2");
+
+    // Another process with the same file does not know the value, so it cannot be derived from the file.
+    site.restart_balancer(&[])?;
+    assert_eq!(site.node_for_cookie(&site.cookie()?)?, "ua-1");
+    Ok(())
+}
+
+#[test]
+fn balancer_hides_readiness_and_queries_and_requires_tls_1_3() -> Result<()> {
+    let Some(site) = Site::start()? else {
+        return Ok(());
+    };
+    let node = format!("https://{}", site.node_addresses[0]);
+    let live = format!("{}/livez", site.url);
+
+    assert_eq!(site.statuses(&live, &["--tlsv1.3"])?, [200]);
+    assert_eq!(site.statuses(&live, &["--tls-max", "1.2"])?, [0]);
+
+    let mut accepted = 0;
+    for target in [
+        "/readyz",
+        "/readyz?connected=true",
+        "/readyz?x=%zz",
+        "/readyz#x",
+        "/readyz/",
+        "//readyz",
+        "/./readyz",
+        "/livez/../readyz",
+        "/%72eadyz",
+        "/READYZ",
+        "https://127.0.0.1/readyz",
+        "HTTP://user@127.0.0.1/readyz",
+        "1://127.0.0.1/readyz",
+        "a~b://127.0.0.1/readyz",
+        "://127.0.0.1/readyz",
+    ] {
+        for method in ["--get", "--head"] {
+            let options = [method, "--request-target", target, "-H", "Host: 127.0.0.1"];
+            if site.statuses(&node, &options)? == [200] {
+                accepted += 1;
+                let status = site.statuses(&site.url, &options)?;
+                assert!(matches!(status[..], [400 | 403]), "{target}: {status:?}");
+            }
+        }
+    }
+    assert!(accepted >= 10, "{accepted}");
+
+    // A request that is served, one that the node refuses, one that the balancer refuses, and a malformed one.
+    for (target, status) in [
+        ("/livez?token=SECRET", 200),
+        ("https://user:SECRET@127.0.0.1/livez?token=SECRET", 200),
+        ("/api/v1/me?token=SECRET", 401),
+        ("/readyz?token=SECRET", 403),
+        ("/livez?token=SECRET malformed", 400),
+    ] {
+        let options = [
+            "--interface",
+            "127.0.0.9",
+            "--request-target",
+            target,
+            "-H",
+            "Host: 127.0.0.1",
+        ];
+        assert_eq!(site.statuses(&site.url, &options)?, [status], "{target}");
+        let log = site.wait_for_log(&["127.0.0.9:", &format!(" {status} ")])?;
+        assert!(!log.contains("SECRET"), "{log}");
+    }
+    Ok(())
+}
+
+#[test]
+fn limits_stop_one_address_and_pass_a_storm_and_a_desk() -> Result<()> {
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files)?;
+
+    let Some(mut site) = Site::start()? else {
+        return Ok(());
+    };
+    let live = format!("{}/livez", site.url);
+    let alarms = format!("{}/api/v1/imports/alertmanager", site.url);
+    let flooder = ["--interface", "127.0.0.9"];
+
+    // The balancer counts these requests but responds to them itself, which keeps the test cheap.
+    let storm = format!("{}/readyz?[1-5000]", site.url);
+    assert_eq!(site.statuses(&storm, &flooder)?, [403; 5000]);
+
+    // A desk of 300 browsers opens six connections for each.
+    let mut connections = Vec::new();
+    for (count, status) in [
+        (300 * 6, 200),
+        (CONNECTIONS_MAX, 429),
+        (CONNECTIONS_ACCEPTED_MAX, 0),
+    ] {
+        while connections.len() < count {
+            connections.push(TcpStream::connect(site.address)?);
+        }
+        site.lab
+            .wait_until(SECONDS_MAX, &format!("status {status}"), || {
+                Ok(site.statuses(&live, &[])? == [status])
+            })?;
+    }
+    assert_eq!(site.statuses(&live, &["--interface", "127.0.0.8"])?, [200]);
+
+    drop(connections);
+    site.wait_for_node("ua-1")?;
+
+    // A loaded machine cannot reach the shipped rates, so scale them down.
+    site.restart_balancer(&[
+        ("req_rate gt 20000", "req_rate gt 20"),
+        ("conn_rate gt 25000", "conn_rate gt 25"),
+    ])?;
+    let flood = format!("{}/livez?token=SECRET[1-50]", site.url);
+    let statuses = site.statuses(&flood, &flooder)?;
+    assert_eq!(statuses[..20], [200; 20]);
+    assert_eq!(statuses.last(), Some(&429));
+    assert_eq!(site.statuses(&alarms, &flooder)?, [503]);
+
+    let log = site.wait_for_log(&["127.0.0.9:", " 429 "])?;
+    assert!(!log.contains("SECRET"), "{log}");
+
+    let reconnecting = [&flooder[..], &["--header", "Connection: close"]].concat();
+    assert_eq!(site.statuses(&flood, &reconnecting)?.last(), Some(&0));
+    assert_eq!(site.statuses(&live, &["--interface", "127.0.0.8"])?, [200]);
+
+    // A request that has been admitted is not counted or refused again when it is retried through an internal socket.
+    for name in ["haproxy.sock", "haproxy.sock.2"] {
+        let mut socket = UnixStream::connect(site.lab.dir().join(name))?;
+        socket.write_all(b"PROXY TCP4 127.0.0.9 127.0.0.1 50000 443\r\n")?;
+        socket.write_all(b"GET /livez HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n")?;
+        let response = read_to_string(socket)?;
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
     Ok(())
 }
 
@@ -246,14 +518,17 @@ fn isolated_node_takes_over_at_once_from_the_last_connected_one() -> Result<()> 
 
     // These requests arrive before a health check finds the node gone.
     site.lab.node_mut(0).kill()?;
+    let options = ["--interface", "127.0.0.9"];
+    site.request(&site.token, "/api/v1/me", &options)?;
     let id = site.publish("first")?;
     let session = site.sign_in()?;
 
     let read = site.browse(&session, &format!("/api/v1/alerts/{id}"), &[])?;
     assert_eq!(read["title"], "Grid");
+    assert_eq!(site.node_for_cookie(&site.cookie()?)?, "ua-2");
 
-    let cookies = fs::read_to_string(site.lab.dir().join("cookies"))?;
-    assert!(cookies.contains("vatra_node\tkyiv-2"), "{cookies}");
+    // The line that names the node has the client's address, and not that of the internal socket.
+    site.wait_for_log(&["127.0.0.9:", "/kyiv-2 200 "])?;
     Ok(())
 }
 
@@ -350,4 +625,32 @@ fn site_stays_readable_when_no_node_can_store() -> Result<()> {
     let read = site.request(&site.token, &format!("/api/v1/alerts/{id}"), &[])?;
     assert_eq!(read["title"], "Grid");
     Ok(())
+}
+
+#[test]
+fn requests_avoid_a_node_without_the_current_sealing_key() -> Result<()> {
+    let Some(mut site) = Site::start()? else {
+        return Ok(());
+    };
+
+    let member = crate::sealing::keys_of(&site.lab, "ua");
+    let rekeyed = vatra(&site.lab, 1, &format!("member rekey --member {member}"))?;
+    site.wait_for_node("ua-2")?;
+
+    // The preference also holds while the whole site is isolated.
+    site.lab.node_mut(OTHER_MEMBER).kill()?;
+    site.wait_for_log(&["connected/kyiv-2 is DOWN"])?;
+    assert_eq!(
+        site.request(&site.token, "/api/v1/me", &[])?["node"],
+        "ua-2"
+    );
+
+    // Without a node that has the key, the others still serve.
+    site.lab.node_mut(1).kill()?;
+    site.wait_for_log(&["complete/kyiv-2 is DOWN"])?;
+    site.wait_for_node("ua-1")?;
+
+    let keys = site.lab.node(2).dir().join("sealing");
+    fs::copy(text(&rekeyed, "file"), keys.join("sealing-new.key"))?;
+    site.wait_for_node("ua-3")
 }
