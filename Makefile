@@ -146,7 +146,8 @@ image: dist ## Build the package and a container image for Docker and Podman.
 image-check: image ## Smoke-test the container image and the lab in deploy/compose.yaml.
 	@deploy/check-image.sh
 
-containers-check: image ## Test the Compose files with Podman, and the Helm chart on a temporary Kubernetes cluster (requires root).
+containers-check: image ## Test the Compose files with Docker and Podman, and the Helm chart on a temporary Kubernetes cluster (requires root).
+	@deploy/check-containers.sh docker
 	@deploy/check-containers.sh podman
 	@deploy/check-containers.sh kubernetes
 
