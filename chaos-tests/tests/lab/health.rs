@@ -145,6 +145,7 @@ fn hung_disk_shows_everywhere_until_it_recovers() -> Result<()> {
 
     wait_for_site_items(&site, &["node_failed"])?;
     assert_eq!(client.get("/readyz")?.status, 503);
+    site.lab.cli(0).run(["status", "--ready"])?.expect_code(1)?;
     assert!(site.reports(0, "store-stalled")?);
     assert!(
         client
