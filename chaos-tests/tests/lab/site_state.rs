@@ -104,6 +104,26 @@ fn sinks_survive_loss_of_store_and_loss_of_disk_is_reported() -> anyhow::Result<
 }
 
 #[test]
+fn restore_returns_sinks_after_the_site_has_run_on_empty_disks() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let receiver = Receiver::start()?;
+    site.add_sink(site.client(0), "siem", &receiver, "red")?;
+    let restore = site.back_up(0, "backup")?;
+
+    site.while_stopped(0, |site| site.replace_disk(0))?;
+    site.add_sink(site.client(0), "new", &Receiver::start()?, "green")?;
+    site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
+    site.wait_for_group()?;
+    site.wait("the pause", || site.reports(0, "sink-needs-approval"))?;
+    let new = site.subscription(0, "new")?;
+    assert!(!new.is_null() && new["paused"].is_null(), "{new}");
+
+    site.run(0, "sink resume siem")?;
+    site.deliver(&receiver, "After the restore", "red")?;
+    Ok(())
+}
+
+#[test]
 fn rollback_of_whole_disk_pauses_sinks() -> anyhow::Result<()> {
     let mut site = SiteLab::start(1)?;
     let receiver = Receiver::start()?;
