@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs the procedures of docs/operations/containers.md with the image in dist/. Run by `make containers-check`.
+# Runs the procedures of containers.md and kubernetes.md in docs/operations with the image in dist/. Run by `make containers-check`.
 #
 # Usage: check-containers.sh docker|podman|kubernetes
 #
 # Requires root. Everything runs in separate network, mount and PID namespaces, which disappear with the script.
 # Debian has docker.io, podman, runc, netavark, aardvark-dns, catatonit, containerd, containernetworking-plugins and haproxy.
-# conda-forge has docker-compose, etcd, kubernetes and kubernetes-helm.
+# conda-forge has coredns, docker-compose, etcd, kubernetes and kubernetes-helm.
 set -euo pipefail
 deploy=$(realpath "$(dirname "${BASH_SOURCE[0]}")")
 image=$(echo "$deploy"/../dist/vatra_*.image.tar)
@@ -212,210 +212,15 @@ check_engine() {
   docker-compose -f "$deploy/compose.yaml" down -v
 }
 
-in_pod() { kubectl exec "$1" -- vatra "${@:2}" --dir node "--token=$(<"$1/admin.token")"; }
-
-# Imports an image named $1 with the program $2 and the libraries of our image. Further arguments go in its entry point.
-import_program() {
-  local entrypoint
-  entrypoint=$(printf ',"%s"' /program "${@:3}")
-  cp "$(command -v "$2")" root/program
-  tar -C root -c --exclude ./usr/bin . | podman --storage-driver vfs import -q --change "ENTRYPOINT [${entrypoint#,}]" - "$1"
-  podman --storage-driver vfs save -q "$1" | ctr -n k8s.io images import -
-}
-
-# Starts a cluster of one machine: the control plane, the kubelet, kube-proxy and containerd.
-start_cluster() {
-  ip link add host type veth peer name void
-  ip address add 10.42.0.1/32 dev host
-  ip link set host up
-  ip link set void up
-  ip route add default dev host
-
-  # The kubelet changes these settings, which apply to the whole machine. Give it copies.
-  for setting in vm/{overcommit_memory,panic_on_oom} kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}}; do
-    cat "/proc/sys/$setting" >"${setting##*/}"
-    mount --bind "${setting##*/}" "/proc/sys/$setting"
-  done
-
-  mkdir cni
-  cat >cni/pods.conflist <<'CONF'
-{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge", "isDefaultGateway": true, "hairpinMode": true,
-  "ipam": {"type": "host-local", "subnet": "10.244.0.0/24"}}]}
-CONF
-  cat >containerd.toml <<CONF
-version = 2
-[plugins."io.containerd.internal.v1.opt"]
-path = "$PWD/opt"
-[plugins."io.containerd.grpc.v1.cri"]
-sandbox_image = "localhost/pause:1"
-restrict_oom_score_adj = true
-cni = {bin_dir = "/usr/lib/cni", conf_dir = "$PWD/cni"}
-CONF
-  containerd -c containerd.toml 2>containerd.log &
-  wait_until ctr version
-  ctr -n k8s.io images import "$image"
-  # Kubernetes always pulls an image with the tag `latest`.
-  ctr -n k8s.io images tag docker.io/library/vatra:latest localhost/vatra:1
-  import_program localhost/pause:1 catatonit -P
-  import_program localhost/kubectl:1 kubectl
-
-  local admin
-  admin=$(openssl rand -hex 16)
-  echo "$admin,admin,admin,system:masters" >tokens.csv
-  openssl genrsa -out accounts.key 2048
-  etcd --data-dir etcd --unsafe-no-fsync 2>etcd.log &
-  kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir pki --advertise-address 10.42.0.1 \
-    --token-auth-file tokens.csv --authorization-mode RBAC --service-cluster-ip-range 10.96.0.0/24 \
-    --service-account-issuer https://check --service-account-key-file accounts.key \
-    --service-account-signing-key-file accounts.key --kubelet-preferred-address-types InternalIP 2>apiserver.log &
-  wait_until test -s pki/apiserver.crt
-
-  export KUBECONFIG=$PWD/kubeconfig
-  kubectl config set-cluster check --server https://10.42.0.1:6443 --certificate-authority pki/apiserver.crt
-  kubectl config set-credentials admin --token "$admin"
-  kubectl config set-context check --cluster check --user admin --namespace vatra
-  kubectl config use-context check
-  wait_until kubectl get --raw /readyz
-
-  cat >kubelet.yaml <<'CONF'
-apiVersion: kubelet.config.k8s.io/v1beta1
-kind: KubeletConfiguration
-authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
-authorization: {mode: AlwaysAllow}
-featureGates: {KubeletInUserNamespace: true}
-cgroupsPerQOS: false
-enforceNodeAllocatable: []
-failCgroupV1: false
-failSwapOn: false
-evictionHard: {memory.available: 100Mi}
-imageGCHighThresholdPercent: 100
-syncFrequency: 5s
-CONF
-  kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --root-ca-file pki/apiserver.crt \
-    --flex-volume-plugin-dir plugins 2>controllers.log &
-  kube-scheduler --kubeconfig kubeconfig --leader-elect=false 2>scheduler.log &
-  kubelet --kubeconfig kubeconfig --config kubelet.yaml --hostname-override host --node-ip 10.42.0.1 \
-    --volume-plugin-dir "$PWD/plugins" 2>kubelet.log &
-  kube-proxy --kubeconfig kubeconfig --hostname-override host --proxy-mode nftables --cluster-cidr 10.244.0.0/24 \
-    --conntrack-max-per-core 0 2>proxy.log &
-  wait_until kubectl wait --for condition=Ready node/host
-}
-
-# Creates an empty local volume named $1 with the access mode $2. Like a new disk, it belongs to root.
-create_volume() {
-  mkdir "/var/lib/$1"
-  kubectl create -f - <<CONF
-apiVersion: v1
-kind: PersistentVolume
-metadata: {name: $1}
-spec:
-  capacity: {storage: 10Gi}
-  accessModes: [$2]
-  local: {path: /var/lib/$1}
-  nodeAffinity:
-    required: {nodeSelectorTerms: [matchExpressions: [{key: kubernetes.io/hostname, operator: Exists}]]}
-CONF
-}
-
-check_kubernetes() {
-  step "cluster"
-  start_cluster
-  kubectl create namespace vatra
-  kubectl label namespace vatra pod-security.kubernetes.io/enforce=restricted
-  for number in 1 2 3; do create_volume "disk-$number" ReadWriteOnce; done
-  create_volume backups ReadWriteMany
-  kubectl create -f - <<'CONF'
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: backups}
-spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}
-CONF
-
-  local identity
-  identity=$(vatra node show --dir kyiv-1)
-  local files=(--from-file charter.vatra=baltic.charter)
-  for node in "${nodes[@]}"; do
-    sed -i 's|^\[mesh\]$|&\nproxy_file = "secrets/proxy"\nno_proxy = ["10.0.0.0/8", "10.42.0.0/24"]|' "$node/node.toml"
-    files+=(--from-file "$node.toml=$node/node.toml" --from-file "$node.key=$node/node.key")
-  done
-  kubectl create secret generic kyiv-nodes "${files[@]}"
-  kubectl create secret generic kyiv-sealing --from-file kyiv-1/sealing
-  kubectl create secret generic kyiv-tls --from-literal tls.crt=invalid --from-literal tls.key=invalid
-  kubectl create secret generic kyiv-files --from-literal proxy=http://vatra:password@10.42.0.1:3128
-  kubectl create secret generic all-keys --from-file ua-keys
-
-  step "invalid values"
-  local install=(helm upgrade --install kyiv "$deploy/chart" --set image=localhost/vatra:1
-    --set "secrets.nodes=kyiv-nodes,secrets.sealing=kyiv-sealing,secrets.tls=kyiv-tls,secrets.files=kyiv-files"
-    --set "backup.claimName=backups,backup.image=localhost/kubectl:1")
-  prints "/nodes.*must be one of 1, 3" "${install[@]}" --set nodes=2
-  prints "secrets.tls is not set" "${install[@]}" --set secrets.tls=
-  prints "secrets.sealing: .* contains root.key" "${install[@]}" --set secrets.sealing=all-keys
-  prints "mesh.annotations.kyiv-0: no such pod" "${install[@]}" --set mesh.annotations.kyiv-0.a=b
-  prints "prometheus.serverName is not set" "${install[@]}" --set prometheus.secret=token
-
-  step "optional resources"
-  prints "alert: VatraNodeDown" helm template "${install[@]:3}" --set prometheus.secret=token,prometheus.serverName=a \
-    --set-file "prometheus.rules=$deploy/vatra.rules.yml"
-  helm template "${install[@]:3}" --set nodes=1 | kubectl create --dry-run=server --warnings-as-errors -f -
-
-  step "anti-affinity keeps two of three nodes off the only machine"
-  "${install[@]}"
-  wait_until prints "didn't match pod anti-affinity rules" kubectl get events
-  helm uninstall kyiv --wait --cascade foreground
-
-  step "nodes that are not ready keep running, and link through their Services"
-  "${install[@]}" --set antiAffinity=preferred
-  for number in 1 2 3; do
-    # This is the part of a load balancer's controller.
-    kubectl patch service "kyiv-$number" --subresource status \
-      -p "{\"status\": {\"loadBalancer\": {\"ingress\": [{\"ip\": \"10.42.0.1$number\"}]}}}"
-  done
-  for node in "${nodes[@]}"; do wait_until prints "kyiv-. leader" in_pod "$node" status; done
-  vatra node run --dir /var/lib/vatra/vilnius-1 2>vilnius.log &
-  local vilnius_pid=$!
-  wait_until prints "3 of 3 links up" vilnius status
-  prints "^false false false$" kubectl get pods -o 'jsonpath={..containerStatuses[0].ready}'
-
-  step "a renewed certificate makes them ready without a restart"
-  kubectl create secret generic kyiv-tls --from-file tls.crt --from-file tls.key --dry-run=client -o yaml |
-    kubectl replace -f -
-  kubectl rollout status statefulset/kyiv --timeout 2m
-  prints "^0 0 0$" kubectl get pods -o 'jsonpath={..containerStatuses[0].restartCount}'
-  wait_until prints "^1$" kubectl get poddisruptionbudget kyiv -o 'jsonpath={.status.disruptionsAllowed}'
-  curl -fsS --cacert tls.crt https://vatra.cert.example:4443/readyz \
-    --resolve "vatra.cert.example:4443:$(kubectl get service kyiv-1-api -o 'jsonpath={.spec.clusterIP}')"
-
-  step "a sealed alert reaches the site"
-  vilnius alert publish --kind outage --severity minor --sector energy --tlp amber --to UA --title "Sealed for UA"
-  for node in "${nodes[@]}"; do wait_until prints "Sealed for UA" in_pod "$node" alert list; done
-
-  step "backup"
-  kubectl create job backup --from cronjob/kyiv-1-backup
-  kubectl wait --for condition=Complete job/backup --timeout 2m
-  prints "verified: the backup of kyiv-1" kubectl logs job/backup
-
-  step "rolling restart"
-  kubectl rollout restart statefulset/kyiv
-  kubectl rollout status statefulset/kyiv --timeout 5m
-  wait_until prints "3 of 3 links up" vilnius status
-
-  step "a replaced pod keeps its key and its alerts, with no peer to fetch them from"
-  kill "$vilnius_pid"
-  wait "$vilnius_pid"
-  kubectl scale statefulset/kyiv --replicas 0
-  kubectl wait --for delete pod -l app.kubernetes.io/name=vatra --timeout 2m
-  kubectl scale statefulset/kyiv --replicas 1
-  wait_until prints "Sealed for UA" in_pod kyiv-1 alert list
-  test "$(in_pod kyiv-1 node show)" = "$identity"
-}
+# shellcheck source=deploy/check-kubernetes.sh
+source "$deploy/check-kubernetes.sh"
 
 case ${1:-} in
   docker) tools=(docker dockerd containerd docker-compose haproxy) ;;
   podman) tools=(podman runc docker-compose haproxy) ;;
   kubernetes)
     tools=(helm kubectl kube-apiserver kube-controller-manager kube-scheduler kubelet kube-proxy etcd
-      containerd ctr runc podman catatonit nft /usr/lib/cni/bridge)
+      coredns containerd ctr runc podman catatonit nft /usr/lib/cni/bridge haproxy jq python3)
     ;;
   *) fail "usage: check-containers.sh docker|podman|kubernetes" ;;
 esac

@@ -12,6 +12,11 @@ if [ "${1:-v$version}" != "v$version" ]; then
   exit 1
 fi
 
+if ! grep -qxF "appVersion: \"$version\"" deploy/chart/Chart.yaml; then
+  echo "appVersion in deploy/chart/Chart.yaml must be \"$version\", the version in Cargo.toml" >&2
+  exit 1
+fi
+
 if ! grep -qF "## [$version]" CHANGELOG.md; then
   echo "CHANGELOG.md has no section \"## [$version]\"" >&2
   exit 1

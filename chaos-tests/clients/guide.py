@@ -459,7 +459,7 @@ def main(binary, work):
     recovery(work)
 
     # These procedures need a container engine. deploy/check-containers.sh runs them.
-    played.add("containers.md")
+    played.update(["containers.md", "kubernetes.md"])
 
     missing = {page.name for page in GUIDE.glob("*.md")} - played
     assert not missing, f"pages that this test does not run: {missing}"

@@ -3,18 +3,40 @@
 {{- range $index := until (int .Values.nodes) }}{{ if $index }} {{ end }}{{ $.Release.Name }}-{{ add1 $index }}{{ end }}
 {{- end }}
 
+{{/* The pod whose backup `restore` names. */}}
+{{- define "vatra.restoredPod" -}}
+{{ regexReplaceAll "-[0-9]+\\.age$" .Values.restore "" }}
+{{- end }}
+
 {{/* The labels of the site's resources, which also select its nodes. */}}
 {{- define "vatra.labels" -}}
 app.kubernetes.io/name: vatra
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* The settings that the Pod Security Standard `restricted` requires of a pod. The user is that of the image. */}}
-{{- define "vatra.podSecurity" -}}
-runAsNonRoot: true
-runAsUser: 65532
-runAsGroup: 65532
-seccompProfile: {type: RuntimeDefault}
+{{/* The labels of the balancer's resources, which also select its pods. */}}
+{{- define "vatra.balancerLabels" -}}
+app.kubernetes.io/name: vatra-balancer
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* The settings of every pod. They meet the Pod Security Standard `restricted`. */}}
+{{- define "vatra.pod" -}}
+enableServiceLinks: false
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+securityContext:
+  runAsNonRoot: true
+  seccompProfile: {type: RuntimeDefault}
+  # The default policy would make every private file on a volume writable by the group at each start.
+  fsGroupChangePolicy: OnRootMismatch
+  {{- range $name, $value := .Values.podSecurityContext }}
+  {{ $name }}: {{ toJson $value }}
+  {{- end }}
 {{- end }}
 
 {{- define "vatra.containerSecurity" -}}
@@ -23,39 +45,20 @@ readOnlyRootFilesystem: true
 capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* The settings that both containers of a node's pod share. */}}
-{{- define "vatra.container" -}}
-image: {{ required "image is not set; push the image from `make image` to your registry, and name it here" .Values.image | quote }}
-securityContext:
-  {{- include "vatra.containerSecurity" . | nindent 2 }}
-resources:
-  {{- toYaml .Values.resources | nindent 2 }}
-env:
-  - name: POD
-    valueFrom: {fieldRef: {fieldPath: metadata.name}}
-  {{- range $name, $value := .Values.env }}
-  - {name: {{ quote $name }}, value: {{ quote $value }}}
-  {{- end }}
-volumeMounts:
-  - {name: data, mountPath: /var/lib/vatra/node}
-  # All pods of a StatefulSet have the same volumes. Mounting single files hides the keys of the other nodes.
-  - {name: nodes, subPathExpr: $(POD).toml, mountPath: /var/lib/vatra/node/node.toml, readOnly: true}
-  - {name: nodes, subPathExpr: $(POD).key, mountPath: /var/lib/vatra/node/node.key, readOnly: true}
-  - {name: nodes, subPath: charter.vatra, mountPath: /etc/vatra/charter.vatra, readOnly: true}
-  - {name: sealing, mountPath: /var/lib/vatra/node/sealing, readOnly: true}
-  - {name: tls, mountPath: /var/lib/vatra/node/tls, readOnly: true}
-  {{- if .Values.secrets.files }}
-  - {name: files, mountPath: /var/lib/vatra/node/secrets, readOnly: true}
-  {{- end }}
-  {{- if .Values.backup.claimName }}
-  - {name: backups, mountPath: /var/backups/vatra}
-  {{- end }}
-{{- end }}
-
-{{/* The rule that keeps the nodes of the site apart. */}}
+{{/* The rule that keeps the pods with `labels` apart. */}}
 {{- define "vatra.affinityTerm" -}}
-topologyKey: {{ .Values.topologyKey | quote }}
+topologyKey: {{ .root.Values.topologyKey | quote }}
 labelSelector:
   matchLabels:
-    {{- include "vatra.labels" . | nindent 4 }}
+    {{- include .labels .root | nindent 4 }}
+{{- end }}
+
+{{/* The specification of a node's claim. */}}
+{{- define "vatra.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.storage.className }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests: {storage: {{ .Values.storage.size }}}
 {{- end }}

@@ -49,9 +49,7 @@ spec:
         spec:
           serviceAccountName: {{ $name }}
           restartPolicy: Never
-          imagePullSecrets: {{ toJson $.Values.imagePullSecrets }}
-          securityContext:
-            {{- include "vatra.podSecurity" $ | nindent 12 }}
+          {{- include "vatra.pod" $ | nindent 10 }}
           containers:
             - name: kubectl
               image: {{ quote $.Values.backup.image }}

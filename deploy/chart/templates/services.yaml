@@ -2,12 +2,6 @@
 {{- range $pod := $pods }}
 {{- range $kind := list "mesh" "api" }}
 {{- $values := get $.Values $kind }}
-
-{{- range $name := keys $values.annotations }}
-{{- if not (has $name $pods) }}
-{{- fail (printf "%s.annotations.%s: no such pod; expected one of %s" $kind $name (join ", " $pods)) }}
-{{- end }}
-{{- end }}
 ---
 apiVersion: v1
 kind: Service

@@ -1,0 +1,8 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}
+  labels:
+    {{- include "vatra.labels" . | nindent 4 }}
+data:
+  {{- include "vatra.config" . | trim | nindent 2 }}
