@@ -98,6 +98,7 @@ CONF
   printf '\n[api.tls]\nlisten = "127.0.0.1:4443"\ncertificate_file = "tls.crt"\nkey_file = "tls.key"\n' >>"$directory/node.toml"
   vilnius token add --name verify --role verifier --tlp amber >lt.token
   vatra node run --dir "$directory" 2>vilnius.log &
+  other_members=($!)
 
   start_gateway
 }
@@ -267,8 +268,6 @@ render_optional_resources() {
 
   prints "alert: VatraNodeDown" "${render[@]}" --set prometheus.secret=token,prometheus.serverName=a \
     --set-file "prometheus.rules=$deploy/vatra.rules.yml"
-  prints requiredDuringScheduling "${render[@]}" --set antiAffinity=required
-  "${render[@]}" --set antiAffinity=required | kubectl apply --dry-run=server -f - >/dev/null 2>&1
 }
 
 change_setting() {
@@ -302,6 +301,7 @@ add_member() {
 
   vatra join accept new.charter --dir tallinn-1
   vatra node run --dir tallinn-1 2>tallinn.log &
+  other_members+=($!)
   wait_until prints "2 of 2 other members reachable" vatra status --dir tallinn-1
 }
 
@@ -345,6 +345,15 @@ restore_lost_site() {
   follow "Restore a backup" 2
 }
 
+restart_without_peers() {
+  kill "${other_members[@]}"
+  wait "${other_members[@]}"
+  kubectl scale statefulset/kyiv --replicas 0
+  kubectl wait --for delete pod -l app.kubernetes.io/name=vatra --timeout 2m
+  kubectl scale statefulset/kyiv --replicas 1
+  wait_until prints "After: upgrade" vatra alert list --api "$(api_of kyiv-1)"
+}
+
 install_again() {
   helm uninstall kyiv --wait --cascade foreground
   kubectl delete pvc -l app.kubernetes.io/name=vatra
@@ -384,8 +393,15 @@ check_kubernetes() {
   step "all probes"
   finish_watch all
 
+  step "a replaced pod keeps its alerts, with no peer to fetch them from"
+  restart_without_peers
+
   step "a second installation on empty volumes is not the first"
   install_again
+
+  step "anti-affinity keeps the nodes off each other's machine"
+  apply --set antiAffinity=required --wait=hookOnly
+  wait_until prints "didn't match pod anti-affinity rules" kubectl get events
 
   local unused
   # shellcheck disable=SC2016 # The backticks are Markdown.
