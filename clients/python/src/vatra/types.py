@@ -629,6 +629,7 @@ class _WriteResultRequired(TypedDict):
 class _WriteResultOptional(TypedDict, total=False):
     kept: list[str]
     limit_used_percent: Union[int, None]
+    still_readable: list[str]
     without_key: list[str]
 
 
