@@ -633,9 +633,18 @@ fn requests_avoid_a_node_without_the_current_sealing_key() -> Result<()> {
         return Ok(());
     };
 
+    site.sign_in()?;
+    let cookie = site.cookie()?;
+
     let member = crate::sealing::keys_of(&site.lab, "ua");
     let rekeyed = vatra(&site.lab, 1, &format!("member rekey --member {member}"))?;
     site.wait_for_node("ua-2")?;
+
+    // A desk that stayed on its node would not see the new sealed alerts.
+    site.lab.wait_until(SECONDS_MAX, "the desk to move", || {
+        let node = site.node_for_cookie(&cookie);
+        Ok(node.is_ok_and(|node| node == "ua-2"))
+    })?;
 
     // The preference also holds while the whole site is isolated.
     site.lab.node_mut(OTHER_MEMBER).kill()?;
