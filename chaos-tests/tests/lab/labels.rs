@@ -866,6 +866,33 @@ fn edit_raises_originals_and_copies_or_names_them() -> anyhow::Result<()> {
 }
 
 #[test]
+fn co_writer_raises_a_copy_beyond_an_erased_one() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let draft = alert(json!({"audience": ["LT"], "writers": ["UA", "LT"]}));
+
+    let mut versions = vec![ua.publish(&draft)?.id];
+    for index in 0..2 {
+        let request = json!({"audience": ["LT"]});
+        let response = ua.post(&path(&versions[index], "/readdress"), &request)?;
+        versions.push(text(&response.expect_status(201)?, "id"));
+    }
+    wait_text(&lab, LT, &versions[2], "Wiper")?;
+
+    lab.cli(UA)
+        .run(["erase", &versions[1], "--reason", "Test"])?
+        .expect_code(0)?;
+    lab.wait_until(SECONDS_MAX, "the erasure", || {
+        Ok(lab.client(LT).get(&path(&versions[1], ""))?.status != 200)
+    })?;
+
+    lab.client(LT)
+        .update(&versions[0], &json!({"tlp": "red"}))?;
+    assert_eq!(lab.client(LT).alert(&versions[2])?["tlp"], "red");
+    Ok(())
+}
+
+#[test]
 fn note_gets_no_indicators_and_no_other_readers() -> anyhow::Result<()> {
     let lab = lone_node()?;
     let ua = lab.client(UA);

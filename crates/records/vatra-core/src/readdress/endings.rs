@@ -100,7 +100,12 @@ impl NodeCore {
         };
 
         if copy.owner != member {
-            return Ok(Progress::Obsolete);
+            // A co-writer forwards nothing, but needs the row to raise the labels of both alerts together.
+            return Ok(if copy.writers.contains(&member) {
+                Progress::Watching
+            } else {
+                Progress::Obsolete
+            });
         }
         let Some(View::Alert(original)) = views.view(snapshot, original)? else {
             return Ok(Progress::Watching);

@@ -26,7 +26,7 @@ pub(super) fn originals_of(
 
 /// Returns the stored alerts to which `original` was readdressed, directly or through other copies.
 ///
-/// Only the nodes of the alert's owner keep the index in which they are found.
+/// Only the nodes of a copy's writers keep the index in which it is found.
 fn later_copies_of(
     views: &Views,
     snapshot: &Snapshot,
@@ -38,11 +38,14 @@ fn later_copies_of(
     let mut pending = vec![original.id];
     while let Some(id) = pending.pop() {
         for id in copies_of(snapshot, id)? {
-            if let Some(View::Alert(copy)) = views.view(snapshot, id)?
-                && copy.owner == original.owner
-            {
-                pending.push(id);
-                copies.push(*copy);
+            match views.view(snapshot, id)? {
+                Some(View::Alert(copy)) if copy.owner == original.owner => {
+                    pending.push(id);
+                    copies.push(*copy);
+                }
+                Some(_) => {}
+                // An erased copy can have copies of its own.
+                None => pending.push(id),
             }
         }
     }
