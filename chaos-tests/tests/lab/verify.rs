@@ -348,6 +348,47 @@ fn digests_are_judged_only_at_equal_version_vectors() -> anyhow::Result<()> {
 }
 
 #[test]
+fn records_that_a_node_cannot_show_are_not_compared() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let arguments = &verifier_arguments(&lab)?[..4];
+    let passes_because = |reason: &str| {
+        let report = lab.vatra(arguments)?.expect_code(0)?.json()?;
+        assert_eq!(report["not_compared"], json!([["ua-1", "lt-1"]]));
+
+        let reasons = report["not_compared_reasons"].to_string();
+        assert!(reasons.contains(reason), "{report}");
+        anyhow::Ok(())
+    };
+
+    let mut alert = json!({
+        "kind": "outage", "title": "Outage", "severity": "minor", "sectors": ["energy"], "tlp": "green",
+    });
+    lab.client(2).publish(&alert)?;
+
+    alert["tlp"] = json!("amber");
+    alert["audience"] = json!(["LT"]);
+    let id = lab.client(0).publish(&alert)?.id;
+
+    // LT can read the alert, but not its edit.
+    let config = lab.node(0).dir().join("node.toml");
+    let without_hold = fs::read_to_string(&config)?;
+    fs::write(
+        &config,
+        format!("{without_hold}\n[sealing]\nhold = [\"LT\"]\n"),
+    )?;
+    lab.cli(0).run(["node", "reload"])?.expect_code(0)?;
+    lab.client(0).update(&id, &json!({"title": "Held back"}))?;
+
+    fs::write(&config, without_hold)?;
+    lab.cli(0).run(["node", "reload"])?.expect_code(0)?;
+    passes_because("lt-1 was given no key")?;
+
+    let quarantine = ["quarantine", "add", "PL", "--since", "2h"];
+    lab.cli(0).run(quarantine)?.expect_code(0)?;
+    passes_because("ua-1 has an origin in quarantine")
+}
+
+#[test]
 fn request_that_succeeds_on_its_retry_is_no_failure() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let proxy = Proxy::start(lab.client(1))?;

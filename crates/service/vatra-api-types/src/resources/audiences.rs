@@ -1,6 +1,7 @@
 //! Previews of an alert's recipients, readdressing, and the audiences that a node can read.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -79,8 +80,13 @@ pub struct AudienceStatus {
     pub alerts: u64,
     /// Number of contacts.
     pub contacts: u64,
-    /// Digest of the records' views. Identical at every member of the audience for clients with the same clearance.
+    /// Digest of the records' views. Identical for clients with the same clearance, at every node that has the keys
+    /// that `sealed_to` lists for its member.
     pub digest: Digest,
+    /// For each member, the IDs of the sealing keys that it needs to read all of these records. Null stands for a
+    /// change that was sealed without a key for that member, as under `sealing.hold`.
+    #[serde(default)]
+    pub sealed_to: BTreeMap<MemberCode, BTreeSet<Option<String>>>,
 }
 
 /// The audiences whose records this node can read.
@@ -91,4 +97,7 @@ pub struct Audiences {
     /// The same for the alerts of all exercises, which `items` omits. Probes are in neither.
     #[serde(default)]
     pub exercises: Vec<AudienceStatus>,
+    /// IDs of the sealing keys that this node has, in hexadecimal. They identify public keys, and are not secret.
+    #[serde(default)]
+    pub sealing_keys: BTreeSet<String>,
 }

@@ -1,12 +1,15 @@
 //! Counts and digests of records. They reveal no single record, so they are not audited.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{AudienceStatus, Audiences};
 use vatra_projection::listing::ListRow;
-use vatra_protocol::{MemberCode, RecordId};
+use vatra_projection::views::all_positions;
+use vatra_protocol::{KeyId, MemberCode, RecordId};
 use vatra_schema::RecordKind;
-use vatra_schema::view::{Digest, Summary};
+use vatra_schema::view::{Digest, Summary, View};
+use vatra_seal::SealingKeys;
+use vatra_store::Snapshot;
 
 use super::visible_records::VisibleRecords;
 
@@ -44,12 +47,16 @@ impl VisibleRecords<'_> {
     /// Its role does not matter, because a verifier compares the digests of records that it cannot read.
     ///
     /// The totals are never stored, because they would reveal the audiences to anyone who can read the disk.
-    pub(crate) fn audience_totals(&self) -> anyhow::Result<Audiences> {
+    pub(crate) fn audience_totals(&self, keys: &SealingKeys) -> anyhow::Result<Audiences> {
         let items = self.totals_of(|summary| !summary.is_exercise)?;
         let exercises = self.totals_of(|summary| {
             summary.is_exercise && summary.record_kind == RecordKind::Alert && !summary.is_probe()
         })?;
-        Ok(Audiences { items, exercises })
+        Ok(Audiences {
+            items,
+            exercises,
+            sealing_keys: keys.public().map(hex::encode).collect(),
+        })
     }
 
     fn totals_of(&self, is_wanted: fn(&Summary) -> bool) -> anyhow::Result<Vec<AudienceStatus>> {
@@ -64,6 +71,7 @@ impl VisibleRecords<'_> {
 
         let snapshot = self.snapshot()?;
         let mut totals = BTreeMap::new();
+        let mut seen_keys = BTreeSet::new();
         for record in records {
             let Some(view) = self.views.view(&snapshot, record)? else {
                 continue;
@@ -83,14 +91,56 @@ impl VisibleRecords<'_> {
                     alerts: 0,
                     contacts: 0,
                     digest: Digest::ZERO,
+                    sealed_to: BTreeMap::new(),
                 });
             total
                 .digest
                 .add(&Digest::item(record, &view.canonical_bytes()));
             total.alerts += u64::from(view.kind() == RecordKind::Alert);
             total.contacts += u64::from(view.kind() == RecordKind::Contact);
+
+            // A content key belongs to one audience, and seals many records.
+            for id in content_keys_of(&snapshot, record, &view)? {
+                if seen_keys.insert(id) {
+                    self.add_sealing_keys(total, id);
+                }
+            }
         }
 
         Ok(totals.into_values().collect())
     }
+
+    /// Adds to `total` the sealing key that each member needs for the content key `id`.
+    fn add_sealing_keys(&self, total: &mut AudienceStatus, id: KeyId) {
+        let Some(key) = self.views.origins.keys.get(id) else {
+            return;
+        };
+
+        let readers = key.readers();
+        for &member in readers.audience().members() {
+            let needed = total.sealed_to.entry(member).or_default();
+            needed.insert(readers.key_of(member).map(hex::encode));
+        }
+    }
+}
+
+/// Returns the content keys of all changes to `record` and to the parts that its `view` names.
+fn content_keys_of(
+    snapshot: &Snapshot,
+    record: RecordId,
+    view: &View,
+) -> anyhow::Result<BTreeSet<KeyId>> {
+    let mut records = vec![record];
+    if let View::Alert(alert) = view {
+        records.extend(alert.all_parts().iter().map(|part| part.id));
+    }
+
+    let mut keys = BTreeSet::new();
+    for record in records {
+        for position in all_positions(snapshot, record)? {
+            let row = snapshot.stream_row(position)?;
+            keys.extend(row.and_then(|row| row.key));
+        }
+    }
+    Ok(keys)
 }

@@ -37,35 +37,44 @@ pub(super) struct DigestSample {
     /// The member whose sealed records the node reads, or `None` for a relay-only node.
     pub(super) reader: Option<MemberCode>,
     pub(super) unsealed: Digest,
-    pub(super) sealed: BTreeMap<Audience, Digest>,
+    pub(super) sealed: BTreeMap<Audience, SealedRecords>,
+    /// IDs of the node's sealing keys.
+    pub(super) sealing_keys: BTreeSet<String>,
+    pub(super) has_quarantine: bool,
+}
+
+/// The records of one audience that a node can read.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SealedRecords {
+    pub(super) digest: Digest,
+    /// The sealing keys that each member needs for them. `None` stands for a change that the member cannot decrypt.
+    pub(super) sealed_to: BTreeMap<MemberCode, BTreeSet<Option<String>>>,
 }
 
 impl DigestSample {
-    /// Names the sets of records that both nodes can read, and whose digests differ.
-    fn differences(&self, other: &DigestSample) -> Vec<String> {
-        let mut differences = Vec::new();
-        if self.unsealed != other.unsealed {
-            differences.push("unsealed records".to_owned());
-        }
-
-        let audiences: BTreeSet<&Audience> =
-            self.sealed.keys().chain(other.sealed.keys()).collect();
-        for audience in audiences {
-            if let (Some(ours), Some(theirs)) = (self.of(audience), other.of(audience))
-                && ours != theirs
-            {
-                differences.push(format!("records sealed for {audience}"));
-            }
-        }
-        differences
-    }
-
-    /// Returns the digest of an audience, or `None` if the node cannot read it.
+    /// Returns the digest of an audience, or `None` if the node is not among its readers.
     fn of(&self, audience: &Audience) -> Option<Digest> {
         let is_reader = self.reader.is_some_and(|member| audience.contains(member));
 
         // A reader that has none of the records does not list the audience.
-        is_reader.then(|| self.sealed.get(audience).copied().unwrap_or_default())
+        let records = self.sealed.get(audience);
+        is_reader.then(|| records.map(|it| it.digest).unwrap_or_default())
+    }
+
+    /// Returns why this node cannot decrypt all that `other` reads of an audience, or `None` if it can.
+    ///
+    /// Only `other` can tell, because an entry does not reveal its audience to a node without the key.
+    fn obstacle(&self, other: &DigestSample, audience: &Audience) -> Option<String> {
+        let member = self.reader?;
+        let needed = other.sealed.get(audience)?.sealed_to.get(&member)?;
+
+        needed.iter().find_map(|key| match key {
+            None => Some(format!(
+                "was given no key for some of them, as when {member} is in sealing.hold"
+            )),
+            Some(key) if self.sealing_keys.contains(key) => None,
+            Some(key) => Some(format!("lacks the sealing key {key:.16}..")),
+        })
     }
 }
 
@@ -75,6 +84,67 @@ pub(super) struct Comparison {
     pub(super) at_ms: u64,
     /// Descriptions of the digests that differ.
     pub(super) differences: Vec<String>,
+    /// Descriptions of the digests that cannot be expected to be equal, each with the reason.
+    pub(super) omissions: Vec<String>,
+}
+
+impl Comparison {
+    /// Compares the samples of two named nodes at the same version vector.
+    fn of(mut nodes: [(&str, &DigestSample); 2], at_ms: u64) -> Comparison {
+        nodes.sort_by_key(|(name, _)| *name);
+        let [(first, ours), (second, theirs)] = nodes;
+        let mut comparison = Comparison {
+            at_ms,
+            differences: Vec::new(),
+            omissions: Vec::new(),
+        };
+
+        // A quarantine withholds changes from any record, which is also why the node announces no digest to its peers.
+        if let Some((name, _)) = nodes.iter().find(|(_, sample)| sample.has_quarantine) {
+            let omission = format!(
+                "all records of {first} and {second}, because {name} has an origin in quarantine"
+            );
+            comparison.omissions.push(omission);
+            return comparison;
+        }
+
+        let time = seconds(at_ms);
+        let difference = |records: &str| {
+            format!(
+                "{records} differ between {first} and {second} at equal version vectors, at {time}"
+            )
+        };
+        if ours.unsealed != theirs.unsealed {
+            comparison.differences.push(difference("unsealed records"));
+        }
+
+        let audiences: BTreeSet<&Audience> =
+            ours.sealed.keys().chain(theirs.sealed.keys()).collect();
+        for audience in audiences {
+            let digests = ours.of(audience).zip(theirs.of(audience));
+            if digests.is_none_or(|(ours, theirs)| ours == theirs) {
+                continue;
+            }
+
+            let records = format!("records sealed for {audience}");
+            let obstacles = [
+                (first, ours.obstacle(theirs, audience)),
+                (second, theirs.obstacle(ours, audience)),
+            ];
+            match obstacles
+                .into_iter()
+                .find_map(|(name, it)| Some((name, it?)))
+            {
+                Some((name, obstacle)) => {
+                    let omission =
+                        format!("{records} at {first} and {second}, because {name} {obstacle}");
+                    comparison.omissions.push(omission);
+                }
+                None => comparison.differences.push(difference(&records)),
+            }
+        }
+        comparison
+    }
 }
 
 /// The recent samples of each node, and the latest comparison of each pair.
@@ -95,18 +165,8 @@ impl Comparisons {
                 continue;
             };
 
-            let pair = pair(node, other);
-            let nodes = pair.join(" and ");
-            let time = seconds(now_ms);
-            let differences = sample.differences(theirs).into_iter().map(|records| {
-                format!("{records} differ between {nodes} at equal version vectors, at {time}")
-            });
-
-            let comparison = Comparison {
-                at_ms: now_ms,
-                differences: differences.collect(),
-            };
-            self.latest.insert(pair, comparison);
+            let comparison = Comparison::of([(node, &sample), (other, theirs)], now_ms);
+            self.latest.insert(pair(node, other), comparison);
         }
 
         let history = self.history.entry(node.to_owned()).or_default();
@@ -137,8 +197,25 @@ mod tests {
             },
             reader: member.parse().ok(),
             unsealed: Digest([digest; 32]),
-            sealed: BTreeMap::new(),
+            ..DigestSample::default()
         }
+    }
+
+    /// Adds records for LT and UA, for which LT needs the given sealing key.
+    fn seal(sample: &mut DigestSample, digest: u8, key_of_lt: Option<&str>) {
+        let audience = serde_json::from_str(r#"["LT","UA"]"#).unwrap();
+        let keys = [key_of_lt.map(str::to_owned)].into();
+        let records = SealedRecords {
+            digest: Digest([digest; 32]),
+            sealed_to: [("LT".parse().unwrap(), keys)].into(),
+        };
+        sample.sealed.insert(audience, records);
+    }
+
+    /// Returns the number of differences, and the omissions.
+    fn compare(first: &DigestSample, second: &DigestSample) -> (usize, String) {
+        let comparison = Comparison::of([("a", first), ("b", second)], 0);
+        (comparison.differences.len(), comparison.omissions.concat())
     }
 
     #[test]
@@ -164,18 +241,52 @@ mod tests {
 
     #[test]
     fn sealed_records_must_reach_exactly_their_readers() {
-        let audience: Audience = serde_json::from_str(r#"["LT","UA"]"#).unwrap();
         let [mut ua, mut lt, pl, mut relay] = ["UA", "LT", "PL", "UA"].map(|it| sample(it, "a", 0));
         relay.reader = None;
+        lt.sealing_keys.insert("new".to_owned());
 
-        ua.sealed.insert(audience.clone(), Digest([1; 32]));
-        assert_eq!(ua.differences(&lt).len(), 1);
-        assert_eq!(lt.differences(&ua).len(), 1);
-        assert!(ua.differences(&pl).is_empty());
-        assert!(ua.differences(&relay).is_empty());
+        seal(&mut ua, 1, Some("new"));
+        assert_eq!(compare(&ua, &lt), (1, String::new()));
+        assert_eq!(compare(&lt, &ua), (1, String::new()));
+        assert_eq!(compare(&ua, &pl), (0, String::new()));
+        assert_eq!(compare(&ua, &relay), (0, String::new()));
 
-        lt.sealed.insert(audience, Digest([1; 32]));
-        assert!(ua.differences(&lt).is_empty());
+        seal(&mut lt, 1, Some("new"));
+        assert_eq!(compare(&ua, &lt), (0, String::new()));
+    }
+
+    #[test]
+    fn missing_key_excuses_only_the_records_of_its_audience() {
+        let [mut ua, mut lt] = ["UA", "LT"].map(|it| sample(it, "a", 0));
+        lt.sealing_keys.insert("new".to_owned());
+
+        seal(&mut ua, 1, Some("old"));
+        let omission =
+            "records sealed for LT, UA at a and b, because b lacks the sealing key old..";
+        assert_eq!(compare(&ua, &lt), (0, omission.to_owned()));
+
+        seal(&mut ua, 1, None);
+        let (differences, omission) = compare(&lt, &ua);
+        assert_eq!(differences, 0);
+        assert!(
+            omission.contains("because a was given no key"),
+            "{omission}"
+        );
+
+        lt.unsealed = Digest([1; 32]);
+        assert_eq!(compare(&ua, &lt).0, 1);
+    }
+
+    #[test]
+    fn node_with_a_quarantine_is_not_compared() {
+        let mut ua = sample("UA", "a", 1);
+        ua.has_quarantine = true;
+
+        let omission = "all records of a and b, because b has an origin in quarantine";
+        assert_eq!(
+            compare(&sample("LT", "a", 2), &ua),
+            (0, omission.to_owned())
+        );
     }
 
     #[test]

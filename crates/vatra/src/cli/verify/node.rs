@@ -88,10 +88,15 @@ impl Node {
             reader: (!self.is_relay_only).then_some(self.member),
             unsealed: before.digest,
             sealed: BTreeMap::new(),
+            sealing_keys: audiences.sealing_keys,
+            has_quarantine: !before.quarantined.is_empty() || !after.quarantined.is_empty(),
         };
         for sealed in audiences.items.into_iter().chain(audiences.exercises) {
-            let digest = sample.sealed.entry(sealed.audience).or_default();
-            digest.add(&sealed.digest.0);
+            let records = sample.sealed.entry(sealed.audience).or_default();
+            records.digest.add(&sealed.digest.0);
+            for (member, keys) in sealed.sealed_to {
+                records.sealed_to.entry(member).or_default().extend(keys);
+            }
         }
         Ok(Some(sample))
     }

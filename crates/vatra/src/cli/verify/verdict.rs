@@ -158,8 +158,10 @@ pub(super) struct Findings {
     pub(super) behind: BTreeMap<String, u64>,
     /// Descriptions of the digests that differ at equal version vectors, and the nodes' own `diverged` findings.
     pub(super) divergence: Vec<String>,
-    /// The pairs of nodes whose version vectors were never equal. This is no failure.
+    /// The pairs of nodes of which some or all digests were not compared. This is no failure.
     pub(super) not_compared: Vec<[String; 2]>,
+    /// Descriptions of those digests, each with the reason.
+    pub(super) not_compared_reasons: Vec<String>,
 }
 
 impl Findings {
@@ -329,13 +331,18 @@ impl Check {
 
     /// Returns the first problems, and a line that counts the others.
     pub(super) fn details(&self) -> Vec<String> {
-        let mut details = Vec::from_iter(self.problems.iter().take(DETAILS_MAX).cloned());
-        if self.problems.len() > DETAILS_MAX {
-            let more = self.problems.len() - DETAILS_MAX;
-            details.push(format!("and {more} more; use --json to list all"));
-        }
-        details
+        abridge(&self.problems)
     }
+}
+
+/// Returns the first `lines`, and one that counts the others.
+fn abridge(lines: &[String]) -> Vec<String> {
+    let mut shown = Vec::from_iter(lines.iter().take(DETAILS_MAX).cloned());
+    if lines.len() > DETAILS_MAX {
+        let more = lines.len() - DETAILS_MAX;
+        shown.push(format!("and {more} more; use --json to list all"));
+    }
+    shown
 }
 
 impl Phase {
@@ -395,22 +402,18 @@ impl Phase {
             }
         }
 
-        if let Some(note) = self.not_compared() {
+        for note in self.not_compared() {
             out.line(&print::sanitize(&note))?;
         }
         Ok(())
     }
 
-    /// Names the nodes whose digests the verdict says nothing about, if there are any.
-    pub(super) fn not_compared(&self) -> Option<String> {
-        let pairs = &self.findings.not_compared;
-        let mut names = Vec::from_iter(pairs.iter().take(DETAILS_MAX).map(|it| it.join(" and ")));
-        if pairs.len() > DETAILS_MAX {
-            names.push(format!("{} more pairs", pairs.len() - DETAILS_MAX));
-        }
-
-        let note = "Digests not compared, because the version vectors were never equal";
-        (!names.is_empty()).then(|| format!("{note}: {}", names.join("; ")))
+    /// Describes the digests that the verdict says nothing about, one line for each.
+    pub(super) fn not_compared(&self) -> Vec<String> {
+        let lines = abridge(&self.findings.not_compared_reasons).into_iter();
+        lines
+            .map(|line| format!("Digests not compared: {line}"))
+            .collect()
     }
 
     pub(super) fn checks(&self) -> Vec<Check> {

@@ -326,9 +326,19 @@ impl<'a> Verifier<'a> {
 
                 let latest = measurements.comparisons.latest(first, second);
                 are_all_recent &= latest.is_some_and(|comparison| comparison.at_ms >= since_ms);
-                match latest {
-                    Some(latest) => findings.divergence.extend_from_slice(&latest.differences),
-                    None => findings.not_compared.push([first.clone(), second.clone()]),
+                let omissions = match latest {
+                    Some(latest) => {
+                        findings.divergence.extend_from_slice(&latest.differences);
+                        latest.omissions.clone()
+                    }
+                    None => vec![format!(
+                        "all records of {first} and {second}, because the version vectors were never equal"
+                    )],
+                };
+
+                if !omissions.is_empty() {
+                    findings.not_compared.push([first.clone(), second.clone()]);
+                    findings.not_compared_reasons.extend(omissions);
                 }
             }
         }
