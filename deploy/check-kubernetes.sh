@@ -15,7 +15,14 @@ follow() {
   test -n "$commands" || fail "the manual has no command block ${2:-1} under \"$1\""
 
   echo "$commands" >>followed.log
-  eval "$commands"
+  retry_deadline=$((SECONDS + 90))
+  eval "${commands//do sleep /do retry_after }"
+}
+
+# Replaces `sleep` in the loops of the manual, which a person would interrupt.
+retry_after() {
+  ((SECONDS < retry_deadline)) || fail "a command of the manual keeps failing"
+  sleep "$1"
 }
 
 in_pod() { kubectl exec "$1" -c node -- vatra "${@:2}" --dir node; }
