@@ -167,7 +167,18 @@ fn revoked_token_is_reported_until_it_is_deleted_from_mounted_file() -> Result<(
     let api = site.lab.node(0).api();
     edit(&format!("token remove stolen --api http://{api}"))?;
 
+    // The nodes have not loaded this token, so it can only be deleted.
+    edit("token add --name typo --role subscriber")?;
+    let dir = original.to_string_lossy();
+    let line = format!("token remove typo --api http://{api} --token desk --dir");
+    let removal = site
+        .lab
+        .vatra(line.split(' ').chain([&*dir]))?
+        .expect_code(3)?;
+    ensure!(removal.stderr.contains("nothing was revoked"));
+
     let edited = fs::read_to_string(original.join(TOKENS))?;
+    ensure!(!edited.contains("typo"));
     mount(&tokens, &[(TOKENS, &edited)])?;
     for node in 0..2 {
         site.wait("the new file", || accepts(&site, node, siem.trim()))?;
@@ -181,6 +192,11 @@ fn revoked_token_is_reported_until_it_is_deleted_from_mounted_file() -> Result<(
 #[test]
 fn node_loads_mounted_sealing_key_and_is_not_preferred_without_it() -> Result<()> {
     let site = SiteLab::start(2)?;
+
+    // While the directory is locked, the node cannot update its charter file. That must not affect which key is current.
+    let lock = fs::File::open(site.lab.node(1).dir())?;
+    lock.lock()?;
+
     let rekeyed: Value = serde_json::from_str(&site.run(0, "member rekey --json --member KEYS")?)?;
     let new_key = fs::read_to_string(text(&rekeyed, "file"))?;
 
@@ -192,6 +208,7 @@ fn node_loads_mounted_sealing_key_and_is_not_preferred_without_it() -> Result<()
     let id = site.client(0).publish(&alert("Wiper", "amber"))?.id;
 
     let keys = site.path(1, "sealing");
+    fs::remove_dir_all(&keys)?;
     mount(&keys, &[("sealing-new.key", &new_key)])?;
     site.wait("the alert", || site.client(1).has_alert(&id))?;
     site.wait("the preference", || Ok(preference()?.status == 200))?;
@@ -200,5 +217,38 @@ fn node_loads_mounted_sealing_key_and_is_not_preferred_without_it() -> Result<()
     fs::remove_dir_all(keys)?;
     site.wait("the missing key", || warns(&site, 1, "configuration"))?;
     ensure!(site.client(1).has_alert(&id)?);
+    Ok(())
+}
+
+#[test]
+fn check_rejects_keys_of_another_member_and_only_warns_of_missing_ones() -> Result<()> {
+    let lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+    let keys = |node| lab.node(node).dir().join("sealing");
+    let check = || lab.cli(0).run(["node", "check"]);
+
+    fs::remove_dir_all(keys(0))?;
+    let warning = check()?.expect_code(0)?.stderr;
+    ensure!(warning.contains("lacks the current sealing key"));
+
+    fs::rename(keys(1), keys(0))?;
+    let error = check()?.expect_code(1)?.stderr;
+    ensure!(error.contains("a sealing key of LT, and none of UA"));
+    Ok(())
+}
+
+#[test]
+fn restore_names_the_keys_that_a_read_only_mount_lacks() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let restore = site.back_up(0, "backup")?;
+    site.lab.node_mut(0).stop()?;
+
+    let keys = site.path(0, "sealing");
+    fs::remove_dir_all(&keys)?;
+    fs::create_dir(&keys)?;
+    fs::set_permissions(&keys, Permissions::from_mode(0o500))?;
+
+    let restored = site.lab.cli(0).run(restore.split(' '))?.expect_code(0)?;
+    ensure!(restored.stderr.contains("sealed to them: sealing-"));
+    ensure!(fs::read_dir(keys)?.count() == 0);
     Ok(())
 }

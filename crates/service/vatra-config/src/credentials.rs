@@ -6,6 +6,7 @@
 use std::path::Path;
 
 use anyhow::ensure;
+use vatra_protocol::charter::Charter;
 use vatra_seal::SealingKeys;
 
 use crate::layout::SEALING_DIR;
@@ -30,13 +31,18 @@ impl NodeConfig {
     /// Returns this configuration with the sealing keys and the tokens that the files have at `versions`, or `None` if
     /// the files have changed again. The caller must apply the site's revocations.
     ///
-    /// Keys and tokens are loaded independently, so that an invalid tokens file does not hold up a rekey.
+    /// Keys and tokens are loaded independently, so that an invalid tokens file does not hold up a rekey. `charter` is
+    /// the one that the node applies, which the charter file may lag behind.
     #[must_use]
-    pub fn with_credentials_at(&self, versions: FileVersions) -> Option<NodeConfig> {
+    pub fn with_credentials_at(
+        &self,
+        versions: FileVersions,
+        charter: &Charter,
+    ) -> Option<NodeConfig> {
         let mut newer = self.clone();
         newer.load_failures.clear();
 
-        match self.read_sealing_keys() {
+        match self.read_sealing_keys(charter) {
             Ok(keys) => newer.sealing.keys = keys,
             Err(error) => newer
                 .load_failures
@@ -53,10 +59,10 @@ impl NodeConfig {
         (self.read_credential_versions() == newer.credential_versions).then_some(newer)
     }
 
-    fn read_sealing_keys(&self) -> anyhow::Result<SealingKeys> {
+    fn read_sealing_keys(&self, charter: &Charter) -> anyhow::Result<SealingKeys> {
         let keys = sealing::load(&self.dir, self.is_relay_only)?;
 
-        if let Some(current) = self.charter.sealing_key(self.member) {
+        if let Some(current) = charter.sealing_key(self.member) {
             ensure!(
                 keys.contains(&current) || !self.sealing.keys.contains(&current),
                 "the member's current key is missing from {}",
@@ -86,6 +92,12 @@ impl NodeConfig {
         api.tokens = api.inline_tokens.tokens.clone();
         api.revoked_tokens.clear();
         api.file_tokens = file.load_into(&mut api.tokens)?;
+        ensure!(
+            !(api.tokens.is_empty() && api.file_tokens.is_supplied && is_in_use),
+            "{} lists no token",
+            previous.path.display()
+        );
+
         Ok(api)
     }
 }
@@ -113,7 +125,9 @@ mod tests {
     fn load_changes(running: &NodeConfig) -> NodeConfig {
         let versions = running.read_credential_versions();
         assert_ne!(versions, running.credential_versions);
-        running.with_credentials_at(versions).unwrap()
+        running
+            .with_credentials_at(versions, &running.charter)
+            .unwrap()
     }
 
     #[test]
@@ -169,6 +183,10 @@ mod tests {
         let versions = running.read_credential_versions();
 
         fs::write(dir.join(TOKENS_FILE), table("desk")).unwrap();
-        assert!(running.with_credentials_at(versions).is_none());
+        assert!(
+            running
+                .with_credentials_at(versions, &running.charter)
+                .is_none()
+        );
     }
 }

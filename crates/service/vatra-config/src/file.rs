@@ -215,6 +215,12 @@ impl ConfigFile {
         let mut tokens = self.tokens()?;
         let inline_tokens = TokenSource::new(&self.config.path, tokens.clone());
         let file_tokens = TokensFile::read(&tokens_file)?.load_into(&mut tokens)?;
+        if let Some(raw) = &api.tokens_file
+            && tokens.is_empty()
+        {
+            let allowed = "the file lists no token, so every client would be rejected; add one with `vatra token add`";
+            return Err(self.error("api.tokens_file", raw, allowed));
+        }
 
         let origins = api
             .origins

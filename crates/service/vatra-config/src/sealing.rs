@@ -75,6 +75,12 @@ pub fn add(dir: &Path, keys: &[Key]) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns whether the sealing keys of the node in `dir` are in a read-only directory, as mounted ones are.
+#[must_use]
+pub fn is_read_only(dir: &Path) -> bool {
+    crate::tokens::is_read_only(&dir.join(SEALING_DIR))
+}
+
 /// Returns the file name for a sealing key, derived from its public key.
 #[must_use]
 pub fn file_name(key: &Key) -> String {

@@ -40,6 +40,25 @@ fn configured_tokens_file_must_exist() {
 }
 
 #[test]
+fn configured_tokens_file_must_list_a_token_unless_the_configuration_does() {
+    let (_home, dir) = lab();
+    fs::write(dir.join("site.toml"), "# No tokens.\n").unwrap();
+    let path = dir.join(CONFIG_FILE);
+    let text = fs::read_to_string(&path).unwrap();
+    let text = text.replace("[api]\n", "[api]\ntokens_file = 'site.toml'\n");
+    fs::write(&path, &text).unwrap();
+    NodeConfig::load(&dir).unwrap();
+
+    let table = &text[text.find("\n[[api.token]]").unwrap() + 1..];
+    let end = table.find("\n[").unwrap_or(table.len());
+    let error = load_error(&dir, &table[..end], "");
+    assert!(
+        error.contains("api.tokens_file") && error.contains("lists no token"),
+        "{error}"
+    );
+}
+
+#[test]
 fn invalid_mesh_settings_are_rejected_without_showing_password() {
     let (_home, dir) = lab();
     let error = load_error(

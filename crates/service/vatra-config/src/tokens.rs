@@ -70,13 +70,18 @@ impl TokenSource {
 }
 
 fn is_supplied(path: &Path) -> bool {
-    let Ok(file) = path.symlink_metadata() else {
+    path.is_symlink() || is_read_only(path)
+}
+
+/// Returns whether the permissions or the file system of `path` allow nobody to write to it.
+pub(crate) fn is_read_only(path: &Path) -> bool {
+    let Ok(file) = path.metadata() else {
         return false;
     };
 
     let is_read_only_mount =
         statvfs(path).is_ok_and(|mount| mount.f_flag.contains(StatVfsMountFlags::RDONLY));
-    file.is_symlink() || file.permissions().readonly() || is_read_only_mount
+    file.permissions().readonly() || is_read_only_mount
 }
 
 impl TokensFile {

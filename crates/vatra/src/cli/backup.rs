@@ -280,8 +280,19 @@ pub(crate) fn end_recovery(target: &Target, out: &mut Printer) -> anyhow::Result
     Ok(Exit::Success)
 }
 
-/// Tells the operator how the tokens and the audit log may differ from what they expect.
+/// Tells the operator how the keys, the tokens and the audit log may differ from what they expect.
 fn warn_about_restore(restored: &Restoration) {
+    if !restored.omitted_keys.is_empty() {
+        print::warning(&format!(
+            "the directory of the sealing keys is read-only, so these keys in the backup were not installed, and the \
+             node cannot show what is sealed to them: {}",
+            restored.omitted_keys.join(", ")
+        ));
+        print::hint(
+            "unless you have retired them, add them from the member's key directory to the mounted sealing keys",
+        );
+    }
+
     if !restored.omitted_tokens.is_empty() {
         let names = print::sanitize(&restored.omitted_tokens.join(", "));
         print::note(&format!(

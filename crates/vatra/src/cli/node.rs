@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use vatra_config::directory::{NodePlan, PeerAddition, add_peers, certificate_text};
 use vatra_config::keys::Purpose;
+use vatra_config::layout::SEALING_DIR;
 use vatra_config::{ConfigFile, EngineKind, NodeConfig, PeerDiscovery};
 use vatra_founding::MemberKeys;
 use vatra_founding::node_register::{DEFAULT_SITE, NodeRegister};
@@ -340,7 +341,14 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     vatra_runtime::maintenance::check_store_location(&config.store.path)?;
     check_listeners(&config)?;
     check_admitted(&config)?;
+    check_sealing_keys(&config)?;
 
+    if config.api.file_tokens.is_supplied && config.api.file_tokens.tokens.is_empty() {
+        let path = config.api.file_tokens.path.display();
+        print::warning(&format!(
+            "{path} lists no token, so only those in node.toml are accepted"
+        ));
+    }
     for warning in &config.warnings {
         print::warning(warning);
     }
@@ -417,6 +425,43 @@ fn check_admitted(config: &NodeConfig) -> anyhow::Result<()> {
         )),
     }
 
+    Ok(())
+}
+
+/// Fails if a reading node has another member's sealing key and none of its own member's.
+///
+/// Only warns if the current key is missing otherwise, because the charter file may be older or newer than the keys.
+fn check_sealing_keys(config: &NodeConfig) -> anyhow::Result<()> {
+    let NodeConfig {
+        charter, member, ..
+    } = config;
+    let keys = &config.sealing.keys;
+    let Some(current) = charter.sealing_key(*member) else {
+        return Ok(());
+    };
+    if config.is_relay_only || keys.contains(&current) {
+        return Ok(());
+    }
+
+    let dir = config.dir.join(SEALING_DIR);
+    let dir = dir.display();
+    let remedy =
+        format!("install the keys of {member} with `vatra node key add`, or mount them there");
+    let has_key_of = |code| charter.sealing_keys(code).any(|key| keys.contains(&key));
+    let mut codes = charter.current().members.iter().map(|listed| listed.code);
+    if !has_key_of(*member)
+        && let Some(other) = codes.find(|code| has_key_of(*code))
+    {
+        return Err(anyhow!(
+            "{dir} has a sealing key of {other}, and none of {member}; delete it, and {remedy}"
+        ));
+    }
+
+    print::warning(&format!(
+        "{dir} lacks the current sealing key {}.., so the node cannot show new sealed alerts; unless the charter file \
+         is out of date, {remedy}",
+        hex::encode(&current[..8])
+    ));
     Ok(())
 }
 

@@ -343,6 +343,22 @@ fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         return Ok(Exit::Partial);
     }
 
+    if let Error::Rejected(problem) = &error
+        && problem.status.as_u16() == 422
+        && problem.field.as_deref() == Some("name")
+        && let Some(dir) = target.dir.as_deref().filter(|dir| has_only_tokens(dir))
+        && delete_from_original(name, dir)?
+    {
+        let line = format!("deleted {} from {TOKENS_FILE}", print::sanitize(name));
+        out.json_or_line(&json!({"name": name}), &line)?;
+        print::warning(&problem.detail);
+        print::hint(
+            "distribute the file again; if a copy with the token is on its way to the nodes, they accept the token \
+             until the new file arrives, or until you repeat this command once they have loaded it",
+        );
+        return Ok(Exit::Partial);
+    }
+
     // With `--api`, the directory may belong to another node than the one that has failed.
     if let (Some(dir), None) = (&target.dir, &target.api)
         && !name.starts_with(SSO_PREFIX)
@@ -363,6 +379,21 @@ fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     }
 
     Err(token_error.unwrap_or_else(|| error.into()))
+}
+
+/// Deletes a token that the site has not loaded from the original tokens file in `dir`. Returns whether it was there.
+fn delete_from_original(name: &str, dir: &Path) -> anyhow::Result<bool> {
+    let _lock = lock_files(dir)?;
+    let (_, file) = read_tokens(dir)?;
+    if file.is_supplied() {
+        return Ok(false);
+    }
+
+    let Some(edited) = file.without(name) else {
+        return Ok(false);
+    };
+    save(&edited?)?;
+    Ok(true)
 }
 
 /// Reports a revocation that the node has made, and deletes the token from the tokens file.
@@ -520,12 +551,17 @@ fn delete_definition(name: &str, revoked_sha256: &str, dir: &Path) -> anyhow::Re
     let inline = TokenSource::new(&dir.join(CONFIG_FILE), tokens.clone());
     let listed = file.load_into(&mut tokens)?;
 
+    let load = if has_only_tokens(dir) {
+        "distribute the file"
+    } else {
+        "run `vatra node reload`"
+    };
     let is_other =
         |token: &TokenConfig| token.name == name && hex::encode(token.sha256) != revoked_sha256;
     anyhow::ensure!(
         !tokens.iter().any(is_other),
         "the files define another token named {name:?}, which the node has not loaded and which is not revoked; \
-         to revoke it, run `vatra node reload` and repeat this command"
+         to revoke it, {load} and repeat this command"
     );
 
     for source in [inline, listed] {

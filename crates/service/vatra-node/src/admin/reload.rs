@@ -1,5 +1,6 @@
 //! Configuration reload at runtime: of everything on request, and of sealing keys and tokens when their files change.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -117,8 +118,10 @@ impl Reloader {
     async fn load_credentials(&self, versions: FileVersions) {
         let running = self.config.borrow().clone();
         let base = running.clone();
-        let read = tokio::task::spawn_blocking(move || base.with_credentials_at(versions)).await;
-        let Ok(Some(newer)) = read else {
+        let charter = self.shared.trust.read().charter().clone();
+        let read =
+            tokio::task::spawn_blocking(move || base.with_credentials_at(versions, &charter));
+        let Ok(Some(newer)) = read.await else {
             return;
         };
 
@@ -367,24 +370,36 @@ fn token_warnings(running: &ApiConfig, newer: &ApiConfig, site: &Site) -> Vec<St
 
 /// Merges `charter` into the charter file. Fails if the file is on a branch that `charter` does not replace.
 pub(super) fn write_charter(config: &NodeConfig, charter: &Charter) -> anyhow::Result<()> {
-    let _lock = lock_files(&config.dir)?;
+    // The reloader and the API both write each new charter, and the lock on the directory does not wait.
+    static WRITER: Mutex<()> = Mutex::new(());
+    let _writer = WRITER.lock();
+
+    // The second of them must not lock the directory, or the operator's next command could fail.
     let path = &config.charter_file;
-    let mut bytes = charter.encode();
-
-    if path.exists() {
-        let merged = read_charter(path)?.merged(&bytes)?;
-        anyhow::ensure!(
-            merged.diverged.is_none(),
-            "the charter file has diverged from the current charter"
-        );
-
-        let Some(newer) = merged.charter else {
-            return Ok(());
-        };
-        bytes = newer.encode();
+    if updated_charter_file(path, charter)?.is_none() {
+        return Ok(());
     }
 
-    Ok(replace_file(path, &bytes)?)
+    let _lock = lock_files(&config.dir)?;
+    if let Some(bytes) = updated_charter_file(path, charter)? {
+        replace_file(path, &bytes)?;
+    }
+    Ok(())
+}
+
+/// Returns the content of the charter file merged with `charter`, or `None` if the file is up to date.
+fn updated_charter_file(path: &Path, charter: &Charter) -> anyhow::Result<Option<Vec<u8>>> {
+    let bytes = charter.encode();
+    if !path.exists() {
+        return Ok(Some(bytes));
+    }
+
+    let merged = read_charter(path)?.merged(&bytes)?;
+    anyhow::ensure!(
+        merged.diverged.is_none(),
+        "the charter file has diverged from the current charter"
+    );
+    Ok(merged.charter.map(|newer| newer.encode()))
 }
 
 fn log_result(result: &Result<ReloadResult, ServiceError>) {

@@ -201,7 +201,8 @@ fn unknown_token(name: &str, answers: &Answers) -> ServiceError {
     }
 
     ServiceError::new(kind, detail).with_field("name").with_remedy(
-        "use a node whose `vatra token list` shows the token, and reload it if you have edited node.toml",
+        "use a node whose `vatra token list` shows the token; a changed tokens file must reach the node first, and a \
+         changed node.toml needs a reload",
     )
 }
 

@@ -434,8 +434,8 @@ fn check_configuration(facts: &Facts, findings: &mut Findings) {
 
     for failure in &facts.load_failures {
         let message = format!("{failure}; the node keeps what it had loaded before");
-        let remedy = "correct the file, which the node then loads by itself; if the removal of the current key or of all \
-             tokens is intended, run `vatra node reload`";
+        let remedy = "correct the file, which the node then loads by itself; an invalid file also stops backups and the \
+             node's next start; if the removal of the current key or of all tokens is intended, run `vatra node reload`";
         findings.add(finding(Warning, Code::Configuration, message, remedy));
     }
 

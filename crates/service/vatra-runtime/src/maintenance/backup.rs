@@ -57,6 +57,8 @@ pub struct Restoration {
     pub installed: Vec<String>,
     /// The names of the tokens that the backup has and the node does not, usually because they were revoked since.
     pub omitted_tokens: Vec<String>,
+    /// The file names of the backup's sealing keys that the node lacks, and that its read-only directory cannot take.
+    pub omitted_keys: Vec<String>,
     /// Whether the directory had no node, as on a new machine.
     pub is_new: bool,
 }

@@ -178,7 +178,17 @@ pub fn restore_archive(
         .context("failed to restore the token revocations")?;
     ledger_file::restore(dir, &archived.dir).context("failed to restore the site's state")?;
     let mut installed = install_missing(dir, &file, &archived.dir, &manifest, is_new)?;
-    installed.extend(merge_sealing_keys(dir, &file, &archived.dir)?);
+
+    let missing_keys = missing_sealing_keys(dir, &file, &archived.dir)?;
+    let key_names = missing_keys.iter().map(sealing::file_name);
+    let mut omitted_keys = Vec::new();
+    if sealing::is_read_only(dir) {
+        omitted_keys.extend(key_names);
+    } else {
+        sealing::add(dir, &missing_keys)?;
+        installed.extend(key_names);
+    }
+
     if crate::audit::restore(dir, &archived.dir, now).context("failed to restore the audit log")? {
         installed.push("audit log".to_owned());
     }
@@ -195,6 +205,7 @@ pub fn restore_archive(
         manifest: Some(manifest),
         installed,
         omitted_tokens,
+        omitted_keys,
         is_new,
     })
 }
@@ -250,12 +261,12 @@ fn install_missing(
     Ok(installed)
 }
 
-/// Adds the backup's sealing keys that the node lacks, unless it is relay-only. Returns their file names.
-fn merge_sealing_keys(
+/// Returns the backup's sealing keys that the node lacks and has room for, unless it is relay-only.
+fn missing_sealing_keys(
     dir: &Path,
     config: &ConfigFile,
     archived: &Path,
-) -> anyhow::Result<Vec<String>> {
+) -> anyhow::Result<Vec<Key>> {
     if config.identity()?.certificate.certificate().is_relay {
         return Ok(Vec::new());
     }
@@ -264,9 +275,7 @@ fn merge_sealing_keys(
     let mut missing = sealing::node_keys(archived)?;
     missing.retain(|key| own_keys.iter().all(|own| own.public() != key.public()));
     missing.truncate(SEALING_KEYS_MAX.saturating_sub(own_keys.len()));
-
-    sealing::add(dir, &missing)?;
-    Ok(missing.iter().map(sealing::file_name).collect())
+    Ok(missing)
 }
 
 /// Returns the names of the tokens that the backup has and the node in `dir` does not.
