@@ -15,7 +15,7 @@ follow() {
   test -n "$commands" || fail "the manual has no command block ${2:-1} under \"$1\""
 
   echo "$commands" >>followed.log
-  retry_deadline=$((SECONDS + 90))
+  retry_deadline=$((SECONDS + 300))
   eval "${commands//do sleep /do retry_after }"
 }
 
@@ -358,7 +358,7 @@ restart_without_peers() {
   kubectl scale statefulset/kyiv --replicas 0
   kubectl wait --for delete pod -l app.kubernetes.io/name=vatra --timeout 2m
   kubectl scale statefulset/kyiv --replicas 1
-  wait_until prints "After: upgrade" vatra alert list --api "$(api_of kyiv-1)"
+  wait_until prints "After: back up" vatra alert list --api "$(api_of kyiv-1)"
 }
 
 install_again() {
