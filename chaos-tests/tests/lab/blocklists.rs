@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use chaos_tests::clients::run;
 use chaos_tests::lab::hosts::{Host, isolated};
 use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, text};
@@ -65,6 +65,25 @@ fn wait_for_item(lab: &Lab, node: usize, kind: &str) -> Result<String> {
         Ok(found.is_some())
     })?;
     Ok(found.unwrap_or_default())
+}
+
+/// Waits until Prometheus sees the warning about a budget with the token of `client`, or no longer sees it.
+fn wait_for_warning(lab: &Lab, client: &Client, is_expected: bool) -> Result<()> {
+    let series = r#"vatra_finding{code="blocklist-budget",severity="warning"} 1"#;
+    lab.wait_until(SECONDS_MAX, "the warning about the budget", || {
+        let metrics = client.get("/metrics")?;
+        ensure!(metrics.status == 200, "HTTP {}", metrics.status);
+        Ok(metrics.text.contains(series) == is_expected)
+    })
+    .map(drop)
+}
+
+/// Returns the message of the finding about a budget, from the array `field` of the response at `path`.
+fn budget_message(client: &Client, path: &str, field: &str) -> Result<String> {
+    let report = client.get(path)?.json();
+    let mut findings = report[field].as_array().into_iter().flatten();
+    let finding = findings.find(|finding| finding["code"] == "blocklist-budget");
+    Ok(text(finding.context("no finding")?, "message"))
 }
 
 fn blocking(client: &Client, value: &str) -> Result<Value> {
@@ -483,6 +502,15 @@ fn site_limits_and_selects_the_members_that_it_enforces() -> Result<()> {
     );
     lab.client(UA).publish(&routine)?;
 
+    // The warning does not depend on a consumer or a console. Only a sealed alert causes it, so it has no details.
+    let low = subscriber(&lab, LT, "--name low")?;
+    wait_for_warning(&lab, &low, true)?;
+    let added = vatra(&lab, LT, "token add --role operator --name op --tlp green")?;
+    let operator = lt.with_token(&text(&added, "token"));
+    assert!(!budget_message(&low, "/api/v1/status", "issues")?.contains("of UA"));
+    assert!(!budget_message(&operator, "/api/v1/doctor", "findings")?.contains("of UA"));
+    assert!(budget_message(lt, "/api/v1/doctor", "findings")?.ends_with("of UA: 1"));
+
     wait_for_list(&lab, lt, "192.0.2.0/24 203.0.113.1")?;
     wait_for_item(&lab, LT, "over_budget")?;
     assert_eq!(
@@ -492,11 +520,20 @@ fn site_limits_and_selects_the_members_that_it_enforces() -> Result<()> {
     assert_eq!(blocking(lt, "192.0.2.7")?["tlp"], "amber");
 
     // A sealed alert has no effect on the list of a consumer that may not read it.
-    wait_for_list(
-        &lab,
-        &subscriber(&lab, LT, "--name low")?,
-        "198.51.100.0/24 203.0.113.1",
-    )?;
+    wait_for_list(&lab, &low, "198.51.100.0/24 203.0.113.1")?;
+
+    // Hashes have their own budget, and exceeding it is no reason for a warning.
+    let hashes = ["1a", "2b", "3c", "4d"]
+        .map(|byte| byte.repeat(16))
+        .join(" ");
+    lab.client(UA).publish(&listing("green", &hashes))?;
+    configure(&lab, LT, "budget_values = 3")?;
+    lab.wait_until(SECONDS_MAX, "three hashes", || {
+        let listed = values(&lt.get("/feeds/indicators/md5.txt")?)?;
+        Ok(listed.split(' ').count() == 3)
+    })?;
+    wait_for_list(&lab, lt, "192.0.2.0/24 198.51.100.0/24 203.0.113.1")?;
+    wait_for_warning(&lab, &low, false)?;
 
     configure(&lab, LT, r#"members = ["LT"]"#)?;
     wait_for_list(&lab, lt, "")

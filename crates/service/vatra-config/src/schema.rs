@@ -434,7 +434,8 @@ pub(crate) struct RawBlocklists {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub budget_exempt: Vec<MemberCode>,
-    /// Maximum number of distinct values that one member can have listed. 0 removes the limit.
+    /// Maximum number of distinct addresses, networks, names and URLs that one member can have listed, and separately of
+    /// its hashes. 0 removes the limit.
     #[cfg_attr(test, schemars(with = "Option<u32>", transform = BUDGET_VALUES.annotate()))]
     pub budget_values: Option<Spanned<toml::Value>>,
     /// Maximum total size of one member's networks, in IPv4 addresses and IPv6 /48 prefixes. 0 removes the limit.

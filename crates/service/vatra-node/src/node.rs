@@ -130,6 +130,7 @@ impl Node {
         );
         tasks.spawn_on(handle.0.inbox.clone().follow_erasures(), clients);
         tasks.spawn_on(arrivals.clone().follow(), clients);
+        tasks.spawn_on(handle.0.catalog.budgets.clone().run(), clients);
 
         Ok(Node {
             runtime,

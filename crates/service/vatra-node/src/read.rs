@@ -12,6 +12,7 @@ mod alarms;
 mod archive;
 mod blocklist_index;
 mod blocklists;
+mod budget_watch;
 mod catalog;
 mod erasures;
 mod event_provider;

@@ -47,6 +47,7 @@ finding_codes! {
     BackupOld = "backup-old",
     BackupRecipient = "backup-recipient",
     Behind = "behind",
+    BlocklistBudget = "blocklist-budget",
     CertificateEarly = "certificate-early",
     CertificateSuperseded = "certificate-superseded",
     CharterFileOld = "charter-file-old",

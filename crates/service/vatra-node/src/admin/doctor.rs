@@ -32,6 +32,8 @@ impl Admin {
     ///
     /// If the checks cannot run, returns the last findings with a critical one that says so.
     pub async fn diagnose(self: &Arc<Self>, caller: &Caller) -> Result<Diagnosis, ServiceError> {
+        self.watch_blocklists();
+
         let failure = match self.context.health().check_failure() {
             Some(failure) => failure,
             None => match self.run_all_checks(caller).await {
@@ -67,6 +69,7 @@ impl Admin {
 
                 facts.contacts = own_contacts(records, member)?;
                 facts.records_near_limit = records.near_limit(member)?;
+                facts.budgets.visible = admin.catalog.budgets.excess(records);
                 facts.store.has_erased_pages = vatra_projection::rows::garbage(&admin.logs.reader)
                     .is_ok_and(|count| count == u64::MAX);
                 facts.store.old_copies = health::old_copies(&config.store.path);
@@ -186,6 +189,10 @@ impl Admin {
             quota,
             records_near_limit: Vec::new(),
             search_problem: self.catalog.search_problem(),
+            budgets: health::BudgetFacts {
+                is_exceeded: self.catalog.budgets.is_exceeded(),
+                visible: Vec::new(),
+            },
             subscriptions: self.subscriptions.list(),
             delays: self.subscriptions.delays(),
             sources: self.sources.list(),

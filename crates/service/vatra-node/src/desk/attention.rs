@@ -4,6 +4,7 @@
 //! restore. They are cached until the alert changes. Conditions on the clock or the mesh are applied per request.
 
 mod acknowledgements;
+mod budgets;
 mod calls;
 mod clock;
 mod diff;
@@ -30,6 +31,7 @@ use vatra_schema::view::ContactView;
 use vatra_sinks::{DeskState, OpenPages, SinkConfig};
 use vatra_stream::Filter;
 
+pub(super) use self::budgets::BudgetItems;
 pub(super) use self::calls::add_phones;
 pub(super) use self::evaluation::Derived;
 use self::evaluation::{Evaluated, Evaluation, SinkScope};
@@ -271,7 +273,8 @@ impl Desk {
         let excess = if sink.is_some_and(|sink| sink.is_urgent_only) {
             Vec::new()
         } else {
-            self.catalog.blocklists.excess(records)?
+            self.catalog.budgets.start_with_review();
+            self.catalog.budgets.excess(records)
         };
         let evaluation = Evaluation {
             records,
@@ -290,12 +293,13 @@ impl Desk {
             mut attention,
             held,
         } = evaluation.run(&mut index, &cleared)?;
-        drop(index);
         attention.truncated |= !situation.is_known;
 
         for excess in &excess {
-            attention.items.extend(evaluation.over_budget(excess)?);
+            let item = evaluation.over_budget(excess, &mut index.budget_items)?;
+            attention.items.extend(item);
         }
+        drop(index);
 
         let contacts = self.contacts(records, self.context.member)?;
         let mut site_items = self.site_items(&contacts, &cleared, now);

@@ -14,7 +14,7 @@ use vatra_schema::enums::{AlertKind, Severity, Tlp};
 use vatra_schema::view::AttentionLevel;
 
 use super::Desk;
-use super::attention::Derived;
+use super::attention::{BudgetItems, Derived};
 use super::contacts::CachedContact;
 use super::notes::Notes;
 use crate::read::VisibleRecords;
@@ -31,6 +31,8 @@ pub(super) struct DeskIndex {
     pub(super) unsettled: Queues,
     /// What the rules have derived from them.
     pub(super) derived: HashMap<Position, Derived>,
+    /// The items about members that have exceeded a blocklist budget.
+    pub(super) budget_items: BudgetItems,
     /// The alerts that may be open incidents.
     pub(super) incidents: Queues,
     /// This member's notes.
@@ -55,6 +57,7 @@ impl Desk {
             Some(changed) if is_valid => {
                 for created in changed {
                     index.derived.remove(&created);
+                    index.budget_items.remove(created);
                     index.notes.remove(created);
                     for contacts in index.contacts.values_mut() {
                         contacts.remove(&created);

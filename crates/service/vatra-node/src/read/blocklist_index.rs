@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use url::{Host, Url};
 use vatra_config::ProxySetting;
 use vatra_config::warninglists::Warninglists;
-use vatra_formats::export::blocklist::{Excess, Policy, Segment, Selection, ValueSet};
+use vatra_formats::export::blocklist::{Policy, Segment, Selection, ValueSet};
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::caller::Caller;
@@ -32,11 +32,7 @@ use crate::sink_trust::Settings;
 /// Time for which the request for a file updates the index. The update continues after the request has timed out.
 pub(super) const FILE_WAIT: Duration = Duration::from_secs(120);
 /// Time for which a person waits for the index.
-const INTERACTIVE_WAIT: Duration = Duration::from_millis(200);
-/// Time that the attention list may spend on the index.
-const ATTENTION_WAIT: Duration = Duration::from_millis(100);
-/// The attention list reuses a result for this multiple of the time that it took, which limits its share of a core.
-const ATTENTION_REUSE_FACTOR: u32 = 10;
+pub(super) const INTERACTIVE_WAIT: Duration = Duration::from_millis(200);
 /// A step back of the clock after which all decisions are made again, in milliseconds.
 const CLOCK_STEP_MS: u64 = 60_000;
 
@@ -46,8 +42,6 @@ pub(crate) struct BlocklistIndex {
     warninglists: Mutex<Warninglists>,
     state: Mutex<State>,
     is_updating_in_background: AtomicBool,
-    /// The latest result of [`BlocklistIndex::excess`] for each clearance, and the time until which it is reused.
-    recent_excess: Mutex<BTreeMap<Tlp, (Instant, Vec<Excess>)>>,
 }
 
 #[derive(Default)]
@@ -77,7 +71,6 @@ impl BlocklistIndex {
             warninglists: Mutex::new(warninglists),
             state: Mutex::default(),
             is_updating_in_background: AtomicBool::new(false),
-            recent_excess: Mutex::default(),
         }
     }
 
@@ -97,22 +90,6 @@ impl BlocklistIndex {
     /// Returns a warning for each warninglist that was rejected.
     pub(crate) fn warnings(&self) -> Vec<String> {
         self.warninglists.lock().warnings.clone()
-    }
-
-    /// Returns the members that have exceeded a budget with the alerts in `records`. The result can be a few seconds old.
-    pub(crate) fn excess(&self, records: &VisibleRecords<'_>) -> anyhow::Result<Vec<Excess>> {
-        let clearance = records.scope.clearance();
-        let started = Instant::now();
-        let mut recent = self.recent_excess.lock();
-        let (reused_until, excess) = recent.entry(clearance).or_insert((started, Vec::new()));
-
-        if *reused_until <= started {
-            if let Some((_, selection)) = self.select(records, Realm::Operations, ATTENTION_WAIT)? {
-                *excess = selection.excess().to_vec();
-            }
-            *reused_until = started + started.elapsed() * ATTENTION_REUSE_FACTOR;
-        }
-        Ok(excess.clone())
     }
 
     /// Returns the current rules. An address that a node merely advertises is not exempt, because nobody has approved it.
@@ -219,6 +196,16 @@ impl BlocklistIndex {
         realm: Realm,
         wait: Duration,
     ) -> anyhow::Result<Option<(u64, Arc<Selection>)>> {
+        self.select_at(records.scope.clearance(), realm, wait)
+    }
+
+    /// Like [`BlocklistIndex::select`], for any caller that has `clearance`.
+    pub(super) fn select_at(
+        &self,
+        clearance: Tlp,
+        realm: Realm,
+        wait: Duration,
+    ) -> anyhow::Result<Option<(u64, Arc<Selection>)>> {
         let deadline = Instant::now() + wait;
         let Some(mut state) = self.state.try_lock_until(deadline) else {
             return Ok(None);
@@ -240,7 +227,6 @@ impl BlocklistIndex {
             generation,
             ..
         } = &mut *state;
-        let clearance = records.scope.clearance();
         let selection = selections
             .entry((clearance, realm.is_exercise()))
             .or_insert_with(|| {

@@ -50,6 +50,8 @@ impl RecordReader {
         let selected = self
             .read_unaudited(move |records| catalog.blocklists.select(records, realm, FILE_WAIT))
             .await?;
+        self.catalog.budgets.start();
+
         let Some((generation, selection)) = selected else {
             let error = ServiceError::new(
                 ServiceErrorKind::Unavailable,

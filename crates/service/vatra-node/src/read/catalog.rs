@@ -17,6 +17,7 @@ use vatra_store::PAGE_ROWS_MAX;
 use vatra_stream::{Hub, HubConfig, HubStats, Origin};
 
 use super::blocklist_index::BlocklistIndex;
+use super::budget_watch::BudgetWatch;
 use super::event_provider::NodeEvents;
 use super::imported_alerts::ImportIndex;
 use super::reader::RecordReader;
@@ -28,6 +29,7 @@ pub(crate) struct Catalog {
     pub(super) unscoped: Arc<UnscopedRecords>,
     pub(super) hub: Hub,
     pub(crate) blocklists: Arc<BlocklistIndex>,
+    pub(crate) budgets: Arc<BudgetWatch>,
     pub(super) imports: ImportIndex,
 }
 
@@ -49,9 +51,11 @@ impl Catalog {
             ..context.config().hub
         };
         let hub = Hub::start(Arc::new(events), origin, limits);
+        let blocklists = Arc::new(BlocklistIndex::new(context.clone(), unscoped.clone()));
 
         Catalog {
-            blocklists: Arc::new(BlocklistIndex::new(context.clone(), unscoped.clone())),
+            budgets: Arc::new(BudgetWatch::new(blocklists.clone())),
+            blocklists,
             context,
             unscoped,
             hub,

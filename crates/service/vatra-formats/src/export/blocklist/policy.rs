@@ -27,7 +27,7 @@ pub struct Settings {
     pub warninglist_overrides: ValueSet,
     /// The members whose indicators are enforced, or `None` for all.
     pub members: Option<Vec<MemberCode>>,
-    /// Maximum number of distinct values of one member.
+    /// Maximum number of distinct addresses, networks, names and URLs of one member, and separately of its hashes.
     pub budget_values: u32,
     /// Maximum total size of one member's networks, in IPv4 addresses and IPv6 /48 prefixes.
     pub budget_addresses: u32,
@@ -157,10 +157,36 @@ impl fmt::Display for Reason {
 
 /// The dates of an alert from which its indicators age.
 #[derive(Clone, Copy)]
-struct Dates {
+pub(super) struct Dates {
     is_imported: bool,
     effective: Option<WallMs>,
     modified: WallMs,
+}
+
+impl Dates {
+    pub(super) fn of(alert: &AlertView) -> Dates {
+        Dates {
+            // A readdressed copy has the dates of its original, but no external ID.
+            is_imported: alert.external_id.is_some() || !alert.supersedes.is_empty(),
+            effective: alert.effective,
+            modified: alert.modified_at.to_ms(),
+        }
+    }
+
+    /// Returns the time from which the age of `indicator` is counted.
+    pub(super) fn start_of_life(self, indicator: &Indicator) -> WallMs {
+        // Some STIX producers write the epoch for an unknown date.
+        let valid_from = indicator.valid_from.filter(|from| from.0 > DAY_MS);
+        let from_source = valid_from
+            .or(self.effective)
+            .or(indicator.first_seen)
+            .filter(|_| self.is_imported);
+        let reported = indicator.last_seen.or(from_source).unwrap_or(self.modified);
+
+        reported
+            .min(self.modified)
+            .max(valid_from.unwrap_or_default())
+    }
 }
 
 impl Policy {
@@ -173,12 +199,7 @@ impl Policy {
     ) -> impl Fn(&Indicator) -> Vec<Decision> + 'a {
         let members = self.settings.members.as_ref();
         let is_enforced = members.is_none_or(|members| members.contains(&alert.owner));
-        let dates = Dates {
-            // A readdressed copy has the dates of its original, but no external ID.
-            is_imported: alert.external_id.is_some() || !alert.supersedes.is_empty(),
-            effective: alert.effective,
-            modified: alert.modified_at.to_ms(),
-        };
+        let dates = Dates::of(alert);
 
         let mut reports = Reports::default();
         for (member, response) in &alert.responses {
@@ -327,20 +348,7 @@ impl Policy {
             return None;
         }
 
-        // Some STIX producers write the epoch for an unknown date.
-        let valid_from = indicator.valid_from.filter(|from| from.0 > DAY_MS);
-        let from_source = valid_from
-            .or(dates.effective)
-            .or(indicator.first_seen)
-            .filter(|_| dates.is_imported);
-        let reported = indicator
-            .last_seen
-            .or(from_source)
-            .unwrap_or(dates.modified);
-
-        let start = reported
-            .min(dates.modified)
-            .max(valid_from.unwrap_or_default());
+        let start = dates.start_of_life(indicator);
         Some(start.plus(u64::from(days) * DAY_MS))
     }
 }

@@ -9,11 +9,12 @@ use vatra_schema::enums::Tlp;
 use vatra_schema::observable::Observable;
 use vatra_schema::view::AlertView;
 
+use super::policy::Dates;
 use super::{Policy, Reason, key};
 
 const NEVER: WallMs = WallMs(u64::MAX);
 
-/// The decisions about a group of alerts. An alert takes 56 bytes, and each of its values 16 plus its length.
+/// The decisions about a group of alerts. An alert takes 56 bytes, and each of its values 20 plus its length.
 #[derive(Debug, Default)]
 pub struct Segment {
     pub(super) sources: Vec<Source>,
@@ -23,8 +24,8 @@ pub struct Segment {
     reasons: Vec<Reason>,
     /// What this member has reported as false positives, each with the index of its source.
     pub(super) false_positives: Vec<(u16, FalsePositive)>,
-    /// The sum of the listed entries of each member, including duplicates.
-    pub(super) usage: BTreeMap<MemberCode, Usage>,
+    /// The sum of the listed entries in each budget of each member, including duplicates.
+    pub(super) usage: BTreeMap<(Budget, MemberCode), Usage>,
     expires: Option<WallMs>,
 }
 
@@ -61,6 +62,17 @@ pub(super) struct Entry {
     reason: Option<u16>,
     /// Unix time in seconds, or the maximum for no end.
     until_s: u32,
+    /// Unix time in seconds from which the age of the value is counted.
+    pub(super) since_s: u32,
+}
+
+/// The budgets that each member has. A value competes only with those in the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Budget {
+    /// What firewalls, resolvers and proxies enforce: addresses, networks, names and URLs.
+    Network,
+    /// File hashes, which do not age.
+    Hashes,
 }
 
 /// An amount of a member's budget.
@@ -152,19 +164,18 @@ impl Segment {
         (self.sources.len() - 1) as u16
     }
 
-    fn push_entry(&mut self, key: &[u8], source: u16, reason: Option<u16>, until_s: u32) {
+    /// Appends `entry`, with a copy of `key` in place of the key that it refers to.
+    fn push_entry(&mut self, key: &[u8], entry: Entry) {
         self.entries.push(Entry {
             key_start: self.keys.len() as u32,
             key_length: key.len() as u16,
-            source,
-            reason,
-            until_s,
+            ..entry
         });
         self.keys.extend_from_slice(key);
 
-        if reason.is_none() {
-            let owner = self.sources[usize::from(source)].owner;
-            let usage = self.usage.entry(owner).or_default();
+        if entry.reason.is_none() {
+            let owner = self.source(&entry).owner;
+            let usage = self.usage.entry((Budget::of(key), owner)).or_default();
             *usage = usage.plus(Usage::of(key));
         }
     }
@@ -203,8 +214,10 @@ impl SegmentBuilder<'_> {
     /// Panics if the segment already has [`Segment::ALERTS_MAX`] alerts.
     pub fn add(&mut self, alert: &AlertView, version: u64) {
         let decide = self.policy.decider(alert, self.now);
+        let dates = Dates::of(alert);
         let mut decisions = Vec::new();
         for indicator in &alert.indicators {
+            let since = dates.start_of_life(indicator);
             for decision in decide(indicator) {
                 let written = indicator.value.as_deref().or(indicator.pattern.as_deref());
                 let key = match (&decision.value, &decision.reason) {
@@ -213,12 +226,12 @@ impl SegmentBuilder<'_> {
                     (Some(value), _) => key::encode(value),
                     (None, _) => written.map(key::encode_invalid),
                 };
-                decisions
-                    .extend(key.map(|key| (key, decision.reason, decision.until.unwrap_or(NEVER))));
+                let until = decision.until.unwrap_or(NEVER);
+                decisions.extend(key.map(|key| (key, decision.reason, since..until)));
             }
         }
 
-        let expires = decisions.iter().map(|(_, _, until)| *until).min();
+        let expires = decisions.iter().map(|(_, _, life)| life.end).min();
         let source = self.next.push_source(Source {
             tlp: alert.tlp,
             issued_at: alert.issued_at,
@@ -231,10 +244,16 @@ impl SegmentBuilder<'_> {
             version,
             expires: expires.unwrap_or(NEVER),
         });
-        for (key, reason, until) in decisions {
-            let reason = reason.map(|reason| self.next.intern(reason));
-            let until_s = u32::try_from(until.0 / 1_000).unwrap_or(u32::MAX);
-            self.next.push_entry(&key, source, reason, until_s);
+        for (key, reason, life) in decisions {
+            let entry = Entry {
+                key_start: 0,
+                key_length: 0,
+                source,
+                reason: reason.map(|reason| self.next.intern(reason)),
+                until_s: unix_seconds(life.end),
+                since_s: unix_seconds(life.start),
+            };
+            self.next.push_entry(&key, entry);
         }
 
         let Some(response) = self
@@ -266,7 +285,7 @@ impl SegmentBuilder<'_> {
         } = self;
         for entry in &previous.entries {
             if let Some(source) = kept[usize::from(entry.source)] {
-                next.push_entry(previous.key(entry), source, entry.reason, entry.until_s);
+                next.push_entry(previous.key(entry), Entry { source, ..*entry });
             }
         }
         for (source, reported) in &previous.false_positives {
@@ -283,6 +302,7 @@ impl SegmentBuilder<'_> {
                 next.source(entry),
                 entry.reason.is_some(),
                 !entry.until_s,
+                !entry.since_s,
             )
         });
         entries.dedup_by_key(|entry| (next.key(entry), entry.source));
@@ -298,6 +318,24 @@ impl SegmentBuilder<'_> {
 impl Entry {
     pub(super) fn until(&self) -> Option<WallMs> {
         (self.until_s < u32::MAX).then(|| WallMs(u64::from(self.until_s) * 1_000))
+    }
+}
+
+impl Budget {
+    pub(super) fn of(key: &[u8]) -> Budget {
+        if Budget::Hashes.tags().contains(&key[0]) {
+            Budget::Hashes
+        } else {
+            Budget::Network
+        }
+    }
+
+    /// Returns the tags of the keys that count against this budget.
+    pub(super) fn tags(self) -> RangeInclusive<u8> {
+        match self {
+            Budget::Network => key::IPV4..=key::URL,
+            Budget::Hashes => key::MD5..=key::SHA256,
+        }
     }
 }
 
@@ -322,4 +360,8 @@ impl Usage {
             addresses: self.addresses + other.addresses,
         }
     }
+}
+
+fn unix_seconds(time: WallMs) -> u32 {
+    u32::try_from(time.0 / 1_000).unwrap_or(u32::MAX)
 }

@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::{Range, RangeInclusive};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use vatra_protocol::{Class, MemberCode, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::Observable;
 
-use super::segment::{Segment, Source, Usage};
+use super::segment::{Budget, Segment, Source, Usage};
 use super::value_set::with_containers;
 use super::{Decision, Policy, Reason, key};
 
@@ -30,8 +30,19 @@ pub struct Selection {
     /// A report counts even if its own alert is above `clearance`, because the firewall usually has a lower clearance
     /// than the desk.
     false_positives: Vec<(Vec<u8>, Tlp)>,
+    /// An upper bound of what each member needs of each budget.
+    usage: BTreeMap<(Budget, MemberCode), Usage>,
+    /// The result of each budget, computed on first use. An old feed always has too many hashes, and ranking them must
+    /// not delay those who ask about other values.
+    network: OnceLock<Withheld>,
+    hashes: OnceLock<Withheld>,
+}
+
+/// What does not fit in one budget.
+#[derive(Debug)]
+struct Withheld {
     /// Whether each entry of each segment is over budget. Empty for a segment without such an entry.
-    over_budget: Vec<Vec<bool>>,
+    entries: Vec<Vec<bool>>,
     excess: Vec<Excess>,
 }
 
@@ -55,19 +66,30 @@ pub(super) struct Item<'a> {
     pub(super) index: usize,
 }
 
-/// An entry's claim on its member's budget. Urgent alerts come first, and then old ones, which a flood cannot displace.
+/// An entry's claim on a budget of its member.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
-    class: Class,
-    issued_at: WallMs,
+    precedence: Precedence,
     /// The rank of the value among the member's distinct values.
     value: u32,
     segment: u32,
     index: u32,
 }
 
+/// The order in which the claims on one budget are admitted.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Precedence {
+    /// Urgent alerts come first, and then old ones, so that a flood unblocks nothing. Ageing makes room for new values.
+    Network { class: Class, issued_at: WallMs },
+    /// The newest come first, because nothing else makes room.
+    Hash {
+        since_s: Reverse<u32>,
+        issued_at: Reverse<WallMs>,
+    },
+}
+
 impl Selection {
-    /// Applies the rules to numbered `segments`. Visits their entries only if a member may have exceeded a budget.
+    /// Selects from numbered `segments`. Does not visit their entries.
     #[must_use]
     pub fn new(
         policy: Arc<Policy>,
@@ -76,7 +98,7 @@ impl Selection {
         is_exercise: bool,
     ) -> Selection {
         let mut false_positives = BTreeMap::new();
-        let mut usage = BTreeMap::<MemberCode, Usage>::new();
+        let mut usage = BTreeMap::<(Budget, MemberCode), Usage>::new();
         for segment in segments.values() {
             for (source, reported) in &segment.false_positives {
                 if segment.sources[usize::from(*source)].is_exercise == is_exercise {
@@ -86,35 +108,31 @@ impl Selection {
                     *highest = reported.clearance.max(*highest);
                 }
             }
-            for (member, more) in &segment.usage {
-                let sum = usage.entry(*member).or_default();
+            for (account, more) in &segment.usage {
+                let sum = usage.entry(*account).or_default();
                 *sum = sum.plus(*more);
             }
         }
 
-        let mut selection = Selection {
+        Selection {
             policy,
             segments: segments.values().cloned().collect(),
             numbers: segments.keys().copied().collect(),
             clearance,
             is_exercise,
             false_positives: false_positives.into_iter().collect(),
-            over_budget: vec![Vec::new(); segments.len()],
-            excess: Vec::new(),
-        };
-        for (member, usage) in usage {
-            if !selection.fits(usage) && !selection.policy.settings.budget_exempt.contains(&member)
-            {
-                selection.apply_budget(member);
-            }
+            usage,
+            network: OnceLock::new(),
+            hashes: OnceLock::new(),
         }
-        selection
     }
 
-    /// Returns the members that have exceeded a budget.
+    /// Returns the members with withheld addresses, networks, names or URLs. The first call ranks their values.
+    ///
+    /// Hashes are not reported, because their budget is the normal way in which they leave the lists.
     #[must_use]
     pub fn excess(&self) -> &[Excess] {
-        &self.excess
+        &self.withheld(Budget::Network).excess
     }
 
     /// Returns the final decision on `value` of `alert`, which is in the segment `number`.
@@ -161,17 +179,22 @@ impl Selection {
     }
 
     pub(super) fn reason(&self, item: &Item<'_>) -> Option<&Reason> {
+        if let Some(reason) = self.reason_before_budget(item) {
+            return Some(reason);
+        }
+
+        let withheld = self.withheld(Budget::of(item.key));
+        let is_over_budget = withheld.entries[item.segment].get(item.index) == Some(&true);
+        is_over_budget.then_some(&Reason::OverBudget)
+    }
+
+    fn reason_before_budget(&self, item: &Item<'_>) -> Option<&Reason> {
         let segment = &self.segments[item.segment];
         if let Some(reason) = segment.reason(&segment.entries[item.index]) {
             return Some(reason);
         }
 
-        if self.is_reported(item) {
-            return Some(&Reason::FalsePositive);
-        }
-
-        let is_over_budget = self.over_budget[item.segment].get(item.index) == Some(&true);
-        is_over_budget.then_some(&Reason::OverBudget)
+        self.is_reported(item).then_some(&Reason::FalsePositive)
     }
 
     /// Returns whether someone who may read the alert of `item` has reported its value, or a part of it.
@@ -240,11 +263,35 @@ impl Selection {
             && is_within(usage.addresses, settings.budget_addresses)
     }
 
-    fn apply_budget(&mut self, member: MemberCode) {
-        let claims = self.claims_of(member);
+    fn withheld(&self, budget: Budget) -> &Withheld {
+        let result = match budget {
+            Budget::Network => &self.network,
+            Budget::Hashes => &self.hashes,
+        };
+        result.get_or_init(|| self.apply_budget(budget))
+    }
+
+    /// Visits the entries of a member only if it may have exceeded `budget`.
+    fn apply_budget(&self, budget: Budget) -> Withheld {
+        let mut withheld = Withheld {
+            entries: vec![Vec::new(); self.segments.len()],
+            excess: Vec::new(),
+        };
+
+        for (&(charged, member), &usage) in &self.usage {
+            let is_exempt = self.policy.settings.budget_exempt.contains(&member);
+            if charged == budget && !is_exempt && !self.fits(usage) {
+                self.admit(member, self.claims_of(member, budget), &mut withheld);
+            }
+        }
+        withheld
+    }
+
+    /// Admits the sorted `claims` of `member` while they fit, and adds the others to `withheld`.
+    fn admit(&self, member: MemberCode, claims: Vec<Claim>, withheld: &mut Withheld) {
         let mut is_admitted = vec![false; claims.len() + 1];
         let mut used = Usage::default();
-        let mut withheld = 0;
+        let mut values = 0;
         let mut newest = None;
 
         for claim in claims {
@@ -261,37 +308,36 @@ impl Selection {
                 continue;
             }
 
-            withheld += 1;
-            newest = newest.max(Some((claim.issued_at, item.source.id)));
-            self.over_budget[segment].resize(self.segments[segment].entries.len(), false);
-            self.over_budget[segment][claim.index as usize] = true;
+            values += 1;
+            newest = newest.max(Some((item.source.issued_at, item.source.id)));
+            withheld.entries[segment].resize(self.segments[segment].entries.len(), false);
+            withheld.entries[segment][item.index] = true;
         }
 
         if let Some((_, alert)) = newest {
-            self.excess.push(Excess {
+            withheld.excess.push(Excess {
                 member,
-                values: withheld,
+                values,
                 alert,
             });
         }
     }
 
-    fn claims_of(&self, member: MemberCode) -> Vec<Claim> {
+    fn claims_of(&self, member: MemberCode, budget: Budget) -> Vec<Claim> {
         let mut claims = Vec::new();
-        let mut ranges = self.ranges(&key::ALL);
+        let mut ranges = self.ranges(&budget.tags());
         let mut previous: &[u8] = &[];
         let mut value = 0;
 
         for item in self.merge(&mut ranges) {
-            if item.source.owner != member || self.reason(&item).is_some() {
+            if item.source.owner != member || self.reason_before_budget(&item).is_some() {
                 continue;
             }
 
             value += u32::from(item.key != previous);
             previous = item.key;
             claims.push(Claim {
-                class: item.source.class,
-                issued_at: item.source.issued_at,
+                precedence: self.precedence(&item, budget),
                 value,
                 segment: item.segment as u32,
                 index: item.index as u32,
@@ -300,5 +346,27 @@ impl Selection {
 
         claims.sort_unstable();
         claims
+    }
+
+    fn precedence(&self, item: &Item<'_>, budget: Budget) -> Precedence {
+        let Source {
+            class, issued_at, ..
+        } = *item.source;
+        match budget {
+            Budget::Network => Precedence::Network { class, issued_at },
+            Budget::Hashes => Precedence::Hash {
+                since_s: Reverse(self.segments[item.segment].entries[item.index].since_s),
+                issued_at: Reverse(issued_at),
+            },
+        }
+    }
+
+    /// Returns the number of entries that have been found to be over budget so far.
+    #[cfg(test)]
+    pub(super) fn withheld_so_far(&self) -> u64 {
+        let results = [self.network.get(), self.hashes.get()]
+            .into_iter()
+            .flatten();
+        results.flat_map(|it| &it.excess).map(|it| it.values).sum()
     }
 }

@@ -65,16 +65,21 @@ fn build(format: Format, allowed: &[&str], alerts: &[AlertView], now: WallMs) ->
     build_with(policy(settings), format, alerts, now)
 }
 
-/// Builds a file with one segment per alert.
 fn build_with(policy: Policy, format: Format, alerts: &[AlertView], now: WallMs) -> Blocklist {
+    let segments = index(&policy, alerts, now);
+    write(policy, format, &segments, now)
+}
+
+/// Builds one segment per alert.
+fn index(policy: &Policy, alerts: &[AlertView], now: WallMs) -> BTreeMap<u64, Arc<Segment>> {
     let empty = Segment::default();
     let mut segments = BTreeMap::new();
     for (number, alert) in (0..).zip(alerts) {
-        let mut builder = empty.successor(&policy, now);
+        let mut builder = empty.successor(policy, now);
         builder.add(alert, 0);
         segments.insert(number, Arc::new(builder.finish()));
     }
-    write(policy, format, &segments, now)
+    segments
 }
 
 /// Writes a file with one chunk per line.
@@ -381,6 +386,109 @@ fn budget_counts_distinct_values_and_prefers_urgent_and_older_alerts() {
         lines(&list),
         ["192.0.2.1", "192.0.2.7", "192.0.2.9", "203.0.113.0/25"]
     );
+}
+
+fn with_budget(budget_values: u32) -> Policy {
+    policy(Settings {
+        budget_values,
+        ..Settings::default()
+    })
+}
+
+fn md5(number: u8) -> String {
+    format!("{number:02x}").repeat(16)
+}
+
+/// Returns an indicator with the hash `number`, which was last seen `days` ago.
+fn old_hash(number: u8, days: u64) -> Value {
+    json!({"type": "md5", "value": md5(number), "last_seen": WallMs(NOW.0 - days * 86_400_000)})
+}
+
+/// Returns bulk alerts with these indicators, issued in this order.
+fn feed<const N: usize>(items: [Value; N]) -> Vec<AlertView> {
+    let alerts = (1..).zip(items).map(|(number, indicators)| AlertView {
+        class: Class::Bulk,
+        issued_at: WallMs(u64::from(number)),
+        ..alert(number, indicators)
+    });
+    alerts.collect()
+}
+
+#[test]
+fn hashes_and_other_values_do_not_displace_each_other() {
+    let alerts = feed([
+        json!([old_hash(1, 900), old_hash(2, 800), old_hash(3, 700)]),
+        json!(typed("sha1", &["ef".repeat(20)])),
+        json!(typed("ip", &["192.0.2.1"])),
+        json!(typed("domain", &["a.example"])),
+        json!(typed("url", &["https://b.example/c"])),
+        json!(typed("ip", &["192.0.2.2"])),
+        json!(typed("sha256", &["ab".repeat(32)])),
+    ]);
+
+    for (name, expected) in [
+        ("ip.txt", "192.0.2.1".to_owned()),
+        ("domain.txt", "a.example".to_owned()),
+        ("url.txt", "https://b.example/c".to_owned()),
+        ("md5.txt", md5(3)),
+        ("sha1.txt", "ef".repeat(20)),
+        ("sha256.txt", "ab".repeat(32)),
+    ] {
+        let format = Format::from_file_name(name).unwrap();
+        let list = build_with(with_budget(3), format, &alerts, NOW);
+        assert_eq!(lines(&list), [expected], "{name}");
+    }
+}
+
+#[test]
+fn newest_hashes_are_listed_whatever_their_alerts_class_and_age() {
+    let mut alerts = feed([
+        // The oldest alert has been edited, and has its new hash twice.
+        json!([old_hash(1, 900), old_hash(2, 900), old_hash(2, 1)]),
+        json!([old_hash(3, 5)]),
+        json!([old_hash(4, 5)]),
+        // An archive is imported last.
+        json!([old_hash(5, 700), old_hash(4, 700)]),
+    ]);
+    alerts[0].class = Class::Flash;
+
+    let format = Format::from_file_name("md5.txt").unwrap();
+    let list = build_with(with_budget(2), format, &alerts, NOW);
+    assert_eq!(lines(&list), [md5(2), md5(4)]);
+
+    let excluded = build_with(with_budget(2), Format::Excluded, &alerts, NOW);
+    let excluded = String::from_utf8(excluded.body).unwrap();
+    assert_eq!(excluded.matches("over budget").count(), 3);
+}
+
+#[test]
+fn hashes_are_ranked_only_for_those_who_ask_about_them() {
+    let alerts = feed([
+        Value::from_iter((1..=50).map(|number| old_hash(number, 9))),
+        json!(typed("ip", &["192.0.2.1", "192.0.2.2", "192.0.2.3"])),
+    ]);
+    let select = |budget_values| {
+        let policy = with_budget(budget_values);
+        let segments = index(&policy, &alerts, NOW);
+        Arc::new(Selection::new(Arc::new(policy), &segments, Tlp::Red, false))
+    };
+    let prepare = |selection: &Arc<Selection>, name: &str| {
+        let format = Format::from_file_name(name).unwrap();
+        File::new(selection.clone(), format, NOW, |_| Ok::<_, ()>(true)).unwrap();
+    };
+
+    let selection = select(3);
+    prepare(&selection, "ipv4.txt");
+    assert!(selection.excess().is_empty());
+    assert_eq!(selection.withheld_so_far(), 0);
+
+    prepare(&selection, "md5.txt");
+    prepare(&selection, "md5.txt");
+    assert_eq!(selection.withheld_so_far(), 47);
+
+    let selection = select(2);
+    assert_eq!(selection.excess()[0].values, 1);
+    assert_eq!(selection.withheld_so_far(), 1);
 }
 
 fn networks(count: usize) -> impl Strategy<Value = Vec<IpNet>> {

@@ -15,6 +15,7 @@ use vatra_schema::view::AttentionLevel;
 use vatra_sinks::OpenPages;
 use vatra_stream::Filter;
 
+use super::budgets::{BudgetItems, Unreadable};
 use super::clock::missed_validity;
 use super::history::History;
 use super::rules::{Delivery, Rules};
@@ -204,25 +205,37 @@ impl Evaluation<'_> {
         Ok(Evaluated { attention, held })
     }
 
-    pub(super) fn over_budget(&self, excess: &Excess) -> anyhow::Result<Option<AttentionItem>> {
-        let (Some(row), Ok(Some(alert))) = (
-            self.records.row(excess.alert),
-            self.records.alert(excess.alert),
-        ) else {
+    pub(super) fn over_budget(
+        &self,
+        excess: &Excess,
+        cache: &mut BudgetItems,
+    ) -> anyhow::Result<Option<AttentionItem>> {
+        let Some(row) = self.records.row(excess.alert) else {
             return Ok(None);
         };
         if !self.is_selected(&row, false)? {
             return Ok(None);
         }
 
-        let read_history: &dyn Fn() -> History = &|| History::read(self.records, &alert);
-        let rules = Rules {
-            alert: &alert,
-            own: self.own,
-            received_at: row.latest_at,
-            history: LazyCell::new(read_history),
-        };
-        Ok(rules.over_budget(excess))
+        let item = cache.item(excess, row.created, row.summary.tlp, || {
+            let alert = self
+                .records
+                .alert(excess.alert)
+                .ok()
+                .flatten()
+                .ok_or(Unreadable)?;
+            let read_history: &dyn Fn() -> History = &|| History::read(self.records, &alert);
+            let rules = Rules {
+                alert: &alert,
+                own: self.own,
+                received_at: row.latest_at,
+                history: LazyCell::new(read_history),
+            };
+            Ok(rules.over_budget())
+        });
+
+        // The label may have been raised since the row was read.
+        Ok(item.filter(|item| self.records.shows(item.tlp)))
     }
 
     /// Returns what is derived from the alert of `row`, or `None` if it cannot be read.

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use vatra_api_types::{AttentionAction, AttentionItem, AttentionKind};
 use vatra_config::AttentionConfig;
-use vatra_formats::export::blocklist::Excess;
 use vatra_projection::views::RecordEntry;
 use vatra_protocol::{MemberCode, Sha256, WallMs};
 use vatra_schema::enums::{AlertStatus, Assistance, Severity};
@@ -465,16 +464,9 @@ impl Rules<'_> {
     }
 
     /// Returns the item about a member whose newest alert with withheld values this is.
-    pub(super) fn over_budget(&self, excess: &Excess) -> Option<AttentionItem> {
+    pub(super) fn over_budget(&self) -> Option<AttentionItem> {
         let key = format!("over_budget={}", self.alert.version_tag());
-        let item = self.open_item(AttentionKind::OverBudget, key, excess.member)?;
-        Some(AttentionItem {
-            text: Some(format!(
-                "Values not blocked: {} (see excluded.json)",
-                excess.values
-            )),
-            ..item
-        })
+        self.open_item(AttentionKind::OverBudget, key, self.alert.owner)
     }
 
     /// Returns an item for each of `readers` that has not acknowledged our alert. It applies from its time `at`.

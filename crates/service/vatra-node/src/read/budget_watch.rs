@@ -1,0 +1,120 @@
+//! Background review of the blocklist budgets, for the attention list and the health check (ADR 0104).
+//!
+//! Ranking the values of a member that is over budget takes time in proportion to their number, and any change can alter
+//! the result. Requests therefore read the result of the latest review.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use vatra_formats::export::blocklist::Excess;
+use vatra_schema::enums::Tlp;
+
+use super::blocklist_index::{BlocklistIndex, INTERACTIVE_WAIT};
+use super::visibility::Realm;
+use super::visible_records::VisibleRecords;
+
+/// The pause after a review as a multiple of its duration, which limits its share of a core.
+const PAUSE_FACTOR: u32 = 10;
+/// Minimum pause between reviews.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Maximum pause between reviews.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The members whose addresses, names or URLs this node withholds.
+pub(crate) struct BudgetWatch {
+    index: Arc<BlocklistIndex>,
+    start: Notify,
+    has_tried: AtomicBool,
+    /// The result of the latest complete review, for each clearance at which something is withheld.
+    excess: Mutex<BTreeMap<Tlp, Vec<Excess>>>,
+}
+
+impl BudgetWatch {
+    pub(super) fn new(index: Arc<BlocklistIndex>) -> BudgetWatch {
+        BudgetWatch {
+            index,
+            start: Notify::new(),
+            has_tried: AtomicBool::new(false),
+            excess: Mutex::default(),
+        }
+    }
+
+    /// Starts the reviews unless they are running. They need the index, which a node builds only once it is used.
+    pub(crate) fn start(&self) {
+        self.start.notify_one();
+    }
+
+    /// Like [`BudgetWatch::start`], but attempts the first review itself, so that a pager does not take a restart for the
+    /// end of an excess. Blocks on the disk in that case.
+    pub(crate) fn start_with_review(&self) {
+        if !self.has_tried.load(Ordering::Acquire) {
+            self.review();
+        }
+        self.start();
+    }
+
+    /// Returns whether values are withheld at any clearance.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        !self.excess.lock().is_empty()
+    }
+
+    /// Returns the members that have exceeded a budget with the alerts in `records`.
+    pub(crate) fn excess(&self, records: &VisibleRecords<'_>) -> Vec<Excess> {
+        let clearance = records.scope.clearance();
+        let known = self.excess.lock().get(&clearance).cloned();
+
+        // The alert may have been erased or relabelled since the review.
+        let mut excess = known.unwrap_or_default();
+        excess.retain(|it| records.row(it.alert).is_some());
+        excess
+    }
+
+    /// Keeps the result up to date once the reviews have been started. Never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        self.start.notified().await;
+
+        loop {
+            let started = Instant::now();
+            let watch = self.clone();
+
+            // The finding `faults` reports a panic.
+            let _ = tokio::task::spawn_blocking(move || watch.review()).await;
+
+            let pause = started.elapsed() * PAUSE_FACTOR;
+            tokio::time::sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        }
+    }
+
+    fn review(&self) {
+        // The previous result stands while the store cannot be read. Requests for the lists report that error.
+        if let Ok(Some(excess)) = self.current_excess() {
+            *self.excess.lock() = excess;
+        }
+        self.has_tried.store(true, Ordering::Release);
+    }
+
+    /// Returns `None` if the index is far behind. The next call continues its update.
+    fn current_excess(&self) -> anyhow::Result<Option<BTreeMap<Tlp, Vec<Excess>>>> {
+        let mut excess = BTreeMap::new();
+        for &clearance in Tlp::ALL.iter().rev() {
+            let selected = self
+                .index
+                .select_at(clearance, Realm::Operations, INTERACTIVE_WAIT)?;
+            let Some((_, selection)) = selected else {
+                return Ok(None);
+            };
+
+            // A lower clearance sees a subset of these values, which fits too.
+            if selection.excess().is_empty() {
+                break;
+            }
+            excess.insert(clearance, selection.excess().to_vec());
+        }
+
+        Ok(Some(excess))
+    }
+}
