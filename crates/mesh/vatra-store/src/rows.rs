@@ -53,6 +53,8 @@ pub struct StreamRow {
     pub before: Option<[u8; SUMMARY_BYTES]>,
     /// The key that the entry is sealed with, if any.
     pub key: Option<KeyId>,
+    /// The nonce with which the caller has encrypted the summaries, if any.
+    pub nonce: Option<[u8; 12]>,
 }
 
 impl StreamRow {
@@ -130,7 +132,7 @@ impl MetaKey {
 pub(crate) const ENTRY_KEY_BYTES: usize = LogId::LEN + 8;
 const STRAY_KEY_BYTES: usize = ENTRY_KEY_BYTES + EntryHash::LEN;
 const HISTORY_KEY_BYTES: usize = RecordId::LEN + 8;
-/// Size of a stream row's value without the optional previous summary and key id.
+/// Size of a stream row's value without the optional previous summary, key id and nonce.
 const STREAM_VALUE_BYTES: usize = 16 + 8 + 2 + 16 + 1 + SUMMARY_BYTES + 8;
 pub(crate) const ID_VALUE_BYTES: usize = 8 + 8 + 8;
 
@@ -195,8 +197,12 @@ impl StreamRow {
             Some(key) => &key.0,
             None => &[],
         };
+        let nonce: &[u8] = match &self.nonce {
+            Some(nonce) => nonce,
+            None => &[],
+        };
 
-        [&fixed[..], before, key].concat()
+        [&fixed[..], before, key, nonce].concat()
     }
 
     pub(crate) fn decode(position: Position, value: &[u8]) -> Option<StreamRow> {
@@ -210,9 +216,10 @@ impl StreamRow {
             kind: u8::from_be_bytes(fields.take()?),
             summary: fields.take()?,
             received: WallMs(fields.u64()?),
-            // A key id is shorter than a summary, so the remaining length shows which of the two are present.
+            // Each optional field is longer than the later ones together, so the remaining length shows which are present.
             before: fields.take(),
             key: fields.take().map(KeyId),
+            nonce: fields.take(),
         };
         fields.end(row)
     }
@@ -287,16 +294,19 @@ mod tests {
             received: WallMs(7),
             before: None,
             key: None,
+            nonce: None,
         }
     }
 
     #[test]
     fn rows_and_keys_round_trip() {
         for before in [None, Some([8; SUMMARY_BYTES])] {
-            for key in [None, Some(KeyId([9; 16]))] {
+            let key = Some(KeyId([9; 16]));
+            for (key, nonce) in [(None, None), (key, None), (key, Some([10; 12]))] {
                 let row = StreamRow {
                     before,
                     key,
+                    nonce,
                     ..stream_row()
                 };
                 assert_eq!(StreamRow::decode(row.position, &row.encode()), Some(row));

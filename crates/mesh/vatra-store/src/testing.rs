@@ -86,5 +86,6 @@ fn stream_row(seq: u64, index: u64, position: Position, record: RecordId) -> Str
         received: WallMs(1_700_000_000_000),
         before: None,
         key: None,
+        nonce: None,
     }
 }

@@ -66,7 +66,7 @@ impl Origins {
         };
         for row in commit.stream.iter_mut().filter(is_sealed) {
             match row.key.and_then(|id| self.keys.get(id)) {
-                Some(key) => toggle_mask(&key, row),
+                Some(key) => mask_row(&key, row),
                 // A key that was just used can only be missing because of corruption. Blank the summary rather than
                 // leak it.
                 None => {
@@ -83,7 +83,7 @@ impl Origins {
         if is_masked(&row)
             && let Some(key) = row.key.and_then(|id| self.keys.get(id))
         {
-            toggle_mask(&key, &mut row);
+            unmask_row(&key, &mut row);
         }
         row
     }
@@ -107,18 +107,81 @@ impl Origins {
     }
 }
 
-/// Masks or unmasks the summaries of `row` by XOR with a keystream.
+/// Masks the summaries of `row` under a synthetic nonce, which is a MAC of them.
 ///
-/// A restored store reuses positions, so the keystream also depends on the receive time.
+/// The position and the time of arrival are not unique: a rollback or a rebuild can give both to another summary.
+fn mask_row(key: &ContentKey, row: &mut StreamRow) {
+    let mut label = [&b"nonce"[..], &place_of(row), &row.summary].concat();
+    label.extend(row.before.iter().flatten());
+
+    row.nonce = key.mask(&label).first_chunk().copied();
+    toggle_mask(key, row);
+}
+
+fn unmask_row(key: &ContentKey, row: &mut StreamRow) {
+    toggle_mask(key, row);
+    row.nonce = None;
+}
+
+/// Encodes the position of `row` and its time of arrival.
+fn place_of(row: &StreamRow) -> Vec<u8> {
+    [row.position.0.to_le_bytes(), row.received.0.to_le_bytes()].concat()
+}
+
+/// Masks or unmasks the summaries of `row` by XOR with a keystream.
 fn toggle_mask(key: &ContentKey, row: &mut StreamRow) {
-    let nonce = [row.position.0.to_le_bytes(), row.received.0.to_le_bytes()].concat();
+    let mut label = place_of(row);
+    label.extend(row.nonce.iter().flatten());
+
     for (field, summary) in (0_u8..).zip([&mut row.summary].into_iter().chain(&mut row.before)) {
-        let mut mask = key.mask(&[&nonce[..], &[field]].concat());
+        let mut mask = key.mask(&[&label[..], &[field]].concat());
 
         // A plaintext summary never has this bit, so the XOR sets it when masking and clears it when unmasking.
         mask[0] |= MASKED;
         for (byte, mask) in summary.iter_mut().zip(mask) {
             *byte ^= mask;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_protocol::{LogId, Position, RecordId, Seq, WallMs};
+    use vatra_seal::Readers;
+
+    use super::*;
+
+    #[test]
+    fn rollback_does_not_repeat_keystream_for_other_summaries() {
+        let audience = vec!["UA".parse().unwrap()].try_into().unwrap();
+        let readers = Readers::with_keys(&audience, |_| None);
+        let key = ContentKey::derive(&[1; 32], LogId([2; 16]), Seq(1), readers);
+
+        // The rows differ only in their summaries, as if the store and the clock had been rolled back between them.
+        let mut keystreams = BTreeSet::new();
+        for (summary, before) in [(1, 1), (1, 2), (2, 1)] {
+            let plain = StreamRow {
+                position: Position(7),
+                log: key.log(),
+                seq: Seq(2),
+                change_index: 0,
+                record: RecordId([3; 16]),
+                kind: 1,
+                summary: [summary; SUMMARY_BYTES],
+                received: WallMs(8),
+                before: Some([before; SUMMARY_BYTES]),
+                key: Some(key.reference().id),
+                nonce: None,
+            };
+
+            let mut row = plain;
+            mask_row(&key, &mut row);
+            assert!(is_masked(&row));
+            assert!(keystreams.insert(row.summary.map(|byte| byte ^ summary)));
+            assert!(keystreams.insert(row.before.unwrap().map(|byte| byte ^ before)));
+
+            unmask_row(&key, &mut row);
+            assert_eq!(row, plain);
         }
     }
 }

@@ -327,6 +327,7 @@ impl<'b> Round<'b> {
             received: self.now,
             before: payload.before.map(|before| before.to_bytes()),
             key: header.key.map(|key| key.id),
+            nonce: None,
         };
 
         if summary.record_kind != RecordKind::Part {

@@ -90,6 +90,7 @@ impl Projector {
             received: round.now,
             before: None,
             key: header.key.map(|key| key.id),
+            nonce: None,
         };
         let event = entry.event(&row, None, tombstone_json(record, summary.record_kind))?;
 
