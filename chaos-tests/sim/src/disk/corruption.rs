@@ -22,7 +22,7 @@ pub const INDEX: [Space; 5] = [
 
 impl Disk {
     /// Flips one bit in the row of an entry.
-    pub(crate) fn flip(&mut self, log: LogId, seq: u64, bit: usize) {
+    pub fn flip(&mut self, log: LogId, seq: u64, bit: usize) {
         self.unreadable.insert((log, seq));
         self.had_unreadable = true;
         self.rows.flip_entry(log, Seq(seq), bit);

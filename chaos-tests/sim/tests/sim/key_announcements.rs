@@ -1,20 +1,25 @@
 //! Key announcements inside a node's single log: their cost, their delivery, and hostile use.
 
+use std::sync::Arc;
+
+use vatra_core::SealingConfig;
 use vatra_core::local::LocalOp;
 use vatra_protocol::charter::Retention;
 use vatra_protocol::control::KeyAnnouncement;
-use vatra_protocol::{Audience, Class, Seq};
+use vatra_protocol::{Audience, Class, Entry, EntryDraft, Hlc, Secret, Seq};
 use vatra_replica::Input;
 use vatra_schema::draft::AlertPatch;
 use vatra_schema::enums::AlertStatus;
 use vatra_schema::{Create, record_id};
+use vatra_sim::disk::Keep;
 use vatra_sim::federation::Federation;
 use vatra_sim::network::Shape;
 use vatra_sim::rng::derive_bytes;
 use vatra_sim::world::{Setup, World};
 
 use crate::sealing::{
-    core, create, forged_key, line, publish, restart_with, sealed_records, settle, signed,
+    core, create, forged_key, import_entry, line, publish, restart_with, sealed_records, settle,
+    signed,
 };
 
 /// Number of members. The subsets of all but the first two give 512 audiences.
@@ -237,6 +242,172 @@ fn trial_decryption_is_rate_limited_per_origin_and_not_repeated() {
         !core(&world, 0).has_unprojected_entries(),
         "the trials were repeated after a restart"
     );
+}
+
+/// Publishes an alert from node 0 to `readers`, checks that they can read it, and returns whether it needed a new key.
+fn needs_new_key(world: &mut World, readers: &[usize]) -> bool {
+    let announcements = |world: &World| {
+        let entries = world.nodes[0].disk.durable().all();
+        let headers = entries.iter().map(|entry| entry.header());
+        headers.filter(|header| header.is_announcement()).count()
+    };
+
+    settle(world);
+    let before = announcements(world);
+    let number = world.now_ms();
+    let record = publish(world, readers, number);
+    world.run_for(1_000);
+    settle(world);
+
+    for reader in readers {
+        assert!(sealed_records(world, *reader).contains_key(&record));
+    }
+    announcements(world) > before
+}
+
+/// Replaces the sealing keys of the running node 0, and the members that it holds.
+fn reload(world: &mut World, keys: Vec<[u8; 32]>, held: &[usize]) {
+    world.nodes[0].site.sealing = keys;
+    let sealing = SealingConfig {
+        keys: world.nodes[0].site.sealing_keys(),
+        hold: Vec::from_iter(held.iter().map(|node| world.nodes[*node].site.member)),
+    };
+
+    let core = world.nodes[0].core.as_mut().expect("the node is running");
+    core.set_sealing(sealing).expect("the store is readable");
+}
+
+#[test]
+fn restart_announces_no_key_again() {
+    let mut world = line(6, 3);
+    assert!(needs_new_key(&mut world, &[0, 1]));
+    assert!(needs_new_key(&mut world, &[0, 2]));
+
+    world.restart(0);
+    assert!(!needs_new_key(&mut world, &[0, 1]));
+    assert!(!needs_new_key(&mut world, &[0, 2]));
+    assert!(needs_new_key(&mut world, &[0, 1, 2]));
+
+    // The sealing key can arrive after the start, for example in a mounted file.
+    let keys = world.nodes[0].site.sealing.clone();
+    restart_with(&mut world, 0, Vec::new());
+    reload(&mut world, keys, &[]);
+    assert!(!needs_new_key(&mut world, &[0, 1]));
+}
+
+#[test]
+fn rekey_while_writer_is_stopped_begins_new_key() {
+    let mut world = line(7, 3);
+    assert!(needs_new_key(&mut world, &[0, 1]));
+    assert!(needs_new_key(&mut world, &[0, 2]));
+
+    world.crash(0, Keep::Unsynced);
+    let keys = vec![world.nodes[1].site.sealing[0], world.federation.rekey(1)];
+    world.install_charter(1);
+    restart_with(&mut world, 1, keys);
+    world.start(0);
+    assert!(needs_new_key(&mut world, &[0, 1]));
+    assert!(!needs_new_key(&mut world, &[0, 2]));
+
+    // The writer returns without the sealing key that encrypts its rows.
+    world.crash(0, Keep::Unsynced);
+    let new_key = world.federation.rekey(0);
+    world.install_charter(1);
+    restart_with(&mut world, 0, vec![new_key]);
+    assert!(needs_new_key(&mut world, &[0, 2]));
+}
+
+#[test]
+fn held_member_cannot_read_with_reloaded_key() {
+    let mut world = line(8, 3);
+    assert!(needs_new_key(&mut world, &[0, 1, 2]));
+
+    world.restart(0);
+    settle(&mut world);
+    let keys = world.nodes[0].site.sealing.clone();
+    reload(&mut world, keys, &[2]);
+
+    let record = publish(&mut world, &[0, 1, 2], 0);
+    settle(&mut world);
+    assert!(sealed_records(&world, 1).contains_key(&record));
+    assert!(!sealed_records(&world, 2).contains_key(&record));
+}
+
+#[test]
+fn new_incarnation_begins_new_key() {
+    let mut world = line(9, 2);
+    assert!(needs_new_key(&mut world, &[0, 1]));
+
+    // The fence detects an older store at the start.
+    let backup = world.nodes[0].disk.backup();
+    world.restart(0);
+    settle(&mut world);
+    world.crash(0, Keep::Unsynced);
+    world.restore(0, backup);
+    world.start(0);
+    assert!(needs_new_key(&mut world, &[0, 1]));
+
+    // An isolated node leaves its log only after it has loaded the keys.
+    world.isolate(&[0]);
+    world.restart(0);
+    world.publish(0, Class::Routine);
+    world.run_for(1_000);
+    world.heal_all();
+    assert!(needs_new_key(&mut world, &[0, 1]));
+}
+
+#[test]
+fn key_with_corrupt_announcement_is_not_reloaded() {
+    let mut world = line(10, 2);
+    assert!(needs_new_key(&mut world, &[0, 1]));
+
+    // A start verifies the newest entries anyway, so the announcement must be older.
+    for _ in 0..260 {
+        world.publish(0, Class::Routine);
+        world.run_for(20);
+    }
+    settle(&mut world);
+
+    let log = core(&world, 0).replica().own_log();
+    world.crash(0, Keep::Unsynced);
+    world.nodes[0].disk.corrupt.insert((log, 1));
+    world.nodes[0].disk.flip(log, 1, 100);
+    world.start(0);
+    assert_eq!(core(&world, 0).replica().own_log(), log);
+    assert!(needs_new_key(&mut world, &[0, 1]));
+
+    // The copy that repaired the announcement came from another node.
+    assert_ne!(core(&world, 0).replica().own_log(), log);
+}
+
+#[test]
+fn key_planted_with_stolen_node_key_is_not_reloaded() {
+    let mut world = line(11, 2);
+    assert!(needs_new_key(&mut world, &[0, 1]));
+
+    let replica = core(&world, 0).replica();
+    let head = replica.head(&replica.own_log());
+    let (key, descriptor) = forged_key(&world, &[0, 1], replica.incarnation().0, head.height);
+    let draft = EntryDraft {
+        realm: key.realm(),
+        log: key.log(),
+        seq: Seq(head.height),
+        prev: head.head,
+        hlc: Hlc(core(&world, 0).state().hlc.0 + 1),
+        class: Class::Flash,
+        expires_hours: 0,
+        key: Some(key.reference()),
+    };
+    let secret =
+        Secret::from_seed(&world.nodes[0].site.secret).with_scheme(world.setup.fidelity.scheme());
+    let entry = Entry::sign(&draft, key.announcement().to_changes(), &secret)
+        .expect("the announcement is within the size limit");
+
+    world.nodes[0].may_fork = true;
+    import_entry(&mut world, 0, descriptor, Arc::new(entry));
+    settle(&mut world);
+    world.restart(0);
+    assert!(needs_new_key(&mut world, &[0, 1]));
 }
 
 #[test]

@@ -116,7 +116,12 @@ pub(crate) fn restart_with(world: &mut World, node: usize, keys: Vec<[u8; 32]>) 
 }
 
 /// Delivers an entry to a node out of band, as a bundle import would.
-fn import_entry(world: &mut World, node: usize, log: LogDescriptor, entry: Arc<CheckedEntry>) {
+pub(crate) fn import_entry(
+    world: &mut World,
+    node: usize,
+    log: LogDescriptor,
+    entry: Arc<CheckedEntry>,
+) {
     let logs = vec![
         core(world, node)
             .replica()

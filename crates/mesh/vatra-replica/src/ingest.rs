@@ -174,6 +174,15 @@ impl Replica {
     ) -> Result<InsertOutcome, Reject> {
         // The log counts a corrupt or deleted entry as stored, so insertion would never stage its replacement.
         if let Some(outcome) = self.replace_stored_entry(now, entry, ingress) {
+            // The hash chain cannot vouch for every replacement. A thief of the node key could otherwise plant a content
+            // key in our log, and we would seal with it after the next restart.
+            let header = entry.header();
+            if outcome == InsertOutcome::Repair
+                && header.is_announcement()
+                && self.is_own(&header.log)
+            {
+                self.begin_incarnation(IncarnationReason::Corrupt, effects);
+            }
             return Ok(outcome);
         }
 
@@ -237,7 +246,8 @@ impl Replica {
     ) {
         let header = entry.header();
         if self.is_own(&header.log) {
-            // An entry of our current log that we did not have proves that this store is stale.
+            // An entry of our current log that we did not have proves that this store is stale, or that the node key is
+            // stolen. Leaving the log also ensures that we never seal with a content key that the entry announces.
             self.begin_incarnation(IncarnationReason::StaleStore, effects);
         }
 

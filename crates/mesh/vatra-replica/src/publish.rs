@@ -199,6 +199,15 @@ impl Replica {
             .sum()
     }
 
+    /// Resumes the use of a content key after a restart, so that its readers need no new announcement.
+    ///
+    /// The announcement of `key` must be durable. A key of any log but the current one is ignored.
+    pub fn restore_content_key(&mut self, key: ContentKey) {
+        if self.is_own(&key.log()) {
+            self.identity.sealer.restore_key(key);
+        }
+    }
+
     /// Sets the threads that seal large batches of local changes. By default, they are sealed on the calling thread.
     pub fn set_workers(&mut self, workers: Workers) {
         self.identity.sealer.workers = workers;

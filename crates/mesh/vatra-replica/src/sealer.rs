@@ -12,8 +12,9 @@ use crate::Workers;
 /// Maximum number of content keys kept for writing. Readers whose key was evicted get a new one.
 const KEYS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 
-/// The keys that this process has announced in its current log, by audience and reader keys.
+/// The keys that this node has announced in its current log, by audience and reader keys.
 pub(crate) struct Sealer {
+    /// The source of new keys. It is never stored, so that a node that was rolled back derives other keys.
     seed: [u8; 32],
     keys: BTreeMap<Readers, Arc<ContentKey>>,
     /// The threads that compress and encrypt large batches of changes.
@@ -43,7 +44,24 @@ impl Sealer {
         seq: Seq,
         readers: &Readers,
     ) -> Arc<ContentKey> {
-        if self.keys.len() >= KEYS_MAX {
+        let key = Arc::new(ContentKey::derive(&self.seed, log, seq, readers.clone()));
+        self.insert(key.clone());
+        key
+    }
+
+    /// Adds a key that an earlier process announced in the current log, unless its readers have a later one.
+    pub(crate) fn restore_key(&mut self, key: ContentKey) {
+        let announced = key.reference().announced;
+        let known = self.keys.get(key.readers());
+        if known.is_none_or(|known| known.reference().announced < announced) {
+            self.insert(Arc::new(key));
+        }
+    }
+
+    fn insert(&mut self, key: Arc<ContentKey>) {
+        self.keys.insert(key.readers().clone(), key);
+
+        if self.keys.len() > KEYS_MAX {
             let oldest = self
                 .keys
                 .values()
@@ -52,10 +70,6 @@ impl Sealer {
             self.keys
                 .retain(|_, key| Some(key.reference().announced) != oldest);
         }
-
-        let key = Arc::new(ContentKey::derive(&self.seed, log, seq, readers.clone()));
-        self.keys.insert(readers.clone(), key.clone());
-        key
     }
 
     /// Compresses and encrypts each change in place, with its key.
@@ -89,15 +103,36 @@ impl Sealer {
 mod tests {
     use super::*;
 
+    fn readers(number: u64) -> Readers {
+        let audience = vec![format!("M{number}").parse().unwrap()]
+            .try_into()
+            .unwrap();
+        Readers::with_keys(&audience, |_| None)
+    }
+
+    #[test]
+    fn newest_keys_are_restored_in_any_order() {
+        let mut sealer = Sealer::new([1; 32]);
+        for (seq, number) in [
+            (7, 1),
+            (5, 5),
+            (1, 1),
+            (3, 3),
+            (6, 6),
+            (4, 4),
+            (2, 2),
+            (8, 5),
+        ] {
+            let key = ContentKey::derive(&[2; 32], LogId([1; 16]), Seq(seq), readers(number));
+            sealer.restore_key(key);
+        }
+
+        let kept = sealer.keys.values().map(|key| key.reference().announced.0);
+        assert_eq!(Vec::from_iter(kept), [7, 4, 8, 6]);
+    }
+
     #[test]
     fn oldest_key_is_evicted_at_limit() {
-        let readers = |number: u64| {
-            let audience = vec![format!("M{number}").parse().unwrap()]
-                .try_into()
-                .unwrap();
-            Readers::with_keys(&audience, |_| None)
-        };
-
         let mut sealer = Sealer::new([1; 32]);
         for number in 1..=6 {
             sealer.create_key(LogId([1; 16]), Seq(number), &readers(number));

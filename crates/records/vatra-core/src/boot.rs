@@ -160,8 +160,11 @@ impl NodeCore {
         core.announce_recovery(now);
 
         // Install the keys first, because a sealed change must be decrypted to find the record that it is erased from.
-        core.set_sealing(config.sealing)?;
+        let has_content_keys = core.install_sealing(config.sealing)?;
         core.restore_erasures(now)?;
+        if has_content_keys {
+            core.restore_content_keys();
+        }
         core.load_usage()?;
         Ok((core, store_id))
     }

@@ -9,8 +9,8 @@ use vatra_protocol::{Audience, FieldError, MemberCode};
 use vatra_schema::Change;
 use vatra_seal::{Readers, SealingKeys};
 
-use crate::NodeCore;
 use crate::local::LocalError;
+use crate::{NodeCore, error_chain};
 
 /// Number of audiences at which the cache of recipient keys is cleared.
 const CACHED_AUDIENCES_MAX: usize = 1024;
@@ -65,6 +65,19 @@ impl NodeCore {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn set_sealing(&mut self, sealing: SealingConfig) -> Result<bool, ProjectionError> {
+        let has_reopened = self.install_sealing(sealing)?;
+        if has_reopened {
+            self.restore_content_keys();
+        }
+
+        Ok(has_reopened)
+    }
+
+    /// Does the work of [`NodeCore::set_sealing`], except for restoring the content keys.
+    pub(crate) fn install_sealing(
+        &mut self,
+        sealing: SealingConfig,
+    ) -> Result<bool, ProjectionError> {
         self.calls.readers = ReadersCache {
             hold: sealing.hold,
             cache: BTreeMap::new(),
@@ -80,6 +93,23 @@ impl NodeCore {
         }
 
         Ok(has_reopened)
+    }
+
+    /// Gives the replica the content keys that earlier processes announced in its current log.
+    ///
+    /// The replica selects a key by the readers of each write, so a change of the charter or of `sealing.hold` while the
+    /// node was stopped has the same effect as at any other time.
+    pub(crate) fn restore_content_keys(&mut self) {
+        let log = self.replica.own_log();
+        let restore = |key| self.replica.restore_content_key(key);
+
+        // New keys cost only bandwidth, so a failure must not prevent startup.
+        if let Err(error) = self.projector.for_each_reusable_key(log, restore) {
+            tracing::warn!(
+                error = error_chain(&error),
+                "failed to load content keys; new ones will be announced"
+            );
+        }
     }
 
     /// Returns the recipients to which `change` must be sealed, or `None` if it is for the whole federation.

@@ -40,7 +40,7 @@ pub fn describe_reason(reason: IncarnationReason) -> &'static str {
         }
         IncarnationReason::Readmitted => "the charter has restored this node's right to write",
         IncarnationReason::Corrupt => {
-            "part of this node's log is corrupt and no peer could restore it"
+            "part of this node's log is corrupt and no peer could restore it safely"
         }
     }
 }

@@ -45,6 +45,13 @@ pub(crate) fn row_key(id: KeyId) -> Vec<u8> {
     [PREFIX, &id.0].concat()
 }
 
+/// Decrypts the row of a content key that this member announced. Returns `None` for another member's key, and if `keys`
+/// cannot decrypt the row.
+pub(crate) fn load_own(keys: &SealingKeys, row: &[u8]) -> Option<ContentKey> {
+    let saved = row.strip_prefix(&[u8::from(true)])?;
+    ContentKey::load(keys, saved)
+}
+
 impl KeyRing {
     /// Makes the content keys in the store that `keys` unwrapped available. Returns whether any of `keys` is new.
     pub fn unlock(&self, reader: &Reader, keys: &SealingKeys) -> bool {
@@ -193,6 +200,12 @@ mod tests {
                 .all(|id| ring.get(*id).is_some_and(|key| key.reference().id == *id))
         );
         assert_eq!(ring.read().cached.len(), CACHED_MAX);
+
+        let mut row = commit.index[0].1.clone().unwrap();
+        assert!(load_own(&SealingKeys::new([&[1; 32]]), &row).is_some());
+        assert!(load_own(&SealingKeys::new([&[4; 32]]), &row).is_none());
+        row[40] ^= 1;
+        assert!(load_own(&SealingKeys::new([&[1; 32]]), &row).is_none());
 
         let restarted = KeyRing::default();
         restarted.unlock(&store.reader(), &SealingKeys::new([&[4; 32]]));

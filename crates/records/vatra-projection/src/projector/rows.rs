@@ -211,11 +211,7 @@ impl Projector {
     /// Returns a content key, unless a replaced sealing key can unwrap it. It must then not protect newer changes.
     fn current_key(&self, id: KeyId) -> Option<Arc<ContentKey>> {
         let key = self.views.origins.keys.get(id)?;
-        let is_current = key
-            .readers()
-            .keys()
-            .all(|public| self.unsealing.current_keys.contains(public));
-        is_current.then_some(key)
+        self.unsealing.is_current(&key).then_some(key)
     }
 }
 

@@ -14,6 +14,7 @@ use vatra_store::{PAGE_ROWS_MAX, ReadError, Snapshot};
 
 use super::Projector;
 use super::round::Round;
+use crate::entry_codec::unpack_header;
 use crate::error::Result;
 use crate::key_ring::{self, KeyState};
 use crate::suppression::{Reason, WHOLE_ENTRY};
@@ -34,6 +35,8 @@ const ENTRIES_MAX: usize = if cfg!(test) { 2 } else { 64 };
 const STEP_OPERATIONS: u64 = 128;
 /// Public-key work that an origin may cause at once. Its allowance refills by one unit per millisecond.
 const BURST_OPERATIONS: u64 = 32_768;
+/// Number of rows of content keys that are read at once. Each has at most 4 KiB.
+const KEY_ROWS_MAX: usize = 256;
 
 /// The key of the last processed row of a content key's closed entries, or `None` before the first.
 type ResumeKey = Option<Vec<u8>>;
@@ -79,6 +82,12 @@ impl UnsealState {
         }
         apply(&mut self.untried, &update.untried);
         apply(&mut self.opening, &update.opening);
+    }
+
+    /// Returns whether only current sealing keys can unwrap `key`.
+    pub(super) fn is_current(&self, key: &ContentKey) -> bool {
+        let mut readers = key.readers().keys();
+        readers.all(|public| self.current_keys.contains(public))
     }
 
     /// Returns the time from which the rate limit allows a trial for `origin`.
@@ -172,6 +181,47 @@ impl Projector {
     #[must_use]
     pub fn keys(&self) -> &SealingKeys {
         &self.unsealing.keys
+    }
+
+    /// Calls `each` with every stored content key that this node's own `log` announces and may go on using.
+    ///
+    /// A key is omitted if its row cannot be decrypted, if a reader's sealing key has been replaced, or if some readers
+    /// might never obtain its announcement. The store reports the corrupt rows that this finds.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn for_each_reusable_key(
+        &self,
+        log: LogId,
+        mut each: impl FnMut(ContentKey),
+    ) -> Result<()> {
+        let Some(origin) = self.views.origins.get(&log) else {
+            return Ok(());
+        };
+        let ledger = self.views.origins.erasure_ledger();
+        let dropped = ledger.for_member(origin.member);
+        let snapshot = self.views.reader.snapshot()?;
+
+        let mut after = None;
+        loop {
+            let page =
+                snapshot.index_with_prefix(key_ring::PREFIX, after.as_deref(), KEY_ROWS_MAX)?;
+            for (_, row) in &page.rows {
+                if let Some(key) = key_ring::load_own(&self.unsealing.keys, row)
+                    && key.log() == log
+                    && self.unsealing.is_current(&key)
+                    && !dropped.touches(log, key.reference().announced)
+                    && has_announcement(&snapshot, &key)?
+                {
+                    each(key);
+                }
+            }
+
+            if !page.has_more {
+                return Ok(());
+            }
+            after = page.last;
+        }
     }
 
     /// Advances the clock of the rate limit on trial decryption. Until the first call, there is no limit.
@@ -464,6 +514,17 @@ impl Projector {
             entry => Ok(entry.ok()),
         }
     }
+}
+
+/// Returns whether the store has an intact copy of the entry that announces `key`.
+fn has_announcement(snapshot: &Snapshot, key: &ContentKey) -> Result<bool> {
+    let bytes = match snapshot.entry(key.log(), key.reference().announced) {
+        Ok(Some(bytes)) => bytes,
+        Ok(None) | Err(ReadError::Corrupt(_)) => return Ok(false),
+        Err(error) => return Err(error.into()),
+    };
+
+    Ok(unpack_header(&bytes).is_ok_and(|(header, _)| key.is_named_by(&header)))
 }
 
 fn queue_opening(round: &mut Round<'_>, id: KeyId) {
