@@ -2,6 +2,7 @@
 //! One that filters and deduplicates ends with exactly the matching records.
 
 mod mirror;
+mod prefilter;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -234,6 +235,15 @@ pub fn check(world: &World) -> Vec<String> {
         // sends it (P2). The events are due as soon as the charter is stored.
         if core.replica().has_staged_charter() {
             continue;
+        }
+
+        if world.setup.views
+            && node.applies_quarantine()
+            && let Some(position) = prefilter::first_lost_event(core.views())
+        {
+            violations.push(format!(
+                "a filtered replay of node {index} skips the event at position {position} (S8)"
+            ));
         }
 
         let is_gone = |record: &&RecordId| {

@@ -10,6 +10,9 @@ from collections.abc import Callable, Mapping
 from ._client import Site, alert_of, logger
 from .types import AlertView, Event
 
+# The portable cursor that covers no event. Unlike a first connection, it replays the `left` events too.
+EMPTY_CURSOR = "p1."
+
 
 class Mirror:
     """The alerts that a list with `filters` returns, saved in plain text at `path` together with their cursor.
@@ -50,7 +53,7 @@ class Mirror:
         token_hash = hashlib.sha256(site.token.encode()).hexdigest()[:16]
         self._selection = [self._filters, token_hash]
         if saved.get("selection") != self._selection:
-            self._cursor = ""
+            self._cursor = EMPTY_CURSOR if self._may_have_unsaved else ""
             self._unconfirmed = set(self.alerts)
 
     def run(self) -> None:

@@ -3,6 +3,7 @@
 //! The index is rebuilt from the stream rows at startup, so that commits do not have to write filter indexes.
 
 mod journal;
+mod prefilter;
 mod timeline;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use vatra_stream::{EventType, UrgentEvent};
 
 use self::journal::Journal;
 pub use self::journal::JournalMark;
+pub use self::prefilter::selected_events;
 use self::timeline::Timeline;
 pub use self::timeline::{ClockBounds, Corrections};
 use crate::Result;

@@ -44,8 +44,8 @@ use items::ItemCache;
 pub use items::{ListItem, RecordEntry, ResponseStatus};
 pub use source_states::SOURCE_STATES;
 pub(crate) use stream_rows::{
-    ALERT_RESTORED, CONTACT_RESTORED, FOLLOW_UP, RESTRICTION, is_restriction, urgency_flag,
-    urgent_class,
+    ALERT_RESTORED, CONTACT_RESTORED, FOLLOW_UP, RESTRICTION, doubt_of_row, earlier_summaries,
+    is_restriction, urgency_flag, urgent_class,
 };
 pub use stream_rows::{all_positions, event_kind, event_type, has_position, is_restoration};
 
@@ -587,12 +587,23 @@ impl Views {
         after: Position,
         limit: usize,
     ) -> Result<(Vec<StoredEvent>, Position), ReadError> {
+        self.events_where(after, limit, |_, _| true)
+    }
+
+    /// Like [`Views::events`], but decodes only the rows for which `is_wanted` returns `true`.
+    pub(crate) fn events_where(
+        &self,
+        after: Position,
+        limit: usize,
+        is_wanted: impl Fn(&Snapshot, &StreamRow) -> bool,
+    ) -> Result<(Vec<StoredEvent>, Position), ReadError> {
         let snapshot = self.reader.snapshot()?;
         let watermark = expiry::watermark(&snapshot)?;
         let page = snapshot.stream_after(after, limit)?;
         let mut events = Vec::with_capacity(page.rows.len());
         for row in &page.rows {
-            if !matches!(self.is_superseded(&snapshot, row), Ok(true)) {
+            if is_wanted(&snapshot, row) && !matches!(self.is_superseded(&snapshot, row), Ok(true))
+            {
                 events.extend(self.readable_event(&snapshot, row, watermark));
             }
         }
@@ -909,30 +920,11 @@ impl DecodedEntry {
     }
 
     /// Returns the fields that another store may have served with other values before the event of `row`.
-    fn doubt(&self, row: &StreamRow) -> Doubt {
-        match event_type(row.kind) {
-            Some(kind) if kind.is_retraction() => Doubt::ALL,
-            // An expiry, a tombstone or the charter can end a record without an edit.
-            Some(EventType::AlertCreated | EventType::ContactCreated) => {
-                let created = Summary::from_bytes(&row.summary);
-                if created.is_some_and(|it| it.is_expired || it.status.is_terminal()) {
-                    Doubt::STATUS
-                } else {
-                    Doubt::NONE
-                }
-            }
-            _ if row.is_notice() => {
-                if row.before.is_some() {
-                    Doubt::STATUS
-                } else {
-                    Doubt::NONE
-                }
-            }
-            _ => match self.change(row.change_index) {
-                Ok(Change::Edit(edit)) => Doubt::of(&edit.ops),
-                _ => Doubt::ALL,
-            },
-        }
+    pub(crate) fn doubt(&self, row: &StreamRow) -> Doubt {
+        doubt_of_row(row).unwrap_or_else(|| match self.change(row.change_index) {
+            Ok(Change::Edit(edit)) => Doubt::of(&edit.ops),
+            _ => Doubt::ALL,
+        })
     }
 
     /// Builds the event for `row`, which refers to a change in this entry or is a later notice for its record.
@@ -943,7 +935,6 @@ impl DecodedEntry {
         view: Arc<[u8]>,
     ) -> Result<StoredEvent> {
         let event_type = event_type(row.kind).context("stream row has an unknown event kind")?;
-        let retracted = Summary::from_bytes(&row.summary).filter(|_| event_type.is_retraction());
         let is_precaution =
             summary.is_none() && matches!(self.change(row.change_index), Ok(Change::Withdrawal(_)));
 
@@ -964,7 +955,7 @@ impl DecodedEntry {
             urgent_class: urgent_class(row),
             doubt: self.doubt(row),
             summary,
-            earlier: [row.before.as_ref().and_then(Summary::from_bytes), retracted],
+            earlier: earlier_summaries(row),
             view,
         })
     }

@@ -15,8 +15,8 @@ pub use vatra_schema::event::EventType;
 use vatra_schema::view::Summary;
 
 pub use self::local::{LocalEvent, NodeChange, NodeChangeCounts};
-use crate::Doubt;
 use crate::cursor::{Cursor, StoreId};
+use crate::{Doubt, Outline};
 
 /// The node that authored a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -79,6 +79,14 @@ impl StoredEvent {
 
         let mut earlier = self.earlier.iter().flatten();
         earlier.any(|earlier| earlier.tlp < now.tlp)
+    }
+
+    pub(crate) fn outline(&self) -> Outline {
+        Outline {
+            summary: self.summary,
+            earlier: self.earlier,
+            doubt: self.doubt,
+        }
     }
 }
 
@@ -314,10 +322,15 @@ impl EncodedEvent {
         self.summary().or_else(|| self.earlier().last())?.class
     }
 
-    pub(crate) fn doubt(&self) -> Doubt {
-        self.left_variants
-            .as_ref()
-            .map_or(Doubt::NONE, |variants| variants.event.doubt)
+    pub(crate) fn outline(&self) -> Outline {
+        match &self.left_variants {
+            Some(variants) => variants.event.outline(),
+            None => Outline {
+                summary: self.summary,
+                earlier: [None; 2],
+                doubt: Doubt::NONE,
+            },
+        }
     }
 
     /// Returns the record that the event describes, or `None` for a control event or a record that is not visible.

@@ -315,11 +315,19 @@ impl Filter {
             && view.is_none_or(|view| self.matches_selected_conditions(view, is_fixed))
     }
 
-    /// Returns whether a record fails a condition on one of the fields in `doubt`.
-    pub(crate) fn fails_on(&self, doubt: Doubt, summary: &Summary, view: &[u8]) -> bool {
+    /// Returns whether a record fails a condition on one of the fields in `doubt`. Without a `view`, those that need one
+    /// count as failed.
+    pub(crate) fn may_fail_on(&self, doubt: Doubt, summary: &Summary, view: Option<&[u8]>) -> bool {
         let is_affected = |condition: &Condition| condition.depends_on(doubt);
-        !self.summary_meets(summary, is_affected)
-            || !self.matches_selected_conditions(view, is_affected)
+        if !self.summary_meets(summary, is_affected) {
+            return true;
+        }
+
+        let Some(view) = view else {
+            let mut conditions = self.conditions.iter();
+            return conditions.any(|condition| condition.needs_view() && is_affected(condition));
+        };
+        !self.matches_selected_conditions(view, is_affected)
     }
 
     fn summary_meets(&self, summary: &Summary, is_selected: impl Fn(&Condition) -> bool) -> bool {

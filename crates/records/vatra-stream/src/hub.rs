@@ -207,7 +207,11 @@ impl Hub {
             return Err(SubscribeError::Full { max });
         }
 
-        Ok(self.open(start, filter, clearance))
+        let subscription = self.open(start, filter, clearance);
+        if *start == Start::Beginning {
+            return Ok(subscription.without_past_departures());
+        }
+        Ok(subscription)
     }
 
     /// Like [`Hub::subscribe`], but exempt from the subscriber limit, so that clients cannot keep a sink from running.
@@ -446,6 +450,9 @@ async fn feed(shared: Arc<HubState>, mut durable: watch::Receiver<Position>) {
         let last = *durable.borrow_and_update();
         if shared.subscribers.load(Ordering::Acquire) > 0 {
             shared.catch_up_to(last, &mut wake_ups).await;
+        } else if shared.window().ring.end() < last {
+            // Otherwise, the next subscriber would make the feeder read a whole ring of events, whatever its filter.
+            shared.restart_ring_at(last);
         }
         tokio::select! {
             changed = durable.changed() => if changed.is_err() { return shared.close() },

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use vatra_protocol::Position;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::Summary;
 
@@ -18,56 +19,135 @@ pub struct Interest {
     pub clearance: Tlp,
 }
 
+/// What is known about an event without its record's view.
+#[derive(Clone, Copy, Debug)]
+pub struct Outline {
+    /// See [`StoredEvent::summary`](crate::StoredEvent::summary).
+    pub summary: Option<Summary>,
+    /// See [`StoredEvent::earlier`](crate::StoredEvent::earlier).
+    pub earlier: [Option<Summary>; 2],
+    /// See [`StoredEvent::doubt`](crate::StoredEvent::doubt).
+    pub doubt: Doubt,
+}
+
+/// The events that one connection receives.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    /// The subscriber's filter and clearance.
+    pub interest: Arc<Interest>,
+    /// The last position that was stored before a [first connection](crate::Start::Beginning), or 0 for any other.
+    ///
+    /// No `left` event is delivered up to here. That is correct only if no view is older than this position.
+    pub history_end: Position,
+}
+
+/// What an event means for a subscriber.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// The record matches, or matched until it was removed.
+    Matches,
+    /// The record matched before the event.
+    Left { is_readable: bool },
+    /// The record may have matched in a state that only another store had.
+    MayHaveLeft,
+    /// The subscriber neither has the record nor wants it.
+    Irrelevant,
+}
+
+impl Selection {
+    /// Like [`Interest::select`], for the event that is stored at `position`.
+    #[must_use]
+    pub fn select(
+        &self,
+        position: Position,
+        event: Arc<EncodedEvent>,
+    ) -> Option<Arc<EncodedEvent>> {
+        let selected = self.interest.select(event)?;
+        (!selected.has_left() || self.wants_left(position)).then_some(selected)
+    }
+
+    /// Returns `false` only if [`Selection::select`] rejects the event at `position`, whatever its view is.
+    #[must_use]
+    pub fn may_select(&self, position: Position, outline: &Outline) -> bool {
+        match self.interest.judge(outline, None) {
+            Verdict::Matches => true,
+            Verdict::Left { .. } | Verdict::MayHaveLeft => self.wants_left(position),
+            Verdict::Irrelevant => false,
+        }
+    }
+
+    fn wants_left(&self, position: Position) -> bool {
+        position > self.history_end
+    }
+}
+
 impl Interest {
     /// Returns the event to deliver to the subscriber: `event` itself, its `left` variant if the record stopped
     /// matching, or `None`.
     #[must_use]
     pub fn select(&self, event: Arc<EncodedEvent>) -> Option<Arc<EncodedEvent>> {
-        let Some(now) = event.summary() else {
-            // The record is no longer visible. Notify only subscribers that may have received it.
-            let matched_earlier = event.earlier().any(|earlier| self.matches_summary(earlier));
-            if matched_earlier && !event.is_precaution() {
-                return Some(event);
+        match self.judge(&event.outline(), Some(event.view())) {
+            Verdict::Matches if event.summary().is_none() && event.is_precaution() => {
+                event.precaution()
             }
-            return self
-                .was_eligible(&event, None)
-                .then(|| event.precaution())?;
-        };
-        if self.is_readable(now) && self.filter.matches(now, event.view()) {
-            return if event.is_void() { None } else { Some(event) };
+            Verdict::Matches if event.is_void() => None,
+            Verdict::Matches => Some(event),
+            Verdict::Left { is_readable } => event.left(is_readable),
+            Verdict::MayHaveLeft => event.precaution(),
+            Verdict::Irrelevant => None,
         }
-
-        let matched_earlier = |earlier: &Summary| {
-            self.is_readable(earlier) && self.filter.may_have_matched(earlier, now, event.view())
-        };
-        if event.earlier().any(matched_earlier) {
-            return event.left(self.is_readable(now));
-        }
-
-        // A subscriber that may not read the record hears only of the event that has raised the label.
-        let doubt = event.doubt();
-        let may_have_left =
-            !self.is_readable(now) || self.filter.fails_on(doubt, now, event.view());
-        if doubt != Doubt::NONE && may_have_left && self.was_eligible(&event, Some(event.view())) {
-            return event.precaution();
-        }
-        None
-    }
-
-    /// Returns whether the subscriber could read the record before or after `event`, and the fields that never change
-    /// match its filter.
-    fn was_eligible(&self, event: &EncodedEvent, view: Option<&[u8]>) -> bool {
-        let mut summaries = event.earlier().chain(event.summary());
-        summaries
-            .any(|summary| self.is_readable(summary) && self.filter.can_ever_match(summary, view))
     }
 
     /// Returns whether [`Interest::select`] could return an event. Does not parse the view, so it is cheap enough to
     /// call for every idle subscriber.
     pub(crate) fn may_select(&self, event: &EncodedEvent) -> bool {
-        event.summary().is_some_and(|now| self.matches_summary(now))
-            || event.earlier().any(|earlier| self.matches_summary(earlier))
-            || (event.doubt() != Doubt::NONE && self.was_eligible(event, None))
+        self.judge(&event.outline(), None) != Verdict::Irrelevant
+    }
+
+    /// Decides what an event means for the subscriber. Without the `view`, each condition that needs it is assumed to
+    /// have the result that leads to a delivery.
+    fn judge(&self, outline: &Outline, view: Option<&[u8]>) -> Verdict {
+        let mut earlier = outline.earlier.iter().flatten();
+        let Some(now) = &outline.summary else {
+            // The record is no longer visible. Notify only subscribers that may have received it.
+            return if earlier.any(|then| self.matches_summary(then)) {
+                Verdict::Matches
+            } else if self.was_eligible(outline, None) {
+                Verdict::MayHaveLeft
+            } else {
+                Verdict::Irrelevant
+            };
+        };
+        if self.matches_summary(now) && view.is_none_or(|view| self.filter.matches_view(view)) {
+            return Verdict::Matches;
+        }
+
+        let is_readable = self.is_readable(now);
+        let has_matched = |then: &Summary| {
+            self.matches_summary(then)
+                && view.is_none_or(|view| self.filter.may_have_matched(then, now, view))
+        };
+        if earlier.any(has_matched) {
+            return Verdict::Left { is_readable };
+        }
+        if outline.doubt == Doubt::NONE {
+            return Verdict::Irrelevant;
+        }
+
+        // A subscriber that may not read the record hears only of the event that has raised the label.
+        let may_have_left = !is_readable || self.filter.may_fail_on(outline.doubt, now, view);
+        if may_have_left && self.was_eligible(outline, view) {
+            return Verdict::MayHaveLeft;
+        }
+        Verdict::Irrelevant
+    }
+
+    /// Returns whether the subscriber could read the record before or after the event, and the fields that never change
+    /// match its filter.
+    fn was_eligible(&self, outline: &Outline, view: Option<&[u8]>) -> bool {
+        let mut summaries = outline.earlier.iter().chain([&outline.summary]).flatten();
+        summaries
+            .any(|summary| self.is_readable(summary) && self.filter.can_ever_match(summary, view))
     }
 
     /// Returns whether a record is in force and may match.

@@ -72,6 +72,6 @@ pub use event::{
 };
 pub use filter::{FILTER_CONDITIONS_MAX, FILTER_KEYS, FILTER_VALUE_BYTES_MAX, Filter, FilterError};
 pub use hub::{Hub, HubConfig, HubStats, SubscribeError};
-pub use interest::Interest;
+pub use interest::{Interest, Outline, Selection};
 pub use provider::{Arrival, EventBatch, EventProvider, UrgentEvent};
 pub use subscription::{Item, Receipts, Start, StreamError, Subscription};

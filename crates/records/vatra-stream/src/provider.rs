@@ -11,6 +11,7 @@ use vatra_store::ReadError;
 use crate::cursor::CursorPart;
 use crate::cursor::StoreId;
 use crate::event::{NodeChangeCounts, StoredEvent};
+use crate::interest::Selection;
 
 /// A contiguous range of the stream.
 #[derive(Clone, Debug)]
@@ -88,6 +89,22 @@ pub trait EventProvider: Send + Sync + 'static {
     /// Fails if the store cannot be read. The affected subscriptions end, and their subscribers resume from their
     /// cursors.
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError>;
+
+    /// Like [`EventProvider::events_after`], but for one subscriber. May leave out the events that `selection` rejects.
+    ///
+    /// No view may be older than [`Selection::history_end`]. The default implementation therefore suits only a provider
+    /// that always returns current views.
+    ///
+    /// # Errors
+    /// See [`EventProvider::events_after`].
+    fn selected_after(
+        &self,
+        after: Position,
+        limit: usize,
+        _selection: &Selection,
+    ) -> Result<EventBatch, ReadError> {
+        self.events_after(after, limit)
+    }
 
     /// Returns the active alerts about an item, most severe first, each as an event at the given position. The default
     /// implementation returns none.

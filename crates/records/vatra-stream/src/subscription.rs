@@ -25,7 +25,7 @@ use crate::cursor::{CursorError, CursorPart, ResumePoint};
 use crate::dedup::ItemDeduplicator;
 use crate::event::{EncodedEvent, LocalEvent, NodeChange, NodeChangeCounts};
 use crate::hub::HubState;
-use crate::interest::Interest;
+use crate::interest::{Interest, Selection};
 use crate::ring::RingRead;
 use crate::subscription::undelivered::UndeliveredRanges;
 
@@ -39,7 +39,8 @@ const BUFFER_BYTES_MAX: usize = 1024 * 1024;
 /// The starting point of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// Start with the oldest retained event.
+    /// Start with the oldest retained event. This is a first connection: unless the subscriber is a sink, it has no
+    /// records, and gets no `left` events for the changes that are already stored.
     Beginning,
     /// Start after the last durable position, and deliver only new events.
     Now,
@@ -185,6 +186,8 @@ pub struct Subscription {
     opened_at: Position,
     /// Whether a checkpoint has been sent since then.
     has_announced_catch_up: bool,
+    /// See [`Selection::history_end`].
+    history_end: Position,
     /// The number that distinguishes the IDs of the events up to `opened_at`, or 0. See [`Subscription::after_failover`].
     replay: u64,
     /// Time without polling after which the subscriber is disconnected.
@@ -207,6 +210,7 @@ impl Subscription {
             receipts: None,
             opened_at,
             has_announced_catch_up: false,
+            history_end: Position(0),
             replay: 0,
             lag_after: shared.config.lag_after,
             ring_from: shared.provider.views_ahead_to(),
@@ -235,6 +239,12 @@ impl Subscription {
     /// Skips the events up to `to` that the `parts` of a portable cursor already covers.
     pub(crate) fn with_frontier(mut self, parts: Vec<CursorPart>, to: Position) -> Subscription {
         self.pending_frontier = Some((parts, to));
+        self
+    }
+
+    /// Leaves out the `left` events of the changes that are already stored, for a subscriber that has no records.
+    pub(crate) fn without_past_departures(mut self) -> Subscription {
+        self.history_end = self.opened_at;
         self
     }
 
@@ -548,7 +558,17 @@ impl Subscription {
     fn may_use_ring(&self) -> bool {
         // The feeder evicts stale events only when it next runs, and it does not run without subscribers.
         let is_stale = self.at < self.shared.provider.stale_to();
-        !is_stale && self.at >= self.ring_from && !self.is_replaying()
+
+        // The ring has each view as of its event. Without the `left` event that follows, the subscriber would keep it.
+        let is_in_history = self.at < self.history_end;
+        !is_stale && !is_in_history && self.at >= self.ring_from && !self.is_replaying()
+    }
+
+    fn selection(&self) -> Selection {
+        Selection {
+            interest: Arc::clone(&self.interest),
+            history_end: self.history_end,
+        }
     }
 
     fn is_replaying(&self) -> bool {
@@ -559,16 +579,20 @@ impl Subscription {
         let replay = if self.is_replaying() { self.replay } else { 0 };
         let at = self.at;
         let shared = Arc::clone(&self.shared);
+        let selection = self.selection();
 
         // The semaphore is never closed. If it were, reading without a permit would only reduce fairness.
         let permit = self.shared.catch_up.acquire().await.ok();
         let task = tokio::task::spawn_blocking(move || {
-            let batch = shared.provider.events_after(at, READ_POSITIONS)?;
+            let batch = shared
+                .provider
+                .selected_after(at, READ_POSITIONS, &selection)?;
             let follows = batch.follows(at);
             let store = shared.store;
             let events: Vec<_> = batch
                 .events
                 .iter()
+                .filter(|event| selection.may_select(event.position, &event.outline()))
                 .map(|event| Arc::new(EncodedEvent::replayed(event, store, replay)))
                 .collect();
             Ok(follows.then_some((events, batch.end)))
@@ -603,13 +627,14 @@ impl Subscription {
         self.needs_replacement_check = self.dedup.is_some();
         self.forget_passed_records();
 
+        let selection = self.selection();
         let mut bytes = 0;
         for event in events {
             if !self.undelivered.contains(event.position()) || self.overtaking.has_delivered(&event)
             {
                 continue;
             }
-            let Some(event) = self.interest.select(event) else {
+            let Some(event) = selection.select(event.position(), event) else {
                 continue;
             };
             if !self.passes_dedup(&event) {

@@ -14,6 +14,9 @@ use vatra_schema::view::{AlertView, View};
 
 use crate::{Client, Error, Events};
 
+/// The portable cursor that covers no event. Unlike a first connection, it replays the `left` events too.
+const EMPTY_CURSOR: &str = "p1.";
+
 /// A change to the alerts of a [`Mirror`].
 #[derive(Clone, Copy, Debug)]
 pub enum MirrorChange<'a> {
@@ -66,7 +69,7 @@ impl Client {
         let selection = format!("{filters:?} {:x}", self.token_hash());
         if state.selection != selection {
             state.selection = selection;
-            state.cursor = None;
+            state.cursor = may_have_unsaved.then(|| EMPTY_CURSOR.to_owned());
             state.unconfirmed = state.alerts.keys().copied().collect();
         }
 

@@ -13,6 +13,7 @@ mod evidence;
 mod hostile;
 mod notices;
 mod parts;
+mod prefilter;
 mod preparation;
 mod retraction;
 mod strays;

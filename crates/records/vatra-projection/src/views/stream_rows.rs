@@ -3,7 +3,7 @@
 use vatra_protocol::{Class, Position, RecordId};
 use vatra_schema::view::Summary;
 use vatra_store::{PAGE_ROWS_MAX, ReadError, Snapshot, StreamRow};
-use vatra_stream::EventType;
+use vatra_stream::{Doubt, EventType};
 
 /// Row kind of the notice that an alert is restored. Its event is an update.
 pub(crate) const ALERT_RESTORED: u8 = 12;
@@ -50,6 +50,33 @@ fn makes_alert_flash(row: &StreamRow) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns the summaries that the record had before the event of the unmasked `row`.
+pub(crate) fn earlier_summaries(row: &StreamRow) -> [Option<Summary>; 2] {
+    let is_retraction = event_type(row.kind).is_some_and(EventType::is_retraction);
+    let retracted = Summary::from_bytes(&row.summary).filter(|_| is_retraction);
+    [row.before.as_ref().and_then(Summary::from_bytes), retracted]
+}
+
+/// Returns the doubt of the event of the unmasked `row`, or `None` if it depends on the operations of an edit.
+pub(crate) fn doubt_of_row(row: &StreamRow) -> Option<Doubt> {
+    let may_have_ended = match event_type(row.kind) {
+        Some(kind) if kind.is_retraction() => return Some(Doubt::ALL),
+        // An expiry, a tombstone or the charter can end a record without an edit.
+        Some(EventType::AlertCreated | EventType::ContactCreated) => {
+            let created = Summary::from_bytes(&row.summary);
+            created.is_some_and(|it| it.is_expired || it.status.is_terminal())
+        }
+        _ if row.is_notice() => row.before.is_some(),
+        _ => return None,
+    };
+
+    Some(if may_have_ended {
+        Doubt::STATUS
+    } else {
+        Doubt::NONE
+    })
 }
 
 /// Returns whether only the label or the ending of the change of `row` was applied.

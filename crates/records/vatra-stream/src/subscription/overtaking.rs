@@ -19,7 +19,7 @@ use super::{Subscription, now};
 use crate::cursor::Cursor;
 use crate::event::{EncodedEvent, StoredEvent};
 use crate::hub::HubState;
-use crate::interest::Interest;
+use crate::interest::Selection;
 use crate::provider::UrgentEvent;
 
 /// Number of positions that a subscriber must exceed in lag before urgent events overtake.
@@ -87,7 +87,7 @@ struct Advance {
 /// A copy of a subscription's state, for reads on the blocking thread pool.
 struct Reader {
     shared: Arc<HubState>,
-    interest: Arc<Interest>,
+    selection: Selection,
     undelivered: Arc<UndeliveredRanges>,
     at: Position,
     opened_at: Position,
@@ -301,7 +301,7 @@ impl Subscription {
     fn reader(&self) -> Reader {
         Reader {
             shared: Arc::clone(&self.shared),
-            interest: Arc::clone(&self.interest),
+            selection: self.selection(),
             undelivered: Arc::clone(&self.undelivered),
             at: self.at,
             opened_at: self.opened_at,
@@ -379,13 +379,14 @@ impl Reader {
             return None;
         }
 
+        let interest = &self.selection.interest;
         let mut is_moot = false;
         if let Some(summary) = &event.summary {
             let is_unseen = event.created > self.at && self.undelivered.contains(event.created);
-            is_moot = is_unseen && !self.interest.wants(summary);
+            is_moot = is_unseen && !interest.wants(summary);
 
             let is_moot_creation = is_moot && event.position == event.created;
-            if is_moot_creation || !self.interest.filter.can_ever_match(summary, None) {
+            if is_moot_creation || !interest.filter.can_ever_match(summary, None) {
                 return None;
             }
         }
@@ -448,7 +449,7 @@ impl Reader {
         } else {
             0
         };
-        self.interest
-            .select(Arc::new(EncodedEvent::with_cursor(stored, cursor, replay)))
+        let event = Arc::new(EncodedEvent::with_cursor(stored, cursor, replay));
+        self.selection.select(stored.position, event)
     }
 }

@@ -21,6 +21,7 @@ use crate::hub::{Hub, HubConfig, SubscribeError};
 use crate::provider::{EventBatch, EventProvider};
 
 mod overtaking;
+mod selection;
 
 const STORE: StoreId = StoreId([7; 16]);
 
@@ -650,7 +651,7 @@ async fn record_leaving_filter_emits_left_event() {
 async fn raised_label_applies_to_cached_and_buffered_events() {
     let (hub, provider) = SingleRecordProvider::start();
     let subscribe = || {
-        hub.subscribe(&Start::Beginning, Filter::default(), Tlp::Clear)
+        hub.subscribe(&after(0), Filter::default(), Tlp::Clear)
             .unwrap()
     };
 

@@ -151,6 +151,48 @@ fn filtered_stream_emits_left_event_on_cancellation() {
 }
 
 #[test]
+fn first_connection_gets_neither_an_ended_alert_nor_its_left_event() {
+    let server = Server::start(&TestConfig::default());
+    let client = server.admin();
+    let cancel = |id: &str| client.send("POST", &format!("/api/v1/alerts/{id}/cancel"), &[], b"");
+
+    // The caches keep the creation with an active view.
+    let mut live = client.follow("/api/v1/stream?status=active", &[]);
+    let ended = client.publish("Ended");
+    live.next_record();
+    cancel(&ended);
+    let active = client.publish("Active");
+
+    let paths =
+        ["stream", "stream.ndjson"].map(|it| format!("/api/v1/{it}?from=start&status=active"));
+    let first = paths.each_ref().map(|path| {
+        let mut events = client.follow(path, &[]);
+        assert_eq!(events.next_record()["subject"], json!(active));
+        events
+    });
+
+    // These clients may have the alert. The last one follows a name, so the site cannot know what it has.
+    let start = format!("{}.0", server.store_id());
+    for mut events in [
+        client.follow(&paths[0], &[("Last-Event-ID", start.as_str())]),
+        client.follow(&paths[0], &[("Last-Event-ID", "p1.")]),
+        client.follow(&paths[0], &[("Last-Event-ID", "unusable")]),
+        client.follow(&format!("{}&name=siem", paths[0]), &[]),
+    ] {
+        let event = events.next_record();
+        assert_eq!(event["type"], "vatra.alert.left");
+        assert_eq!(event["subject"], json!(ended));
+    }
+
+    cancel(&active);
+    for mut events in first {
+        let event = events.next_record();
+        assert_eq!(event["type"], "vatra.alert.left");
+        assert_eq!(event["subject"], json!(active));
+    }
+}
+
+#[test]
 fn checkpoints_advance_cursor_past_filtered_events() {
     let hub = HubConfig {
         checkpoint_every: Duration::from_millis(50),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
-use vatra_projection::listing::{ListRow, Listing};
+use vatra_projection::listing::{ListRow, Listing, selected_events};
 use vatra_projection::views::{Views, event_type, is_restoration};
 use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_runtime::threads::driver::{DriverHandle, UnscopedRecords};
@@ -18,8 +18,8 @@ use vatra_schema::view::ItemTag;
 use vatra_store::engine::EngineError;
 use vatra_store::{ReadError, StreamRow};
 use vatra_stream::{
-    Arrival, CursorPart, EventBatch, EventProvider, EventType, KeyTag, NodeChangeCounts, StoreId,
-    StoredEvent, UrgentEvent,
+    Arrival, CursorPart, Doubt, EventBatch, EventProvider, EventType, KeyTag, NodeChangeCounts,
+    Selection, StoreId, StoredEvent, UrgentEvent,
 };
 
 use crate::context::Context;
@@ -201,6 +201,34 @@ impl NodeEvents {
         frontier.iter().filter(has_entry).any(was_readable)
     }
 
+    /// Returns the events after `after` from the cache if it has them, and otherwise from `read_store`.
+    fn read(
+        &self,
+        after: Position,
+        limit: usize,
+        read_store: impl Fn() -> Result<(Vec<StoredEvent>, Position), ReadError>,
+    ) -> Result<EventBatch, ReadError> {
+        let durable = *self.durable.borrow();
+        if let Some(events) = self.recent.after(after, limit) {
+            // Events enter the cache before `durable` announces them, so the next call returns anything beyond this
+            // end.
+            let end = events
+                .last()
+                .map_or(durable.max(after), |event| event.position);
+            return Ok(EventBatch { events, end });
+        }
+
+        let (events, end) = match read_store() {
+            // The engine was reopened during the read because the disk failed or recovered. Retry rather than end the
+            // stream.
+            Err(ReadError::Engine(EngineError::Reopened)) => read_store()?,
+            read => read?,
+        };
+        self.recent
+            .record_store_read(self.views.reader.last_position().unwrap_or(end));
+        Ok(EventBatch { events, end })
+    }
+
     fn event_at(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
         let batch = self.events_after(Position(position.0.saturating_sub(1)), 1)?;
         Ok(batch
@@ -224,25 +252,22 @@ impl EventProvider for NodeEvents {
     }
 
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
-        let durable = *self.durable.borrow();
-        if let Some(events) = self.recent.after(after, limit) {
-            // Events enter the cache before `durable` announces them, so the next call returns anything beyond this
-            // end.
-            let end = events
-                .last()
-                .map_or(durable.max(after), |event| event.position);
-            return Ok(EventBatch { events, end });
-        }
+        self.read(after, limit, || self.views.events(after, limit))
+    }
 
-        let (events, end) = match self.views.events(after, limit) {
-            // The engine was reopened during the read because the disk failed or recovered. Retry rather than end the
-            // stream.
-            Err(ReadError::Engine(EngineError::Reopened)) => self.views.events(after, limit)?,
-            read => read?,
-        };
-        self.recent
-            .record_store_read(self.views.reader.last_position().unwrap_or(end));
-        Ok(EventBatch { events, end })
+    fn selected_after(
+        &self,
+        after: Position,
+        limit: usize,
+        selection: &Selection,
+    ) -> Result<EventBatch, ReadError> {
+        // From now on, the cache returns no view that is older than the history, on this connection or its successor.
+        self.recent.record_store_read(selection.history_end);
+
+        let listed = |record| self.listing.read().get_any(record).copied();
+        self.read(after, limit, || {
+            selected_events(&self.views, listed, selection, after, limit)
+        })
     }
 
     fn node_changes(&self) -> Option<watch::Receiver<NodeChangeCounts>> {
@@ -293,6 +318,7 @@ impl EventProvider for NodeEvents {
                         position: at,
                         event_type: EventType::AlertCreated,
                         is_notice: true,
+                        doubt: Doubt::NONE,
                         earlier: [None; 2],
                         ..event
                     }),
