@@ -101,10 +101,21 @@ impl NodeCore {
     /// node was stopped has the same effect as at any other time.
     pub(crate) fn restore_content_keys(&mut self) {
         let log = self.replica.own_log();
+        let Some(origin) = self.views().origins.get(&log) else {
+            return;
+        };
+
+        // A node that the charter does not admit seals nothing.
+        let Ok(checked) = self.replica.trust().check_log(origin.descriptor.clone()) else {
+            return;
+        };
         let restore = |key| self.replica.restore_content_key(key);
 
         // New keys cost only bandwidth, so a failure must not prevent startup.
-        if let Err(error) = self.projector.for_each_reusable_key(log, restore) {
+        if let Err(error) = self
+            .projector
+            .for_each_reusable_key(log, &checked.public, restore)
+        {
             tracing::warn!(
                 error = error_chain(&error),
                 "failed to load content keys; new ones will be announced"

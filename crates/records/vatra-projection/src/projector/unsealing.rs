@@ -8,13 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_protocol::{KeyId, LogId, MonoMs, NodeKey, Seq};
+use vatra_protocol::pack::Packer;
+use vatra_protocol::{KeyId, LogId, MonoMs, NodeKey, Public, Seq};
 use vatra_seal::{ContentKey, SealingKeys, UnwrapError};
 use vatra_store::{PAGE_ROWS_MAX, ReadError, Snapshot};
 
 use super::Projector;
 use super::round::Round;
-use crate::entry_codec::unpack_header;
+use crate::entry_codec::unpack_entry;
 use crate::error::Result;
 use crate::key_ring::{self, KeyState};
 use crate::suppression::{Reason, WHOLE_ENTRY};
@@ -185,14 +186,16 @@ impl Projector {
 
     /// Calls `each` with every stored content key that this node's own `log` announces and may go on using.
     ///
-    /// A key is omitted if its row cannot be decrypted, if a reader's sealing key has been replaced, or if some readers
-    /// might never obtain its announcement. The store reports the corrupt rows that this finds.
+    /// A key is omitted if its row cannot be decrypted, if a reader's sealing key has been replaced, or if its
+    /// announcement is not signed by `signer` or might never reach some readers. The store reports the corrupt rows that
+    /// this finds.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn for_each_reusable_key(
         &self,
         log: LogId,
+        signer: &Public,
         mut each: impl FnMut(ContentKey),
     ) -> Result<()> {
         let Some(origin) = self.views.origins.get(&log) else {
@@ -211,7 +214,7 @@ impl Projector {
                     && key.log() == log
                     && self.unsealing.is_current(&key)
                     && !dropped.touches(log, key.reference().announced)
-                    && has_announcement(&snapshot, &key)?
+                    && has_announcement(&snapshot, &key, signer)?
                 {
                     each(key);
                 }
@@ -516,15 +519,18 @@ impl Projector {
     }
 }
 
-/// Returns whether the store has an intact copy of the entry that announces `key`.
-fn has_announcement(snapshot: &Snapshot, key: &ContentKey) -> Result<bool> {
+/// Returns whether the store has the entry that announces `key`, with a valid signature by `signer`.
+fn has_announcement(snapshot: &Snapshot, key: &ContentKey, signer: &Public) -> Result<bool> {
     let bytes = match snapshot.entry(key.log(), key.reference().announced) {
         Ok(Some(bytes)) => bytes,
         Ok(None) | Err(ReadError::Corrupt(_)) => return Ok(false),
         Err(error) => return Err(error.into()),
     };
 
-    Ok(unpack_header(&bytes).is_ok_and(|(header, _)| key.is_named_by(&header)))
+    // The store's checksums have no key, so whoever can write to it could otherwise plant a content key that they know.
+    let entry = unpack_entry(&mut Packer::new(), &bytes).ok();
+    let entry = entry.and_then(|entry| entry.check(signer).ok());
+    Ok(entry.is_some_and(|entry| key.is_named_by(entry.header())))
 }
 
 fn queue_opening(round: &mut Round<'_>, id: KeyId) {
@@ -575,4 +581,44 @@ fn closed_key(id: KeyId, seq: Seq, stored: LogId) -> Vec<u8> {
 fn parse(key: &[u8]) -> Option<(u64, LogId)> {
     let (rest, stored) = key.split_last_chunk()?;
     Some((u64::from_be_bytes(*rest.last_chunk()?), LogId(*stored)))
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_protocol::{Class, Entry, EntryDraft, EntryHash, Hlc};
+    use vatra_seal::Readers;
+
+    use super::*;
+    use crate::testing::{LT, ProjectorFixture, UA, log_of, member, secret};
+
+    #[test]
+    fn stored_announcement_counts_only_with_the_signature_of_its_node() {
+        let audience = vec![member(UA)].try_into().unwrap();
+        let readers = Readers::with_keys(&audience, |_| None);
+        let key = ContentKey::derive(&[1; 32], log_of(UA), Seq(1), readers);
+        let draft = EntryDraft {
+            realm: key.realm(),
+            log: key.log(),
+            seq: Seq(1),
+            prev: EntryHash([7; 32]),
+            hlc: Hlc(1_000 << 16),
+            class: Class::Flash,
+            expires_hours: 0,
+            key: Some(key.reference()),
+        };
+        let node = Public::new(&secret(UA).node_key().0).unwrap();
+
+        for (signer, is_accepted) in [(UA, true), (LT, false)] {
+            let entry = Entry::sign(&draft, key.announcement().to_changes(), &secret(signer));
+            let entry = Arc::new(entry.unwrap());
+
+            let mut fixture = ProjectorFixture::new();
+            fixture.heads.insert(UA, (2, entry.hash()));
+            fixture.ingest(vec![entry]);
+
+            let snapshot = fixture.store.reader().snapshot().unwrap();
+            let is_announced = has_announcement(&snapshot, &key, &node).unwrap();
+            assert_eq!(is_announced, is_accepted);
+        }
+    }
 }
