@@ -32,8 +32,6 @@ impl Admin {
     ///
     /// If the checks cannot run, returns the last findings with a critical one that says so.
     pub async fn diagnose(self: &Arc<Self>, caller: &Caller) -> Result<Diagnosis, ServiceError> {
-        self.watch_blocklists();
-
         let failure = match self.context.health().check_failure() {
             Some(failure) => failure,
             None => match self.run_all_checks(caller).await {
@@ -56,6 +54,7 @@ impl Admin {
                 let member = admin.context.member;
                 let config = admin.context.config();
 
+                admin.catalog.budgets.start_with_review();
                 let incarnations = Incarnations::of(&admin.logs, &replica)?;
                 let mut facts = admin.facts(&replica, health, incarnations);
                 facts.revoked = admin.revoked(&replica)?;
