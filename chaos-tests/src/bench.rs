@@ -8,6 +8,7 @@
 
 mod figure;
 mod heal;
+mod history;
 mod host;
 mod latency;
 mod links;
@@ -18,6 +19,7 @@ mod nats_client;
 mod report;
 mod restart;
 mod search;
+mod sizing;
 mod subscribers;
 mod throughput;
 mod worked;
@@ -56,7 +58,7 @@ pub enum Scenario {
     Throughput,
     /// Recovery from a 30 s partition with 2,000 alerts published on each side.
     Heal,
-    /// Search, indicator lookup and feed polls on one node, with the import and indexing that precede them.
+    /// One node with five years of feeds: import, disk, memory, restart, search, feed polls, backup and rebuild.
     Search,
     /// All of the above.
     All,
@@ -78,8 +80,9 @@ pub struct Options {
     /// Number of alerts for the throughput benchmark.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
     alerts: u64,
-    /// Number of alerts for the search benchmark. Each has five indicators.
-    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
+    /// Number of alerts for the search benchmark. They have about 17 indicators each.
+    // With more alerts, the names would exceed the default budget of the blocklists.
+    #[arg(long, default_value_t = 60_000, value_parser = clap::value_parser!(u64).range(100..=120_000))]
     search_alerts: u64,
     /// Numbers of nodes for the mesh-scale benchmark.
     #[arg(
@@ -267,7 +270,7 @@ impl Bench<'_> {
 
         if self.options.includes(Scenario::Search) {
             println!(
-                "search: {} alerts with five indicators each",
+                "search: {} alerts from five years of feeds",
                 self.options.search_alerts
             );
             figures.extend(search::measure(self)?);

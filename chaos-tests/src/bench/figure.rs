@@ -118,10 +118,34 @@ pub enum Figure {
     SearchImportMemory,
     /// Peak resident memory until the search index is complete.
     IndexMemory,
-    /// Peak resident memory until the end of the searches and lookups.
+    /// Peak resident memory from a restart until every index and cache has been built.
+    WarmUpMemory,
+    /// Peak resident memory from that restart until the end of the searches and lookups.
     SearchMemory,
-    /// Peak resident memory until the blocklist is built.
-    BlocklistMemory,
+    /// Number of distinct indicator values in the store.
+    Indicators,
+    /// Size of the node directory, divided by the number of alerts.
+    DiskPerAlert,
+    /// Size of the node directory, divided by the number of indicators.
+    DiskPerIndicator,
+    /// Anonymous memory once every index and cache has been built, divided by the number of alerts.
+    MemoryPerAlert,
+    /// That memory, divided by the number of indicators.
+    MemoryPerIndicator,
+    /// CPU time of an alert that is published on its own, with the background work that it causes.
+    LoneAlertCpu,
+    /// CPU time from a restart until the search, a blocklist, the attention list, TAXII and MISP have answered.
+    WarmUpCpu,
+    /// The part of that CPU time that the blocklist takes.
+    BlocklistCpu,
+    /// Peak resident memory of the command that makes and verifies a backup.
+    BackupMemory,
+    /// Peak resident memory of the command that rebuilds the store.
+    RebuildMemory,
+    /// Peak growth of the node directory during that backup.
+    BackupDisk,
+    /// Peak growth of the node directory during that rebuild.
+    RebuildDisk,
 }
 
 /// The variant of the `worked` benchmark to which a figure belongs.
@@ -225,7 +249,19 @@ impl Figure {
             Figure::SearchImportMemory => ("search", "peak memory after import", "MB"),
             Figure::IndexMemory => ("search", "peak memory after indexing", "MB"),
             Figure::SearchMemory => ("search", "peak memory after searches", "MB"),
-            Figure::BlocklistMemory => ("search", "peak memory after domain.txt", "MB"),
+            Figure::WarmUpMemory => ("search", "peak memory after a restart", "MB"),
+            Figure::Indicators => ("search", "distinct indicators", ""),
+            Figure::DiskPerAlert => ("search", "disk per alert", "kB"),
+            Figure::DiskPerIndicator => ("search", "disk per indicator", "B"),
+            Figure::MemoryPerAlert => ("search", "memory per alert", "kB"),
+            Figure::MemoryPerIndicator => ("search", "memory per indicator", "B"),
+            Figure::LoneAlertCpu => ("search", "CPU of a lone alert", "ms"),
+            Figure::WarmUpCpu => ("search", "CPU, restart -> all routes answered", "s"),
+            Figure::BlocklistCpu => ("search", "CPU, first blocklist", "s"),
+            Figure::BackupMemory => ("search", "peak memory of a verified backup", "MB"),
+            Figure::RebuildMemory => ("search", "peak memory of a rebuild", "MB"),
+            Figure::BackupDisk => ("search", "extra disk for a verified backup", "MB"),
+            Figure::RebuildDisk => ("search", "extra disk for a rebuild", "MB"),
         };
 
         FigureSpec {
