@@ -26,7 +26,8 @@ services:
     read_only: true
     cap_drop: [ALL]
     security_opt: [no-new-privileges]
-    mem_limit: 2g
+    # For 2 million indicators. See "Recommended sizes" in docs/operations/sizing.md.
+    mem_limit: 3g
     # Podman would otherwise ask for limits that a restricted host refuses.
     ulimits: {core: 0, nofile: 16384, nproc: 16384}
     logging: {driver: json-file, options: {max-size: 50m}}

@@ -18,6 +18,7 @@ x-common: &common
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
+  # Enough for a trial, but not for years of feeds. See docs/operations/sizing.md.
   mem_limit: 256m
   # Podman would otherwise ask for limits that a restricted host refuses.
   ulimits: {core: 0, nofile: 16384, nproc: 16384}

@@ -45,6 +45,7 @@ restore: ""
 
 # One volume for each node. Kubernetes does not allow changing these values after the installation.
 storage:
+  # For 2 million indicators. See "Recommended sizes" in docs/operations/sizing.md.
   size: 10Gi
   # Empty selects the cluster's default. Use encrypted block storage.
   className: ""
@@ -103,10 +104,10 @@ podSecurityContext:
 podAnnotations: {}
 podLabels: {}
 
-# The resources of a node. See docs/operations/sizing.md.
+# The resources of a node, for 2 million indicators. See "Recommended sizes" in docs/operations/sizing.md.
 resources:
-  requests: {cpu: 250m, memory: 512Mi}
-  limits: {memory: 2Gi}
+  requests: {cpu: 250m, memory: 640Mi}
+  limits: {memory: 3Gi}
 
 backup:
   # An existing ReadWriteMany claim that the pods' user can write to. Setting it enables verified backups of every node.
@@ -119,6 +120,7 @@ backup:
 # Resources for the Prometheus Operator.
 prometheus:
   # A Secret with `token`, a subscriber token, and `ca.crt`. With secrets.clientCa, it also needs tls.crt and tls.key.
+  # The token needs the clearance of your firewall's token, or it misses the warning about the blocklist budgets.
   # Setting it creates a PodMonitor for the nodes, and a ScrapeConfig for the balancer.
   secret: ""
   # A host name in the API's certificate. Required with `secret`.
