@@ -9,7 +9,7 @@ use crate::fields::{Rules, SectionSchema};
 
 /// Version of the projection. Increase it with every change to views or derived rows, other than to the tables of
 /// fields and to the vocabularies.
-const PROJECTION_VERSION: u32 = 4;
+const PROJECTION_VERSION: u32 = 5;
 
 static OMITTED: OnceLock<Vec<String>> = OnceLock::new();
 

@@ -4,6 +4,7 @@
 //! (expired, on call, age of a contact) are methods, not fields. `vatra-record` builds the views, and their JSON form
 //! is used by both the API and the digest.
 
+mod ageing;
 mod alert;
 mod attention;
 mod contact;
@@ -25,6 +26,7 @@ use vatra_protocol::time::WallMs;
 use vatra_protocol::{Sha256, inline_schema};
 
 use crate::change::RecordKind;
+pub use ageing::{AlertDates, Recency};
 pub use alert::{AlertView, Contents, ResponseView};
 pub use attention::{AttentionLevel, IMPORT_NOTES_HEADING, MATERIAL_FIELDS};
 pub use contact::ContactView;

@@ -9,7 +9,7 @@ use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::Uuid;
 use vatra_schema::foreign::inventory::{Element, ElementKind, Inventory, Part, Replay, Salt};
 use vatra_schema::part::{PartName, part_id};
-use vatra_schema::view::{AlertView, Summary, View};
+use vatra_schema::view::{AlertView, Recency, Summary, View};
 use vatra_schema::{Change, RecordKind, SectionId};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
@@ -87,10 +87,13 @@ impl Residue {
                 .map(u64::to_be_bytes)
                 .concat(),
         );
-        bytes.extend(
-            self.summary
-                .map_or([u8::MAX; SUMMARY_BYTES], |summary| summary.to_bytes()),
-        );
+
+        // A withdrawal must reveal no date of the erased indicators.
+        let summary = self.summary.map(|mut summary| {
+            summary.contents.recency = Recency::UNBOUNDED;
+            summary.to_bytes()
+        });
+        bytes.extend(summary.unwrap_or([u8::MAX; SUMMARY_BYTES]));
 
         let mut elements = Vec::from_iter(&self.elements);
         elements.sort_by_key(|(_, element)| (element.is_held, element.revision));

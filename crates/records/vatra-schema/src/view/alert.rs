@@ -11,7 +11,7 @@ use vatra_protocol::exercise::Exercise;
 use vatra_protocol::ids::{ChangeId, MemberCode, RecordId};
 use vatra_protocol::time::WallMs;
 
-use super::{MergedFields, Shared};
+use super::{MergedFields, Recency, Shared};
 use crate::alert_elements::{
     Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation,
 };
@@ -420,6 +420,7 @@ impl AlertView {
             has_annotations: !(self.timeline.is_empty()
                 && self.translations.is_empty()
                 && self.countries.is_empty()),
+            recency: Recency::of_alert(self),
         }
     }
 }
@@ -437,6 +438,8 @@ pub struct Contents {
     pub has_annotations: bool,
     /// Whether a member has responded to the alert.
     pub has_responses: bool,
+    /// How recent the indicators are. Unlike the other fields, this is set for a part too.
+    pub recency: Recency,
 }
 
 /// A member's response to an alert.

@@ -3,21 +3,24 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use vatra_protocol::class::Class;
-use vatra_protocol::ids::MemberCode;
+use vatra_protocol::ids::{MemberCode, RecordId};
 use vatra_protocol::limits::SUMMARY_BYTES;
 use vatra_protocol::{Audience, Sha256};
 
 use super::AttentionLevel;
 use crate::change::RecordKind;
 use crate::enums::{AlertKind, AlertStatus, ContactStatus, Severity, Tlp};
-use crate::view::{AlertView, ContactView, Contents, PartView, View};
+use crate::view::{AlertView, ContactView, Contents, PartView, Recency, View};
 
 /// The fields of a view that are stored in an index row.
 ///
-/// The encoding is, in order: `attention << 5 | record kind << 3 | tlp`, `alert kind << 4 | severity`, `has responses << 7 | status << 4 | flags`, `exercise
-/// << 7 | contents << 3 | class + 1` (0 if there is no class), `sectors u32 LE`, `owner [8]`, `item [8]`, `text_hash u24 LE`,
-/// `ack_hash u24 LE` and `content_hash u16 LE`. The highest bit of the first byte is zero, because storage uses it to mark
-/// a masked summary.
+/// The encoding is, in order: `attention << 5 | record kind << 3 | tlp`, `alert kind << 4 | has recency << 3 | severity`,
+/// `has responses << 7 | status << 4 | flags`, `exercise << 7 | contents << 3 | class + 1` (0 if there is no class), `sectors u32 LE`,
+/// `owner [8]`, `item [8]`, `text_hash u24 LE`, `ack_hash u24 LE` and `content_hash u16 LE`. The highest bit of the first byte is zero,
+/// because storage uses it to mark a masked summary.
+///
+/// With a recency, the owner's field is `has undated << 63 | day << 48 | owner` (u64 LE), with 6 bits per character. A summary
+/// without one has [`Recency::UNBOUNDED`], so that its alert is never skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Summary {
     /// Type of the record.
@@ -47,6 +50,7 @@ pub struct Summary {
     /// Member that created the record.
     pub owner: MemberCode,
     /// Tag shared by the alerts of one owner about the same item, or `None` if the record has no such identity.
+    /// A part has [`ItemTag::of_parts`] instead.
     pub item: Option<ItemTag>,
     /// Whether the record is active but past its expiry time. The node sets this, because views do not depend on a
     /// clock.
@@ -70,6 +74,14 @@ pub struct Summary {
 pub struct ItemTag(pub [u8; 8]);
 
 impl ItemTag {
+    /// Returns the tag that the parts of `alert` share.
+    #[must_use]
+    pub fn of_parts(alert: RecordId) -> ItemTag {
+        let mut tag = [0; 8];
+        tag.copy_from_slice(&alert.0[..8]);
+        ItemTag(tag)
+    }
+
     fn of(alert: &AlertView) -> Option<ItemTag> {
         // Use the CVE id only for vulnerability alerts. Two incidents that exploit the same vulnerability are distinct.
         let cve = match alert.vulnerabilities.as_slice() {
@@ -98,12 +110,16 @@ const FLAG_EXPIRED: u8 = 4;
 const FLAG_SEALED: u8 = 8;
 const FLAG_RESPONSES: u8 = 128;
 const FLAG_EXERCISE: u8 = 128;
+const FLAG_RECENCY: u8 = 8;
 const CLASS_MASK: u8 = 7;
+const SEVERITY_MASK: u8 = 7;
 /// Bits for the first four fields of [`Contents`], in their order. A bit is set if the alert lacks that content, so that a row without
 /// the bits is never skipped.
 const CONTENT_FLAGS: [u8; 4] = [8, 16, 32, 64];
 /// Alert kind code for records that are not alerts. No `AlertKind` has this number.
 const NO_ALERT_KIND: u8 = 15;
+/// The character before the lowest one in a member code, which leaves 0 for the end of the code.
+const OWNER_BASE: u8 = b'0' - 1;
 
 impl Summary {
     /// Summarises a view.
@@ -220,10 +236,13 @@ impl Summary {
             cancel_disputed: false,
             has_conflicts: !part.conflicts.is_empty(),
             class: None,
-            contents: Contents::default(),
+            contents: Contents {
+                recency: Recency::of_part(part),
+                ..Contents::default()
+            },
             sectors: 0,
             owner: part.owner,
-            item: None,
+            item: Some(ItemTag::of_parts(part.alert)),
             is_expired: false,
             text_hash: 0,
             ack_hash: 0,
@@ -270,6 +289,7 @@ impl Summary {
             has_instruction,
             has_annotations,
             has_responses,
+            recency,
         } = self.contents;
         bytes[2] |= if has_responses { FLAG_RESPONSES } else { 0 };
 
@@ -285,7 +305,14 @@ impl Summary {
             .map(|(is_set, flag)| u8::from(!is_set) * flag)
             .sum::<u8>();
         bytes[4..8].copy_from_slice(&self.sectors.to_le_bytes());
-        bytes[8..16].copy_from_slice(&self.owner.padded());
+
+        if recency == Recency::UNBOUNDED {
+            bytes[8..16].copy_from_slice(&self.owner.padded());
+        } else {
+            bytes[1] |= FLAG_RECENCY;
+            bytes[8..16].copy_from_slice(&pack_owner(self.owner, recency));
+        }
+
         bytes[16..24].copy_from_slice(&self.item.map_or([0; 8], |item| item.0));
         bytes[24..27].copy_from_slice(&self.text_hash.to_le_bytes()[..3]);
         bytes[27..30].copy_from_slice(&self.ack_hash.to_le_bytes()[..3]);
@@ -316,6 +343,12 @@ impl Summary {
             number => Some(*AlertKind::ALL.get(at(number))?),
         };
 
+        let (owner, recency) = if alert_severity & FLAG_RECENCY == 0 {
+            (owner, Recency::UNBOUNDED)
+        } else {
+            unpack_owner(owner)
+        };
+
         let owner_len = owner.iter().position(|b| *b == 0).unwrap_or(owner.len());
         let [
             has_indicators,
@@ -331,6 +364,7 @@ impl Summary {
                 has_instruction,
                 has_annotations,
                 has_responses,
+                recency,
             },
             record_kind: RecordKind::from_u8((kind_tlp >> 3) & 3)?,
             attention: *[
@@ -341,7 +375,7 @@ impl Summary {
             .get(at(kind_tlp >> 5))?,
             tlp: *Tlp::ALL.get(at(kind_tlp & 7))?,
             alert_kind,
-            severity: *Severity::ALL.get(at(alert_severity & 15))?,
+            severity: *Severity::ALL.get(at(alert_severity & SEVERITY_MASK))?,
             status: *AlertStatus::ALL.get(at((status_flags & !FLAG_RESPONSES) >> 4))?,
             cancel_disputed: status_flags & FLAG_DISPUTED != 0,
             has_conflicts: status_flags & FLAG_CONFLICTS != 0,
@@ -360,6 +394,31 @@ impl Summary {
             is_sealed: status_flags & FLAG_SEALED != 0,
         })
     }
+}
+
+fn pack_owner(owner: MemberCode, recency: Recency) -> [u8; 8] {
+    let mut characters = 0;
+    for character in owner.as_str().bytes().rev() {
+        characters = (characters << 6) | u64::from(character - OWNER_BASE);
+    }
+
+    let dates = (u64::from(recency.has_undated) << 15) | u64::from(recency.day);
+    ((dates << 48) | characters).to_le_bytes()
+}
+
+/// Returns the padded code of the owner, and the recency.
+fn unpack_owner(packed: [u8; 8]) -> ([u8; 8], Recency) {
+    let bits = u64::from_le_bytes(packed);
+    let code = std::array::from_fn(|index| match (bits >> (6 * index)) as u8 & 63 {
+        0 => 0,
+        character => OWNER_BASE + character,
+    });
+
+    let recency = Recency {
+        day: (bits >> 48) as u16 & Recency::UNBOUNDED.day,
+        has_undated: bits >> 63 != 0,
+    };
+    (code, recency)
 }
 
 fn acknowledging_members(alert: &AlertView) -> Vec<MemberCode> {
@@ -402,10 +461,14 @@ mod tests {
                 has_indicators: true,
                 has_annotations: true,
                 has_responses: true,
+                recency: Recency {
+                    day: 0x5152,
+                    has_undated: true,
+                },
                 ..Contents::default()
             },
             sectors: 0x8000_0001,
-            owner: "NATO".parse().expect("valid member code"),
+            owner: "NATO0A9Z".parse().expect("valid member code"),
             item: Some(ItemTag([9; 8])),
             is_expired: true,
             text_hash: 0x0002_0304,
@@ -417,6 +480,13 @@ mod tests {
         };
         assert_eq!(Summary::from_bytes(&summary.to_bytes()), Some(summary));
         assert!(summary.to_bytes()[0] < 0x80);
+
+        // Withdrawals carry this form to other nodes, so it must not change.
+        let mut sent = summary;
+        sent.contents.recency = Recency::UNBOUNDED;
+        assert_eq!(sent.to_bytes()[1] & FLAG_RECENCY, 0);
+        assert_eq!(&sent.to_bytes()[8..16], b"NATO0A9Z");
+        assert_eq!(Summary::from_bytes(&sent.to_bytes()), Some(sent));
 
         let contact = Summary {
             record_kind: RecordKind::Contact,

@@ -101,10 +101,7 @@ pub(crate) fn hazard(value: &Observable) -> Option<&'static str> {
                 || PROVIDER_DOMAINS.contains(&name.as_str());
             covers_suffix.then_some("public suffix")
         }
-        // A page can be served directly from a public suffix, such as that of a storage service.
-        Observable::Url(_) => {
-            hazard(&value.host()?).filter(|reason| !is_page(value) || *reason != "public suffix")
-        }
+        Observable::Url(_) => url_hazard(value, &value.host()?),
         Observable::Hash(algorithm, hash) => {
             let of_empty_file = match algorithm {
                 HashAlgorithm::Md5 => "d41d8cd98f00b204e9800998ecf8427e",
@@ -118,6 +115,12 @@ pub(crate) fn hazard(value: &Observable) -> Option<&'static str> {
         }
         Observable::Email(_) | Observable::FileName(_) => None,
     }
+}
+
+/// Like [`hazard`], for a URL whose `host` has already been parsed.
+pub(crate) fn url_hazard(url: &Observable, host: &Observable) -> Option<&'static str> {
+    // A page can be served directly from a public suffix, such as that of a storage service.
+    hazard(host).filter(|reason| !is_page(url) || *reason != "public suffix")
 }
 
 /// Returns whether `value` is a URL with a path or a query, as opposed to the root of a site.

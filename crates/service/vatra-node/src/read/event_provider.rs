@@ -289,7 +289,8 @@ impl EventProvider for NodeEvents {
     fn active_alerts(&self, item: ItemTag, at: Position) -> Result<Vec<StoredEvent>, ReadError> {
         let is_wanted = |row: &&ListRow| {
             let summary = &row.summary;
-            summary.item == Some(item)
+            summary.alert_kind.is_some()
+                && summary.item == Some(item)
                 && summary.status == AlertStatus::Active
                 && !summary.is_expired
         };

@@ -262,7 +262,8 @@ impl Partition {
 }
 
 fn is_imported(row: &ListRow, member: MemberCode) -> bool {
-    row.summary.item.is_some() && row.summary.owner == member
+    let summary = &row.summary;
+    summary.alert_kind.is_some() && summary.item.is_some() && summary.owner == member
 }
 
 fn is_warning(row: &ListRow) -> bool {

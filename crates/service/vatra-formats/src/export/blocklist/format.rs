@@ -74,6 +74,12 @@ impl Format {
         }
     }
 
+    /// Returns whether the file can have values of any age: hashes, or values that are too old to be listed.
+    #[must_use]
+    pub fn has_old_values(self) -> bool {
+        *self.tags().end() > key::URL
+    }
+
     pub(super) fn is_zone(self) -> bool {
         matches!(self, Format::Rpz | Format::RpzWithAddresses)
     }

@@ -10,10 +10,10 @@ use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::Handling;
 use vatra_schema::observable::{Observable, ValueType};
 use vatra_schema::response_elements::Sighting;
-use vatra_schema::view::AlertView;
+use vatra_schema::view::{AlertDates, AlertView};
 
 use super::{ValueSet, Warninglist, key};
-use crate::indicators::hazards::{hazard, is_page};
+use crate::indicators::hazards::{hazard, is_page, url_hazard};
 use crate::indicators::{observables, pattern};
 
 const DAY_MS: u64 = 86_400_000;
@@ -155,40 +155,6 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The dates of an alert from which its indicators age.
-#[derive(Clone, Copy)]
-pub(super) struct Dates {
-    is_imported: bool,
-    effective: Option<WallMs>,
-    modified: WallMs,
-}
-
-impl Dates {
-    pub(super) fn of(alert: &AlertView) -> Dates {
-        Dates {
-            // A readdressed copy has the dates of its original, but no external ID.
-            is_imported: alert.external_id.is_some() || !alert.supersedes.is_empty(),
-            effective: alert.effective,
-            modified: alert.modified_at.to_ms(),
-        }
-    }
-
-    /// Returns the time from which the age of `indicator` is counted.
-    pub(super) fn start_of_life(self, indicator: &Indicator) -> WallMs {
-        // Some STIX producers write the epoch for an unknown date.
-        let valid_from = indicator.valid_from.filter(|from| from.0 > DAY_MS);
-        let from_source = valid_from
-            .or(self.effective)
-            .or(indicator.first_seen)
-            .filter(|_| self.is_imported);
-        let reported = indicator.last_seen.or(from_source).unwrap_or(self.modified);
-
-        reported
-            .min(self.modified)
-            .max(valid_from.unwrap_or_default())
-    }
-}
-
 impl Policy {
     /// Returns a function that decides on each value of an indicator of `alert` at `now`, for consumers in the alert's
     /// realm. It returns at least one decision. A [`Selection`](super::Selection) applies the rules that span alerts.
@@ -199,7 +165,7 @@ impl Policy {
     ) -> impl Fn(&Indicator) -> Vec<Decision> + 'a {
         let members = self.settings.members.as_ref();
         let is_enforced = members.is_none_or(|members| members.contains(&alert.owner));
-        let dates = Dates::of(alert);
+        let dates = AlertDates::of(alert);
 
         let mut reports = Reports::default();
         for (member, response) in &alert.responses {
@@ -240,7 +206,7 @@ impl Policy {
     /// Returns a reason for each value of `draft` that would not be listed if it were published at `now`, apart from the
     /// alert's own status and validity.
     pub fn preview(&self, draft: &AlertDraft, now: WallMs) -> Vec<Reason> {
-        let dates = Dates {
+        let dates = AlertDates {
             is_imported: draft.external_id.is_some(),
             effective: draft.effective,
             modified: now,
@@ -259,10 +225,33 @@ impl Policy {
         reasons
     }
 
+    /// Returns the start of life before which no address, network, name or URL is listed at `now`, or `None` if one of
+    /// these types does not age. The result changes only from one day to the next.
+    #[must_use]
+    pub fn horizon(&self, now: WallMs) -> Option<WallMs> {
+        let lifetimes = [
+            self.settings.ip_lifetime_days,
+            self.settings.domain_lifetime_days,
+            self.settings.url_lifetime_days,
+        ];
+        if lifetimes.contains(&0) {
+            return None;
+        }
+
+        let longest = lifetimes.into_iter().max()?;
+        let day = (now.0 / DAY_MS).checked_sub(u64::from(longest))?;
+        Some(WallMs(day * DAY_MS))
+    }
+
     /// Returns why `value` is unsafe to block, whoever reports it.
     #[must_use]
     pub fn screen(&self, value: &Observable) -> Option<Reason> {
-        if let Some(reason) = hazard(value) {
+        let host = value.host();
+        let hazard = match &host {
+            Some(host) => url_hazard(value, host),
+            None => hazard(value),
+        };
+        if let Some(reason) = hazard {
             return Some(Reason::Hazard(reason));
         }
 
@@ -271,7 +260,6 @@ impl Policy {
             warninglist_overrides,
             ..
         } = &*self.settings;
-        let host = value.host();
         if allow.is_affected_by(value) || allow.covers(host.as_ref().unwrap_or(value)) {
             return Some(Reason::Allowlist);
         }
@@ -303,7 +291,12 @@ impl Policy {
         Some(Reason::Warninglist(list))
     }
 
-    fn decide_values(&self, indicator: &Indicator, dates: Dates, now: WallMs) -> Vec<Decision> {
+    fn decide_values(
+        &self,
+        indicator: &Indicator,
+        dates: AlertDates,
+        now: WallMs,
+    ) -> Vec<Decision> {
         let (mut values, reason) = values_of(indicator);
         values.retain(|value| key::encode(value).is_some());
         if values.is_empty() {
@@ -336,7 +329,7 @@ impl Policy {
         &self,
         value: &Observable,
         indicator: &Indicator,
-        dates: Dates,
+        dates: AlertDates,
     ) -> Option<WallMs> {
         let days = match value.value_type() {
             ValueType::Ip => self.settings.ip_lifetime_days,

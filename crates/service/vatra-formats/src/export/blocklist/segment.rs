@@ -7,9 +7,8 @@ use std::ops::{Range, RangeInclusive};
 use vatra_protocol::{Class, MemberCode, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::Observable;
-use vatra_schema::view::AlertView;
+use vatra_schema::view::{AlertDates, AlertView};
 
-use super::policy::Dates;
 use super::{Policy, Reason, key};
 
 const NEVER: WallMs = WallMs(u64::MAX);
@@ -102,6 +101,11 @@ impl Segment {
     #[must_use]
     pub fn expires(&self) -> WallMs {
         self.expires.unwrap_or(NEVER)
+    }
+
+    /// Returns the alerts in the segment.
+    pub fn alerts(&self) -> impl Iterator<Item = RecordId> {
+        self.sources.iter().map(|source| source.id)
     }
 
     /// Starts a segment that can take over decisions from this one, which must have been made under the same `policy`.
@@ -214,7 +218,7 @@ impl SegmentBuilder<'_> {
     /// Panics if the segment already has [`Segment::ALERTS_MAX`] alerts.
     pub fn add(&mut self, alert: &AlertView, version: u64) {
         let decide = self.policy.decider(alert, self.now);
-        let dates = Dates::of(alert);
+        let dates = AlertDates::of(alert);
         let mut decisions = Vec::new();
         for indicator in &alert.indicators {
             let since = dates.start_of_life(indicator);

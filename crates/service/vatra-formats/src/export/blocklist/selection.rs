@@ -135,6 +135,13 @@ impl Selection {
         &self.withheld(Budget::Network).excess
     }
 
+    /// Returns whether the segment `number` has `alert`.
+    #[must_use]
+    pub fn has_alert(&self, number: u64, alert: RecordId) -> bool {
+        let segment = self.numbers.binary_search(&number);
+        segment.is_ok_and(|segment| self.segments[segment].alerts().any(|id| id == alert))
+    }
+
     /// Returns the final decision on `value` of `alert`, which is in the segment `number`.
     #[must_use]
     pub fn decision(&self, number: u64, alert: RecordId, value: &Observable) -> Option<Decision> {

@@ -55,7 +55,7 @@ impl ValueSet {
                 .is_some_and(|entry| entry.contains(&network));
         }
 
-        with_containers(value).any(|value| self.contains(&value))
+        !self.keys.is_empty() && with_containers(value).any(|value| self.contains(&value))
     }
 
     /// Returns whether `value`, which is not an address or network, is an entry.
