@@ -3,6 +3,7 @@
 mod documents;
 pub mod exports;
 mod items;
+mod outline;
 mod record_cache;
 mod source_states;
 mod standing;
@@ -30,6 +31,7 @@ use vatra_seal::{ContentKey, OpenError};
 use vatra_store::{PageLimits, ReadError, Reader, Snapshot, StreamRow};
 use vatra_stream::{Doubt, EventType, Origin, StoredEvent};
 
+pub use self::outline::Detail;
 use self::record_cache::RecordCache;
 use crate::entry_codec::unpack_entry;
 use crate::error::Context;
@@ -160,8 +162,17 @@ impl Views {
 
     /// Returns the view of `record`, or `None` if the record is unknown or its create has not arrived.
     pub fn view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
+        self.view_in(snapshot, record, Detail::Whole)
+    }
+
+    fn view_in(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        detail: Detail,
+    ) -> Result<Option<View>> {
         let view = self
-            .read_view(snapshot, record)
+            .read_view(snapshot, record, detail)
             .and_then(|view| {
                 view.map(|view| self.with_tombstone(snapshot, view))
                     .transpose()
@@ -181,7 +192,12 @@ impl Views {
         })
     }
 
-    fn read_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
+    fn read_view(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        detail: Detail,
+    ) -> Result<Option<View>> {
         let Some(id) = snapshot.id(record)? else {
             return Ok(None);
         };
@@ -195,7 +211,9 @@ impl Views {
             .stream_row(id.created)?
             .with_context(|| format!("stream row {} is missing", id.created))?;
         let decoded = self.entry(snapshot, row.log, row.seq)?;
-        decoded.view_of_create(record, row.change_index).map(Some)
+        decoded
+            .view_of_create(record, row.change_index, detail)
+            .map(Some)
     }
 
     /// Returns `record` and, if it is an alert, every part that it has ever had.
@@ -242,7 +260,16 @@ impl Views {
     ///
     /// The note's owner erases it only once the alert can no longer be restored, so it must be hidden until then.
     pub fn shown_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
-        let view = self.view(snapshot, record)?;
+        self.shown_view_in(snapshot, record, Detail::Whole)
+    }
+
+    fn shown_view_in(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        detail: Detail,
+    ) -> Result<Option<View>> {
+        let view = self.view_in(snapshot, record, detail)?;
         if let Some(View::Alert(note)) = &view
             && let Some(alert) = note.noted_alert()
             && self.is_erased_or_withheld(snapshot, alert)?
@@ -893,8 +920,14 @@ impl DecodedEntry {
         }
     }
 
-    fn view_of_create(&self, record: RecordId, index: u16) -> Result<View> {
-        let change = self.change(index)?;
+    fn view_of_create(&self, record: RecordId, index: u16, detail: Detail) -> Result<View> {
+        let mut change = self.change(index)?;
+        if detail == Detail::Outline
+            && let Change::Create(create) = &mut change
+        {
+            outline::omit_timeless_indicators(&mut create.ops);
+        }
+
         let Change::Create(create) = &change else {
             return Err(ProjectionError::corrupt(format!(
                 "change {index} of entry {} is not a create",

@@ -30,7 +30,8 @@ pub(crate) struct IndexEntry {
     pub(crate) next_change: Option<WallMs>,
     uuid: Uuid,
     manifest: Box<str>,
-    hashes: Box<[[u8; 16]]>,
+    /// The hashes, once a client has asked for them. Only they require all indicators to be read.
+    hashes: Option<Box<[[u8; 16]]>>,
 }
 
 impl IndexEntry {
@@ -41,8 +42,17 @@ impl IndexEntry {
             next_change: misp::next_change(publication),
             uuid: record_uuid(publication.alert.id),
             manifest: misp::manifest_entry(publication).to_string().into(),
-            hashes: misp::hashes(publication).into(),
+            hashes: None,
         }
+    }
+
+    /// Adds the hashes. `publication` must have all indicators.
+    pub(crate) fn add_hashes(&mut self, publication: Publication<'_>) {
+        self.hashes = Some(misp::hashes(publication).into());
+    }
+
+    pub(crate) fn has_hashes(&self) -> bool {
+        self.hashes.is_some()
     }
 
     /// Appends the event's member of the manifest object, after a comma.
@@ -57,7 +67,7 @@ impl IndexEntry {
         let mut buffer = Uuid::encode_buffer();
         let mut digits = Uuid::encode_buffer();
         let uuid: &str = self.uuid.hyphenated().encode_lower(&mut buffer);
-        for hash in &self.hashes {
+        for hash in self.hashes.iter().flatten() {
             // An MD5 hash has the size of a UUID, whose encoder does not allocate.
             text.extend([
                 Uuid::from_bytes(*hash).simple().encode_lower(&mut digits),
@@ -69,7 +79,8 @@ impl IndexEntry {
     }
 
     fn bytes(&self) -> usize {
-        SLOT_BYTES + size_of::<IndexEntry>() + self.manifest.len() + size_of_val(&*self.hashes)
+        let hashes = self.hashes.as_deref().map_or(0, size_of_val);
+        SLOT_BYTES + size_of::<IndexEntry>() + self.manifest.len() + hashes
     }
 }
 
@@ -171,14 +182,13 @@ mod tests {
         let version = (WallMs(1), 0);
         let insert = |number: u8| {
             let manifest = "x".repeat(700).into();
-            let hashes = Box::default();
             let entry = IndexEntry {
                 next_change: None,
                 version,
                 label: Tlp::Amber,
                 uuid: Uuid::nil(),
                 manifest,
-                hashes,
+                hashes: None,
             };
             index.insert(RecordId([number; 16]), Arc::new(entry));
         };

@@ -91,8 +91,10 @@ impl Renderer {
         // The placeholder of a record above the clearance differs between clients. A slow client must not receive a
         // record that has been erased since the selection.
         let is_shared = !self.archive.is_redacted(entry) && self.archive.is_current(entry);
+        let needs_hashes = matches!(self.file, FeedFile::MispHashes);
         if let Some(cached) = cache.get(entry.record, version, self.tlp)
             && is_shared
+            && (cached.has_hashes() || !needs_hashes)
             && cached.next_change.is_none_or(|at| wall() < at)
         {
             if self.write_index(&cached, text) {
@@ -101,7 +103,7 @@ impl Renderer {
             return Ok(());
         }
 
-        export.include(entry, |record| {
+        let render = |record: &ExportedRecord| {
             let Some(alert) = record
                 .alert(&self.publisher)
                 .filter(|_| self.has_stated_label(record))
@@ -109,12 +111,23 @@ impl Renderer {
                 return false;
             };
 
-            let built = Arc::new(IndexEntry::new(alert, version, record.label));
+            let mut built = IndexEntry::new(alert, version, record.label);
+            if needs_hashes {
+                built.add_hashes(alert);
+            }
+
+            let built = Arc::new(built);
             if is_shared {
                 cache.insert(entry.record, built.clone());
             }
             self.write_index(&built, text)
-        })?;
+        };
+
+        if needs_hashes {
+            export.include(entry, render)?;
+        } else {
+            export.include_outline(entry, render)?;
+        }
 
         Ok(())
     }
@@ -157,7 +170,7 @@ impl Renderer {
 
     /// Returns `false` for a record whose label was raised after the selection. It appears at the next poll.
     fn has_stated_label(&self, record: &ExportedRecord) -> bool {
-        record.view.summary().tlp <= self.tlp
+        record.stated_label() <= self.tlp
     }
 
     /// Renders one record's contribution to the file, or returns `None` if the record does not belong in it.

@@ -13,6 +13,7 @@ mod conformance;
 mod errors;
 mod fairness;
 mod federation;
+mod feeds;
 mod harness;
 mod lists;
 mod panics;

@@ -4,6 +4,7 @@ use serde_json::json;
 use vatra_api_types::ServiceError;
 use vatra_formats::export::{History, Publication, Publisher};
 use vatra_projection::listing::{Corrections, Revision};
+use vatra_projection::views::Detail;
 use vatra_projection::views::exports::{ContentRows, Residue, RevisionRow};
 use vatra_protocol::exercise::Exercise;
 use vatra_protocol::{RecordId, WallMs};
@@ -30,6 +31,12 @@ pub struct ExportedRecord {
 }
 
 impl ExportedRecord {
+    /// Returns the label that the view states. For a placeholder, it is at most the clearance.
+    #[must_use]
+    pub fn stated_label(&self) -> Tlp {
+        label_of(&self.view)
+    }
+
     /// Returns the input of the exporters in `vatra-formats`, or `None` if the record is not an alert.
     #[must_use]
     pub fn alert<'a>(&'a self, publisher: &'a Publisher) -> Option<Publication<'a>> {
@@ -88,7 +95,30 @@ impl Export<'_> {
         entry: &ArchiveEntry,
         render: impl FnOnce(&ExportedRecord) -> bool,
     ) -> Result<(), ServiceError> {
-        let record = match load(&self.archive.reader.records(), entry) {
+        self.include_in(entry, Detail::Whole, render)
+    }
+
+    /// Like [`Export::include`], for a document that names no element of the record.
+    ///
+    /// The record may lack the indicators that have no validity period, and its history lacks the salt and the inventory.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be read.
+    pub fn include_outline(
+        &mut self,
+        entry: &ArchiveEntry,
+        render: impl FnOnce(&ExportedRecord) -> bool,
+    ) -> Result<(), ServiceError> {
+        self.include_in(entry, Detail::Outline, render)
+    }
+
+    fn include_in(
+        &mut self,
+        entry: &ArchiveEntry,
+        detail: Detail,
+        render: impl FnOnce(&ExportedRecord) -> bool,
+    ) -> Result<(), ServiceError> {
+        let record = match load(&self.archive.reader.records(), entry, detail) {
             Ok(record) => record,
             Err(error) if disk_error(&error).is_some() => return Err(store_read_error(&error)),
             Err(error) => {
@@ -117,20 +147,23 @@ impl Export<'_> {
 fn load(
     records: &VisibleRecords<'_>,
     entry: &ArchiveEntry,
+    detail: Detail,
 ) -> anyhow::Result<Option<ExportedRecord>> {
     let Some((revisions, corrections)) = revisions_of(records, entry) else {
         return Ok(None);
     };
 
     let snapshot = records.snapshot()?;
-    let view = records.views.whole_view(&snapshot, entry.record)?;
+    let view = records
+        .views
+        .detailed_view(&snapshot, entry.record, detail)?;
     let content = records
         .views
         .content_rows(&snapshot, entry.record, view.as_ref())?;
     let visible = view
         .as_ref()
-        .map(View::summary)
-        .filter(|summary| records.scope.is_cleared_for(summary.tlp));
+        .map(label_of)
+        .filter(|tlp| records.scope.is_cleared_for(*tlp));
 
     let is_withheld = match &content {
         Some(content) if view.is_none() => {
@@ -151,7 +184,7 @@ fn load(
         revisions: &revisions,
         corrections: &corrections,
     };
-    let history = stored.history(visible.is_some())?;
+    let history = stored.history(visible.is_some(), detail)?;
 
     let clearance = records.scope.clearance();
     let view = match view {
@@ -183,7 +216,7 @@ fn load(
         )?,
     };
 
-    let label = entry.summary.tlp.max(view.summary().tlp);
+    let label = entry.summary.tlp.max(label_of(&view));
     let dates = revisions.iter().map(|revision| revision.added).collect();
     Ok(Some(ExportedRecord {
         view,
@@ -191,6 +224,14 @@ fn load(
         history,
         dates,
     }))
+}
+
+/// Returns the label of `view`. The summary of an alert is costly, because it hashes the text.
+fn label_of(view: &View) -> Tlp {
+    match view {
+        View::Alert(alert) => alert.tlp,
+        other => other.summary().tlp,
+    }
 }
 
 /// Returns the revisions of a record up to that of `entry`, and the corrections of the clock.
@@ -226,7 +267,7 @@ struct StoredRecord<'a> {
 }
 
 impl StoredRecord<'_> {
-    fn history(&self, is_visible: bool) -> anyhow::Result<History> {
+    fn history(&self, is_visible: bool, detail: Detail) -> anyhow::Result<History> {
         let StoredRecord {
             records,
             snapshot,
@@ -263,6 +304,11 @@ impl StoredRecord<'_> {
                 .corrections
                 .revision_time(content.create.position, content.create.received);
             history.created = content.created(self.view).min(arrival);
+        }
+
+        if let Some(content) = self.content
+            && (detail == Detail::Whole || !is_visible)
+        {
             history.salt = records.views.salt(snapshot, content)?;
 
             // This fails if the sealing key is unavailable, so that such a record is not mistaken for a retracted one.

@@ -1,0 +1,49 @@
+//! Tests of the MISP manifest, which is built without the indicators that cannot affect it.
+
+use serde_json::json;
+use vatra_runtime::clock::wall;
+use vatra_schema::fields::INDICATORS_MAX;
+
+use crate::client::{Client, alert};
+use crate::harness::{Server, TestConfig, wait_until};
+
+/// Publishes an alert that needs a part, with `last` as its last indicator.
+fn publish_with_part(client: &Client, last: serde_json::Value) {
+    let indicator = |number| json!({"type": "domain", "value": format!("host{number}.example")});
+    let mut indicators = Vec::from_iter((0..INDICATORS_MAX).map(indicator));
+    indicators.push(last);
+
+    let mut draft = alert("Campaign");
+    draft["indicators"] = indicators.into();
+    let response = client.json("POST", "/api/v1/alerts", &draft);
+    assert_eq!(response.status, 201, "{}", response.text());
+}
+
+#[test]
+fn hash_list_is_complete_after_the_manifest_was_cached() {
+    let server = Server::start(&TestConfig::default());
+    let client = server.admin();
+    publish_with_part(&client, json!({"type": "domain", "value": "last.example"}));
+
+    let manifest = client.get("/feeds/misp/manifest.json").text();
+    let hashes = client.get("/feeds/misp/hashes.csv").text();
+    assert_eq!(hashes.lines().count(), INDICATORS_MAX + 1);
+    assert_eq!(client.get("/feeds/misp/manifest.json").text(), manifest);
+}
+
+#[test]
+fn manifest_follows_a_validity_period_in_a_part() {
+    let server = Server::start(&TestConfig::default());
+    let client = server.admin();
+    let until = wall().plus(1_000);
+    publish_with_part(
+        &client,
+        json!({"type": "domain", "value": "last.example", "valid_until": until}),
+    );
+
+    wait_until("the manifest has the end of the period", || {
+        let manifest = client.get("/feeds/misp/manifest.json").json();
+        let mut events = manifest.as_object().unwrap().values();
+        events.any(|event| event["timestamp"].as_u64() >= Some(until.0 / 1_000))
+    });
+}
