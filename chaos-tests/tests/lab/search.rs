@@ -310,6 +310,51 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
 }
 
 #[test]
+fn saved_index_of_sealed_alerts_catches_up_and_obeys_erasure() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let file = index_dir(&lab, UA).join(vatra_search::SEALED_FILE);
+    let erased = lab.client(UA).publish(&alert("Dispatcher", "amber"))?.id;
+    let edited = lab.client(UA).publish(&alert("Earlier", "amber"))?.id;
+
+    // The index is saved only once it has a mebibyte of text.
+    let body = "electrotechnical-substations ".repeat(500);
+    let filler = with(alert("Filler", "amber"), json!({"body": body}));
+    lab.client(UA)
+        .bulk(format!("{filler}\n").repeat(75).into_bytes())?;
+    lab.wait_until(SECONDS_MAX, "the file", || Ok(file.exists()))?;
+
+    let saved = fs::read(&file)?;
+    lab.client(UA).publish(&alert("Unsaved", "amber"))?;
+    lab.node_mut(UA).stop()?;
+    let is_detached = lab.node(UA).log()?.contains("did not stop in time");
+    assert!(index_dir(&lab, UA).join("purged").exists() || is_detached);
+
+    lab.start(UA)?;
+    assert_eq!(search(&lab, lab.client(UA), "dispatcher")?, ["Dispatcher"]);
+    assert_eq!(search(&lab, lab.client(UA), "unsaved")?, ["Unsaved"]);
+    assert!(lab.node(UA).log()?.contains("loaded the index of sealed"));
+    assert!(fs::read(&file)? == saved && !index_dir(&lab, UA).join("purged").exists());
+
+    let keys = lab.dir().join("lab/members/ua");
+    let erase = format!(
+        "erase {erased} --reason personal --now --member {}",
+        keys.display()
+    );
+    vatra(&lab, UA, &erase)?;
+    lab.wait_until(SECONDS_MAX, "the purge", || Ok(!file.exists()))?;
+
+    // A file from before an edit and an erasure changes no result, and is deleted.
+    lab.client(UA).update(&edited, &json!({"title": "Later"}))?;
+    lab.node_mut(UA).stop()?;
+    fs::write(&file, saved)?;
+    lab.start(UA)?;
+    assert_eq!(search(&lab, lab.client(UA), "later")?, ["Later"]);
+    assert_eq!(search(&lab, lab.client(UA), "earlier")?, [""; 0]);
+    assert!(!file.exists());
+    Ok(())
+}
+
+#[test]
 fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     lab.start(UA)?;

@@ -84,6 +84,25 @@ impl SealingKeys {
             .expect("the MAC has 32 bytes")
     }
 
+    /// Derives a key pair from all keys of the set, or returns `None` if it is empty.
+    ///
+    /// A file that is sealed for this pair can be opened only with the same set, so a replaced key does not suffice. The
+    /// public key must stay secret too, because whoever has it can forge such a file.
+    #[must_use]
+    pub fn joint_key(&self) -> Option<(SealingPublicKey, SealingKeys)> {
+        if self.is_empty() {
+            return None;
+        }
+
+        let mut seed = Zeroizing::new([0; 32]);
+        for (_, private) in &self.0 {
+            let secret = Zeroizing::new(<[u8; 32]>::from(private.to_bytes()));
+            *seed = mac(&secret, "vatra joint key v1", &[&seed[..]]);
+        }
+
+        Some((public_key(&seed), SealingKeys::new([&*seed])))
+    }
+
     /// Returns the cipher for content keys at rest, derived from the secret whose key ID starts with `prefix`.
     pub(crate) fn storage_cipher(&self, prefix: &[u8]) -> Option<Cipher> {
         let (_, private) = self

@@ -343,6 +343,18 @@ fn file_opens_only_if_complete_and_for_recipient() {
     }
 }
 
+#[test]
+fn joint_key_depends_on_every_key_but_not_on_their_order() {
+    let joint = |secrets: &[[u8; 32]]| SealingKeys::new(secrets).joint_key().map(|(_, keys)| keys);
+    let [old, new] = [[1; 32], [2; 32]];
+
+    assert_eq!(joint(&[]), None);
+    assert_eq!(joint(&[old, new]), joint(&[new, old]));
+    assert_ne!(joint(&[old, new]), joint(&[old]));
+    assert_ne!(joint(&[old, new]), joint(&[new]));
+    assert_ne!(joint(&[old]), Some(SealingKeys::new([&old])));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 

@@ -60,6 +60,11 @@ impl KeyRing {
         state.sealing_keys.merge(keys)
     }
 
+    /// Returns every sealing key that has been in use since startup, and so may have decrypted a record.
+    pub fn sealing_keys(&self) -> SealingKeys {
+        self.read().sealing_keys.clone()
+    }
+
     /// Returns a content key, or `None` if this node does not have it or cannot read its row.
     pub fn get(&self, id: KeyId) -> Option<Arc<ContentKey>> {
         match self.state_of(id) {

@@ -1,12 +1,13 @@
 //! Opening, updating and purging an index.
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, BufRead, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
-use tantivy::directory::{Directory, RamDirectory};
+use tantivy::directory::{Directory, RamDirectory, TerminatingWrite};
+use tantivy::index::SegmentMeta;
 use tantivy::indexer::{IndexWriterOptions, LogMergePolicy, NoMergePolicy};
 use tantivy::{IndexReader, IndexSettings, IndexWriter, ReloadPolicy, TantivyError, Term};
 use thiserror::Error;
@@ -15,6 +16,11 @@ use vatra_schema::view::AlertView;
 use crate::directory::FileDirectory;
 use crate::{Searcher, document, words};
 
+/// Name of the file in an index directory that the index leaves alone, for the saved index of sealed alerts.
+pub const SEALED_FILE: &str = "sealed";
+
+/// The files in which tantivy lists the segments, and the files that it deletes once they are unused.
+const LIST_FILES: [&str; 2] = ["meta.json", ".managed.json"];
 /// Memory budget of the writer in bytes. It is used only while documents are being added.
 const WRITER_BYTES: usize = 24 << 20;
 /// Number of documents above which a segment is not merged further. This bounds the duration of a purge.
@@ -77,6 +83,68 @@ impl Index {
             index.delete_unused_files()?;
             Ok(index)
         })
+    }
+
+    /// Reads what [`Index::save`] has written into an index in memory. The caller must authenticate `input`.
+    ///
+    /// # Errors
+    /// Fails if `input` is unreadable or incomplete, or was written with a different schema.
+    pub fn load(mut input: impl BufRead) -> Result<Index, IndexError> {
+        let directory = RamDirectory::create();
+        let mut line = String::new();
+
+        while input.read_line(&mut line)? > 0 {
+            let (name, length) = line.trim_end().split_once(' ').ok_or(IndexError::Corrupt)?;
+            let length = length.parse().map_err(|_| IndexError::Corrupt)?;
+
+            let mut file = directory
+                .open_write(Path::new(name))
+                .map_err(TantivyError::from)?;
+            if io::copy(&mut input.by_ref().take(length), &mut file)? < length {
+                return Err(IndexError::Corrupt);
+            }
+
+            file.terminate()?;
+            line.clear();
+        }
+
+        guarded(|| Index::open_in(directory.clone(), Storage::Memory(directory)))
+    }
+
+    /// Commits, and then writes the files of an index in memory to `output`, each after a line with its name and size.
+    ///
+    /// # Errors
+    /// Fails if the index is on disk, or if the commit or `output` fails.
+    pub fn save(&mut self, output: &mut impl Write) -> Result<(), IndexError> {
+        self.commit()?;
+        guarded(|| {
+            // A merge in progress would replace segments while they are being written.
+            self.close_writer()?;
+            self.reader.reload()?;
+            let Storage::Memory(directory) = &self.storage else {
+                return Err(io::Error::from(io::ErrorKind::Unsupported).into());
+            };
+
+            let mut names = segment_files(&self.engine)?;
+            names.extend(LIST_FILES.map(PathBuf::from));
+            for name in names {
+                let file = directory.open_read(&name).map_err(TantivyError::from)?;
+                let bytes = file.read_bytes()?;
+                writeln!(output, "{} {}", name.display(), bytes.len())?;
+                output.write_all(&bytes)?;
+            }
+
+            Ok(())
+        })
+    }
+
+    /// Returns whether the committed files contain the terms of removed documents.
+    ///
+    /// # Errors
+    /// Fails if the list of segments cannot be read.
+    pub fn has_removed_terms(&self) -> Result<bool, IndexError> {
+        let segments = self.engine.searchable_segment_metas()?;
+        Ok(segments.iter().any(SegmentMeta::has_deletes))
     }
 
     /// Deletes the index in `path`, if there is one.
@@ -268,7 +336,9 @@ impl Index {
             return Ok(());
         };
 
-        let used = segment_files(&self.engine)?;
+        let mut used = segment_files(&self.engine)?;
+        used.push(SEALED_FILE.into());
+
         for file in fs::read_dir(path)? {
             let name = PathBuf::from(file?.file_name());
             if name.extension().is_none_or(|kind| kind != "json") && !used.contains(&name) {

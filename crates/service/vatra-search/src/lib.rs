@@ -7,6 +7,7 @@
 //! - [`Query`] finds alerts by words, phrases, prefixes and indicator values.
 //! - [`Searcher::lookup`] finds the alerts that list a value, a network or domain that covers it, or something within it.
 //! - [`Index::purge`] removes the terms of deleted documents from the index files.
+//! - [`Index::save`] writes an index as one stream, which the caller can encrypt, and [`Index::load`] reads it into memory.
 
 mod directory;
 mod document;
@@ -17,7 +18,7 @@ mod terms;
 mod words;
 
 pub use document::sighted_indicators;
-pub use index::{Index, IndexError};
+pub use index::{Index, IndexError, SEALED_FILE};
 pub use query::Query;
 pub use searcher::{Hit, Lookup, Searcher};
 pub use terms::{Relation, Value};

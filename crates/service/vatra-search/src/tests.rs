@@ -325,3 +325,31 @@ proptest! {
         find(&index, &noise);
     }
 }
+
+#[test]
+fn saved_index_is_loaded_and_can_be_purged() {
+    let alerts =
+        ["Wiper", "Phishing", "Outage", "Scan"].map(|title| alert(json!({"title": title})));
+    let mut saved = Vec::new();
+    fill(Index::in_memory().unwrap(), &alerts)
+        .save(&mut saved)
+        .unwrap();
+    assert!(Index::load(&saved[..saved.len() - 1]).is_err());
+
+    let mut index = Index::load(&saved[..]).unwrap();
+    assert_eq!(find(&index, "phishing"), [1]);
+    index.remove(1).unwrap();
+    index.commit().unwrap();
+    assert!(index.has_removed_terms().unwrap());
+
+    // The loaded files must be freed once they are replaced.
+    let bytes_before = index.memory_bytes();
+    index.purge().unwrap();
+    assert!(!index.has_removed_terms().unwrap() && index.memory_bytes() < bytes_before);
+    assert_eq!(find(&index, "wiper"), [0]);
+
+    let name = crate::document::ANALYZER.as_bytes();
+    let at = saved.windows(name.len()).position(|it| it == name).unwrap();
+    saved[at] = b'x';
+    assert!(Index::load(&saved[..]).is_err(), "another schema");
+}

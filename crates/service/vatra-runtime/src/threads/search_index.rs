@@ -1,6 +1,7 @@
 //! The state that searches share with the indexing thread (ADR 0079).
 
 mod indexer;
+mod sealed_file;
 
 use std::time::Duration;
 

@@ -3,9 +3,10 @@
 //! New changes are found by following the stream. At startup, and after records have been removed, every document is
 //! compared with its list row instead. That also makes the index valid after the store was restored or rebuilt.
 //!
-//! Sealed alerts have a separate index in memory, which is built at every start.
+//! Sealed alerts have a separate index in memory, which reaches the disk only as an encrypted file.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use parking_lot::MutexGuard;
 use vatra_projection::listing::ListRow;
+use vatra_projection::rows::garbage;
 use vatra_protocol::Position;
 use vatra_schema::RecordKind;
 use vatra_schema::view::View;
@@ -20,6 +22,7 @@ use vatra_search::{Index, IndexError};
 use vatra_store::PAGE_ROWS_MAX;
 
 use super::State;
+use super::sealed_file::SealedFile;
 use crate::disk::RESERVED_BYTES;
 use crate::threads::driver::DriverHandle;
 
@@ -52,6 +55,9 @@ const DEFERRAL_MAX: Duration = Duration::from_secs(60);
 /// Maximum duration of one pause.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
+/// Name of the empty file that a shutdown leaves in the index directory if no purge is due. Opening the index deletes it.
+const PURGED_FILE: &str = "purged";
+
 /// The state of the indexing thread.
 pub(crate) struct Indexer {
     shared: Arc<DriverHandle>,
@@ -65,6 +71,10 @@ pub(crate) struct Indexer {
 struct Indexes {
     /// The index of unsealed alerts, and that of sealed alerts.
     both: [Index; 2],
+    /// The saved copy of the index of sealed alerts, or `None` if the store is in memory.
+    sealed_file: Option<SealedFile>,
+    /// Whether replaced documents may have terms that the store no longer has.
+    is_purge_due: bool,
     /// The position up to which the stream has been read.
     read_to: Position,
     /// An upper bound of the keys in either index.
@@ -133,6 +143,25 @@ impl Indexer {
                 );
             }
         }
+
+        if indexes.is_some_and(|indexes| !indexes.is_purge_due) {
+            self.mark_purged();
+        }
+    }
+
+    /// Tells the next start that it need not purge, which would rewrite every segment in which an alert was edited.
+    fn mark_purged(&self) {
+        let garbage = garbage(&self.shared.views.reader);
+        let has_erased_bytes = !garbage.is_ok_and(|count| count < u64::MAX);
+        if has_erased_bytes || self.shared.search.state.lock().is_stale {
+            return;
+        }
+
+        if let Some(path) = &self.path
+            && let Err(error) = File::create(path.join(PURGED_FILE))
+        {
+            tracing::debug!(%error, "failed to mark the search index as purged");
+        }
     }
 
     /// Does the next piece of work, and then waits if there is no more. `purges` is the number of purge requests.
@@ -144,7 +173,7 @@ impl Indexer {
             None => open.insert(self.open()?),
         };
 
-        let space = self.check_space();
+        let space = self.check_space(0);
         let mut state = search.state.lock();
         if state.is_corrupt {
             return Err(IndexError::Corrupt.into());
@@ -167,6 +196,8 @@ impl Indexer {
         let must_reconcile = state.indexed_to.is_none()
             || purges > state.purges_attempted
             || (state.is_stale && indexes.reconcile_after <= Instant::now());
+        indexes.is_purge_due |=
+            must_reconcile && (state.is_stale || purges > state.purges_attempted);
         state.is_stale &= !must_reconcile;
         let reloads = state.reloads;
         drop(state);
@@ -198,6 +229,9 @@ impl Indexer {
         search.changed.notify_all();
 
         if indexes.read_to >= end {
+            if is_current && !state.is_urgent() && !state.is_stale {
+                MutexGuard::unlocked(&mut state, || self.save_sealed(indexes));
+            }
             wait_for_work(&shared, &mut state, indexes.read_to);
         }
 
@@ -205,16 +239,27 @@ impl Indexer {
     }
 
     fn open(&self) -> Result<Indexes, IndexError> {
-        let both = [
-            self.path
-                .as_deref()
-                .map_or_else(Index::in_memory, Index::open)?,
-            Index::in_memory()?,
-        ];
+        let is_purged = self
+            .path
+            .as_ref()
+            .is_some_and(|path| path.join(PURGED_FILE).exists());
+
+        let (both, sealed_file) = match &self.path {
+            Some(path) => {
+                let unsealed = Index::open(path)?;
+                let keys = self.shared.origins.keys.sealing_keys();
+                let (file, sealed) = SealedFile::open(path, &keys)?;
+                ([unsealed, sealed], Some(file))
+            }
+            None => ([Index::in_memory()?, Index::in_memory()?], None),
+        };
+
         let reconcile_after = Instant::now();
         let verified_at = Instant::now();
         Ok(Indexes {
             both,
+            sealed_file,
+            is_purge_due: !is_purged,
             read_to: Position(0),
             key_max: 0,
             reconcile_after,
@@ -223,8 +268,15 @@ impl Indexer {
         })
     }
 
-    /// Fails if the disk is nearly full, because the remaining space is for alerts.
-    fn check_space(&self) -> anyhow::Result<()> {
+    fn save_sealed(&self, indexes: &mut Indexes) {
+        if let Some(file) = &mut indexes.sealed_file {
+            let keys = self.shared.origins.keys.sealing_keys();
+            file.save_if_due(&mut indexes.both[1], &keys, |bytes| self.check_space(bytes));
+        }
+    }
+
+    /// Fails if `bytes` more would leave the disk nearly full, because the remaining space is for alerts.
+    fn check_space(&self, bytes: u64) -> anyhow::Result<()> {
         let Some(Ok(disk)) = self.path.as_deref().map(rustix::fs::statvfs) else {
             return Ok(());
         };
@@ -233,7 +285,7 @@ impl Indexer {
             [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
         let reserved = RESERVED_BYTES.min(total / 8);
         anyhow::ensure!(
-            free >= reserved,
+            free >= reserved + bytes,
             "only {free} bytes are free, and {reserved} are reserved for the store"
         );
         Ok(())
@@ -279,7 +331,9 @@ impl Indexer {
         let shared = self.shared.clone();
         let started = Instant::now();
         let mut current = Vec::new();
-        for index in &mut indexes.both {
+        let files = [None, indexes.sealed_file.as_mut()];
+        for (index, mut file) in indexes.both.iter_mut().zip(files) {
+            let mut must_purge = indexes.is_purge_due;
             let mut documents = Vec::new();
             index
                 .searcher()
@@ -298,12 +352,22 @@ impl Indexer {
                 current.extend(kept.into_iter().map(|(key, _)| *key));
                 for (key, _) in outdated {
                     index.remove(*key)?;
+                    must_purge = true;
+                    if let Some(file) = &mut file {
+                        file.note_removal();
+                    }
                 }
             }
 
-            index.purge()?;
+            if must_purge {
+                if let Some(file) = file {
+                    file.purge(index).map_err(IndexError::from)?;
+                }
+                index.purge()?;
+            }
         }
 
+        indexes.is_purge_due = false;
         current.sort_unstable();
         indexes.reconcile_after = Instant::now() + started.elapsed() * PAUSE_FACTOR;
         indexes.key_max = current.last().copied().unwrap_or(0);
@@ -337,7 +401,7 @@ impl Indexer {
     fn index(&mut self, indexes: &mut Indexes, keys: &[u64]) -> anyhow::Result<()> {
         let shared = self.shared.clone();
         for batch in keys.chunks(BATCH_ALERTS) {
-            self.check_space()?;
+            self.check_space(0)?;
             let started = Instant::now();
 
             // Read the rows before taking the snapshot, so that no document is older than its version.
@@ -363,15 +427,26 @@ impl Indexer {
                 };
 
                 let index = &mut indexes.both[usize::from(row.summary.is_sealed)];
-                if row.created.0 <= indexes.key_max {
+                let is_replaced = row.created.0 <= indexes.key_max;
+                if is_replaced {
                     index.remove(row.created.0)?;
                 }
 
+                let bytes_before = index.uncommitted_bytes();
                 indexes.key_max = indexes.key_max.max(row.created.0);
                 if row.summary.is_sealed && index.memory_bytes() > SEALED_BYTES_MAX {
                     indexes.is_full = true;
                 } else if let Some(View::Alert(alert)) = view {
                     index.add(row.created.0, version_of(row), &alert)?;
+                }
+
+                if row.summary.is_sealed
+                    && let Some(file) = &mut indexes.sealed_file
+                {
+                    file.note_addition(index.uncommitted_bytes() - bytes_before);
+                    if is_replaced {
+                        file.note_removal();
+                    }
                 }
 
                 if index.uncommitted_bytes() > COMMIT_BYTES_MAX {
