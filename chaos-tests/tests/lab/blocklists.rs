@@ -502,13 +502,24 @@ fn site_limits_and_selects_the_members_that_it_enforces() -> Result<()> {
     );
     lab.client(UA).publish(&routine)?;
 
-    // The warning does not depend on a consumer or a console. Only a sealed alert causes it, so it has no details.
+    // The warning does not depend on a consumer or a console.
+    let high = subscriber(&lab, LT, "--name high --tlp amber")?;
+    wait_for_warning(&lab, &high, true)?;
+
+    // Only a sealed alert causes it, so a lower clearance learns nothing.
     let low = subscriber(&lab, LT, "--name low")?;
-    wait_for_warning(&lab, &low, true)?;
     let added = vatra(&lab, LT, "token add --role operator --name op --tlp green")?;
     let operator = lt.with_token(&text(&added, "token"));
-    assert!(!budget_message(&low, "/api/v1/status", "issues")?.contains("of UA"));
-    assert!(!budget_message(&operator, "/api/v1/doctor", "findings")?.contains("of UA"));
+    for path in ["/metrics", "/api/v1/status", "/api/v1/doctor"] {
+        let report = operator.get(path)?;
+        assert_eq!(report.status, 200, "{path}");
+        assert!(!report.text.contains("blocklist-budget"), "{path}");
+    }
+    let status = low.get("/api/v1/status")?.json();
+    assert_eq!(
+        status["healthy"],
+        status["issues"] == json!([]) && status["state"] == "running"
+    );
     assert!(budget_message(lt, "/api/v1/doctor", "findings")?.ends_with("of UA: 1"));
 
     wait_for_list(&lab, lt, "192.0.2.0/24 203.0.113.1")?;
@@ -533,10 +544,71 @@ fn site_limits_and_selects_the_members_that_it_enforces() -> Result<()> {
         Ok(listed.split(' ').count() == 3)
     })?;
     wait_for_list(&lab, lt, "192.0.2.0/24 198.51.100.0/24 203.0.113.1")?;
-    wait_for_warning(&lab, &low, false)?;
+    wait_for_warning(&lab, &high, false)?;
 
     configure(&lab, LT, r#"members = ["LT"]"#)?;
     wait_for_list(&lab, lt, "")
+}
+
+#[test]
+fn budget_is_reviewed_after_a_restart_for_the_doctor_or_the_status() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    configure(&lab, UA, "budget_values = 1")?;
+    lab.client(UA)
+        .publish(&listing("green", "203.0.113.1 203.0.113.2"))?;
+
+    // `Lab::start` would ask for the status, which starts the review too.
+    let binary = lab.binary().to_owned();
+    lab.node_mut(UA).stop()?;
+    lab.node_mut(UA).start(&binary)?;
+    let mut first = String::new();
+    lab.wait_until(SECONDS_MAX, "the first diagnosis", || {
+        let response = lab.client(UA).get("/api/v1/doctor")?;
+        first = response.text;
+        Ok(response.status == 200)
+    })?;
+    assert!(first.contains("withheld values of UA: 1"), "{first}");
+
+    // The default token of Prometheus sees what affects the default token of a firewall.
+    let monitor = subscriber(&lab, UA, "--name prometheus")?;
+    lab.node_mut(UA).stop()?;
+    lab.start(UA)?;
+    lab.wait_until(SECONDS_MAX, "the warning in the status", || {
+        Ok(budget_message(&monitor, "/api/v1/status", "issues").is_ok())
+    })?;
+    wait_for_warning(&lab, &monitor, true)
+}
+
+#[test]
+fn old_alert_lists_its_hashes_and_explains_its_addresses() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let ua = lab.client(UA);
+    let hash = "1a".repeat(16);
+    let old = [hash.as_str(), "203.0.113.1", "203.0.113.2", "10.0.0.1"]
+        .map(|value| json!({"value": value, "last_seen": "2015-01-01T00:00:00Z"}));
+    ua.publish(&with(alert("Old", "green"), json!({"indicators": old})))?;
+    ua.publish(&listing("green", "203.0.113.2"))?;
+    wait_for_list(&lab, ua, "203.0.113.2")?;
+
+    lab.wait_until(SECONDS_MAX, "the decision on the hash", || {
+        Ok(blocking(ua, &hash)?["blocked"] == true)
+    })?;
+    lab.wait_until(SECONDS_MAX, "the decision on the current address", || {
+        Ok(blocking(ua, "203.0.113.2")?["blocked"] == true)
+    })?;
+    for (value, reason) in [("203.0.113.1", "too old"), ("10.0.0.1", "private range")] {
+        lab.wait_until(SECONDS_MAX, reason, || {
+            Ok(blocking(ua, value)?["reasons"] == json!([reason]))
+        })?;
+    }
+
+    assert_eq!(values(&ua.get("/feeds/indicators/md5.txt")?)?, hash);
+    assert!(
+        ua.get("/feeds/indicators/excluded.json")?
+            .text
+            .contains("too old")
+    );
+    Ok(())
 }
 
 #[test]

@@ -37,7 +37,7 @@ use vatra_projection::incarnations::IncarnationInfo;
 use vatra_protocol::WallMs;
 
 pub(crate) use self::alarms::{AlarmSenders, Backoffs, Notification};
-pub(crate) use self::blocklists::BudgetFacts;
+pub(crate) use self::blocklists::with_budgets;
 pub(crate) use self::clocks::SuspectClock;
 pub use self::configuration::exposed_root_keys;
 pub(crate) use self::configuration::review;
@@ -74,7 +74,6 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     quota::check(&facts.quota, facts.member, &mut findings);
 
     limits::check(&facts.limits, &mut findings);
-    blocklists::check(&facts.budgets, &mut findings);
     records::check(facts, &mut findings);
     recovery::check(facts, &mut findings);
     roster::check(facts, &mut findings);

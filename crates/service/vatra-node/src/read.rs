@@ -33,6 +33,7 @@ mod visible_records;
 pub(crate) use self::alarms::{Alarm, AlarmOccurrence};
 pub use self::archive::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportedRecord};
 pub use self::blocklists::{Blocklist, BlocklistChunks, BlocklistSnapshot};
+pub(crate) use self::budget_watch::BudgetReport;
 pub(crate) use self::catalog::Catalog;
 pub use self::events::{EventStream, StreamOptions};
 pub(crate) use self::imported_alerts::{ImportScope, Occurrences};

@@ -26,7 +26,7 @@ pub(super) async fn serve(call: Call, realm: Realm, format: Format) -> Result<Re
     // A download lasts as long as its client wants, like an event stream.
     let slot = call.api.shared.pools.subscribers.acquire(&call.caller, 1)?;
     let turn = cache.building.lock().await;
-    let snapshot = call.reader().blocklists(realm).await?;
+    let snapshot = call.reader().blocklist(realm, format).await?;
     let generation = snapshot.generation;
 
     if let Some(known) = cache.get(&cache_key)
@@ -37,7 +37,7 @@ pub(super) async fn serve(call: Call, realm: Realm, format: Format) -> Result<Re
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
 
-    let list = snapshot.file(format, filter).await?;
+    let list = snapshot.file(filter).await?;
     // The tag is weak, because the serial number of a zone differs between downloads of the same list.
     let etag = format!("W/\"{}\"", hex::encode(list.etag_hash()));
     let headers = headers(&etag, format.media_type(), list.tlp());

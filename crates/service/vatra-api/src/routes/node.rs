@@ -118,8 +118,6 @@ pub(crate) async fn metrics(call: Call, _: ReadMetrics) -> Handled<Raw> {
         .metrics
         .update_stream_stats(shared.node.stream_stats());
 
-    call.node().admin().watch_blocklists();
-
     // A scrape without the findings would look healthy, so it fails instead.
     let status = status_metrics(&call.node().admin().status(&call.caller).await?);
     let format = Format::negotiate(call.request.headers());

@@ -25,7 +25,7 @@ use crate::health::{
     self, ApiCertificate, Facts, SealingFacts, SharedKey, StoreFacts, TrafficCounters,
 };
 use crate::mesh::wall_ms;
-use crate::read::StoredLogs;
+use crate::read::{BudgetReport, StoredLogs};
 
 impl Admin {
     /// Runs all health checks. They name only records that the caller sees.
@@ -35,12 +35,22 @@ impl Admin {
         let failure = match self.context.health().check_failure() {
             Some(failure) => failure,
             None => match self.run_all_checks(caller).await {
-                Ok(diagnosis) => return Ok(diagnosis),
+                Ok(diagnosis) => return Ok(self.with_budgets(diagnosis, caller)),
                 Err(error) => health::failed_check(&self.driver.disk, &error.detail),
             },
         };
 
-        Ok(self.outdated_report(failure)?.diagnosis)
+        let diagnosis = self.outdated_report(failure)?.diagnosis;
+        Ok(self.with_budgets(diagnosis, caller))
+    }
+
+    /// Adds the findings about the blocklist budgets at the clearance of `caller`. Does not block.
+    pub(super) fn with_budgets(&self, diagnosis: Diagnosis, caller: &Caller) -> Diagnosis {
+        let BudgetReport {
+            excess,
+            is_outdated,
+        } = self.catalog.reader(caller).budget_report();
+        health::with_budgets(diagnosis, &excess, is_outdated)
     }
 
     async fn run_all_checks(self: &Arc<Self>, caller: &Caller) -> Result<Diagnosis, ServiceError> {
@@ -68,7 +78,6 @@ impl Admin {
 
                 facts.contacts = own_contacts(records, member)?;
                 facts.records_near_limit = records.near_limit(member)?;
-                facts.budgets.visible = admin.catalog.budgets.excess(records);
                 facts.store.has_erased_pages = vatra_projection::rows::garbage(&admin.logs.reader)
                     .is_ok_and(|count| count == u64::MAX);
                 facts.store.old_copies = health::old_copies(&config.store.path);
@@ -188,10 +197,6 @@ impl Admin {
             quota,
             records_near_limit: Vec::new(),
             search_problem: self.catalog.search_problem(),
-            budgets: health::BudgetFacts {
-                is_exceeded: self.catalog.budgets.is_exceeded(),
-                visible: Vec::new(),
-            },
             subscriptions: self.subscriptions.list(),
             delays: self.subscriptions.delays(),
             sources: self.sources.list(),

@@ -47,11 +47,6 @@ impl Admin {
         }
     }
 
-    /// Includes the blocklist budgets in the health checks from now on, even if no consumer has requested a list.
-    pub fn watch_blocklists(&self) {
-        self.catalog.budgets.start();
-    }
-
     /// Keeps the published findings up to date. Never returns.
     pub(crate) async fn monitor(self: Arc<Self>) {
         loop {

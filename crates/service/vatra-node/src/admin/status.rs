@@ -32,7 +32,15 @@ impl Admin {
     ///
     /// While the disk hangs, this is the last status before that, with a critical issue that says so.
     pub async fn status(self: &Arc<Self>, caller: &Caller) -> Result<Status, ServiceError> {
-        let mut status = self.report().await?.status;
+        self.catalog.budgets.start();
+
+        let Report {
+            mut status,
+            diagnosis,
+        } = self.report().await?;
+        let diagnosis = self.with_budgets(diagnosis, caller);
+        status.healthy = diagnosis.healthy;
+        status.issues = diagnosis.issues();
 
         // A store that cannot be read must not hide the status that reports it.
         let origins = match timeout(COUNT_TIMEOUT, self.quarantined()).await {

@@ -114,8 +114,6 @@ pub(crate) struct Facts {
     pub records_near_limit: Vec<RecordId>,
     /// The reason why the search index is incomplete and is not catching up.
     pub search_problem: Option<String>,
-    /// The state of the blocklist budgets.
-    pub budgets: super::BudgetFacts,
 }
 
 impl Facts {

@@ -182,7 +182,6 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
         search_problem: None,
-        budgets: super::BudgetFacts::default(),
         paths: NodePaths {
             store: config.store.path.clone(),
             is_lab: config.key.purpose() == vatra_config::keys::Purpose::Lab,

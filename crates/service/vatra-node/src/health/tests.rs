@@ -128,7 +128,6 @@ fn healthy() -> Facts {
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
         search_problem: None,
-        budgets: BudgetFacts::default(),
         site_state_lost_at: None,
         limits: Vec::new(),
         quota: Default::default(),

@@ -1,9 +1,13 @@
 //! The in-memory index from which blocklists are served (ADR 0104).
 //!
 //! It is built on first use and updated on demand. An update compares a fingerprint of each segment's rows with the
-//! listing, and reads only the alerts that have changed.
+//! listing, and reads only the alerts that have changed. Old alerts have their own segments, which are built only for a
+//! request that needs them.
 
-use std::collections::BTreeMap;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +16,7 @@ use parking_lot::Mutex;
 use url::{Host, Url};
 use vatra_config::ProxySetting;
 use vatra_config::warninglists::Warninglists;
-use vatra_formats::export::blocklist::{Policy, Segment, Selection, ValueSet};
+use vatra_formats::export::blocklist::{Format, Policy, Segment, Selection, ValueSet};
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::caller::Caller;
@@ -20,7 +24,7 @@ use vatra_runtime::threads::driver::UnscopedRecords;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::{Observable, ValueType};
-use vatra_schema::view::View;
+use vatra_schema::view::{ItemTag, Recency, View};
 use vatra_transport::DialAddress;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -36,6 +40,15 @@ pub(super) const INTERACTIVE_WAIT: Duration = Duration::from_millis(200);
 /// A step back of the clock after which all decisions are made again, in milliseconds.
 const CLOCK_STEP_MS: u64 = 60_000;
 
+/// The two groups into which the alerts are divided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Age {
+    /// Every alert that may list an address, a network, a name or a URL, or that has a false-positive report.
+    Current,
+    /// The others. They matter only to decisions about hashes, and to the reasons why their own values are excluded.
+    Old,
+}
+
 pub(crate) struct BlocklistIndex {
     context: Arc<Context>,
     unscoped: Arc<UnscopedRecords>,
@@ -49,13 +62,22 @@ struct State {
     policy: Arc<Policy>,
     segments: BTreeMap<u64, Arc<Segment>>,
     fingerprints: BTreeMap<u64, u64>,
-    /// The number of changes of the listing that the segments reflect.
-    listing_changes: Option<u64>,
+    /// The number of changes of the listing that the segments reflect, and the age up to which they do.
+    listing_changes: Option<(u64, Age)>,
+    /// The [`Policy::horizon`] by which the alerts were divided.
+    horizon: Option<WallMs>,
     updated_at: WallMs,
     /// Increases whenever a segment or the policy changes.
     generation: u64,
-    /// The selections of this generation, by clearance and whether they are for exercises.
-    selections: BTreeMap<(Tlp, bool), Arc<Selection>>,
+    /// The selections of this generation, by clearance, whether they are for exercises, and the age that they reach.
+    selections: BTreeMap<(Tlp, bool, Age), Arc<Selection>>,
+}
+
+/// Determines the age of an alert from the summaries in the listing.
+struct Ages {
+    horizon: Option<WallMs>,
+    /// The combined recency of the parts of each alert that has any.
+    parts: BTreeMap<ItemTag, Recency>,
 }
 
 impl BlocklistIndex {
@@ -156,24 +178,25 @@ impl BlocklistIndex {
     pub(super) fn select_promptly(
         self: &Arc<Self>,
         records: &VisibleRecords<'_>,
+        oldest: Age,
     ) -> anyhow::Result<Option<Arc<Selection>>> {
-        let selected = self.select(records, Realm::Operations, INTERACTIVE_WAIT)?;
+        let selected = self.select(records, Realm::Operations, oldest, INTERACTIVE_WAIT)?;
         if selected.is_none() && !self.is_updating_in_background.swap(true, Ordering::AcqRel) {
-            tokio::spawn(self.clone().update_in_background());
+            tokio::spawn(self.clone().update_in_background(oldest));
         }
 
         Ok(selected.map(|(_, selection)| selection))
     }
 
     /// Updates the index in short steps, so that neither a request nor a shutdown waits for all of it.
-    async fn update_in_background(self: Arc<Self>) {
+    async fn update_in_background(self: Arc<Self>, oldest: Age) {
         let started = Instant::now();
         while started.elapsed() < FILE_WAIT {
             let index = self.clone();
             let step = tokio::task::spawn_blocking(move || {
                 let node = Caller::unrestricted("node");
                 let records = VisibleRecords::new(&index.unscoped, &node);
-                index.select(&records, Realm::Operations, INTERACTIVE_WAIT)
+                index.select(&records, Realm::Operations, oldest, INTERACTIVE_WAIT)
             });
 
             // The next request meets the same error, and reports it.
@@ -187,16 +210,17 @@ impl BlocklistIndex {
             .store(false, Ordering::Release);
     }
 
-    /// Updates the index, and returns its generation and the part of it that `records` may see.
+    /// Updates the index, and returns its generation and the part of it that `records` may see, up to the age `oldest`.
     ///
     /// Returns `None` if that takes longer than about `wait`. The next call continues the update.
     pub(super) fn select(
         &self,
         records: &VisibleRecords<'_>,
         realm: Realm,
+        oldest: Age,
         wait: Duration,
     ) -> anyhow::Result<Option<(u64, Arc<Selection>)>> {
-        self.select_at(records.scope.clearance(), realm, wait)
+        self.select_at(records.scope.clearance(), realm, oldest, wait)
     }
 
     /// Like [`BlocklistIndex::select`], for any caller that has `clearance`.
@@ -204,6 +228,7 @@ impl BlocklistIndex {
         &self,
         clearance: Tlp,
         realm: Realm,
+        oldest: Age,
         wait: Duration,
     ) -> anyhow::Result<Option<(u64, Arc<Selection>)>> {
         let deadline = Instant::now() + wait;
@@ -212,41 +237,40 @@ impl BlocklistIndex {
         };
 
         let node = Caller::unrestricted("node");
-        if !state.update(
-            &VisibleRecords::new(&self.unscoped, &node),
-            self.policy(),
-            deadline,
-        )? {
+        let records = VisibleRecords::new(&self.unscoped, &node);
+        if !state.update(&records, self.policy(), oldest, deadline)? {
             return Ok(None);
         }
 
-        let State {
-            policy,
-            segments,
-            selections,
-            generation,
-            ..
-        } = &mut *state;
-        let selection = selections
-            .entry((clearance, realm.is_exercise()))
-            .or_insert_with(|| {
-                Arc::new(Selection::new(
-                    policy.clone(),
-                    segments,
-                    clearance,
-                    realm.is_exercise(),
-                ))
-            });
-        Ok(Some((*generation, selection.clone())))
+        let selection = state.selection(clearance, realm, oldest);
+        Ok(Some((state.generation, selection)))
     }
 }
 
 impl State {
-    /// Brings the segments up to date. Returns `false` if some are still outdated at `deadline`.
+    fn selection(&mut self, clearance: Tlp, realm: Realm, oldest: Age) -> Arc<Selection> {
+        let key = (clearance, realm.is_exercise(), oldest);
+        let selection = self.selections.entry(key).or_insert_with(|| {
+            let mut segments = self.segments.clone();
+            segments.retain(|number, _| Age::of_segment(*number) <= oldest);
+
+            let policy = self.policy.clone();
+            Arc::new(Selection::new(
+                policy,
+                &segments,
+                clearance,
+                realm.is_exercise(),
+            ))
+        });
+        selection.clone()
+    }
+
+    /// Brings the segments up to the age `oldest` up to date. Returns `false` if some are still outdated at `deadline`.
     fn update(
         &mut self,
         records: &VisibleRecords<'_>,
         policy: Policy,
+        oldest: Age,
         deadline: Instant,
     ) -> anyhow::Result<bool> {
         let now = records.expiry_time;
@@ -259,54 +283,87 @@ impl State {
         }
         self.updated_at = now;
 
+        let horizon = self.policy.horizon(now);
+        if self.horizon != horizon {
+            self.horizon = horizon;
+            self.listing_changes = None;
+        }
+
+        let is_needed = |number: &u64| Age::of_segment(*number) <= oldest;
         for (number, segment) in &self.segments {
-            if segment.expires() <= now {
+            if is_needed(number) && segment.expires() <= now {
                 self.fingerprints.remove(number);
                 self.listing_changes = None;
             }
         }
-        let changes = Some(records.listing_changes.load(Ordering::Acquire));
-        if self.listing_changes == changes {
+
+        let changes = records.listing_changes.load(Ordering::Acquire);
+        if self
+            .listing_changes
+            .is_some_and(|(known, age)| known == changes && age >= oldest)
+        {
             return Ok(true);
         }
 
-        let mut current = BTreeMap::from_iter(self.segments.keys().map(|number| (*number, 0)));
+        let ages = Ages::new(records, horizon);
+        let mut outdated = BTreeMap::from_iter(self.segments.keys().map(|number| (*number, 0)));
         records.scan(|row| {
             if is_indexed(row) {
-                *current.entry(segment_of(row)).or_default() ^= version_of(row);
+                *outdated.entry(segment_of(row, ages.of(row))).or_default() ^= version_of(row);
             }
         });
-        current.retain(|number, fingerprint| self.fingerprints.get(number) != Some(fingerprint));
+        outdated.retain(|number, fingerprint| {
+            is_needed(number) && self.fingerprints.get(number) != Some(fingerprint)
+        });
 
-        for (done, number) in current.into_keys().enumerate() {
+        for (done, number) in outdated.into_keys().enumerate() {
             if done > 0 && deadline <= Instant::now() {
                 return Ok(false);
             }
-            self.rebuild(records, number, now)?;
+
+            let rows = self.rows_of(records, number, &ages);
+            self.rebuild(records, number, &rows, now)?;
         }
 
-        self.listing_changes = changes;
+        self.listing_changes = Some((changes, oldest));
         Ok(true)
+    }
+
+    /// Returns the rows of the alerts that belong in the segment `number`.
+    fn rows_of(&self, records: &VisibleRecords<'_>, number: u64, ages: &Ages) -> Vec<ListRow> {
+        let age = Age::of_segment(number);
+        let before = Position((number / 2 * Segment::ALERTS_MAX).saturating_sub(1));
+
+        let listing = records.lock_listing();
+        let in_range = listing
+            .all_after(before)
+            .take_while(|row| segment_of(row, age) == number);
+        let mut rows = Vec::from_iter(in_range.filter(|row| is_indexed(row)).copied());
+        drop(listing);
+
+        match age {
+            Age::Current => rows.retain(|row| ages.of(row) == Age::Current),
+            // Take the rest, so that an alert whose age changes during the update is not missing from both segments.
+            Age::Old => {
+                let current = self.segments.get(&(number - 1));
+                let taken = BTreeSet::from_iter(current.iter().flat_map(|it| it.alerts()));
+                rows.retain(|row| !taken.contains(&row.record));
+            }
+        }
+        rows
     }
 
     fn rebuild(
         &mut self,
         records: &VisibleRecords<'_>,
         number: u64,
+        rows: &[ListRow],
         now: WallMs,
     ) -> anyhow::Result<()> {
-        let before = Position((number * Segment::ALERTS_MAX).saturating_sub(1));
-        let listing = records.lock_listing();
-        let rows = listing
-            .all_after(before)
-            .take_while(|row| segment_of(row) == number);
-        let rows = Vec::from_iter(rows.filter(|row| is_indexed(row)).copied());
-        drop(listing);
-
         let previous = self.segments.get(&number).cloned().unwrap_or_default();
         let mut builder = previous.successor(&self.policy, now);
         let mut fingerprint = 0;
-        for row in &rows {
+        for row in rows {
             let version = version_of(row);
             if !builder.keep(row.record, version) {
                 match records.views.whole_view(&*records.snapshot()?, row.record) {
@@ -332,6 +389,56 @@ impl State {
     }
 }
 
+impl Age {
+    /// Returns the greatest age of the alerts that a file is made from.
+    pub(super) fn needed_by(format: Format) -> Age {
+        if format.has_old_values() {
+            Age::Old
+        } else {
+            Age::Current
+        }
+    }
+
+    fn of_segment(number: u64) -> Age {
+        if number.is_multiple_of(2) {
+            Age::Current
+        } else {
+            Age::Old
+        }
+    }
+}
+
+impl Ages {
+    fn new(records: &VisibleRecords<'_>, horizon: Option<WallMs>) -> Ages {
+        let mut parts = BTreeMap::<ItemTag, Recency>::new();
+        records.unchecked_scan(|row| {
+            if row.summary.record_kind == RecordKind::Part
+                && let Some(tag) = row.summary.item
+            {
+                let known = parts.entry(tag).or_default();
+                *known = known.merge(row.summary.contents.recency);
+            }
+        });
+
+        Ages { horizon, parts }
+    }
+
+    fn of(&self, row: &ListRow) -> Age {
+        // Only a false-positive report outlasts the end of its alert.
+        let own = row.summary.contents.recency;
+        if row.summary.status.is_terminal() && own.is_bounded() {
+            return Age::Old;
+        }
+
+        let parts = self.parts.get(&ItemTag::of_parts(row.record));
+        let recency = own.with_parts(parts.copied().unwrap_or_default());
+        match self.horizon {
+            Some(horizon) if recency.is_before(horizon) => Age::Old,
+            _ => Age::Current,
+        }
+    }
+}
+
 fn host_of(url: &str) -> Option<Observable> {
     let url = Url::parse(url).ok()?;
 
@@ -343,15 +450,16 @@ fn host_of(url: &str) -> Option<Observable> {
     }
 }
 
-/// Returns the number of the segment that has the alert of `row`.
-pub(super) fn segment_of(row: &ListRow) -> u64 {
-    row.created.0 / Segment::ALERTS_MAX
+/// Returns the number of the segment that has the alert of `row` while it has `age`. Each range of positions has a
+/// current segment, followed by an old one.
+pub(super) fn segment_of(row: &ListRow, age: Age) -> u64 {
+    row.created.0 / Segment::ALERTS_MAX * 2 + age as u64
 }
 
 /// Returns whether the alert of `row` can have a value to list, or a false-positive report, which outlasts its end.
 ///
 /// A record that the list of alerts omits has neither, because nobody could find the reason for its effect.
-fn is_indexed(row: &ListRow) -> bool {
+pub(super) fn is_indexed(row: &ListRow) -> bool {
     let summary = &row.summary;
     let has_values =
         summary.contents.has_indicators && !summary.status.is_terminal() && !summary.is_expired;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use vatra_api_types::{Blocking, Problem, ServiceError, ServiceErrorKind, ValueListing};
 use vatra_formats::export::blocklist::{Decision, File, Format, Policy, Reason, Selection};
@@ -14,7 +15,7 @@ use vatra_schema::view::AlertView;
 use vatra_search::{Hit, Relation};
 use vatra_stream::Filter;
 
-use super::blocklist_index::{BlocklistIndex, FILE_WAIT, segment_of};
+use super::blocklist_index::{Age, BlocklistIndex, FILE_WAIT, is_indexed, segment_of};
 use super::reader::RecordReader;
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
@@ -24,12 +25,13 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The reason why the lists for real consumers omit the values of an exercise.
 const EXERCISE: &str = "exercise";
 
-/// The blocklists of one caller and realm at one moment.
+/// What one file of a caller and realm is made from, at one moment.
 pub struct BlocklistSnapshot {
     /// A number that changes whenever a file may have changed.
     pub generation: u64,
     reader: RecordReader,
     selection: Arc<Selection>,
+    format: Format,
 }
 
 /// A file whose validator is known, and whose content has not been read.
@@ -41,14 +43,31 @@ pub struct Blocklist {
 /// The content of a file. Reading it blocks.
 pub struct BlocklistChunks(Blocklist);
 
+/// The blocklists as one lookup request sees them.
+pub(super) struct LookupLists<'a> {
+    index: &'a Arc<BlocklistIndex>,
+    records: &'a VisibleRecords<'a>,
+    /// The selections that have been requested so far. `None` means that the index is being built.
+    selections: BTreeMap<Age, Option<Arc<Selection>>>,
+    /// The time that has been spent on updates of the index.
+    pub(super) waited: Duration,
+}
+
 impl RecordReader {
-    /// Returns the current blocklists of `realm`. Fails with 403 if the caller's token is for the other realm.
-    pub async fn blocklists(&self, realm: Realm) -> Result<BlocklistSnapshot, Problem> {
+    /// Returns the current state of one blocklist of `realm`. Fails with 403 if the caller's token is for the other realm.
+    pub async fn blocklist(
+        &self,
+        realm: Realm,
+        format: Format,
+    ) -> Result<BlocklistSnapshot, Problem> {
         realm.check(&self.caller)?;
 
+        let oldest = Age::needed_by(format);
         let catalog = self.catalog.clone();
         let selected = self
-            .read_unaudited(move |records| catalog.blocklists.select(records, realm, FILE_WAIT))
+            .read_unaudited(move |records| {
+                catalog.blocklists.select(records, realm, oldest, FILE_WAIT)
+            })
             .await?;
         self.catalog.budgets.start();
 
@@ -64,6 +83,7 @@ impl RecordReader {
             generation,
             reader: self.clone(),
             selection,
+            format,
         })
     }
 
@@ -79,9 +99,12 @@ impl BlocklistSnapshot {
     ///
     /// # Errors
     /// Fails if the filter needs an alert that cannot be read.
-    pub async fn file(self, format: Format, filter: Filter) -> Result<Blocklist, ServiceError> {
+    pub async fn file(self, filter: Filter) -> Result<Blocklist, ServiceError> {
         let BlocklistSnapshot {
-            reader, selection, ..
+            reader,
+            selection,
+            format,
+            ..
         } = self;
         let file = reader
             .read_unaudited(move |records| {
@@ -147,15 +170,25 @@ pub(super) fn listings(
     alert: &AlertView,
     indicators: &[Indicator],
 ) -> anyhow::Result<BTreeMap<String, Vec<ValueListing>>> {
-    let Some(selection) = index.select_promptly(records)? else {
+    let policy = index.policy();
+    let decide = policy.decider(alert, records.expiry_time);
+    let decisions = Vec::from_iter(indicators.iter().map(decide));
+
+    // The index is asked only about the values that the policy admits, and of those only a hash can be old.
+    let admitted = decisions.iter().flatten().filter(|it| it.reason.is_none());
+    let oldest = admitted
+        .filter_map(|it| it.value.as_ref())
+        .map(oldest_listing)
+        .max();
+    let Some(selection) = index.select_promptly(records, oldest.unwrap_or(Age::Current))? else {
         return Ok(BTreeMap::new());
     };
-    let segment = records.row(alert.id).map(|row| segment_of(&row));
+    let row = records.row(alert.id);
 
     let describe = |mut decision: Decision| {
-        if let (Some(segment), Some(value), None) = (segment, &decision.value, &decision.reason) {
-            decision = selection
-                .decision(segment, alert.id, value)
+        if let (Some(row), Some(value), None) = (&row, &decision.value, &decision.reason) {
+            decision = segments_of(row)
+                .find_map(|segment| selection.decision(segment, alert.id, value))
                 .unwrap_or(decision);
         }
 
@@ -171,18 +204,85 @@ pub(super) fn listings(
         }
     };
 
-    let policy = index.policy();
-    let decide = policy.decider(alert, records.expiry_time);
     let mut listings = BTreeMap::new();
-    for indicator in indicators {
-        let values = decide(indicator).into_iter().map(describe);
+    for (indicator, decisions) in indicators.iter().zip(decisions) {
+        let values = decisions.into_iter().map(describe);
         listings.insert(indicator.iid.clone(), values.collect());
     }
     Ok(listings)
 }
 
-/// Returns whether `value` is blocked, given the alerts in which a lookup has found it.
-pub(super) fn blocking(
+impl<'a> LookupLists<'a> {
+    /// Updates the current part of the index, or starts to, so that it is ready for a later request that has a match.
+    pub(super) fn new(
+        index: &'a Arc<BlocklistIndex>,
+        records: &'a VisibleRecords<'a>,
+    ) -> anyhow::Result<LookupLists<'a>> {
+        let current = index.select_promptly(records, Age::Current)?;
+        Ok(LookupLists {
+            index,
+            records,
+            selections: BTreeMap::from([(Age::Current, current)]),
+            waited: Duration::ZERO,
+        })
+    }
+
+    /// Returns whether `value` is blocked, given the alerts in which it was found, or `None` while the index is being built.
+    pub(super) fn blocking(
+        &mut self,
+        value: Option<&Observable>,
+        matches: &[(Hit, ListRow)],
+    ) -> anyhow::Result<Option<Blocking>> {
+        if value.map(oldest_listing) != Some(Age::Old) {
+            let Some(current) = self.selection(Age::Current)? else {
+                return Ok(None);
+            };
+
+            // An old alert can add only a reason, and a blocked value has none. An ended alert has no decisions.
+            let has_old_decisions = |row: &ListRow| {
+                is_indexed(row)
+                    && !row.summary.status.is_terminal()
+                    && !current.has_alert(segment_of(row, Age::Current), row.record)
+            };
+            let blocking = blocking(&current, value, matches);
+            if blocking.blocked || !matches.iter().any(|(_, row)| has_old_decisions(row)) {
+                return Ok(Some(blocking));
+            }
+        }
+
+        let whole = self.selection(Age::Old)?;
+        Ok(whole.map(|whole| blocking(&whole, value, matches)))
+    }
+
+    fn selection(&mut self, oldest: Age) -> anyhow::Result<Option<Arc<Selection>>> {
+        if let Some(known) = self.selections.get(&oldest) {
+            return Ok(known.clone());
+        }
+
+        let started = Instant::now();
+        let selection = self.index.select_promptly(self.records, oldest)?;
+        self.waited += started.elapsed();
+        self.selections.insert(oldest, selection.clone());
+        Ok(selection)
+    }
+}
+
+/// Returns the greatest age of an alert that can list `value`.
+fn oldest_listing(value: &Observable) -> Age {
+    match value {
+        Observable::Hash(..) => Age::Old,
+        _ => Age::Current,
+    }
+}
+
+/// Returns the numbers of the segments of which one has the alert of `row`.
+fn segments_of(row: &ListRow) -> impl Iterator<Item = u64> {
+    [Age::Current, Age::Old]
+        .map(|age| segment_of(row, age))
+        .into_iter()
+}
+
+fn blocking(
     selection: &Selection,
     value: Option<&Observable>,
     matches: &[(Hit, ListRow)],
@@ -192,9 +292,12 @@ pub(super) fn blocking(
 
     for (hit, row) in matches {
         let summary = &row.summary;
-        let decisions = value
-            .map(|value| selection.covering_decisions(segment_of(row), row.record, value))
-            .unwrap_or_default();
+        let mut decisions = Vec::new();
+        if let Some(value) = value {
+            for segment in segments_of(row) {
+                decisions.extend(selection.covering_decisions(segment, row.record, value));
+            }
+        }
         if decisions.is_empty() {
             blocking.reasons.insert(reason_for_absence(hit, row));
         }

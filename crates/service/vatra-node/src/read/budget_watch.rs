@@ -1,4 +1,4 @@
-//! Background review of the blocklist budgets, for the attention list and the health check (ADR 0104).
+//! Background review of the blocklist budgets, for the attention list and the status (ADR 0104).
 //!
 //! Ranking the values of a member that is over budget takes time in proportion to their number, and any change can alter
 //! the result. Requests therefore read the result of the latest review.
@@ -13,7 +13,8 @@ use tokio::sync::Notify;
 use vatra_formats::export::blocklist::Excess;
 use vatra_schema::enums::Tlp;
 
-use super::blocklist_index::{BlocklistIndex, INTERACTIVE_WAIT};
+use super::blocklist_index::{Age, BlocklistIndex, INTERACTIVE_WAIT};
+use super::reader::RecordReader;
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
 
@@ -29,8 +30,42 @@ pub(crate) struct BudgetWatch {
     index: Arc<BlocklistIndex>,
     start: Notify,
     has_tried: AtomicBool,
+    latest: Mutex<Reviews>,
+}
+
+/// What one caller may know about the budgets.
+pub(crate) struct BudgetReport {
+    pub(crate) excess: Vec<Excess>,
+    /// Whether the latest review has failed, so that `excess` is from an earlier one.
+    pub(crate) is_outdated: bool,
+}
+
+#[derive(Default)]
+struct Reviews {
     /// The result of the latest complete review, for each clearance at which something is withheld.
-    excess: Mutex<BTreeMap<Tlp, Vec<Excess>>>,
+    excess: BTreeMap<Tlp, Vec<Excess>>,
+    /// Whether a review has failed since then.
+    has_failed: bool,
+}
+
+impl RecordReader {
+    /// Returns the result of the latest review at the caller's clearance. Does not read from the disk.
+    pub(crate) fn budget_report(&self) -> BudgetReport {
+        let budgets = &self.catalog.budgets;
+
+        // A budget counts every alert within a clearance, of which a restricted role may read only some.
+        let excess = if self.caller.role().is_restricted() {
+            Vec::new()
+        } else {
+            budgets.excess(&self.records())
+        };
+
+        let is_outdated = budgets.latest.lock().has_failed;
+        BudgetReport {
+            excess,
+            is_outdated,
+        }
+    }
 }
 
 impl BudgetWatch {
@@ -39,7 +74,7 @@ impl BudgetWatch {
             index,
             start: Notify::new(),
             has_tried: AtomicBool::new(false),
-            excess: Mutex::default(),
+            latest: Mutex::default(),
         }
     }
 
@@ -57,15 +92,10 @@ impl BudgetWatch {
         self.start();
     }
 
-    /// Returns whether values are withheld at any clearance.
-    pub(crate) fn is_exceeded(&self) -> bool {
-        !self.excess.lock().is_empty()
-    }
-
     /// Returns the members that have exceeded a budget with the alerts in `records`.
     pub(crate) fn excess(&self, records: &VisibleRecords<'_>) -> Vec<Excess> {
         let clearance = records.scope.clearance();
-        let known = self.excess.lock().get(&clearance).cloned();
+        let known = self.latest.lock().excess.get(&clearance).cloned();
 
         // The alert may have been erased or relabelled since the review.
         let mut excess = known.unwrap_or_default();
@@ -81,8 +111,9 @@ impl BudgetWatch {
             let started = Instant::now();
             let watch = self.clone();
 
-            // The finding `faults` reports a panic.
-            let _ = tokio::task::spawn_blocking(move || watch.review()).await;
+            if let Err(panic) = tokio::task::spawn_blocking(move || watch.review()).await {
+                self.latest.lock().record(Err(panic.into()));
+            }
 
             let pause = started.elapsed() * PAUSE_FACTOR;
             tokio::time::sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
@@ -90,10 +121,8 @@ impl BudgetWatch {
     }
 
     fn review(&self) {
-        // The previous result stands while the store cannot be read. Requests for the lists report that error.
-        if let Ok(Some(excess)) = self.current_excess() {
-            *self.excess.lock() = excess;
-        }
+        let result = self.current_excess();
+        self.latest.lock().record(result);
         self.has_tried.store(true, Ordering::Release);
     }
 
@@ -101,9 +130,12 @@ impl BudgetWatch {
     fn current_excess(&self) -> anyhow::Result<Option<BTreeMap<Tlp, Vec<Excess>>>> {
         let mut excess = BTreeMap::new();
         for &clearance in Tlp::ALL.iter().rev() {
-            let selected = self
-                .index
-                .select_at(clearance, Realm::Operations, INTERACTIVE_WAIT)?;
+            let selected = self.index.select_at(
+                clearance,
+                Realm::Operations,
+                Age::Current,
+                INTERACTIVE_WAIT,
+            )?;
             let Some((_, selection)) = selected else {
                 return Ok(None);
             };
@@ -116,5 +148,47 @@ impl BudgetWatch {
         }
 
         Ok(Some(excess))
+    }
+}
+
+impl Reviews {
+    fn record(&mut self, result: anyhow::Result<Option<BTreeMap<Tlp, Vec<Excess>>>>) {
+        match result {
+            Ok(Some(excess)) => {
+                self.excess = excess;
+                self.has_failed = false;
+            }
+            Ok(None) => {}
+            // The previous result stands, because the end of a warning would suggest that the values are listed again.
+            Err(error) => {
+                if !self.has_failed {
+                    tracing::warn!(
+                        error = format!("{error:#}"),
+                        "failed to review the blocklist budgets"
+                    );
+                }
+                self.has_failed = true;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_keeps_the_result_and_marks_it_until_a_review_completes() {
+        let mut reviews = Reviews::default();
+        reviews.record(Ok(Some(BTreeMap::from([(Tlp::Red, Vec::new())]))));
+
+        reviews.record(Err(anyhow::anyhow!("input/output error")));
+        reviews.record(Ok(None));
+        assert!(reviews.has_failed);
+        assert_eq!(reviews.excess.len(), 1);
+
+        reviews.record(Ok(Some(BTreeMap::new())));
+        assert!(!reviews.has_failed);
+        assert!(reviews.excess.is_empty());
     }
 }

@@ -11,7 +11,6 @@ use vatra_api_types::{
     IndicatorMatch, IndicatorRelation, LookupItem, LookupResult, MemberSighting, ServiceError,
     ServiceErrorKind,
 };
-use vatra_formats::export::blocklist::Selection;
 use vatra_formats::indicators::observables;
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_protocol::{Position, RecordId};
@@ -22,7 +21,7 @@ use vatra_schema::view::View;
 use vatra_search::{Hit, IndexError, Lookup, Query, Relation, Value, sighted_indicators};
 
 use super::blocklist_index::BlocklistIndex;
-use super::blocklists::blocking;
+use super::blocklists::LookupLists;
 use super::query::{ListQuery, LookupQuery};
 use super::visible_records::VisibleRecords;
 
@@ -95,7 +94,7 @@ impl VisibleRecords<'_> {
             index_behind: is_behind,
         };
         let mut matcher = Matcher {
-            blocklists: index.select_promptly(self)?,
+            blocklists: LookupLists::new(index, self)?,
             records: self,
             query,
             sightings: BTreeMap::new(),
@@ -172,7 +171,7 @@ type Sighting = (MemberSighting, Vec<Observable>);
 struct Matcher<'a> {
     records: &'a VisibleRecords<'a>,
     query: &'a LookupQuery,
-    blocklists: Option<Arc<Selection>>,
+    blocklists: LookupLists<'a>,
     /// The sightings of each alert that has been read.
     sightings: BTreeMap<RecordId, Vec<Sighting>>,
     /// The number of index matches that the request may still examine.
@@ -196,7 +195,8 @@ impl Matcher<'_> {
                     .is_some()
             };
             for lookup in &mut *lookups {
-                let is_exhausted = self.budget == 0 || started.elapsed() > LOOKUP_TIME_MAX;
+                let time_max = LOOKUP_TIME_MAX + self.blocklists.waited;
+                let is_exhausted = self.budget == 0 || started.elapsed() > time_max;
                 if is_exhausted || !lookup.find(&value, &is_visible, &mut hits, self.budget)? {
                     return Ok(false);
                 }
@@ -256,10 +256,7 @@ impl Matcher<'_> {
         let has_ended = |row: &ListRow| row.summary.is_expired || row.summary.status.is_terminal();
         rows.sort_by_key(|(hit, row)| (hit.relation, has_ended(row), Reverse(hit.key)));
 
-        let blocking = self
-            .blocklists
-            .as_ref()
-            .map(|lists| blocking(lists, value.recognised(), &rows));
+        let blocking = self.blocklists.blocking(value.recognised(), &rows)?;
         let total = rows.len() as u64;
         let mut alerts = Vec::new();
         let mut reported_by = BTreeSet::new();
