@@ -311,7 +311,8 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
 
 #[test]
 fn saved_index_of_sealed_alerts_catches_up_and_obeys_erasure() -> Result<()> {
-    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+    lab.start(UA)?;
     let file = index_dir(&lab, UA).join(vatra_search::SEALED_FILE);
     let erased = lab.client(UA).publish(&alert("Dispatcher", "amber"))?.id;
     let edited = lab.client(UA).publish(&alert("Earlier", "amber"))?.id;

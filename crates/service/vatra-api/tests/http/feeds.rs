@@ -4,8 +4,14 @@ use serde_json::json;
 use vatra_runtime::clock::wall;
 use vatra_schema::fields::INDICATORS_MAX;
 
-use crate::client::{Client, alert};
+use crate::client::{Client, Response, alert};
 use crate::harness::{Server, TestConfig, wait_until};
+
+/// Fetches a file of the MISP feed, which the OpenAPI document does not describe.
+fn feed(client: &Client, file: &str) -> Response {
+    let path = format!("/feeds/misp/{file}");
+    client.open("GET", &path, &[], b"").into_response()
+}
 
 /// Publishes an alert that needs a part, with `last` as its last indicator.
 fn publish_with_part(client: &Client, last: serde_json::Value) {
@@ -25,10 +31,10 @@ fn hash_list_is_complete_after_the_manifest_was_cached() {
     let client = server.admin();
     publish_with_part(&client, json!({"type": "domain", "value": "last.example"}));
 
-    let manifest = client.get("/feeds/misp/manifest.json").text();
-    let hashes = client.get("/feeds/misp/hashes.csv").text();
+    let manifest = feed(&client, "manifest.json").text();
+    let hashes = feed(&client, "hashes.csv").text();
     assert_eq!(hashes.lines().count(), INDICATORS_MAX + 1);
-    assert_eq!(client.get("/feeds/misp/manifest.json").text(), manifest);
+    assert_eq!(feed(&client, "manifest.json").text(), manifest);
 }
 
 #[test]
@@ -42,7 +48,7 @@ fn manifest_follows_a_validity_period_in_a_part() {
     );
 
     wait_until("the manifest has the end of the period", || {
-        let manifest = client.get("/feeds/misp/manifest.json").json();
+        let manifest = feed(&client, "manifest.json").json();
         let mut events = manifest.as_object().unwrap().values();
         events.any(|event| event["timestamp"].as_u64() >= Some(until.0 / 1_000))
     });
