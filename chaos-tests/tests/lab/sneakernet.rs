@@ -10,6 +10,8 @@ use chaos_tests::lab::wire::metric_sum;
 use chaos_tests::lab::{CommandOutput, Lab, LabConfig, Topology};
 use serde_json::Value;
 
+use crate::cutoffs::vatra;
+
 const SECONDS_MAX: u64 = 30;
 /// LT and PL are connected. UA has no peers and is no node's peer.
 const LT: usize = 0;
@@ -483,5 +485,63 @@ fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
     // A bundle does not replace the charter with an older or equal one.
     let (old, _) = export(&lab, PL, "pl.bundle", &[])?;
     assert_eq!(import(&lab, UA, &old)?["charter_advanced"], false);
+    Ok(())
+}
+
+#[test]
+fn archive_is_readable_after_its_exporters_key_was_rotated() -> anyhow::Result<()> {
+    let mut lab = Lab::new(&LabConfig::of(&["LT", "UA"]))?;
+    let [lt, ua] = [0, 1];
+    let alert = |tlp: &str| {
+        serde_json::json!({
+            "kind": "outage", "title": "Archived", "severity": "severe", "tlp": tlp, "sectors": ["energy"],
+        })
+    };
+
+    // The nodes never run at the same time.
+    lab.start(ua)?;
+    let mut sealed_alert = alert("amber");
+    sealed_alert["audience"] = serde_json::json!(["LT", "UA"]);
+    let open = lab.client(ua).publish(&alert("green"))?.id;
+    let restricted = lab.client(ua).publish(&sealed_alert)?.id;
+
+    let (archive, _) = export(&lab, ua, "archive.bundle", &[])?;
+    let (sealed, _) = export(&lab, ua, "sealed.bundle", &["--sealed", "--to", "LT"])?;
+    let old_frontier = path_arg(&frontier(&lab, ua)?);
+    lab.node_mut(ua).stop()?;
+
+    vatra(
+        &lab,
+        "node rotate-key --dir @ua-1 --member @members/ua --force",
+    )?;
+    let charter = lab.node(ua).dir().join("charter.vatra");
+    fs::copy(&charter, lab.node(lt).dir().join("charter.vatra"))?;
+
+    let inspect = format!(
+        "bundle inspect {} --charter @ua-1/charter.vatra",
+        archive.display()
+    );
+    let shown = vatra(&lab, &inspect)?.stdout;
+    ensure!(
+        shown.contains("NO LONGER ADMITS") && shown.contains("0 entries that"),
+        "{shown}"
+    );
+
+    lab.start(lt)?;
+    let imported = import(&lab, lt, &sealed)?;
+    ensure!(imported["creator"]["revoked"] == true, "{imported}");
+    ensure!(imported["new"] == imported["entries"], "{imported}");
+    lab.wait_until(SECONDS_MAX, "the archived alerts at LT", || {
+        Ok(lab.client(lt).has_alert(&open)? && lab.client(lt).has_alert(&restricted)?)
+    })?;
+
+    let again = lab.cli(lt).run(["bundle", "import", &path_arg(&archive)])?;
+    let warning = again.expect_code(0)?.stderr;
+    ensure!(warning.contains("no longer admits"), "{warning}");
+
+    let next = path_arg(&lab.dir().join("next.bundle"));
+    let since = ["bundle", "export", &next, "--since", &old_frontier];
+    let error = lab.cli(lt).run(since)?.expect_code(1)?.stderr;
+    ensure!(error.contains("is revoked"), "{error}");
     Ok(())
 }

@@ -7,6 +7,8 @@ use vatra_protocol::charter::{AdmitError, CharterError};
 use vatra_protocol::fork::ForkError;
 use vatra_protocol::{EntryError, LogId, VerifyError};
 
+use crate::FORMAT_VERSION;
+
 /// Reason for rejecting a bundle.
 ///
 /// The reader returns no data from beyond the location of the error. To import atomically, read the whole bundle before
@@ -21,7 +23,9 @@ pub enum ReadError {
     #[error("the file is not a bundle")]
     NotABundle,
     /// The bundle has an unsupported format version, probably a newer one.
-    #[error("unsupported bundle format version {found} (this release supports version 1)")]
+    #[error(
+        "unsupported bundle format version {found} (this release supports version {FORMAT_VERSION})"
+    )]
     Version { found: u8 },
     /// The stream ends before the trailer, because writing or copying was interrupted.
     #[error("the bundle is truncated after {offset} bytes")]
@@ -52,6 +56,11 @@ pub enum ReadError {
     /// The decompressed size exceeds the limit set by the caller.
     #[error("the bundle decompresses to more than {limit} bytes")]
     DecompressedTooLarge { limit: u64 },
+    /// The bundle of a revoked exporter has more entries within cutoffs than the caller allows to be held in memory.
+    #[error(
+        "the bundle's exporter is revoked, and it has more than {limit} entries of revoked keys"
+    )]
+    TooManyRevokedEntries { limit: u64 },
     /// The stream continues after the trailer.
     #[error("unexpected data after the end of the bundle at byte {offset}")]
     Trailing {
@@ -83,7 +92,7 @@ pub enum ReadError {
     /// The bundle's charter fails verification.
     #[error("the bundle's charter is invalid: {0}")]
     Charter(#[source] CharterError),
-    /// The charter does not admit the node that exported the bundle.
+    /// No epoch of the charter admits the node that exported the bundle.
     #[error("the node that exported the bundle is not admitted: {0}")]
     Exporter(#[source] AdmitError),
     /// No epoch of the charter admits the origin of a log.
@@ -132,14 +141,16 @@ impl ReadError {
             ReadError::DecompressedTooLarge { .. } => {
                 "export a smaller bundle with --since or --for, or raise limits.bundle_mib"
             }
+            ReadError::TooManyRevokedEntries { .. } => {
+                "if you trust the file, raise limits.bundle_mib on the importing node"
+            }
             ReadError::OtherFederation { .. } => {
                 "use a bundle that was exported in this node's federation"
             }
             ReadError::CharterDiverged | ReadError::Charter(_) => {
                 "compare the two charters with `vatra charter show`; a federation must have a single charter"
             }
-            ReadError::Exporter(source) => signer_remedy(source),
-            ReadError::Origin { .. } => UNKNOWN_MEMBER_REMEDY,
+            ReadError::Exporter(_) | ReadError::Origin { .. } => UNKNOWN_MEMBER_REMEDY,
             ReadError::Misplaced { .. }
             | ReadError::Malformed { .. }
             | ReadError::Signature { .. }
@@ -157,13 +168,13 @@ impl ReadError {
 const UNKNOWN_MEMBER_REMEDY: &str =
     "if the member joined recently, install the newer charter first";
 
-/// Returns advice for the operator when the node that signed a bundle or receipt is not admitted.
+/// Returns advice for the operator when the node that signed a receipt is not admitted.
 #[must_use]
 pub fn signer_remedy(error: &AdmitError) -> &'static str {
     match error {
         AdmitError::Revoked(_) => {
-            "do not accept files signed with this key: the charter revoked it as stolen or lost; request a file \
-                 from another node of the same member"
+            "do not accept receipts signed with this key: the charter revoked it; request a frontier file \
+                 from an admitted node of the same member"
         }
         AdmitError::UnknownMember(_) | AdmitError::Certificate(_) => UNKNOWN_MEMBER_REMEDY,
     }
@@ -177,7 +188,9 @@ pub enum ReceiptError {
     #[error("the file is not a receipt or frontier file")]
     NotAReceipt,
     /// The file has an unsupported format version, probably a newer one.
-    #[error("unsupported receipt format version {found} (this release supports version 1)")]
+    #[error(
+        "unsupported receipt format version {found} (this release supports version {FORMAT_VERSION})"
+    )]
     Version { found: u8 },
     /// The file is corrupt or exceeds the size limit.
     #[error("the receipt is malformed: {what}")]
@@ -194,13 +207,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revoked_exporter_and_unknown_member_get_different_remedies() {
-        let revoked = ReadError::Exporter(AdmitError::Revoked(NodeKey([1; 32])));
-        assert!(revoked.to_string().contains("is revoked"), "{revoked}");
+    fn version_errors_name_the_supported_version() {
+        let supported = format!("supports version {FORMAT_VERSION})");
+        let bundle = ReadError::Version { found: 9 };
+        let receipt = ReceiptError::Version { found: 9 };
+
+        assert!(bundle.to_string().ends_with(&supported), "{bundle}");
+        assert!(receipt.to_string().ends_with(&supported), "{receipt}");
+    }
+
+    #[test]
+    fn revoked_signer_and_unknown_member_get_different_remedies() {
+        let remedy = signer_remedy(&AdmitError::Revoked(NodeKey([1; 32])));
         assert!(
-            revoked.remedy().contains("revoked it") && !revoked.remedy().contains("joined"),
-            "{}",
-            revoked.remedy()
+            remedy.contains("revoked it") && !remedy.contains("joined"),
+            "{remedy}"
         );
 
         let code: MemberCode = "EE".parse().expect("valid member code");

@@ -12,13 +12,15 @@
 //! - [`BundleWriter`] streams a bundle, buffering one chunk at a time.
 //! - [`BundleReader`] returns only verified data. Its [`ReadError`] distinguishes truncated, corrupt, forged and
 //!   foreign bundles.
+//! - [`ChainFinder`] selects the entries that a bundle still yields after its exporter was revoked.
 //! - [`Receipt`] is the importing node's signed frontier, which is carried back to the exporter.
 //!
 //! # Call sequence
 //!
 //! To export, call [`BundleWriter::begin`], [`BundleWriter::add`] for each entry, and [`BundleWriter::finish`]. To
 //! import, call [`BundleReader::open`], and then [`BundleReader::next_item`] until it returns `None`, which confirms
-//! that the bundle is complete.
+//! that the bundle is complete. If [`BundleReader::is_exporter_revoked`], pass every chunk to a [`ChainFinder`] as well,
+//! and use only the entries that its [`Chains`] do not exclude.
 //!
 //! # Example
 //!
@@ -47,6 +49,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod chain;
+
 mod reader;
 mod writer;
 
@@ -56,6 +60,7 @@ mod section;
 
 mod error;
 
+pub use chain::{ChainFinder, Chains, Exclusion};
 pub use error::{ReadError, ReceiptError, signer_remedy};
 pub use manifest::{BundleId, LogRange, MANIFEST_LOGS_MAX, Manifest, SOFTWARE_BYTES_MAX};
 pub use reader::{BundleItem, BundleReader, Chunk, DescribedLog, ReadLimits};

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::sync::Arc;
 
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
-use vatra_protocol::charter::{AdmitError, Charter};
+use vatra_protocol::charter::{AdmitError, Charter, LogEnd, Writer};
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Run};
 use vatra_protocol::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq, Sha256, codec};
@@ -38,6 +38,14 @@ pub struct DescribedLog {
     pub certificate: NodeCertificate,
 }
 
+impl DescribedLog {
+    /// Returns the entries that remain valid, or `None` if no cutoff applies to the log.
+    pub(crate) fn end(&self, charter: &Charter) -> Option<LogEnd> {
+        let writer = Writer::new(&self.certificate, self.descriptor.incarnation);
+        charter.log_end(writer, &self.id)
+    }
+}
+
 /// A batch of entries, each verified against its origin's key.
 #[derive(Clone, Debug, Default)]
 pub struct Chunk {
@@ -55,7 +63,8 @@ pub struct Chunk {
 pub enum BundleItem {
     /// A chunk of verified entries.
     Entries(Chunk),
-    /// Fork proofs, each verified against the key of its log's origin.
+    /// Fork proofs, each verified against the key of its log's origin. If the exporter is revoked, those of revoked
+    /// keys are left out.
     Forks(Vec<ForkProof>),
     /// An optional section of an unknown kind, which the caller may skip.
     Optional { kind: u8, payload: Vec<u8> },
@@ -71,6 +80,8 @@ pub struct BundleReader<R> {
     charter_bytes: Vec<u8>,
     charter: Charter,
     has_newer_charter: bool,
+    is_exporter_revoked: bool,
+    ignored_fork_proofs: u64,
     logs: BTreeMap<LogId, (LogDescriptor, Public)>,
     inflated_bytes: u64,
     entries: u64,
@@ -78,7 +89,7 @@ pub struct BundleReader<R> {
 }
 
 impl<R: Read> BundleReader<R> {
-    /// Reads the manifest and the charter, and verifies that the exporter is admitted.
+    /// Reads the manifest and the charter, and verifies that the exporter is or was admitted.
     ///
     /// `local` is the reader's charter. The bundle must belong to the same federation, and is verified against the
     /// merge of both charters. If `local` is `None`, the bundle is verified against its own charter, which proves only
@@ -86,7 +97,7 @@ impl<R: Read> BundleReader<R> {
     ///
     /// # Errors
     /// Returns a [`ReadError`] if the stream is not a valid bundle, belongs to another federation, has a diverged
-    /// charter, or was exported by a node that is not admitted.
+    /// charter, or was exported by a node that no epoch admits.
     pub fn open(
         input: R,
         local: Option<&Charter>,
@@ -128,9 +139,13 @@ impl<R: Read> BundleReader<R> {
             }
         };
 
-        effective
-            .admit(&manifest.certificate)
-            .map_err(ReadError::Exporter)?;
+        // An archive must outlive the key that exported it, so a certificate of any epoch will do.
+        let is_exporter_revoked = effective.admit(&manifest.certificate).is_err();
+        if is_exporter_revoked {
+            effective
+                .admit_log(&manifest.certificate)
+                .map_err(ReadError::Exporter)?;
+        }
 
         Ok(BundleReader {
             sections,
@@ -140,6 +155,8 @@ impl<R: Read> BundleReader<R> {
             charter_bytes: second.payload,
             charter: effective,
             has_newer_charter,
+            is_exporter_revoked,
+            ignored_fork_proofs: 0,
             logs: BTreeMap::new(),
             inflated_bytes: 0,
             entries: 0,
@@ -159,10 +176,26 @@ impl<R: Read> BundleReader<R> {
         &self.manifest.manifest
     }
 
-    /// Returns the certificate of the exporting node, which the charter admits.
+    /// Returns the certificate of the exporting node, which some epoch of the charter admits.
     #[must_use]
     pub fn exporter(&self) -> &NodeCertificate {
         self.manifest.certificate.certificate()
+    }
+
+    /// Returns whether the charter no longer admits the exporter: its key was rotated or revoked, its member was
+    /// removed, or the root key that certified it was replaced.
+    ///
+    /// A thief may have written such a bundle. Its manifest proves nothing, and its entries must be selected with a
+    /// [`ChainFinder`](crate::ChainFinder).
+    #[must_use]
+    pub fn is_exporter_revoked(&self) -> bool {
+        self.is_exporter_revoked
+    }
+
+    /// Returns the number of fork proofs so far that were left out, because both their key and the exporter are revoked.
+    #[must_use]
+    pub fn ignored_fork_proofs(&self) -> u64 {
+        self.ignored_fork_proofs
     }
 
     /// Returns the charter that the bundle is verified against.
@@ -289,7 +322,9 @@ impl<R: Read> BundleReader<R> {
                     what: error.to_string(),
                 }
             })?;
-        for proof in &proofs {
+
+        let mut accepted = Vec::new();
+        for proof in proofs {
             let (log, public) = self.admit_log(offset, &proof.log)?;
             proof
                 .check(log.id, &public)
@@ -297,9 +332,16 @@ impl<R: Read> BundleReader<R> {
                     log: log.id,
                     source,
                 })?;
+
+            // Whoever holds a revoked key can sign two conflicting entries at any time.
+            if self.is_exporter_revoked && log.end(&self.charter).is_some() {
+                self.ignored_fork_proofs += 1;
+            } else {
+                accepted.push(proof);
+            }
         }
 
-        Ok(proofs)
+        Ok(accepted)
     }
 
     fn register_log(

@@ -5,6 +5,7 @@
 
 mod export;
 mod import;
+mod screen;
 mod spool;
 mod transfer;
 
@@ -34,6 +35,11 @@ use crate::threads::driver::DriverHandle;
 /// Repetitive text compresses well, so the factor is generous. The limit stops a decompression bomb from occupying a
 /// CPU for hours.
 const INFLATION_MAX: u64 = 64;
+
+/// Bytes of the bundle size limit for each entry of a revoked key that the bundle of a revoked exporter may contain.
+///
+/// These entries are indexed in memory. The ratio keeps the index smaller than the limit.
+const BYTES_PER_REVOKED_ENTRY: u64 = 256;
 
 /// Bundle exporter and importer of a running node.
 pub struct Bundles {

@@ -9,5 +9,6 @@ mod corruption;
 mod golden;
 mod hostile;
 mod receipts;
+mod revoked;
 mod roundtrip;
 mod support;

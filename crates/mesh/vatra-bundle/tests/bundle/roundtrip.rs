@@ -137,7 +137,7 @@ fn fork_proofs_round_trip_and_are_verified() {
 }
 
 #[test]
-fn revoked_exporter_is_rejected_but_revoked_origin_is_accepted() {
+fn revoked_exporter_is_reported_and_revoked_origin_is_accepted() {
     let entries = log(1, &texts(3));
     let (bytes, _) = bundle(&charter(), &entries);
     let revoke = |member: u8| {
@@ -156,8 +156,12 @@ fn revoked_exporter_is_rejected_but_revoked_origin_is_accepted() {
         3,
         "the replica, not the reader, enforces log ends"
     );
-    let error = read(&bytes, Some(&revoke(0))).unwrap_err();
-    assert!(matches!(error, ReadError::Exporter(_)), "{error:?}");
+
+    for (member, is_revoked) in [(0, true), (1, false)] {
+        let local = revoke(member);
+        let reader = BundleReader::open(bytes.as_slice(), Some(&local), GENEROUS_LIMITS).unwrap();
+        assert_eq!(reader.is_exporter_revoked(), is_revoked);
+    }
 }
 
 proptest! {

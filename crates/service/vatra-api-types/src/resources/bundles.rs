@@ -75,6 +75,9 @@ pub struct BundleImportResult {
     pub rejected: u64,
     /// Rejected entries, grouped by reason.
     pub reasons: Vec<BundleRejection>,
+    /// Number of fork proofs that were ignored, because both their key and the creator are revoked.
+    #[serde(default)]
+    pub ignored_fork_proofs: u64,
     /// Receipt file to return to the sender.
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     #[schemars(with = "String", extend("contentEncoding" = "base64"))]
@@ -90,12 +93,16 @@ pub struct BundleCreator {
     pub name: String,
     /// Node key.
     pub node: NodeKey,
+    /// Whether the charter no longer admits the node. From revoked keys, the bundle then yields only entries that chain
+    /// to their cutoff.
+    #[serde(default)]
+    pub revoked: bool,
 }
 
 /// Entries of a bundle that were rejected for the same reason.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct BundleRejection {
-    /// Reason code, as used in the `vatra_rejects` metric.
+    /// Reason code: one of the `vatra_rejects` metric, or `doubtful`, `unchained` or `stripped`.
     pub reason: String,
     /// Number of entries rejected for this reason.
     pub entries: u64,

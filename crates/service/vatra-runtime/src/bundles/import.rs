@@ -10,7 +10,8 @@ use vatra_api_types::{
     ServiceError, ServiceErrorKind,
 };
 use vatra_bundle::{
-    BundleId, BundleItem, BundleReader, Chunk, ImportCounts, ReadError, ReadLimits,
+    BundleId, BundleItem, BundleReader, ChainFinder, Chains, Chunk, ImportCounts, ReadError,
+    ReadLimits,
 };
 use vatra_core::ImportResult;
 use vatra_core::metrics::reject_reason;
@@ -20,8 +21,9 @@ use vatra_protocol::{CheckedEntry, ForkProof, LogId, WallMs};
 use vatra_replica::{CheckedLog, Input, Trust};
 use vatra_store::{Health, ReadOnlyReason};
 
+use super::screen::{STRIPPED, Screen, Verdict, find_chains};
 use super::spool::Spool;
-use super::{Bundles, INFLATION_MAX};
+use super::{BYTES_PER_REVOKED_ENTRY, Bundles, INFLATION_MAX};
 use crate::bundles::{BundleProgressSender, BundleUpload};
 use crate::errors::shutdown_error;
 use crate::threads::driver::DriverInput;
@@ -46,6 +48,9 @@ struct VerifiedBundle {
     charter: Charter,
     newer_charter: Option<Vec<u8>>,
     entries: u64,
+    /// The entries that chain to a cutoff, if the exporter is revoked.
+    chains: Option<Chains>,
+    ignored_fork_proofs: u64,
     /// The limits that were applied during verification.
     limits: ReadLimits,
 }
@@ -75,10 +80,11 @@ impl Tally {
         self.rejected.values().map(|(count, _)| count).sum()
     }
 
-    /// Returns whether another pass may accept more entries, because a gap may have closed or a fork check may have
-    /// completed.
+    /// Returns whether another pass may accept more entries, because a gap may have closed, a statement may have
+    /// arrived or a fork check may have completed.
     fn needs_another_pass(&self) -> bool {
-        (self.new > 0 && self.rejected.contains_key("full")) || self.fork_suspects > 0
+        let is_waiting = self.rejected.contains_key("full") || self.rejected.contains_key(STRIPPED);
+        (self.new > 0 && is_waiting) || self.fork_suspects > 0
     }
 
     /// Counts the remaining fork suspects as rejected, because they were not stored.
@@ -142,10 +148,7 @@ impl Bundles {
 
         let bytes_max = self.config.borrow().limits.bundle_bytes();
         let spool = Spool::receive(&self.spool, bytes_max, upload, progress)?;
-        let limits = ReadLimits {
-            inflated_bytes_max: bytes_max.saturating_mul(INFLATION_MAX),
-        };
-        let verified = self.verify(&spool, limits, progress)?;
+        let verified = self.verify(&spool, bytes_max, progress)?;
         if let Some(bytes) = &verified.newer_charter {
             // Submit the charter before the entries, which may come from members that only the newer charter lists.
             let item = DriverInput::Replica(Input::Charter {
@@ -170,6 +173,13 @@ impl Bundles {
             rejected,
         }))?;
 
+        let revoked = verified.chains.is_some();
+        let ignored_fork_proofs = verified.ignored_fork_proofs;
+        if revoked {
+            let exporter = verified.exporter.key;
+            tracing::warn!(bundle = %verified.id, %exporter, ignored_fork_proofs, "imported bundle of a revoked node");
+        }
+
         for (reason, (count, example)) in &tally.rejected {
             tracing::warn!(bundle = %verified.id, reason, count, example, "rejected entries from bundle");
         }
@@ -180,6 +190,7 @@ impl Bundles {
                 member: verified.exporter.member,
                 name: verified.exporter.node,
                 node: verified.exporter.key,
+                revoked,
             },
             created: verified.created,
             charter_epoch: verified.charter.current().epoch,
@@ -197,37 +208,55 @@ impl Bundles {
                     example,
                 })
                 .collect(),
+            ignored_fork_proofs,
             receipt,
         })
     }
 
-    /// Reads and verifies the whole bundle without changing any state.
+    /// Reads and verifies the whole bundle without changing any state. `bytes_max` is the bundle size limit.
     fn verify(
         &self,
         spool: &Spool,
-        limits: ReadLimits,
+        bytes_max: u64,
         progress: &BundleProgressSender,
     ) -> Result<VerifiedBundle, ServiceError> {
+        let limits = ReadLimits {
+            inflated_bytes_max: bytes_max.saturating_mul(INFLATION_MAX),
+        };
+
         let trust = self.trust();
         let input = self
             .read_spool(spool)
             .map_err(|error| verification_error(&ReadError::Io(error)))?;
         let mut reader = BundleReader::open(input, Some(trust.charter()), limits)
             .map_err(|error| verification_error(&error))?;
-        let stage = BundleStage::Check;
+        let mut finder = reader
+            .is_exporter_revoked()
+            .then(|| ChainFinder::new(bytes_max / BYTES_PER_REVOKED_ENTRY));
 
+        let stage = BundleStage::Check;
         let total = spool.bytes();
-        while reader
+        while let Some(item) = reader
             .next_item()
             .map_err(|error| verification_error(&error))?
-            .is_some()
         {
+            if let (Some(finder), BundleItem::Entries(chunk)) = (&mut finder, &item) {
+                finder
+                    .add(reader.charter(), chunk)
+                    .map_err(|error| verification_error(&error))?;
+            }
+
             progress.send_replace(Some(BundleImportProgress {
                 stage,
                 done: reader.bytes_read(),
                 total,
             }));
         }
+
+        let chains = match finder {
+            Some(finder) => Some(find_chains(finder, &self.shared.views.reader)?),
+            None => None,
+        };
 
         Ok(VerifiedBundle {
             id: reader.id(),
@@ -236,6 +265,8 @@ impl Bundles {
             charter: reader.charter().clone(),
             newer_charter: reader.newer_charter().map(<[u8]>::to_vec),
             entries: reader.entry_count(),
+            chains,
+            ignored_fork_proofs: reader.ignored_fork_proofs(),
             limits,
         })
     }
@@ -295,10 +326,18 @@ impl Bundles {
             .map_err(|error| spool_corrupt_error(&ReadError::Io(error)))?;
         let mut reader = BundleReader::open(input, Some(&verified.charter), verified.limits)
             .map_err(|error| spool_corrupt_error(&error))?;
+
+        let views = &self.shared.views;
+        let screen = verified.chains.as_ref().map(|chains| Screen {
+            chains,
+            store: &views.reader,
+            ledger: views.origins.erasure_ledger(),
+        });
         let mut pass = ImportPass {
             bundles: self,
             producer: Producer::of(verified.exporter.key),
             trust: Trust::new(verified.charter.clone()),
+            screen,
             logs: BTreeMap::new(),
             in_flight: VecDeque::new(),
             tally: Tally::default(),
@@ -333,6 +372,8 @@ struct ImportPass<'b> {
     /// Mailbox producer of the exporting node, which is scheduled fairly with peers and local clients.
     producer: Producer,
     trust: Trust,
+    /// The additional checks that apply if the exporter is revoked.
+    screen: Option<Screen<'b>>,
     /// The bundle's logs: either the verified descriptor for the core, or the rejection reason and message.
     logs: BTreeMap<LogId, Result<CheckedLog, (&'static str, String)>>,
     in_flight: VecDeque<oneshot::Receiver<ImportResult>>,
@@ -351,14 +392,25 @@ impl ImportPass<'_> {
 
         let mut batch = ImportBatch::default();
         for entry in chunk.entries {
-            match self.logs.get(&entry.header().log) {
-                Some(Ok(_)) => {}
+            let member = match self.logs.get(&entry.header().log) {
+                Some(Ok(log)) => log.certificate.member,
                 Some(Err((reason, example))) => {
                     self.tally.reject(reason, 1, example.clone());
                     continue;
                 }
                 // Unreachable in practice: the reader only yields entries of declared logs.
                 None => continue,
+            };
+
+            if let Some(screen) = &self.screen {
+                match screen.judge(member, &entry)? {
+                    Verdict::Submit => {}
+                    Verdict::Duplicate => continue,
+                    Verdict::Reject(reason, example) => {
+                        self.tally.reject(reason, 1, example);
+                        continue;
+                    }
+                }
             }
 
             if batch.is_full_before(&entry) {

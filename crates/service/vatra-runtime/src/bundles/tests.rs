@@ -1,5 +1,7 @@
 //! Tests of bundle export and import on a single node, bypassing the HTTP API.
 
+mod revoked;
+
 use std::path::Path;
 
 use bytes::Bytes;
@@ -10,7 +12,7 @@ use vatra_bundle::{
 use vatra_config::keys::{Key, KeyKind};
 use vatra_config::testing::root_key;
 use vatra_core::local::LocalOp;
-use vatra_protocol::charter::{Revocation, SignedEpoch};
+use vatra_protocol::charter::{Cutoff, Revocation, SignedEpoch};
 use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
 use vatra_protocol::wire::LogDescriptor;
 use vatra_protocol::{
@@ -481,19 +483,23 @@ async fn export_includes_both_fork_branches_and_proof() {
     fixture.node.stop().await;
 }
 
-/// Returns the lab's charter extended by an epoch that revokes LT's node key, with `last` as its last valid entry.
-fn charter_revoking_lt(config: &NodeConfig, lab: &Path, last: &Entry) -> Vec<u8> {
+/// Returns a cutoff whose last valid entry is `last`.
+fn cutoff_after(last: &Entry) -> Cutoff {
+    Cutoff::from_iter([(last.header.log, last.header.seq, last.header.hash())])
+}
+
+/// Returns the lab's charter extended by an epoch that revokes LT's node key.
+fn charter_revoking_lt(config: &NodeConfig, lab: &Path, cutoff: Cutoff) -> Vec<u8> {
     let mut charter = config.charter.clone();
     let mut epoch = charter.current().clone();
     epoch.epoch = 2;
     epoch.previous = charter.hash();
 
-    let last_valid = vec![(last.header.log, last.header.seq, last.header.hash())];
     epoch.revocations = vec![Revocation {
         name: String::new(),
         only_of: None,
         key: config.key.secret().node_key(),
-        cutoff: last_valid.into_iter().collect(),
+        cutoff,
     }];
 
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
@@ -529,7 +535,8 @@ async fn entries_past_revocation_are_retracted_and_not_exported() {
     })
     .await;
 
-    let bytes = charter_revoking_lt(&fixture.lt, &fixture._dir.path().join("lab"), &entries[3]);
+    let cutoff = cutoff_after(&entries[3]);
+    let bytes = charter_revoking_lt(&fixture.lt, &fixture._dir.path().join("lab"), cutoff);
     assert!(shared.mailbox.post(
         Urgency::Local,
         Weight::SMALL,
@@ -550,11 +557,10 @@ async fn entries_past_revocation_are_retracted_and_not_exported() {
     assert_eq!(retractions, 196);
     assert_eq!(seqs(&fixture.export(None).await), [0, 1, 2, 3]);
 
-    let intake = fixture.import(file).await;
-    assert!(
-        intake.is_err(),
-        "a bundle from a revoked node must be rejected: {intake:?}"
-    );
+    let intake = fixture.import(file).await.expect("bundle is readable");
+    assert!(intake.creator.revoked, "{intake:?}");
+    assert_eq!((intake.new, intake.duplicate, intake.rejected), (0, 4, 196));
+
     let listed = shared.listing.read().oldest_first(None).count();
     assert_eq!(listed, 4);
 

@@ -57,6 +57,18 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
 
     let saved = save_receipt(&result.receipt, &receipt);
     print_result(&result, saved.is_ok().then_some(receipt.as_path()), out)?;
+    if result.creator.revoked {
+        print::warning(
+            "the charter no longer admits the node that created this bundle; from revoked keys, only entries that \
+             chain to their cutoff were accepted",
+        );
+    }
+
+    if result.ignored_fork_proofs > 0 {
+        let proofs = result.ignored_fork_proofs;
+        print::warning(&format!("fork proofs of revoked keys ignored: {proofs}"));
+    }
+
     for BundleRejection {
         entries, example, ..
     } in &result.reasons

@@ -91,10 +91,12 @@ fn print_bundle_text(
             .unwrap_or("-")
             .to_owned()
     };
-    let verdict = if summary.is_complete() {
-        "complete and signed"
-    } else {
+    let verdict = if !summary.is_complete() {
         "INCOMPLETE OR INVALID"
+    } else if summary.excluded.is_some() {
+        "complete, but signed by a node that the charter NO LONGER ADMITS"
+    } else {
+        "complete and signed"
     };
 
     out.line(&format!("bundle    {}", text("/bundle")))?;
@@ -128,6 +130,13 @@ fn print_bundle_text(
     ))?;
     if summary.forks > 0 {
         out.line(&format!("forks     {} proven", summary.forks))?;
+    }
+
+    if let Some(excluded) = &summary.excluded {
+        out.line(&format!(
+            "excluded  of revoked keys: {} entries that this file does not chain to their cutoff, {} fork proofs",
+            excluded.entries, excluded.fork_proofs
+        ))?;
     }
 
     let rows = summary.rows();

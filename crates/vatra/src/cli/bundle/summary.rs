@@ -1,10 +1,11 @@
 //! Offline summary of a bundle's contents.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io::Read;
 
 use serde_json::{Value, json};
-use vatra_bundle::{BundleItem, BundleReader, Chunk, ReadError, ReadLimits};
+use vatra_bundle::{BundleItem, BundleReader, ChainFinder, Chunk, ReadError, ReadLimits};
 use vatra_protocol::charter::Charter;
 use vatra_protocol::{Class, LogId};
 
@@ -12,6 +13,9 @@ use vatra_protocol::{Class, LogId};
 const LIMITS: ReadLimits = ReadLimits {
     inflated_bytes_max: 1 << 42,
 };
+
+/// Maximum number of entries of revoked keys that are indexed in memory if the exporter is revoked.
+const REVOKED_ENTRIES_MAX: u64 = 1 << 22;
 
 /// Manifest and entry counts of a bundle.
 pub(super) struct Summary {
@@ -23,8 +27,16 @@ pub(super) struct Summary {
     pub(super) forks: u64,
     pub(super) entries: u64,
     pub(super) bytes: u64,
+    /// What the bundle does not yield, if its exporter is revoked.
+    pub(super) excluded: Option<Excluded>,
     /// Error that stopped reading before the end of the bundle, if any.
     pub(super) problem: Option<ReadError>,
+}
+
+/// The contents of a revoked exporter's bundle that the file alone does not prove to be genuine.
+pub(super) struct Excluded {
+    pub(super) entries: u64,
+    pub(super) fork_proofs: u64,
 }
 
 /// Entry count and sequence range of one log in a bundle.
@@ -53,25 +65,48 @@ impl Summary {
             forks: 0,
             entries: 0,
             bytes: 0,
+            excluded: None,
             problem: None,
         };
 
-        loop {
-            match reader.next_item() {
-                Ok(None) => break,
-                Ok(Some(BundleItem::Entries(chunk))) => summary.count(&chunk),
-                Ok(Some(BundleItem::Forks(proofs))) => summary.forks += proofs.len() as u64,
-                Ok(Some(BundleItem::Optional { kind, .. })) => summary.optional.push(kind),
-                Err(problem) => {
-                    summary.problem = Some(problem);
-                    break;
-                }
-            }
+        let mut finder = reader
+            .is_exporter_revoked()
+            .then(|| ChainFinder::new(REVOKED_ENTRIES_MAX));
+        summary.problem = summary.read_items(&mut reader, finder.as_mut()).err();
+
+        if let Some(finder) = finder {
+            // There is no store, so only the entries in the file can form a chain.
+            let Ok(chains) = finder.finish(|_, _, _| Ok::<_, Infallible>(None));
+            summary.excluded = Some(Excluded {
+                entries: chains.excluded_count(),
+                fork_proofs: reader.ignored_fork_proofs(),
+            });
         }
 
         summary.entries = reader.entry_count();
         summary.bytes = reader.bytes_read();
         Ok(summary)
+    }
+
+    fn read_items<R: Read>(
+        &mut self,
+        reader: &mut BundleReader<R>,
+        mut finder: Option<&mut ChainFinder>,
+    ) -> Result<(), ReadError> {
+        while let Some(item) = reader.next_item()? {
+            match item {
+                BundleItem::Entries(chunk) => {
+                    self.count(&chunk);
+                    if let Some(finder) = &mut finder {
+                        finder.add(reader.charter(), &chunk)?;
+                    }
+                }
+                BundleItem::Forks(proofs) => self.forks += proofs.len() as u64,
+                BundleItem::Optional { kind, .. } => self.optional.push(kind),
+            }
+        }
+
+        Ok(())
     }
 
     fn count(&mut self, chunk: &Chunk) {
@@ -134,6 +169,13 @@ impl Summary {
         json["fork_proofs"] = self.forks.into();
         json["optional_sections"] = self.optional.clone().into();
         json["logs"] = logs.collect();
+
+        json["creator"]["revoked"] = self.excluded.is_some().into();
+        if let Some(excluded) = &self.excluded {
+            json["excluded_entries"] = excluded.entries.into();
+            json["ignored_fork_proofs"] = excluded.fork_proofs.into();
+        }
+
         json
     }
 
