@@ -14,6 +14,7 @@ BEYOND_SCHEMAS = (
     "is a duplicate of ",  # elements with the same key
     "is before ",  # an end time before its start time
     "is not a known time zone",
+    "and cannot be assigned",  # the enum value that only a view has
     "in the future",  # depends on the node's clock
     " bytes, but must have 1 to ",  # x-max-bytes; maxLength counts characters
     # The patterns describe the syntax of a shape, but not its closure or the ranges of its numbers.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vatra_protocol::{ChangeId, CheckedEntry, Hlc, MemberCode, NodeKey, RecordId};
+use vatra_protocol::{ChangeId, CheckedEntry, Class, Hlc, MemberCode, NodeKey, RecordId};
 use vatra_record::{AuthoredChange, view_of_create};
 use vatra_schema::Change;
 use vatra_schema::change::record_id;
@@ -16,6 +16,7 @@ pub(crate) struct DecodedChange {
     pub(crate) author: MemberCode,
     pub(crate) origin: NodeKey,
     pub(crate) hlc: Hlc,
+    pub(crate) class: Class,
     pub(crate) change: Change,
     /// For a create that is visible on its own: its view, and that view's contribution to the digest.
     pub(crate) unedited: Option<(View, [u8; 32])>,
@@ -28,6 +29,7 @@ impl DecodedChange {
             author,
             origin,
             hlc,
+            class,
             ..
         } = *self;
         AuthoredChange {
@@ -35,6 +37,7 @@ impl DecodedChange {
             author,
             origin,
             hlc,
+            class,
             change,
         }
     }
@@ -47,12 +50,21 @@ pub(crate) fn decode(
     origin: NodeKey,
 ) -> Vec<Arc<DecodedChange>> {
     let hlc = entry.header().hlc;
+    let class = entry.header().class;
     let read = |(id, _, bytes): (ChangeId, u16, Option<&[u8]>)| {
         let change = Change::decode(bytes?).ok()?;
         let (record, view) = match &change {
             Change::Create(create) => {
                 let record = record_id(author, create);
-                (record, view_of_create(record, id, author, hlc, create))
+                let authored = AuthoredChange {
+                    id,
+                    author,
+                    origin,
+                    hlc,
+                    class,
+                    change: &change,
+                };
+                (record, view_of_create(record, authored))
             }
             Change::Edit(edit) => (edit.record, None),
             Change::Open(_)
@@ -71,6 +83,7 @@ pub(crate) fn decode(
             author,
             origin,
             hlc,
+            class,
             change,
             unedited,
         }))

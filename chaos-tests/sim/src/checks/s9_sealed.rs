@@ -253,6 +253,7 @@ fn expected(node: &Node, is_quarantine_applied: bool) -> BTreeMap<RecordId, View
                 author,
                 origin,
                 hlc: header.hlc,
+                class: header.class,
                 change,
                 unedited: None,
             });

@@ -287,7 +287,7 @@ fn change(bytes: &[u8]) {
             &[]
         }
     };
-    assert!(ops.len() <= CHANGE_OPS_MAX);
+    assert!(vatra_schema::change::op_count(ops) <= CHANGE_OPS_MAX);
 
     let newer = ops
         .iter()
@@ -319,6 +319,7 @@ fn record_of(changes: &[Change]) -> Record {
             author,
             origin,
             hlc: Hlc(1_000 + number as u64),
+            class: Class::Routine,
             change,
         };
         let verdict = record.apply(authored);
@@ -446,6 +447,7 @@ fn saved(bytes: &[u8]) {
         author,
         origin,
         hlc: Hlc(9),
+        class: Class::Routine,
         change,
     });
     let _ = record.view();

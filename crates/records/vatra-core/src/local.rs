@@ -237,6 +237,9 @@ pub enum LocalError {
         "the alert is {0} and can no longer be changed, except to raise its label; publish a new alert that supersedes it"
     )]
     Ended(AlertStatus),
+    /// A copy of the alert would lack content that only a newer version can read.
+    #[error("the alert has content from a newer version of Vatra, which this node cannot copy")]
+    NewerThanNode,
     /// A field is invalid.
     #[error("{}: {}", .0.field, .0.problem)]
     Invalid(FieldError),

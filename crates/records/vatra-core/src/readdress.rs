@@ -16,7 +16,7 @@ use vatra_schema::change::{Create, Initiator, TLP};
 use vatra_schema::draft::{AlertCreates, AlertDraft, AlertPatch, Patched, SetPatch};
 use vatra_schema::enums::{AlertKind, AlertStatus, Tlp};
 use vatra_schema::view::AlertView;
-use vatra_schema::{Change, record_id};
+use vatra_schema::{Change, SectionId, record_id};
 use vatra_store::Snapshot;
 
 use self::authorship::OwnContent;
@@ -130,6 +130,15 @@ impl NodeCore {
                 "have not all been replicated to this node yet",
                 "retry once this node has caught up",
             )));
+        }
+
+        // Only the responses of writers affect the copy, so no other member can prevent readdressing.
+        let responses = alert.writers.iter().copied().map(SectionId::Response);
+        let mut sections = responses.chain([SectionId::Core]);
+        if sections.any(|section| record.is_newer_in(section))
+            || parts.iter().any(|part| part.newer_than_node)
+        {
+            return Err(LocalError::NewerThanNode);
         }
 
         let mut whole = alert.clone();

@@ -126,6 +126,30 @@ fn patch(record: RecordId, title: &str) -> LocalOp {
 }
 
 #[test]
+fn alert_with_newer_content_can_be_edited_but_not_readdressed() {
+    let mut fixture = Fixture::new();
+    let mut op = draft("one");
+    let LocalOp::Create { create, .. } = &mut op else {
+        unreachable!("a draft is a create");
+    };
+    create.ops.push(vatra_schema::Op::Unknown { code: 9 });
+    let record = op.record("UA".parse().expect("member code is valid"));
+
+    for op in [op, patch(record, "two")] {
+        let results = fixture.round(vec![op]).expect("call completes");
+        assert!(results[0].is_ok(), "{results:?}");
+    }
+
+    let request = ReaddressParams {
+        audience: None,
+        tlp: Some(Tlp::Clear),
+        reason: None,
+    };
+    let results = fixture.round(vec![LocalOp::Readdress { record, request }]);
+    assert_eq!(results, Some(vec![Err(LocalError::NewerThanNode)]));
+}
+
+#[test]
 fn rejected_publication_does_not_block_later_ones() {
     let mut fixture = Fixture::new();
     let set_writable =

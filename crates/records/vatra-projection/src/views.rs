@@ -916,6 +916,7 @@ impl DecodedEntry {
             author: self.origin.member,
             origin: self.origin.node,
             hlc: self.entry.header.hlc,
+            class: self.entry.header.class,
             change,
         }
     }
@@ -928,15 +929,15 @@ impl DecodedEntry {
             outline::omit_timeless_indicators(&mut create.ops);
         }
 
-        let Change::Create(create) = &change else {
+        if !matches!(change, Change::Create(_)) {
             return Err(ProjectionError::corrupt(format!(
                 "change {index} of entry {} is not a create",
                 self.entry.header.seq
             )));
-        };
+        }
 
         let authored = self.authored(index, &change);
-        vatra_record::view_of_create(record, authored.id, authored.author, authored.hlc, create)
+        vatra_record::view_of_create(record, authored)
             .with_context(|| format!("failed to build the view of record {record}"))
     }
 

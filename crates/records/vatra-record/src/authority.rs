@@ -3,7 +3,7 @@
 use thiserror::Error;
 use vatra_protocol::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX};
 use vatra_protocol::{Audience, MemberCode, RecordId};
-use vatra_schema::change::{Create, Edit, IdSeed, RecordKind, SectionId, record_id};
+use vatra_schema::change::{Create, Edit, IdSeed, RecordKind, SectionId, op_count, record_id};
 use vatra_schema::fields::SectionSchema;
 use vatra_schema::part::PartName;
 
@@ -59,7 +59,7 @@ impl Identity {
         author: MemberCode,
         create: &Create,
     ) -> Result<Identity, RejectReason> {
-        if create.ops.len() > CHANGE_OPS_MAX {
+        if op_count(&create.ops) > CHANGE_OPS_MAX {
             return Err(RejectReason::TooMany);
         }
         if record_id(author, create) != record {
@@ -128,7 +128,7 @@ pub(crate) fn check_edit(
         return Err(RejectReason::OtherRecord);
     }
 
-    if edit.ops.len() > CHANGE_OPS_MAX
+    if op_count(&edit.ops) > CHANGE_OPS_MAX
         || edit.deps.len() > CHANGE_DEPS_MAX
         || edit.seen.actors.len() > CHANGE_SEEN_MAX
     {

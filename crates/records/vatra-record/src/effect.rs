@@ -2,7 +2,7 @@
 
 use vatra_protocol::Sha256;
 use vatra_schema::change::{Op, TLP, Value};
-use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_schema::enums::{AlertStatus, ContactStatus, Tlp};
 use vatra_schema::fields::{Join, Rule, SectionSchema, SetJoin};
 
 /// Address of a value in a section: a register or a set element.
@@ -39,7 +39,7 @@ impl<'a> FieldKey<'a> {
     pub(crate) fn size_with(self, value: &Value) -> u32 {
         let value = match value {
             Value::Text(text) => text.len(),
-            Value::Null | Value::Bool(_) | Value::Int(_) => 8,
+            Value::Null | Value::Bool(_) | Value::Int(_) | Value::Unknown => 8,
         };
         u32::try_from(self.name.len() + self.element.map_or(0, str::len) + value)
             .unwrap_or(u32::MAX)
@@ -155,7 +155,7 @@ pub(crate) fn assigned_status(schema: Option<SectionSchema>, ops: &[Op]) -> Opti
 
 /// Returns the TLP label that a change assigns to its record, if any. Every create of an alert or contact assigns one.
 ///
-/// An unreadable label counts as TLP:AMBER+STRICT, and so does a missing one in the create of an alert. Contacts are
+/// An unreadable label counts as TLP:RED, and a missing one in the create of an alert as TLP:AMBER+STRICT. Contacts are
 /// shared with the community by default.
 pub(crate) fn assigned_label(
     schema: Option<SectionSchema>,
@@ -174,22 +174,40 @@ pub(crate) fn assigned_label(
     });
     match value {
         None | Some(Value::Null) => (kind == ChangeKind::Create).then_some(default),
-        Some(Value::Text(text)) => Tlp::find(text).or(Some(Tlp::AmberStrict)),
-        Some(Value::Bool(_) | Value::Int(_)) => Some(Tlp::AmberStrict),
+        Some(Value::Text(text)) => Tlp::find(text).or(Some(Tlp::Red)),
+        Some(Value::Bool(_) | Value::Int(_) | Value::Unknown) => Some(Tlp::Red),
     }
 }
 
-/// Returns whether `ops` end an alert or contact.
+/// Returns whether `ops` end an alert or contact. A status from a newer version does not.
 #[must_use]
 pub fn ends(ops: &[Op]) -> bool {
-    ops.iter()
-        .any(|op| matches!(op, Op::Set { field, value: Value::Text(text) } if field == "status" && text != "active"))
+    statuses(ops).any(|status| {
+        AlertStatus::find(status).is_some_and(AlertStatus::is_terminal)
+            || ContactStatus::find(status) == Some(ContactStatus::Left)
+    })
+}
+
+/// Returns whether `ops` may use the reserve of a full section. The verdict is the same in every version.
+pub(crate) fn may_end(ops: &[Op]) -> bool {
+    statuses(ops).any(|status| status != "active")
+}
+
+fn statuses(ops: &[Op]) -> impl Iterator<Item = &str> {
+    ops.iter().filter_map(|op| match op {
+        Op::Set {
+            field,
+            value: Value::Text(text),
+        } if field == "status" => Some(text.as_str()),
+        _ => None,
+    })
 }
 
 /// Returns a hash of `value` for equality tests, or `None` for null.
 pub(crate) fn digest(value: &Value) -> Option<u64> {
     let hash = match value {
         Value::Null => return None,
+        Value::Unknown => Sha256::digest([3]),
         Value::Bool(flag) => Sha256::digest([0, u8::from(*flag)]),
         Value::Int(number) => Sha256::new()
             .chain_update([1])

@@ -43,6 +43,8 @@ pub(crate) struct Node {
     pub(crate) is_baseline: bool,
     /// Whether the change contains data that only a newer version understands.
     pub(crate) is_newer: bool,
+    /// Whether the change was sent in a flash entry.
+    pub(crate) is_flash: bool,
     /// Status that the change assigns to the alert, if any.
     pub(crate) status: Option<AlertStatus>,
     /// TLP label that the change assigns to the record, if any.
@@ -59,6 +61,8 @@ pub(crate) struct Write {
     pub(crate) bytes: u32,
     /// Hash of the value, if the change is a baseline and assigns one.
     pub(crate) digest: Option<u64>,
+    /// Whether this version cannot read the value, which then replaces only others that it cannot read.
+    pub(crate) is_unreadable: bool,
     /// The assigned value, until a later change replaces it.
     pub(crate) current: Option<Arc<CurrentValue>>,
     /// The outline of a recent version of a text, which may serve as the base of a merge.
@@ -155,6 +159,14 @@ impl Node {
 
         let keys = [TLP, MODIFIED_AT].map(|name| FieldKey::from_key(name).hash());
         self.writes.iter().all(|write| keys.contains(&write.key))
+    }
+
+    /// Returns whether the change assigns a label that this version cannot read. No later label replaces it.
+    pub(crate) fn has_unknown_label(&self) -> bool {
+        self.label == Some(Tlp::Red)
+            && self
+                .write_to(FieldKey::from_key(TLP).hash())
+                .is_some_and(|write| write.is_unreadable)
     }
 
     /// Returns whether `vector` includes this change.
@@ -358,6 +370,22 @@ impl Graph {
     /// Returns the strictest label that any applied change assigns, so that no edit can lower it (ADR 0062).
     pub(crate) fn label(&self) -> Option<Tlp> {
         self.applied().filter_map(|node| node.label).max()
+    }
+
+    /// Returns the values that no change has replaced and that this version cannot read, with their changes.
+    pub(crate) fn unreadable_values(&self) -> impl Iterator<Item = (&Node, &CurrentValue)> {
+        self.iter().flat_map(|node| {
+            let unreadable = node.writes.iter().filter(|write| write.is_unreadable);
+            unreadable.filter_map(move |write| Some((node, write.current.as_deref()?)))
+        })
+    }
+
+    /// Returns whether a change has content that this version cannot read and that still matters.
+    pub(crate) fn is_newer(&self) -> bool {
+        self.unreadable_values().next().is_some()
+            || self
+                .applied()
+                .any(|node| node.is_newer || node.has_unknown_label())
     }
 
     /// Returns the label, if it would fall when other members removed their changes and only those of `member` and one

@@ -43,7 +43,7 @@
 //! ```
 //! use vatra_schema::change::{Initiator, Seen};
 //! use vatra_schema::draft::AlertDraft;
-//! use vatra_protocol::{ChangeId, Hlc, MemberCode, NodeKey};
+//! use vatra_protocol::{ChangeId, Class, Hlc, MemberCode, NodeKey};
 //! use vatra_schema::{Change, Edit, Op, SectionId, Value, record_id};
 //! use vatra_record::{AuthoredChange, Record};
 //!
@@ -68,7 +68,7 @@
 //!     let origin = NodeKey([1; 32]);
 //!     let hlc = Hlc(u64::from(n));
 //!     let change = &changes[usize::from(n)];
-//!     record.apply(AuthoredChange { id: ChangeId([n; 16]), author, origin, hlc, change });
+//!     record.apply(AuthoredChange { id: ChangeId([n; 16]), author, origin, hlc, class: Class::Routine, change });
 //! }
 //!
 //! // The higher severity wins, and both values are reported.
@@ -92,6 +92,7 @@ mod section;
 mod effect;
 mod text;
 
+mod preservation;
 mod project;
 mod source;
 mod unedited;

@@ -20,13 +20,15 @@ use vatra_schema::SectionId;
 use vatra_schema::change::{ISSUED_AT, IdSeed, MODIFIED_AT, RecordKind, Value, wall_time};
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::fields::{Rules, SectionSchema};
-use vatra_schema::view::{MergedFields, View, WallUs};
+use vatra_schema::view::{MergedFields, ResponseView, View, WallUs};
 
 use crate::authority::Identity;
 use crate::effect::FieldKey;
 use crate::graph::{MergedStatus, ParseCache, Precedence};
 use crate::section::Section;
 use crate::text;
+
+use self::merger::Merger;
 
 /// One concurrent value of a field, with the change that wrote it.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +38,68 @@ pub(crate) struct Cell<'a> {
     pub(crate) hlc: Hlc,
     pub(crate) writer: ChangeId,
     pub(crate) precedence: Precedence,
+    /// Whether the change was sent in a flash entry.
+    pub(crate) is_flash: bool,
     pub(crate) parsed: Option<&'a ParseCache>,
+}
+
+/// How much of a value this version understands, from most to least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reading {
+    Complete,
+    /// Some fields of an element are hidden.
+    Partial,
+    /// The most cautious known value is shown instead.
+    Assumed,
+    Unreadable,
+}
+
+/// What this version makes of one value.
+pub(crate) struct Probe {
+    pub(crate) reading: Reading,
+    /// The value as it is shown, if that is not the stored one.
+    pub(crate) shown: Option<Value>,
+}
+
+/// Reads one value with the code that builds views, so that there is no second definition of a valid value.
+pub(crate) fn probe(
+    identity: &Identity,
+    schema: Option<SectionSchema>,
+    field: FieldKey<'_>,
+    value: &Value,
+    is_flash: bool,
+) -> Probe {
+    let cell = Cell {
+        field,
+        value,
+        hlc: Hlc::default(),
+        writer: ChangeId([0; 16]),
+        precedence: Precedence::Person,
+        is_flash,
+        parsed: None,
+    };
+    let rules = schema.map_or(&[][..], SectionSchema::rules);
+    let header = ViewHeader::blank(identity, rules);
+
+    let mut merger = Merger::new(rules);
+    match schema {
+        Some(SectionSchema::Alert) => {
+            alert::read(&mut alert::default_view(&header), &mut merger, &[cell]);
+        }
+        Some(SectionSchema::Contact) => {
+            contact::read(&mut contact::default_view(&header), &mut merger, &[cell]);
+        }
+        Some(SectionSchema::Response) => {
+            response::read(&mut ResponseView::default(), &mut merger, &[cell]);
+        }
+        Some(SectionSchema::Part) => part::read(&mut Vec::new(), &mut None, &mut merger, &[cell]),
+        None => merger.note(Reading::Unreadable),
+    }
+
+    Probe {
+        reading: merger.reading,
+        shown: merger.shown,
+    }
 }
 
 /// Sorts cells into merge order: by field, then newest first by HLC timestamp, with the change id as tie-breaker.
@@ -76,6 +139,33 @@ pub(crate) enum ProjectedSection {
     Empty,
 }
 
+impl ProjectedSection {
+    pub(crate) fn is_newer(&self) -> bool {
+        match self {
+            ProjectedSection::Core(View::Alert(alert)) => alert.newer_than_node,
+            ProjectedSection::Core(View::Contact(contact)) => contact.newer_than_node,
+            ProjectedSection::Core(View::Part(part)) => part.newer_than_node,
+            ProjectedSection::Response(response) => response.is_newer,
+            ProjectedSection::Empty => false,
+        }
+    }
+}
+
+/// Returns the projection of a section, which is computed at its first use.
+pub(crate) fn projected<'a>(
+    id: RecordId,
+    identity: &Identity,
+    section_id: SectionId,
+    section: &'a Section,
+) -> &'a ProjectedSection {
+    section.projected.get_or_init(|| {
+        Arc::new(match section_id {
+            SectionId::Core => project_core(id, identity, section),
+            SectionId::Response(_) => project_response(section),
+        })
+    })
+}
+
 /// Builds the view of a record. Returns `None` if no create has been applied.
 pub(crate) fn view(
     id: RecordId,
@@ -83,10 +173,7 @@ pub(crate) fn view(
     sections: &BTreeMap<SectionId, Arc<Section>>,
 ) -> Option<View> {
     let core = sections.get(&SectionId::Core)?;
-    let projected = core
-        .projected
-        .get_or_init(|| Arc::new(project_core(id, identity, core)));
-    let ProjectedSection::Core(view) = &**projected else {
+    let ProjectedSection::Core(view) = projected(id, identity, SectionId::Core, core) else {
         return None;
     };
 
@@ -96,10 +183,8 @@ pub(crate) fn view(
             continue;
         };
 
-        let projected = section
-            .projected
-            .get_or_init(|| Arc::new(project_response(section)));
-        if let ProjectedSection::Response(response) = &**projected {
+        if let ProjectedSection::Response(response) = projected(id, identity, *section_id, section)
+        {
             alert::add_response(alert, *member, response);
         }
     }
@@ -166,7 +251,7 @@ fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
     SectionMeta {
         heads,
         newest_at: authored_at(newest, cells),
-        is_newer: section.graph.applied().any(|node| node.is_newer),
+        is_newer: section.graph.is_newer(),
     }
 }
 
@@ -185,13 +270,14 @@ pub(crate) fn authored_at(hlc: Hlc, cells: &[Cell<'_>]) -> WallMs {
         .unwrap_or(hlc.wall())
 }
 
-/// Returns the values that take part in the merge, sorted by field and then newest first.
+/// Returns the readable values that take part in the merge, sorted by field and then newest first.
 pub(crate) fn cells(section: &Section) -> Vec<Cell<'_>> {
     let mut cells = Vec::new();
     for node in section.graph.iter() {
         for current in node
             .writes
             .iter()
+            .filter(|write| !write.is_unreadable)
             .filter_map(|write| write.current.as_deref())
         {
             cells.push(Cell {
@@ -200,6 +286,7 @@ pub(crate) fn cells(section: &Section) -> Vec<Cell<'_>> {
                 hlc: node.hlc,
                 writer: node.id,
                 precedence: node.precedence(),
+                is_flash: node.is_flash,
                 parsed: Some(&current.parsed),
             });
         }
@@ -253,7 +340,33 @@ struct ViewHeader<'a> {
     core: CoreMeta,
 }
 
-impl ViewHeader<'_> {
+impl<'a> ViewHeader<'a> {
+    /// Returns the header of a view that is only built to read a value into it.
+    fn blank(identity: &'a Identity, rules: &'static Rules) -> ViewHeader<'a> {
+        let section = SectionMeta {
+            heads: Vec::new(),
+            newest_at: WallMs(0),
+            is_newer: false,
+        };
+        let core = CoreMeta {
+            section,
+            merged_status: MergedStatus::active(),
+            label: None,
+            created: Hlc::default(),
+            is_linear: true,
+            merged: MergedFields::new(),
+        };
+
+        ViewHeader {
+            id: RecordId([0; 16]),
+            identity,
+            rules,
+            issued_at: WallMs(0),
+            modified_at: WallUs::new(WallMs(0), 0),
+            core,
+        }
+    }
+
     fn label(&self) -> Tlp {
         self.core.label.unwrap_or(Tlp::AmberStrict)
     }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use thiserror::Error;
 use vatra_protocol::limits::SECTION_WARNING_PERCENT;
-use vatra_protocol::{Audience, ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId};
+use vatra_protocol::{Audience, ChangeId, Class, Hlc, Incarnation, MemberCode, NodeKey, RecordId};
 use vatra_schema::SectionId;
-use vatra_schema::change::{Change, Create, Edit, Initiator, Op, Seen, TLP, Value};
+use vatra_schema::change::{Change, Create, Edit, Initiator, Op, Seen, TLP};
 use vatra_schema::draft::StoredPart;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::fields::SectionSchema;
@@ -16,6 +16,7 @@ use vatra_schema::view::View;
 use crate::authority::{self, Identity, RejectReason};
 use crate::effect::{ChangeKind, assigned_label};
 use crate::graph::{CurrentValue, Node};
+use crate::preservation;
 use crate::project;
 use crate::restriction::Restriction;
 use crate::section::{Section, SectionChange};
@@ -34,6 +35,8 @@ pub struct AuthoredChange<'a> {
     pub origin: NodeKey,
     /// HLC timestamp of the entry.
     pub hlc: Hlc,
+    /// Class of the entry.
+    pub class: Class,
     /// The decoded change.
     pub change: &'a Change,
 }
@@ -208,7 +211,7 @@ impl Record {
         let is_first = self.identity.is_none();
         if is_first {
             self.drop_unauthorised_waiting(&identity);
-            self.identity = Some(identity);
+            self.identity = Some(identity.clone());
         }
 
         let body = SectionChange {
@@ -220,8 +223,11 @@ impl Record {
             ops: create.ops.clone(),
             kind: ChangeKind::Create,
             initiator: create.initiator,
+            is_flash: authored.class == Class::Flash,
         };
-        let verdict = self.section(SectionId::Core).add(schema, authored.id, body);
+        let verdict = self
+            .section(SectionId::Core)
+            .add(&identity, schema, authored.id, body);
         if is_first {
             self.apply_waiting();
         }
@@ -247,17 +253,17 @@ impl Record {
             return Ok(ApplyOutcome::Duplicate);
         }
 
-        let schema = self
-            .identity
-            .as_ref()
-            .map(|identity| SectionSchema::of(identity.kind, edit.section));
-        let body =
-            SectionChange::of_edit(authored.author, authored.origin, authored.hlc, edit.clone());
-        let section = self.section(edit.section);
-        Ok(match schema {
-            Some(schema) => section.add(schema, authored.id, body),
-            None => section.buffer(authored.id, body),
-        })
+        let body = SectionChange {
+            is_flash: authored.class == Class::Flash,
+            ..SectionChange::of_edit(authored.author, authored.origin, authored.hlc, edit.clone())
+        };
+        let section = Arc::make_mut(self.sections.entry(edit.section).or_default());
+        let Some(identity) = &self.identity else {
+            return Ok(section.buffer(authored.id, body));
+        };
+
+        let schema = SectionSchema::of(identity.kind, edit.section);
+        Ok(section.add(identity, schema, authored.id, body))
     }
 
     fn has_or_buffers(&self, section: SectionId, id: &ChangeId) -> bool {
@@ -287,7 +293,7 @@ impl Record {
             return;
         };
         for (id, section) in &mut self.sections {
-            Arc::make_mut(section).apply_ready(SectionSchema::of(identity.kind, *id));
+            Arc::make_mut(section).apply_ready(identity, SectionSchema::of(identity.kind, *id));
         }
     }
 
@@ -331,7 +337,8 @@ impl Record {
     /// Builds a person's edit of `section` that follows all changes of this record.
     ///
     /// The edit depends only on changes of the editor's own member, so it stays valid if another member removes its
-    /// changes. It repeats a label that another member has raised, so that its content keeps that label too.
+    /// changes. It repeats a label that another member has raised, so that its content keeps that label too. It
+    /// preserves what this version cannot read.
     ///
     /// # Errors
     /// Returns the reason why the edit would be suppressed, so that the caller can avoid writing it.
@@ -364,6 +371,10 @@ impl Record {
         );
 
         let schema = SectionSchema::of(identity.kind, section);
+        if self.is_newer_in(section) {
+            edit.ops = preservation::preserve(identity, schema, state, edit.ops);
+        }
+
         let restricted = self
             .restrictions
             .iter()
@@ -375,18 +386,27 @@ impl Record {
         {
             edit.ops.push(Op::Set {
                 field: TLP.to_owned(),
-                value: Value::Text(label.to_string()),
+                value: preservation::label_to_repeat(&state.graph, label),
             });
         }
 
         let change =
             SectionChange::of_edit(editor.member, editor.node, Hlc::default(), edit.clone());
-        let fits = state.admits(schema, &change);
+        let fits = state.admits(identity, schema, &change);
         if fits {
             Ok(edit)
         } else {
             Err(SuppressionReason::SectionFull)
         }
+    }
+
+    /// Returns whether `section` has content that this version cannot read in full.
+    #[must_use]
+    pub fn is_newer_in(&self, section: SectionId) -> bool {
+        let (Some(identity), Some(state)) = (&self.identity, self.sections.get(&section)) else {
+            return false;
+        };
+        project::projected(self.id, identity, section, state).is_newer()
     }
 
     /// Returns the members that have used [`SECTION_WARNING_PERCENT`] or more of a section limit, with their percentage.

@@ -1,6 +1,6 @@
 //! State of one section: its causal graph with the current values, and a buffer of changes with missing dependencies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use vatra_protocol::limits::{CHANGE_DEPS_MAX, CHANGE_SEEN_MAX, PENDING_CHANGES_MAX};
@@ -9,12 +9,14 @@ use vatra_schema::alert_elements::SourceState;
 use vatra_schema::change::{ActorId, Edit, Initiator, Op, Seen, Value};
 use vatra_schema::fields::SectionSchema;
 
+use crate::authority::Identity;
 use crate::budget::Usage;
 use crate::effect::{
-    ChangeKind, Effect, FieldKey, KeyHash, assigned_label, assigned_status, digest, effect_of, ends,
+    ChangeKind, Effect, FieldKey, KeyHash, assigned_label, assigned_status, digest, effect_of,
+    may_end,
 };
 use crate::graph::{CurrentValue, Graph, Node, Write, join};
-use crate::project::ProjectedSection;
+use crate::project::{self, ProjectedSection, Reading};
 use crate::record::{ApplyOutcome, Editor, SuppressionReason};
 use crate::text;
 
@@ -29,6 +31,8 @@ pub(crate) struct SectionChange {
     pub(crate) ops: Vec<Op>,
     pub(crate) kind: ChangeKind,
     pub(crate) initiator: Initiator,
+    /// Whether the change was sent in a flash entry.
+    pub(crate) is_flash: bool,
 }
 
 impl SectionChange {
@@ -54,6 +58,7 @@ impl SectionChange {
             ops,
             kind: ChangeKind::Edit,
             initiator,
+            is_flash: false,
         }
     }
 }
@@ -87,6 +92,7 @@ impl Section {
     /// Applies a change, or buffers it until its dependencies have arrived.
     pub(crate) fn add(
         &mut self,
+        identity: &Identity,
         schema: Option<SectionSchema>,
         id: ChangeId,
         change: SectionChange,
@@ -94,13 +100,13 @@ impl Section {
         if !self.is_ready(&change) {
             return self.buffer(id, change);
         }
-        let verdict = self.insert(schema, id, &change);
-        self.apply_ready(schema);
+        let verdict = self.insert(identity, schema, id, &change);
+        self.apply_ready(identity, schema);
         verdict
     }
 
     /// Applies buffered changes until none has all its dependencies.
-    pub(crate) fn apply_ready(&mut self, schema: Option<SectionSchema>) {
+    pub(crate) fn apply_ready(&mut self, identity: &Identity, schema: Option<SectionSchema>) {
         loop {
             let ready: Vec<ChangeId> = self
                 .waiting
@@ -114,7 +120,7 @@ impl Section {
 
             for id in ready {
                 if let Some(change) = self.waiting.remove(&id) {
-                    self.insert(schema, id, &change);
+                    self.insert(identity, schema, id, &change);
                 }
             }
         }
@@ -126,14 +132,15 @@ impl Section {
 
     fn insert(
         &mut self,
+        identity: &Identity,
         schema: Option<SectionSchema>,
         id: ChangeId,
         change: &SectionChange,
     ) -> ApplyOutcome {
-        let (mut node, assignments) = self.node_of(schema, id, change);
+        let (mut node, assignments) = self.node_of(identity, schema, id, change);
         self.projected.take();
 
-        let Some(usage) = self.graph.admit(&node, ends(&change.ops)) else {
+        let Some(usage) = self.graph.admit(&node, may_end(&change.ops)) else {
             let reason = SuppressionReason::SectionFull;
             node.suppression = Some(reason);
             node.writes = Vec::new();
@@ -164,27 +171,50 @@ impl Section {
     }
 
     /// Returns whether a change whose dependencies are present stays within the section limits.
-    pub(crate) fn admits(&self, schema: Option<SectionSchema>, change: &SectionChange) -> bool {
-        let (node, _) = self.node_of(schema, ChangeId([0; 16]), change);
-        self.graph.admit(&node, ends(&change.ops)).is_some()
+    pub(crate) fn admits(
+        &self,
+        identity: &Identity,
+        schema: Option<SectionSchema>,
+        change: &SectionChange,
+    ) -> bool {
+        let (node, _) = self.node_of(identity, schema, ChangeId([0; 16]), change);
+        self.graph.admit(&node, may_end(&change.ops)).is_some()
     }
 
     /// Builds the graph node of a change, with its writes sorted by key hash but without their values.
     fn node_of<'a>(
         &self,
+        identity: &Identity,
         schema: Option<SectionSchema>,
         id: ChangeId,
         change: &'a SectionChange,
     ) -> (Node, Assignments<'a>) {
-        let mut assignments = BTreeMap::<KeyHash, _>::new();
+        let mut assignments = BTreeMap::<KeyHash, (FieldKey<'a>, Option<&'a Value>)>::new();
+        let mut unreadable = BTreeSet::new();
         let mut is_newer = false;
         for op in &change.ops {
             match effect_of(schema, change.kind, op) {
                 Effect::Put(field, value) => {
-                    assignments.insert(field.hash(), (field, Some(value)));
+                    let key = field.hash();
+                    let probe = project::probe(identity, schema, field, value, change.is_flash);
+                    if probe.reading != Reading::Unreadable {
+                        unreadable.remove(&key);
+                    } else if matches!(assignments.get(&key), Some((_, Some(_))))
+                        && !unreadable.contains(&key)
+                    {
+                        // The last known value stays in place, even within one change.
+                        is_newer = true;
+                        continue;
+                    } else {
+                        unreadable.insert(key);
+                    }
+
+                    assignments.insert(key, (field, Some(value)));
                 }
                 Effect::Delete(field) => {
-                    assignments.insert(field.hash(), (field, None));
+                    let key = field.hash();
+                    unreadable.remove(&key);
+                    assignments.insert(key, (field, None));
                 }
                 Effect::Ignored => {}
                 Effect::Newer => is_newer = true,
@@ -197,6 +227,7 @@ impl Section {
             key: *key,
             bytes: value.map_or(0, |value| field.size_with(value)),
             digest: value.filter(|_| is_baseline).and_then(digest),
+            is_unreadable: unreadable.contains(key),
             current: None,
             outline: None,
         });
@@ -221,6 +252,7 @@ impl Section {
             is_create,
             is_baseline,
             is_newer,
+            is_flash: change.is_flash,
             status: assigned_status(schema, &change.ops),
             label: assigned_label(schema, change.kind, &change.ops),
             suppression: None,
@@ -229,6 +261,8 @@ impl Section {
     }
 
     /// Drops the values that the new change `node` replaces, and those of its own that a stored change has replaced.
+    ///
+    /// A value that this version cannot read leaves the last known one in place.
     fn drop_replaced_values(&mut self, node: &mut Node) {
         let past = self.graph.past(&node.deps, &node.seen);
         let future = self.graph.future(node);
@@ -247,10 +281,12 @@ impl Section {
                 };
 
                 let new = &mut node.writes[own];
-                if old.current.is_some() && (past[index] || (wins && new.bytes == 0)) {
+                let replaces = past[index] && (old.is_unreadable || !new.is_unreadable);
+                let is_replaced = future[index] && (new.is_unreadable || !old.is_unreadable);
+                if old.current.is_some() && (replaces || (wins && new.bytes == 0)) {
                     replaced.push((index, position));
                 }
-                if future[index] || (loses && old.bytes == 0) {
+                if is_replaced || (loses && old.bytes == 0) {
                     new.current = None;
                 }
             }

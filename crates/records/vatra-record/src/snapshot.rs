@@ -16,7 +16,7 @@ use vatra_protocol::exercise::Exercise;
 use vatra_protocol::limits::PENDING_CHANGES_MAX;
 use vatra_protocol::{Audience, ChangeId, Hlc, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_schema::SectionId;
-use vatra_schema::change::{ActorId, Change, Edit, IdSeed, Initiator, RecordKind};
+use vatra_schema::change::{ActorId, Change, Edit, IdSeed, Initiator, Op, RecordKind, op_count};
 use vatra_schema::enums::{AlertStatus, Tlp};
 
 use crate::authority::Identity;
@@ -29,7 +29,7 @@ use crate::snapshot::bytes::{Reader, Writer};
 use crate::text::{Fingerprint, ParagraphKind};
 
 /// Snapshot version. Increment it when the layout or the schema changes.
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
 
 /// Number of changes in a full segment.
 const SEGMENT_CHANGES: usize = 8;
@@ -366,6 +366,7 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
         node.is_create,
         node.is_baseline,
         node.is_newer,
+        node.is_flash,
         is_full,
     ]);
 
@@ -407,6 +408,7 @@ fn write_assignment(w: &mut Writer, write: &Write) {
         write.digest.is_some(),
         write.current.is_some(),
         write.outline.is_some(),
+        write.is_unreadable,
     ]);
     w.raw(&write.key.to_le_bytes());
     w.u32(write.bytes);
@@ -429,11 +431,12 @@ fn write_assignment(w: &mut Writer, write: &Write) {
 }
 
 fn read_assignment(r: &mut Reader<'_>) -> Result<Write, LoadError> {
-    let [has_digest, has_value, has_outline] = r.flags()?;
+    let [has_digest, has_value, has_outline, is_unreadable] = r.flags()?;
     let mut write = Write {
         key: u128::from_le_bytes(r.array()?),
         bytes: r.u32()?,
         digest: None,
+        is_unreadable,
         current: None,
         outline: None,
     };
@@ -468,6 +471,7 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         is_create,
         is_baseline,
         is_newer,
+        is_flash,
         is_full,
     ] = r.flags()?;
     let (author, actor) = match graph.nodes.last().filter(|_| !is_new_actor) {
@@ -515,6 +519,7 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         is_create,
         is_baseline,
         is_newer,
+        is_flash,
         status,
         label,
         suppression,
@@ -552,10 +557,16 @@ fn write_waiting(
     let SectionChange {
         deps,
         seen,
-        ops,
+        mut ops,
         initiator,
         ..
     } = body.clone();
+
+    // The marker of unknown content may not fit in an encoded change.
+    let has_marker = op_count(&ops) < ops.len();
+    ops.truncate(op_count(&ops));
+    w.flags([body.is_flash, has_marker]);
+
     w.blob(
         &Change::Edit(Edit {
             record,
@@ -575,8 +586,17 @@ fn read_waiting(r: &mut Reader<'_>) -> Result<(ChangeId, SectionChange), LoadErr
     let author = read_member(r)?;
     let origin = NodeKey(r.array()?);
     let hlc = Hlc(r.u64()?);
-    match Change::decode(r.blob()?) {
-        Ok(Change::Edit(edit)) => Ok((id, SectionChange::of_edit(author, origin, hlc, edit))),
-        _ => Err(corrupt("invalid buffered change")),
+    let [is_flash, has_marker] = r.flags()?;
+    let Ok(Change::Edit(mut edit)) = Change::decode(r.blob()?) else {
+        return Err(corrupt("invalid buffered change"));
+    };
+    if has_marker {
+        edit.ops.push(Op::UNKNOWN_CONTENT);
     }
+
+    let body = SectionChange {
+        is_flash,
+        ..SectionChange::of_edit(author, origin, hlc, edit)
+    };
+    Ok((id, body))
 }

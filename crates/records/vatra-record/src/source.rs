@@ -9,7 +9,7 @@ use vatra_schema::fields::{Join, Rule, SectionSchema, SetJoin};
 
 use crate::effect::{ChangeKind, Effect, FieldKey, KeyHash, assigned_label, digest, effect_of};
 use crate::graph::{Node, Precedence};
-use crate::project::{Cell, cells};
+use crate::project::{Cell, Reading, cells, probe};
 use crate::record::Record;
 
 /// Result of merging a new version from the source into a record.
@@ -34,10 +34,10 @@ impl Record {
     #[must_use]
     pub fn source_changes(&self, now: &[Op], is_partial: bool) -> SourceChanges {
         let mut changes = SourceChanges::default();
-        let schema = self
-            .identity
-            .as_ref()
-            .and_then(|identity| SectionSchema::of(identity.kind, SectionId::Core));
+        let Some(identity) = &self.identity else {
+            return changes;
+        };
+        let schema = SectionSchema::of(identity.kind, SectionId::Core);
         let (Some(schema), Some(core)) = (schema, self.sections.get(&SectionId::Core)) else {
             return changes;
         };
@@ -72,6 +72,11 @@ impl Record {
             .chunk_by(|a, b| a.field == b.field)
             .map(|group| (group[0].field, group))
             .collect();
+        let unreadable: BTreeSet<FieldKey<'_>> = core
+            .graph
+            .unreadable_values()
+            .map(|(_, current)| FieldKey::from_key(&current.key))
+            .collect();
         let fields: BTreeSet<FieldKey<'_>> = local.keys().chain(now.keys()).copied().collect();
         let controlled = fields
             .into_iter()
@@ -96,8 +101,15 @@ impl Record {
                     && values.iter().all(|cell| digest(cell.value) == wanted)
             };
 
+            // A newer version may have edited the field, or may understand more of the same source.
+            let is_assumed = |cell: &Cell<'_>| {
+                probe(identity, Some(schema), field, cell.value, cell.is_flash).reading
+                    == Reading::Assumed
+            };
+            let is_known = !unreadable.contains(&field) && !values.iter().any(is_assumed);
+
             // Apply the source's value only if no local edit has diverged from it.
-            if local_equals(old) || local_equals(new) {
+            if is_known && (local_equals(old) || local_equals(new)) {
                 changes.ops.push(op(field, value));
             } else {
                 changes.kept.insert(field.name.to_owned());

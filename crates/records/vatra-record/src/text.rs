@@ -60,7 +60,7 @@ pub(crate) fn outline(value: &Value) -> Option<Outline> {
     let paragraphs = match value {
         Value::Text(text) => paragraphs::split(text),
         Value::Null => Vec::new(),
-        Value::Bool(_) | Value::Int(_) => return None,
+        Value::Bool(_) | Value::Int(_) | Value::Unknown => return None,
     };
     if paragraphs.len() > PARAGRAPHS_MAX {
         return None;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use vatra_protocol::{ChangeId, Hlc, MemberCode, RecordId};
-use vatra_schema::change::{Create, RecordKind, SectionId};
+use vatra_protocol::{Class, RecordId};
+use vatra_schema::change::{Change, RecordKind, SectionId};
 use vatra_schema::fields::SectionSchema;
 use vatra_schema::view::View;
 
@@ -11,23 +11,23 @@ use crate::authority::Identity;
 use crate::effect::{ChangeKind, Effect, assigned_label, assigned_status, effect_of};
 use crate::graph::{MergedStatus, Precedence};
 use crate::project::{self, Cell, CoreMeta, SectionMeta};
+use crate::record::{AuthoredChange, Record};
 
 /// Returns the view of a record that consists of a single create, identical to that of [`crate::Record::view`].
 ///
-/// Returns `None` if the create is invalid or unauthorised.
+/// Returns `None` if the change is not a valid and authorised create.
 #[must_use]
-pub fn view_of_create(
-    record: RecordId,
-    id: ChangeId,
-    author: MemberCode,
-    hlc: Hlc,
-    create: &Create,
-) -> Option<View> {
-    let identity = Identity::from_create(record, author, create).ok()?;
+pub fn view_of_create(record: RecordId, authored: AuthoredChange<'_>) -> Option<View> {
+    let AuthoredChange { id, hlc, .. } = authored;
+    let Change::Create(create) = authored.change else {
+        return None;
+    };
+
+    let identity = Identity::from_create(record, authored.author, create).ok()?;
     let schema = SectionSchema::of(create.kind, SectionId::Core);
     let mut is_newer = false;
     let mut cells: Vec<Cell<'_>> = Vec::with_capacity(create.ops.len());
-    let mut repeats = false;
+    let mut has_deletions = false;
 
     for op in &create.ops {
         match effect_of(schema, ChangeKind::Create, op) {
@@ -38,22 +38,20 @@ pub fn view_of_create(
                 writer: id,
                 // No value is concurrent with another, so the rank has no effect.
                 precedence: Precedence::Person,
+                is_flash: authored.class == Class::Flash,
                 parsed: None,
             }),
-            Effect::Delete(field) => cells.retain(|cell| cell.field != field),
+            Effect::Delete(_) => has_deletions = true,
             Effect::Ignored => {}
             Effect::Newer => is_newer = true,
         }
     }
 
-    // The last put of a field wins. The sort is stable, so that put is the last of its group.
+    // No draft writes a key twice, so leave the order of operations to the general path.
     cells.sort_by_key(|cell| cell.field);
-    repeats |= cells.windows(2).any(|pair| pair[0].field == pair[1].field);
-    if repeats {
-        cells = cells
-            .chunk_by(|a, b| a.field == b.field)
-            .filter_map(|group| group.last().copied())
-            .collect();
+    let has_repeats = cells.windows(2).any(|pair| pair[0].field == pair[1].field);
+    if has_repeats || has_deletions {
+        return Record::from_changes(record, [authored]).view();
     }
 
     let newest_at = project::authored_at(hlc, &cells);

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value as Json;
 use vatra_protocol::time::WallMs;
 use vatra_protocol::{FieldError, Sha256};
 
@@ -13,12 +14,22 @@ use crate::alert_text::AlertText;
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};
 use crate::fields::{BODY_BYTES_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX};
+use crate::partial_element;
 use crate::string_schemas::{Id, Line, Note, Sha256Hex, Text, Url};
 
 /// A structured set element or register value.
 pub trait Element: Serialize + DeserializeOwned {
     /// Field names that this version knows.
     const FIELDS: &'static [&'static str];
+
+    /// The fields without which the element would be invalid or misleading. Any other is hidden if it cannot be read.
+    const ESSENTIAL: &'static [&'static str] = Self::FIELDS;
+
+    /// Returns a field with the cautious value that it has while the field `unreadable` cannot be read.
+    #[must_use]
+    fn stand_in(_unreadable: &str) -> Option<(&'static str, Json)> {
+        None
+    }
 
     /// Validates the element.
     ///
@@ -32,6 +43,11 @@ pub trait Keyed: Element {
     /// Returns the key. Elements with the same key are the same element.
     fn key(&self) -> String;
 
+    /// Returns whether `key` can be the key of the element, given that some of its fields could not be read.
+    fn may_have_key(&self, key: &str) -> bool {
+        self.key() == key
+    }
+
     /// Normalises user input to the key that it refers to.
     #[must_use]
     fn normalize_key(text: &str) -> String {
@@ -41,23 +57,16 @@ pub trait Keyed: Element {
 
 /// Parses an element from the JSON text of a change. Returns `None` if it is invalid.
 ///
-/// Fields from a newer version are dropped, and the returned flag reports whether there were any.
+/// Fields and values from a newer version are hidden, and the returned flag reports whether there were any.
 #[must_use]
 pub fn read_element<T: Element>(json: &str) -> Option<(T, IsNewer)> {
-    let (element, newer) = match serde_json::from_str::<T>(json) {
-        Ok(element) => (element, IsNewer::No),
-        Err(_) => {
-            let mut fields: serde_json::Map<String, serde_json::Value> =
-                serde_json::from_str(json).ok()?;
-            fields.retain(|name, _| T::FIELDS.contains(&name.as_str()));
-            (
-                serde_json::from_value(serde_json::Value::Object(fields)).ok()?,
-                IsNewer::Yes,
-            )
-        }
-    };
-    element.check().ok()?;
-    Some((element, newer))
+    if let Ok(element) = serde_json::from_str::<T>(json)
+        && element.check().is_ok()
+    {
+        return Some((element, IsNewer::No));
+    }
+
+    Some((partial_element::read(json)?, IsNewer::Yes))
 }
 
 /// Whether a value contains data that only a newer version understands.
@@ -100,6 +109,7 @@ pub struct Reference {
 
 impl Element for Reference {
     const FIELDS: &'static [&'static str] = &["source", "url", "id", "hash"];
+    const ESSENTIAL: &'static [&'static str] = &["url", "id"];
 
     fn check(&self) -> CheckResult {
         if self.url.is_none() && self.id.is_none() {
@@ -229,6 +239,13 @@ impl Element for Indicator {
         "modified",
         "comment",
     ];
+    const ESSENTIAL: &'static [&'static str] = &["iid", "type", "value", "pattern"];
+
+    /// Keeps the indicator off the blocklists if it is unknown whether or when it may be on them.
+    fn stand_in(unreadable: &str) -> Option<(&'static str, Json)> {
+        let limits_use = matches!(unreadable, "to_ids" | "valid_from" | "valid_until");
+        limits_use.then_some(("to_ids", Json::Bool(false)))
+    }
 
     fn check(&self) -> CheckResult {
         check::id("iid", &self.iid)?;
@@ -314,6 +331,7 @@ pub struct TimelineEntry {
 
 impl Element for TimelineEntry {
     const FIELDS: &'static [&'static str] = &["at", "author", "text"];
+    const ESSENTIAL: &'static [&'static str] = &["at", "text"];
 
     fn check(&self) -> CheckResult {
         check::optional(&self.author, |text| check::line("author", text))?;
@@ -326,6 +344,11 @@ impl Keyed for TimelineEntry {
     fn key(&self) -> String {
         let hash = Sha256::digest(write_element(self));
         format!("{:015}-{}", self.at.0, hex::encode(&hash[..8]))
+    }
+
+    /// Compares only the time, because the hash also covers the hidden fields.
+    fn may_have_key(&self, key: &str) -> bool {
+        key.starts_with(&format!("{:015}-", self.at.0))
     }
 }
 
@@ -456,6 +479,7 @@ impl Element for Translation {
         "source",
         "outdated",
     ];
+    const ESSENTIAL: &'static [&'static str] = &["title"];
 
     fn check(&self) -> CheckResult {
         check::line("title", &self.title)?;

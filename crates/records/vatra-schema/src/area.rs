@@ -48,6 +48,7 @@ pub struct Area {
 impl Element for Area {
     const FIELDS: &'static [&'static str] =
         &["description", "codes", "geocodes", "polygons", "circles"];
+    const ESSENTIAL: &'static [&'static str] = &["description"];
 
     fn check(&self) -> CheckResult {
         check::line("description", &self.description)?;

@@ -35,6 +35,11 @@ pub const MODIFIED_AT: &str = "modified_at";
 /// Register that holds the TLP label of an alert or contact.
 pub const TLP: &str = "tlp";
 
+/// Register that holds the severity of an alert.
+pub const SEVERITY: &str = "severity";
+/// Set that holds the handling restrictions of an alert.
+pub const HANDLING: &str = "handling";
+
 /// One change in a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -48,7 +53,9 @@ pub enum Change {
     Tombstone(Tombstone),
     /// What consumers need in order to drop an erased record.
     Withdrawal(Withdrawal),
-    /// A change from a newer protocol version. It is stored and relayed, and reported as newer than this node.
+    /// A change from a newer protocol version that edits no record. It is stored and relayed.
+    ///
+    /// One that names a record is decoded as an [`Edit`] with an [`Op::Unknown`], so that later edits can depend on it.
     Unknown {
         /// Type number of the change.
         kind: u64,
@@ -230,7 +237,20 @@ pub enum Op {
     /// Removes an element from a set.
     Remove { set: String, key: String },
     /// An operation from a newer protocol version. It has no effect, but marks the view as newer than this node.
+    ///
+    /// The decoder appends one for an unknown change type, key or initiator, even to the maximum number of operations.
     Unknown { code: u64 },
+}
+
+impl Op {
+    /// Stands for the part of a change, outside its operations, that this version does not know.
+    pub const UNKNOWN_CONTENT: Op = Op::Unknown { code: 0 };
+}
+
+/// Returns the number of operations that count towards the limit of a change.
+#[must_use]
+pub fn op_count(ops: &[Op]) -> usize {
+    ops.len() - usize::from(ops.last() == Some(&Op::UNKNOWN_CONTENT))
 }
 
 /// A scalar value. Structured set elements are stored as JSON text.
@@ -244,6 +264,8 @@ pub enum Value {
     Int(i64),
     /// A UTF-8 string.
     Text(String),
+    /// A value of a type from a newer protocol version. No field accepts it.
+    Unknown,
 }
 
 /// Derives the id of the record that `owner` creates with `create`.

@@ -2,10 +2,11 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
 use vatra_protocol::FieldError;
 use vatra_protocol::time::WallMs;
 
-use crate::alert_elements::{Element, Keyed, check_time_order};
+use crate::alert_elements::{Element, IsNewer, Keyed, check_time_order, read_element};
 use crate::check::{self, CheckResult};
 use crate::enums::{ChatService, Day, EmailUsage, KeyKind, PhoneUsage, ShiftDuty};
 use crate::fields::NOTE_BYTES_MAX;
@@ -37,6 +38,7 @@ pub const PHONE_CHARS_MAX: usize = 40;
 
 impl Element for Phone {
     const FIELDS: &'static [&'static str] = &["number", "usage", "tz", "comment"];
+    const ESSENTIAL: &'static [&'static str] = &["number"];
 
     fn check(&self) -> CheckResult {
         let digits = self.number.bytes().filter(u8::is_ascii_digit).count();
@@ -85,6 +87,7 @@ pub const EMAIL_BYTES_MAX: usize = 254;
 
 impl Element for Email {
     const FIELDS: &'static [&'static str] = &["address", "usage"];
+    const ESSENTIAL: &'static [&'static str] = &["address"];
 
     fn check(&self) -> CheckResult {
         check::token("address", &self.address, EMAIL_BYTES_MAX)?;
@@ -123,6 +126,10 @@ pub struct Chat {
 impl Element for Chat {
     const FIELDS: &'static [&'static str] = &["service", "address"];
 
+    fn stand_in(unreadable: &str) -> Option<(&'static str, Json)> {
+        (unreadable == "service").then(|| ("service", ChatService::Unknown.as_str().into()))
+    }
+
     fn check(&self) -> CheckResult {
         check::line("address", &self.address)
     }
@@ -131,6 +138,10 @@ impl Element for Chat {
 impl Keyed for Chat {
     fn key(&self) -> String {
         format!("{}:{}", self.service, self.address)
+    }
+
+    fn may_have_key(&self, key: &str) -> bool {
+        matches_typed_key(&self.key(), self.service == ChatService::Unknown, key)
     }
 }
 
@@ -155,6 +166,11 @@ pub struct ContactKey {
 
 impl Element for ContactKey {
     const FIELDS: &'static [&'static str] = &["kind", "fingerprint", "expires", "url"];
+    const ESSENTIAL: &'static [&'static str] = &["kind", "fingerprint"];
+
+    fn stand_in(unreadable: &str) -> Option<(&'static str, Json)> {
+        (unreadable == "kind").then(|| ("kind", KeyKind::Unknown.as_str().into()))
+    }
 
     fn check(&self) -> CheckResult {
         check::line("fingerprint", &self.fingerprint)?;
@@ -170,6 +186,18 @@ impl Keyed for ContactKey {
             .filter(|c| !c.is_whitespace())
             .collect();
         format!("{}:{fingerprint}", self.kind)
+    }
+
+    fn may_have_key(&self, key: &str) -> bool {
+        matches_typed_key(&self.key(), self.kind == KeyKind::Unknown, key)
+    }
+}
+
+/// Compares two keys of the form `type:value`, without their types if the type of `own` is unknown.
+fn matches_typed_key(own: &str, is_type_unknown: bool, key: &str) -> bool {
+    match (own.split_once(':'), key.split_once(':')) {
+        (Some((_, own)), Some((_, other))) if is_type_unknown => own == other,
+        _ => own == key,
     }
 }
 
@@ -240,6 +268,27 @@ pub struct WeekHours(#[schemars(length(max = HOURS_MAX))] pub Vec<Hours>);
 pub const HOURS_MAX: usize = 21;
 
 impl WeekHours {
+    /// Parses the JSON text of a change like [`read_element`]. An unknown day or period hides only itself.
+    #[must_use]
+    pub fn read(json: &str) -> Option<(WeekHours, IsNewer)> {
+        if let Ok(hours) = serde_json::from_str::<WeekHours>(json)
+            && hours.check().is_ok()
+        {
+            return Some((hours, IsNewer::No));
+        }
+
+        let periods: Vec<Json> = serde_json::from_str(json).ok()?;
+        let mut readable = Vec::new();
+        for mut period in periods.into_iter().take(HOURS_MAX) {
+            if let Some(Json::Array(days)) = period.get_mut("days") {
+                days.retain(|day| day.as_str().and_then(Day::find).is_some());
+            }
+            readable.extend(read_element::<Hours>(&period.to_string()).map(|(hours, _)| hours));
+        }
+
+        (!readable.is_empty()).then_some((WeekHours(readable), IsNewer::Yes))
+    }
+
     /// Validates the number of periods and each period.
     ///
     /// # Errors
@@ -276,6 +325,12 @@ pub struct Shift {
 
 impl Element for Shift {
     const FIELDS: &'static [&'static str] = &["id", "person", "from", "to", "duty", "note"];
+    const ESSENTIAL: &'static [&'static str] = &["id", "person", "from", "to"];
+
+    /// Without a duty, the shift would count as primary.
+    fn stand_in(unreadable: &str) -> Option<(&'static str, Json)> {
+        (unreadable == "duty").then(|| ("duty", ShiftDuty::Unknown.as_str().into()))
+    }
 
     fn check(&self) -> CheckResult {
         check::id("id", &self.id)?;

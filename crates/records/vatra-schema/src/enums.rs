@@ -10,6 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 use vatra_protocol::class::Class;
 
+use crate::change::Value;
+
 /// Error for a string that is not a value of the expected enum.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("must be one of {allowed}, not {found:?}")]
@@ -484,6 +486,8 @@ string_enum! {
         Sip = "sip",
         /// Radio call sign.
         Radio = "radio",
+        /// A service from a newer version. It cannot be assigned.
+        Unknown = "unknown",
     }
 }
 
@@ -498,6 +502,8 @@ string_enum! {
         Age = "age",
         /// TAXII client certificate.
         Taxii = "taxii",
+        /// A type from a newer version. It cannot be assigned.
+        Unknown = "unknown",
     }
 }
 
@@ -508,6 +514,8 @@ string_enum! {
         Primary = "primary",
         /// Called if the primary does not respond.
         Backup = "backup",
+        /// A duty from a newer version, which is no cover. It cannot be assigned.
+        Unknown = "unknown",
     }
 }
 
@@ -559,6 +567,17 @@ pub(crate) const VOCABULARIES: &[&[&str]] = &[
 ];
 
 impl Severity {
+    /// Reads the severity that a change assigns. One from a newer version counts as extreme in a flash entry.
+    #[must_use]
+    pub fn of_value(value: &Value, is_flash: bool) -> Option<Severity> {
+        let known = match value {
+            Value::Null => return None,
+            Value::Text(text) => Severity::find(text),
+            Value::Bool(_) | Value::Int(_) | Value::Unknown => None,
+        };
+        known.or(is_flash.then_some(Severity::Extreme))
+    }
+
     /// Returns the default class for an alert of this severity.
     #[must_use]
     pub fn class(self) -> Class {
@@ -575,6 +594,14 @@ impl AlertStatus {
     #[must_use]
     pub fn is_terminal(self) -> bool {
         self != AlertStatus::Active
+    }
+}
+
+impl ShiftDuty {
+    /// Returns whether a person with this duty is on call.
+    #[must_use]
+    pub fn is_cover(self) -> bool {
+        self != ShiftDuty::Unknown
     }
 }
 

@@ -56,6 +56,7 @@ pub mod exercise;
 pub mod fields;
 mod fingerprint;
 pub mod observable;
+pub mod partial_element;
 pub mod response_elements;
 pub mod string_schemas;
 

@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
 use vatra_protocol::FieldError;
 use vatra_protocol::ids::MemberCode;
 use vatra_protocol::time::WallMs;
@@ -67,6 +68,11 @@ impl Element for Answered {
     const FIELDS: &'static [&'static str] =
         &["severity", "version", "revision", "content", "urgent"];
 
+    /// A higher severity also raises the revision, so the response still becomes outdated.
+    fn stand_in(unreadable: &str) -> Option<(&'static str, Json)> {
+        (unreadable == "severity").then(|| ("severity", Severity::Extreme.as_str().into()))
+    }
+
     fn check(&self) -> CheckResult {
         check::hexadecimal("version", &self.version, 16)
     }
@@ -100,6 +106,7 @@ pub struct Comment {
 impl Element for Comment {
     const FIELDS: &'static [&'static str] =
         &["id", "number", "at", "by", "credential", "to", "text"];
+    const ESSENTIAL: &'static [&'static str] = &["id", "number", "at", "by", "credential", "text"];
 
     fn check(&self) -> CheckResult {
         check::hexadecimal("id", &self.id, 16)?;
@@ -135,6 +142,7 @@ pub struct Impact {
 
 impl Element for Impact {
     const FIELDS: &'static [&'static str] = &["sectors", "outlook", "text"];
+    const ESSENTIAL: &'static [&'static str] = &[];
 
     fn check(&self) -> CheckResult {
         check::count("sectors", self.sectors.len(), Sector::ALL.len())?;
@@ -165,6 +173,7 @@ pub struct Advisory {
 
 impl Element for Advisory {
     const FIELDS: &'static [&'static str] = &["lang", "title", "url", "published"];
+    const ESSENTIAL: &'static [&'static str] = &["url"];
 
     fn check(&self) -> CheckResult {
         check::optional(&self.lang, |text| check::language("lang", text))?;
@@ -266,6 +275,12 @@ impl Element for Sighting {
         "clearance",
         "replaces",
     ];
+    const ESSENTIAL: &'static [&'static str] = &["id", "of", "values", "replaces"];
+
+    /// A false positive lifts blocks, so an unknown clearance counts as the lowest.
+    fn stand_in(unreadable: &str) -> Option<(&'static str, Json)> {
+        (unreadable == "clearance").then(|| ("clearance", Tlp::Clear.as_str().into()))
+    }
 
     fn check(&self) -> CheckResult {
         check::id("id", &self.id)?;

@@ -138,7 +138,7 @@ fn assigned<'a>(ops: &'a [Op], name: &str) -> Option<&'a str> {
     ops.iter().rev().find_map(|op| match op {
         Op::Set { field, value } if field == name => match value {
             Value::Text(text) => Some(text.as_str()),
-            Value::Null | Value::Bool(_) | Value::Int(_) => Some(""),
+            Value::Null | Value::Bool(_) | Value::Int(_) | Value::Unknown => Some(""),
         },
         _ => None,
     })

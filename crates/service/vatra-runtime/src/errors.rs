@@ -63,6 +63,7 @@ pub fn service_error(error: LocalError) -> ServiceError {
         }
         LocalError::Ended(_)
         | LocalError::NoEffect
+        | LocalError::NewerThanNode
         | LocalError::OtherSource(_)
         | LocalError::ExternalIdTaken => ServiceErrorKind::Conflict,
         LocalError::Erased(_) | LocalError::Tombstoned(_) => ServiceErrorKind::Gone,
@@ -91,6 +92,7 @@ pub fn service_error(error: LocalError) -> ServiceError {
         LocalError::OtherSource(_) => rejection
             .with_field("external_id")
             .with_remedy("if this version should replace it, import it with --take-over"),
+        LocalError::NewerThanNode => rejection.with_remedy("upgrade this node, or readdress the alert on an upgraded one"),
         LocalError::ExternalIdTaken => rejection.with_field("external_id"),
         LocalError::Erased(_) => rejection.with_field("external_id").with_remedy("publish it without an external id"),
         LocalError::Tombstoned(_) => rejection

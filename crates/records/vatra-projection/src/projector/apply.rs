@@ -123,9 +123,7 @@ impl Projector {
             && round.snapshot.id(record)?.is_none()
         {
             let authored = round.entries[entry_index].authored(index, change);
-            if let Some(view) =
-                view_of_create(record, authored.id, authored.author, authored.hlc, create)
-            {
+            if let Some(view) = view_of_create(record, authored) {
                 create_record(round, entry_index, index, record, |state, round| {
                     state.set_view(round, view)
                 });

@@ -225,7 +225,7 @@ fn prepare_create(
     inject_faults(marker, &change);
     let record = record_id(decoded.origin.member, create);
     let authored = decoded.authored(index, &change);
-    let view = view_of_create(record, authored.id, authored.author, authored.hlc, create)?;
+    let view = view_of_create(record, authored)?;
     let facts = ViewFacts::of(&view, watermark);
     Some(PreparedCreate {
         index,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use vatra_protocol::{Class, MemberCode, RecordId};
 use vatra_schema::alert_elements::Translation;
-use vatra_schema::change::Value;
+use vatra_schema::change::{HANDLING, SEVERITY, Value};
 use vatra_schema::check;
 use vatra_schema::enums::{
     Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency,
@@ -19,7 +19,7 @@ use crate::project::merger::{
     Merger, as_json, as_text, enum_value, language, line, long_text, structured, time,
 };
 use crate::project::response::ProjectedResponse;
-use crate::project::{Cell, ViewHeader};
+use crate::project::{Cell, Reading, ViewHeader};
 
 /// Builds the view of an alert from sorted cells.
 pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> AlertView {
@@ -27,16 +27,7 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> AlertView {
     let mut merger = Merger::new(header.rules);
     let mut class = None;
     for group in cells.chunk_by(|a, b| a.field == b.field) {
-        match group {
-            [cell, ..] if cell.field.element.is_some() => {
-                read_element(&mut view, &mut merger, group)
-            }
-            [cell, ..] if cell.field.name == "class" => {
-                let find = |text: &str| text.parse::<Class>().ok();
-                class = merger.register(group, enum_value(find), as_text);
-            }
-            _ => read_register(&mut view, &mut merger, group),
-        }
+        class = read(&mut view, &mut merger, group).or(class);
     }
 
     mark_outdated_translations(&mut view);
@@ -75,9 +66,9 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> AlertView {
         merger.record_conflict(field, claims);
     }
 
+    view.newer_than_node = merger.is_newer() || header.core.section.is_newer;
     view.conflicts = merger.conflicts;
     view.merged = header.core.merged;
-    view.newer_than_node = merger.is_newer || header.core.section.is_newer;
     view.version = header.core.section.heads;
     view
 }
@@ -126,7 +117,7 @@ fn prefix_titles(view: &mut AlertView) {
 }
 
 /// Returns the initial view. Required fields default to their least harmful value in case they are missing.
-fn default_view(header: &ViewHeader<'_>) -> AlertView {
+pub(super) fn default_view(header: &ViewHeader<'_>) -> AlertView {
     AlertView {
         id: header.id,
         code: header.id.code(),
@@ -191,12 +182,50 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
     }
 }
 
+/// Reads the values of one field into `view`. Returns the class instead, which the severity decides if it is absent.
+pub(super) fn read(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) -> Option<Class> {
+    let field = group.first()?.field;
+    if field.element.is_some() {
+        read_element(view, merger, group);
+    } else if field.name == "class" {
+        let find = |text: &str| text.parse::<Class>().ok();
+        return merger.register(group, enum_value(find), as_text);
+    } else {
+        read_register(view, merger, group);
+    }
+
+    None
+}
+
+/// Merges the severity, with the one that is assumed in place of a value from a later version.
+fn read_severity(merger: &mut Merger, group: &[Cell<'_>]) -> Option<Severity> {
+    let assumed = |cell: &Cell<'_>| {
+        let is_known = Severity::of_value(cell.value, false).is_some();
+        let severity = Severity::of_value(cell.value, cell.is_flash).filter(|_| !is_known)?;
+        Some(Value::Text(severity.to_string()))
+    };
+    let assumed = Vec::from_iter(group.iter().map(assumed));
+
+    let mut cells = group.to_vec();
+    for (cell, value) in cells.iter_mut().zip(&assumed) {
+        if let Some(value) = value {
+            cell.value = value;
+            merger.note(Reading::Assumed);
+            merger.shown = Some(value.clone());
+        }
+    }
+
+    merger.register(&cells, enum_value(Severity::find), as_text)
+}
+
 fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
     match cell.field.name {
         "kind" => {
             let kind = merger.register(group, enum_value(AlertKind::find), as_text);
-            merger.is_newer |= kind.is_none();
+            if kind.is_none() {
+                merger.note(Reading::Unreadable);
+            }
             view.kind = kind.unwrap_or(view.kind);
         }
         "title" => view.title = merger.register(group, line, as_text).unwrap_or_default(),
@@ -206,10 +235,7 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
             view.instruction = merger.register(group, long_text::<BODY_BYTES_MAX>, as_text)
         }
         "lang" => view.lang = merger.register(group, language, as_text),
-        "severity" => {
-            let severity = merger.register(group, enum_value(Severity::find), as_text);
-            view.severity = severity.unwrap_or(view.severity);
-        }
+        SEVERITY => view.severity = read_severity(merger, group).unwrap_or(view.severity),
         "urgency" => view.urgency = merger.register(group, enum_value(Urgency::find), as_text),
         "certainty" => {
             view.certainty = merger.register(group, enum_value(Certainty::find), as_text)
@@ -229,13 +255,15 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
             let status = merger.register(group, enum_value(AlertStatus::find), as_text);
             view.status = status.unwrap_or(view.status);
         }
-        "correction" => view.correction = merger.unreported().register(group, line, as_text),
+        "correction" => {
+            view.correction = merger.unreported(|merger| merger.register(group, line, as_text))
+        }
         "revision" => {
-            let revision = merger.unreported().register(group, counter, as_text);
+            let revision = merger.unreported(|merger| merger.register(group, counter, as_text));
             view.revision = revision.unwrap_or(0);
         }
         "issued_at" | "modified_at" => {}
-        _ => merger.is_newer = true,
+        _ => merger.note(Reading::Unreadable),
     }
 }
 
@@ -260,7 +288,7 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
                 merger.key(group, |key| check::classification("", key).is_ok()),
             ));
         }
-        "handling" => read_handling(view, merger, group),
+        HANDLING => read_handling(view, merger, group),
         "references" => view.references.extend(merger.keyed(group)),
         "vulnerabilities" => view
             .vulnerabilities
@@ -283,9 +311,10 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
         "timeline" => view.timeline.extend(merger.shared(group)),
         "parts" => match key.parse::<MemberCode>() {
             Ok(owner) if view.writers.contains(&owner) => {
-                view.parts.insert(owner, merge_part_counts(merger, group));
+                let counts = merge_part_counts(merger, group);
+                view.parts.extend(counts.map(|counts| (owner, counts)));
             }
-            _ => merger.is_newer = true,
+            _ => merger.note(Reading::Unreadable),
         },
         "supersedes" => view.supersedes.extend(merger.parsed_key(group, id)),
         "related" => view.related.extend(merger.parsed_key(group, id)),
@@ -295,10 +324,10 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
             Some(translation) if check::language("", key).is_ok() => {
                 view.translations.insert(key.to_owned(), translation);
             }
-            Some(_) => merger.is_newer = true,
+            Some(_) => merger.note(Reading::Unreadable),
             None => {}
         },
-        _ => merger.is_newer = true,
+        _ => merger.note(Reading::Unreadable),
     }
 }
 
@@ -311,7 +340,7 @@ fn read_handling(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
     if let Some(known) = Handling::find(key) {
         view.handling.push(known);
     } else {
-        merger.is_newer = true;
+        merger.note(Reading::Assumed);
         view.handling.extend([
             Handling::NoAutomatedAction,
             Handling::NoPublicReference,
@@ -327,8 +356,8 @@ fn read_handling(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
 ///
 /// The maximum keeps every part that any concurrent writer uses. No conflict is reported, because users cannot resolve
 /// it. The counts are then only estimates: see [`AlertView::recount`].
-fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Vec<Option<u32>> {
-    let mut joined: Vec<Option<u32>> = Vec::new();
+fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Option<Vec<Option<u32>>> {
+    let mut joined: Option<Vec<Option<u32>>> = None;
     for cell in group {
         let read = match cell.value {
             Value::Text(json) => serde_json::from_str::<Vec<Option<u32>>>(json).ok(),
@@ -343,10 +372,11 @@ fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Vec<Option<u32>
                     .all(|count| *count as usize <= INDICATORS_TOTAL_MAX)
         };
         let Some(counts) = read.filter(is_bounded) else {
-            merger.is_newer = true;
+            merger.note(Reading::Unreadable);
             continue;
         };
 
+        let joined = joined.get_or_insert_default();
         joined.resize(joined.len().max(counts.len()), None);
         for (merged, count) in joined.iter_mut().zip(counts) {
             *merged = (*merged).max(count);

@@ -12,29 +12,24 @@ use vatra_schema::view::ContactView;
 use crate::project::merger::{
     Merger, as_json, as_text, by_json, enum_value, line, long_text, time, url,
 };
-use crate::project::{Cell, ViewHeader};
+use crate::project::{Cell, Reading, ViewHeader};
 
 /// Builds the view of a contact from sorted cells.
 pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> ContactView {
     let mut view = default_view(&header);
     let mut merger = Merger::new(header.rules);
     for group in cells.chunk_by(|a, b| a.field == b.field) {
-        match group {
-            [cell, ..] if cell.field.element.is_some() => {
-                read_element(&mut view, &mut merger, group)
-            }
-            _ => read_register(&mut view, &mut merger, group),
-        }
+        read(&mut view, &mut merger, group);
     }
 
+    view.newer_than_node = merger.is_newer() || header.core.section.is_newer;
     view.conflicts = merger.conflicts;
     view.merged = header.core.merged;
-    view.newer_than_node = merger.is_newer || header.core.section.is_newer;
     view.version = header.core.section.heads;
     view
 }
 
-fn default_view(header: &ViewHeader<'_>) -> ContactView {
+pub(super) fn default_view(header: &ViewHeader<'_>) -> ContactView {
     ContactView {
         id: header.id,
         code: header.id.code(),
@@ -81,6 +76,14 @@ fn default_view(header: &ViewHeader<'_>) -> ContactView {
     }
 }
 
+/// Reads the values of one field into `view`.
+pub(super) fn read(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]) {
+    match group {
+        [cell, ..] if cell.field.element.is_some() => read_element(view, merger, group),
+        _ => read_register(view, merger, group),
+    }
+}
+
 fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
     match cell.field.name {
@@ -115,7 +118,7 @@ fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]
         "security_txt" => view.security_txt = merger.register(group, url, as_text),
         "note" => view.note = merger.register(group, long_text::<NOTE_BYTES_MAX>, as_text),
         "issued_at" | "modified_at" => {}
-        _ => merger.is_newer = true,
+        _ => merger.note(Reading::Unreadable),
     }
 }
 
@@ -134,15 +137,13 @@ fn read_element(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>])
         "groups" => view
             .groups
             .extend(key(merger.key(group, |key| check::line("", key).is_ok()))),
-        _ => merger.is_newer = true,
+        _ => merger.note(Reading::Unreadable),
     }
 }
 
-fn hours(_: &mut Merger, value: &Value) -> Option<WeekHours> {
+fn hours(merger: &mut Merger, value: &Value) -> Option<WeekHours> {
     let Value::Text(json) = value else {
         return None;
     };
-    serde_json::from_str::<WeekHours>(json)
-        .ok()
-        .filter(|hours| hours.check().is_ok())
+    merger.accept(WeekHours::read(json))
 }

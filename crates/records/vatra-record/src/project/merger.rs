@@ -16,13 +16,16 @@ use vatra_schema::fields::{CONFLICT_VALUES_MAX, Join, Rule, Rules, SetJoin};
 use vatra_schema::view::{Conflicts, Scalar, Shared};
 
 use crate::effect::FieldKey;
-use crate::project::Cell;
+use crate::project::{Cell, Reading};
 
 /// Merges the fields of one section, collecting conflicts and noting data from newer versions.
 pub(super) struct Merger {
     rules: &'static Rules,
     pub(super) conflicts: Conflicts,
-    pub(super) is_newer: bool,
+    /// The worst reading of any value so far.
+    pub(super) reading: Reading,
+    /// What is shown for the last value that is not shown as it is stored.
+    pub(super) shown: Option<Value>,
 }
 
 impl Merger {
@@ -30,13 +33,36 @@ impl Merger {
         Merger {
             rules,
             conflicts: Conflicts::new(),
-            is_newer: false,
+            reading: Reading::Complete,
+            shown: None,
         }
     }
 
-    /// Returns a temporary merger for a field whose conflicts nobody could resolve, so that none is reported.
-    pub(super) fn unreported(&self) -> Merger {
-        Merger::new(self.rules)
+    /// Records that a value was not understood in full.
+    pub(super) fn note(&mut self, reading: Reading) {
+        self.reading = self.reading.max(reading);
+    }
+
+    pub(super) fn is_newer(&self) -> bool {
+        self.reading != Reading::Complete
+    }
+
+    /// Returns a parsed element, after noting whether a part of it is hidden.
+    pub(super) fn accept<T: Serialize>(&mut self, parsed: Option<(T, IsNewer)>) -> Option<T> {
+        let (element, newer) = parsed?;
+        if newer == IsNewer::Yes {
+            self.note(Reading::Partial);
+            self.shown = Some(Value::Text(write_element(&element)));
+        }
+        Some(element)
+    }
+
+    /// Merges a field whose conflicts nobody could resolve, so that none is reported.
+    pub(super) fn unreported<T>(&mut self, merge: impl FnOnce(&mut Merger) -> T) -> T {
+        let conflicts = std::mem::take(&mut self.conflicts);
+        let value = merge(self);
+        self.conflicts = conflicts;
+        value
     }
 
     /// Returns the value of a register that the rule of its field selects.
@@ -77,8 +103,9 @@ impl Merger {
             // These rules depend on replaced values too. Only check here that this version knows the values.
             Join::Monotonic | Join::Ending => {
                 for cell in group.iter().filter(|cell| *cell.value != Value::Null) {
-                    let is_known = parse(self, cell.value).is_some();
-                    self.is_newer |= !is_known;
+                    if parse(self, cell.value).is_none() {
+                        self.note(Reading::Unreadable);
+                    }
                 }
                 None
             }
@@ -125,7 +152,7 @@ impl Merger {
                 value => match parse(self, value) {
                     Some(value) => Some(value),
                     None => {
-                        self.is_newer = true;
+                        self.note(Reading::Unreadable);
                         continue;
                     }
                 },
@@ -158,12 +185,19 @@ impl Merger {
         check: impl Fn(&str) -> bool,
     ) -> Option<&'a str> {
         let key = group.first()?.field.element?;
+        let parse = |merger: &mut Merger, value: &Value| {
+            if *value != Value::Bool(true) {
+                merger.note(Reading::Partial);
+                merger.shown = Some(Value::Bool(true));
+            }
+            Some(())
+        };
         let present = self
-            .element(group, |_, _| Some(()), |()| Scalar::Bool(true))
+            .element(group, parse, |()| Scalar::Bool(true))
             .is_some();
 
         if !check(key) {
-            self.is_newer = true;
+            self.note(Reading::Unreadable);
             return None;
         }
 
@@ -184,7 +218,15 @@ impl Merger {
     pub(super) fn keyed<T: Keyed + PartialEq>(&mut self, group: &[Cell<'_>]) -> Option<T> {
         let key = group.first()?.field.element?;
         let parse = |merger: &mut Merger, value: &Value| {
-            structured::<T>(merger, value).filter(|item| item.key() == key)
+            let Value::Text(json) = value else {
+                return None;
+            };
+
+            let parsed = read_element::<T>(json).filter(|(item, newer)| match newer {
+                IsNewer::No => item.key() == key,
+                IsNewer::Yes => item.may_have_key(key),
+            });
+            merger.accept(parsed)
         };
         self.element(group, parse, as_json)
     }
@@ -205,15 +247,15 @@ impl Merger {
         };
 
         let parsed = cache.get_or_init(|| {
-            let mut merger = self.unreported();
+            let mut merger = Merger::new(self.rules);
             let element = merger.keyed::<T>(group).map(Shared::from);
-            Box::new((element, merger.is_newer))
+            Box::new((element, merger.reading))
         });
-        let (element, is_newer) = parsed
-            .downcast_ref::<(Option<Shared<T>>, bool)>()
+        let (element, reading) = parsed
+            .downcast_ref::<(Option<Shared<T>>, Reading)>()
             .expect("a field has one element type");
 
-        self.is_newer |= is_newer;
+        self.note(*reading);
         element.clone()
     }
 }
@@ -297,7 +339,5 @@ pub(super) fn structured<T: Element>(merger: &mut Merger, value: &Value) -> Opti
     let Value::Text(json) = value else {
         return None;
     };
-    let (element, newer) = read_element::<T>(json)?;
-    merger.is_newer |= newer == IsNewer::Yes;
-    Some(element)
+    merger.accept(read_element(json))
 }

@@ -9,7 +9,7 @@ use vatra_schema::view::ResponseView;
 use crate::project::merger::{
     Merger, as_json, as_text, by_json, enum_value, line, long_text, structured, time,
 };
-use crate::project::{Cell, SectionMeta};
+use crate::project::{Cell, Reading, SectionMeta};
 
 /// The view of a response, with the metadata that the alert's view needs.
 pub(crate) struct ProjectedResponse {
@@ -29,21 +29,20 @@ pub(super) fn view(
         read(&mut view, &mut merger, group);
     }
 
+    let is_newer = merger.is_newer() || meta.is_newer;
     view.conflicts = merger.conflicts;
     view.modified_at = meta.newest_at;
     view.version = meta.heads;
-    ProjectedResponse {
-        view,
-        is_newer: merger.is_newer || meta.is_newer,
-    }
+    ProjectedResponse { view, is_newer }
 }
 
-fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
+/// Reads the values of one field into `view`.
+pub(super) fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
     match (cell.field.name, cell.field.element) {
         // Several nodes of a site may record the arrival, which is not a conflict.
         ("received_at", None) => {
-            view.received_at = merger.unreported().register(group, time, as_text)
+            view.received_at = merger.unreported(|merger| merger.register(group, time, as_text))
         }
         ("acknowledged", None) => {
             let compare =
@@ -81,10 +80,10 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
                 Value::Text(json) => serde_json::from_str::<String>(json).ok(),
                 _ => None,
             };
-            let value = merger.unreported().element(group, parse, as_text);
+            let value = merger.unreported(|merger| merger.element(group, parse, as_text));
             view.cleared
                 .extend(value.map(|value| (topic.to_owned(), value)));
         }
-        _ => merger.is_newer = true,
+        _ => merger.note(Reading::Unreadable),
     }
 }

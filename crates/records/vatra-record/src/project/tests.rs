@@ -78,6 +78,7 @@ fn merge(
         hlc: Hlc(1),
         writer: ChangeId([0; 16]),
         precedence: Precedence::Person,
+        is_flash: false,
         parsed: None,
     }));
     let section = SectionMeta {

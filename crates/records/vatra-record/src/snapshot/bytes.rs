@@ -63,6 +63,7 @@ impl Writer {
                 self.u8(4);
                 self.text(text);
             }
+            Value::Unknown => self.u8(5),
         }
     }
 
@@ -151,6 +152,7 @@ impl<'a> Reader<'a> {
             2 => Value::Bool(true),
             3 => Value::Int(self.u64()?.cast_signed()),
             4 => Value::Text(self.text()?.to_owned()),
+            5 => Value::Unknown,
             _ => return Err(corrupt("invalid value")),
         })
     }

@@ -7,7 +7,7 @@ use proptest::sample::Index;
 use vatra_protocol::{ChangeId, Hlc};
 use vatra_record::{ApplyOutcome, Record, RejectReason};
 use vatra_schema::SectionId;
-use vatra_schema::change::{ActorId, Change, Edit, Initiator, Op, Seen};
+use vatra_schema::change::{ActorId, Change, Edit, Initiator, Op, Seen, Value};
 
 use crate::support::*;
 
@@ -17,7 +17,8 @@ fn op() -> impl Strategy<Value = Op> {
     let enum_values = prop_oneof![
         prop_oneof![Just("minor"), Just("extreme"), Just("loud")]
             .prop_map(|value| set("severity", value)),
-        prop_oneof![Just("clear"), Just("green"), Just("red")].prop_map(|value| set("tlp", value)),
+        prop_oneof![Just("clear"), Just("green"), Just("red"), Just("purple")]
+            .prop_map(|value| set("tlp", value)),
         prop_oneof![
             Just("cancelled"),
             Just("resolved"),
@@ -49,6 +50,14 @@ fn op() -> impl Strategy<Value = Op> {
         )),
         Just(remove("references", "https://a")),
         Just(add_json("references", "https://b", "{")),
+        Just(add_json("references", "https://a", "{")),
+        Just(add_json(
+            "references",
+            "https://a",
+            r#"{"url":"https://a","hash":7,"mood":1}"#
+        )),
+        Just(add("handling", "eyes-only")),
+        Just(remove("handling", "eyes-only")),
         Just(add("countries", "UA")),
         Just(remove("countries", "UA")),
         Just(remove("timeline", "x")),
@@ -56,6 +65,11 @@ fn op() -> impl Strategy<Value = Op> {
 
     let strange = prop_oneof![
         Just(Op::Unknown { code: 77 }),
+        Just(Op::UNKNOWN_CONTENT),
+        Just(Op::Set {
+            field: "title".into(),
+            value: Value::Unknown
+        }),
         Just(set("no_such_field", "x")),
         Just(set("sectors/energy", "x")),
         Just(set("sectors", "x")),

@@ -26,7 +26,13 @@ fn full_alert_matches_golden_files() {
     let draft = AlertDraft::from_json(include_bytes!("../golden/full-draft.json")).expect("valid");
     let create = draft.into_create(member("UA"), [7; 16]).expect("fits");
     let record = record_id(member("UA"), &create);
-    let view = view_of_create(record, id(5), member("UA"), hlc(7), &create).expect("an alert");
+    let signed = TestChange {
+        id: id(5),
+        author: member("UA"),
+        hlc: hlc(7),
+        change: Change::Create(create.clone()),
+    };
+    let view = view_of_create(record, signed.authored()).expect("an alert");
     check(
         include_bytes!("../golden/full-alert.view.json"),
         &view.canonical_bytes(),

@@ -139,13 +139,13 @@ fn largest_changes_are_applied() {
         ),
     ]);
     assert_eq!(view.indicators.len(), 0);
-    assert_eq!(view.title.as_str(), "");
+    assert_eq!(view.title.as_str(), "Grid control down");
     assert!(view.newer_than_node);
     assert_eq!(view.body, Some(text));
 }
 
 #[test]
-fn unreadable_tlp_defaults_to_amber_strict() {
+fn unreadable_tlp_is_red_and_missing_one_is_amber_strict() {
     let view = alert_of(&[create(
         1,
         0,
@@ -155,7 +155,7 @@ fn unreadable_tlp_defaults_to_amber_strict() {
             set_int("severity", 7),
         ],
     )]);
-    assert_eq!(view.tlp, Tlp::AmberStrict);
+    assert_eq!(view.tlp, Tlp::Red);
     assert_eq!(view.kind, AlertKind::Advisory);
     assert_eq!(view.severity, Severity::Unknown);
     assert!(view.newer_than_node);

@@ -11,6 +11,7 @@ mod golden;
 mod hostile;
 mod long_lived;
 mod merge_rules;
+mod newer;
 mod parts;
 mod source;
 mod text;

@@ -385,7 +385,7 @@ fn no_edit_lowers_the_label() {
 }
 
 #[test]
-fn concurrent_areas_are_united_and_invalid_ones_are_ignored() {
+fn concurrent_areas_are_united_and_invalid_shapes_are_hidden() {
     let north = add_json(
         "areas",
         "North",
@@ -405,6 +405,7 @@ fn concurrent_areas_are_united_and_invalid_ones_are_ignored() {
     let view = concurrent(vec![south, invalid], vec![north, remove("areas", "South")]);
     assert_eq!(
         Vec::from_iter(view.areas.iter().map(|area| area.description.as_str())),
-        ["North", "South"]
+        ["North", "South", "West"]
     );
+    assert!(view.areas[2].circles.is_empty() && view.newer_than_node);
 }

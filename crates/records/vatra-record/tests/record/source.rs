@@ -1,7 +1,7 @@
 //! Tests of the three-way merge on re-import, outdated acknowledgements, and explicit change times.
 
 use vatra_protocol::{Hlc, WallMs};
-use vatra_schema::change::{Change, Op};
+use vatra_schema::change::Op;
 use vatra_schema::enums::Severity;
 
 use crate::support::{
@@ -110,11 +110,7 @@ fn explicit_time_overrides_hlc_that_is_ahead() {
     let view = alert(&built(std::slice::from_ref(&signed)));
     assert_eq!(view.issued_at, corrected);
     assert_eq!(view.modified_at.to_ms(), corrected);
-    let Change::Create(new) = &signed.change else {
-        panic!("expected a create")
-    };
-    let unedited = vatra_record::view_of_create(view.id, signed.id, signed.author, signed.hlc, new)
-        .expect("an alert");
+    let unedited = vatra_record::view_of_create(view.id, signed.authored()).expect("an alert");
     assert_eq!(unedited.as_alert(), Some(&view));
 
     let mut later = edit(2, "UA", 0, &[1], vec![set("title", "Later")]);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vatra_protocol::{ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_protocol::{ChangeId, Class, Hlc, Incarnation, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_record::{ApplyOutcome, AuthoredChange, Editor, Record};
 use vatra_schema::SectionId;
 use vatra_schema::change::{
@@ -27,6 +27,12 @@ impl TestChange {
             author: self.author,
             origin,
             hlc: self.hlc,
+            // The changes 3, 5, 7 and so on are flash, so that generated histories have both kinds of entries.
+            class: if self.id.0[0] % 2 == 1 && self.id.0[0] > 1 {
+                Class::Flash
+            } else {
+                Class::Routine
+            },
             change: &self.change,
         }
     }

@@ -17,7 +17,7 @@ fn both_views(create: &Create) -> (Option<View>, Option<View>) {
         hlc: hlc(7),
         change: Change::Create(create.clone()),
     };
-    let fast = view_of_create(record, signed.id, signed.author, signed.hlc, create);
+    let fast = view_of_create(record, signed.authored());
     (
         fast,
         Record::from_changes(record, [signed.authored()]).view(),

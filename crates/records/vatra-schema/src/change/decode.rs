@@ -5,7 +5,7 @@ use std::str::FromStr;
 use minicbor::Decoder;
 use minicbor::data::Type;
 use vatra_protocol::cbor::{self, ChangeError};
-use vatra_protocol::control::{self, CHANGE_KEYS_MAX, ControlFields, TYPE_OPEN};
+use vatra_protocol::control::{self, CHANGE_KEYS_MAX, ControlFields, KEY_TYPE, TYPE_OPEN};
 use vatra_protocol::ids::{ChangeId, MemberCode, ParseIdError, RecordId};
 use vatra_protocol::limits::{
     CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX, EXTERNAL_ID_BYTES_MAX,
@@ -14,8 +14,8 @@ use vatra_protocol::limits::{
 
 use super::keys::*;
 use super::{
-    ActorId, Change, Create, Edit, IdSeed, Initiator, Op, RecordKind, SectionId, Seen, Tombstone,
-    Value, Withdrawal,
+    ActorId, Change, Create, Edit, HANDLING, IdSeed, Initiator, Op, RecordKind, SectionId, Seen,
+    TLP, Tombstone, Value, Withdrawal,
 };
 use crate::enums::AlertStatus;
 
@@ -36,6 +36,8 @@ pub(super) struct RawChange {
     erased: Option<ChangeId>,
     residue: Option<Vec<u8>>,
     has_unknown_kind: bool,
+    /// Whether the change has a key or an initiator that no create or edit of this version has.
+    has_unknown_content: bool,
 }
 
 impl RawChange {
@@ -69,7 +71,11 @@ impl RawChange {
             KEY_DEPS => self.deps = Some(read_deps(d)?),
             KEY_SERIES => self.seen.series = cbor::unsigned(d, "series")?,
             KEY_SEEN => self.seen.actors = read_seen(d)?,
-            KEY_INITIATOR => self.initiator = Initiator::from_number(cbor::unsigned(d, "source")?),
+            KEY_INITIATOR => {
+                let number = cbor::unsigned(d, "source")?;
+                self.initiator = Initiator::from_number(number);
+                self.has_unknown_content |= number != self.initiator as u64;
+            }
             KEY_STATUS => {
                 self.status = AlertStatus::find(cbor::text(d, "status", FIELD_NAME_BYTES_MAX)?)
             }
@@ -80,13 +86,23 @@ impl RawChange {
                 self.residue = Some(bytes.to_vec());
             }
             KEY_ERASED => self.erased = Some(ChangeId(cbor::fixed(d, "erased create")?)),
-            _ => self.control.read_value(d, key)?,
+            KEY_TYPE | KEY_TOKEN_NAME => self.control.read_value(d, key)?,
+            _ => {
+                self.control.read_value(d, key)?;
+                self.has_unknown_content = true;
+            }
         }
 
         Ok(())
     }
 
-    pub(super) fn into_change(self) -> Result<Change, ChangeError> {
+    pub(super) fn into_change(mut self) -> Result<Change, ChangeError> {
+        if self.has_unknown_content
+            && let Some(ops) = &mut self.ops
+        {
+            ops.push(Op::UNKNOWN_CONTENT);
+        }
+
         let missing = |what| ChangeError::Missing { what };
         match self.control.kind.ok_or(missing("type"))? {
             TYPE_CREATE if self.has_unknown_kind => Ok(Change::Unknown { kind: TYPE_CREATE }),
@@ -122,7 +138,38 @@ impl RawChange {
                 residue: self.residue.ok_or(missing("residue"))?,
                 audience: None,
             })),
-            kind => Ok(Change::Unknown { kind }),
+            kind => match self.record {
+                Some(record) if kind > TYPE_MAX => Ok(Change::Edit(self.into_unknown_edit(record))),
+                _ => Ok(Change::Unknown { kind }),
+            },
+        }
+    }
+
+    /// Returns the edit that takes the place of a change of an unknown type in the causal graph of `record`.
+    fn into_unknown_edit(self, record: RecordId) -> Edit {
+        // The type may give its operations another meaning, but a restriction must never be ignored.
+        let mut ops = self.ops.unwrap_or_default();
+        ops.retain(|op| match op {
+            Op::Set { field, .. } => field == TLP,
+            Op::Add { set, value, .. } => set == HANDLING && *value != Value::Null,
+            Op::Remove { .. } | Op::Unknown { .. } => false,
+        });
+        ops.push(Op::UNKNOWN_CONTENT);
+
+        // Without dependencies the change is concurrent with every ending, which a person's change would dispute.
+        let initiator = match self.deps {
+            Some(_) => self.initiator,
+            None => Initiator::System,
+        };
+
+        Edit {
+            record,
+            section: self.section.unwrap_or(SectionId::Core),
+            deps: self.deps.unwrap_or_default(),
+            seen: self.seen,
+            ops,
+            initiator,
+            audience: None,
         }
     }
 }
@@ -242,7 +289,15 @@ fn read_value(d: &mut Decoder<'_>) -> Result<Value, ChangeError> {
         | Type::I16
         | Type::I32
         | Type::I64
-        | Type::Int => Value::Int(d.i64().map_err(malformed)?),
-        _ => return Err(ChangeError::Malformed { what: "a value" }),
+        | Type::Int => {
+            let number = d.int().map_err(malformed)?;
+            i64::try_from(number).map_or(Value::Unknown, Value::Int)
+        }
+        Type::Break => return Err(ChangeError::Malformed { what: "a value" }),
+        // Rejecting the change would block every edit that depends on it.
+        _ => {
+            cbor::skip(d, "a value")?;
+            Value::Unknown
+        }
     })
 }

@@ -124,6 +124,7 @@ fn encode_value(e: &mut Writer<'_>, value: &Value) -> EncodeResult {
         Value::Bool(flag) => e.bool(*flag)?,
         Value::Int(number) => e.i64(*number)?,
         Value::Text(text) => e.str(text)?,
+        Value::Unknown => e.undefined()?,
     };
     Ok(())
 }

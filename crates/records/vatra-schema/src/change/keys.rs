@@ -6,6 +6,8 @@ pub(super) const TYPE_CREATE: u64 = 1;
 pub(super) const TYPE_EDIT: u64 = 2;
 pub(super) const TYPE_TOMBSTONE: u64 = 6;
 pub(super) const TYPE_WITHDRAWAL: u64 = 7;
+/// The greatest type that this version knows.
+pub(super) const TYPE_MAX: u64 = TYPE_WITHDRAWAL;
 
 pub(super) const KEY_KIND: u64 = 1;
 pub(super) const KEY_WRITERS: u64 = 2;

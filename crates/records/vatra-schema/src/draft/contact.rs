@@ -16,7 +16,7 @@ use crate::contact_elements::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
 use crate::draft::ops::{Ops, enum_value, time_value};
 use crate::draft::patched::set_if_some;
 use crate::draft::{Patched, SetPatch, json, rules};
-use crate::enums::{ContactRole, ContactStatus, Party, Tlp};
+use crate::enums::{ChatService, ContactRole, ContactStatus, KeyKind, Party, ShiftDuty, Tlp};
 use crate::fields::{ELEMENTS_MAX, NOTE_BYTES_MAX};
 use crate::string_schemas::{Language, Line, ListOrChange, Note, Token, Url};
 use crate::view::ContactView;
@@ -358,6 +358,16 @@ pub struct ContactPatch {
     pub note: Patched<String>,
 }
 
+/// Returns the elements that `patch` writes to a set whose content is `current`.
+fn written<'a, T: PartialEq>(
+    patch: &'a SetPatch<T>,
+    current: &'a [T],
+) -> impl Iterator<Item = &'a T> {
+    let is_whole_list = matches!(patch, SetPatch::Exactly(_));
+    let added = patch.added().iter();
+    added.filter(move |item| !(is_whole_list && current.contains(item)))
+}
+
 /// Fields that cannot be patched, each with the remedy to report.
 const IMMUTABLE_FIELDS: &[(&str, &str)] = &[
     (
@@ -496,7 +506,36 @@ impl ContactPatch {
         self.into_ops_on(Some(view))
     }
 
+    /// Checks that the value `unknown`, which a view shows for one from a newer version, is repeated and not assigned.
+    fn check_stand_ins(&self, view: Option<&ContactView>) -> CheckResult {
+        let is_unknown = |shift: &Shift| shift.duty == Some(ShiftDuty::Unknown);
+        let shifts = view.map_or(&[][..], |view| &view.shifts);
+        let assigns_duty = self.shifts.added().iter().any(|new| {
+            is_unknown(new) && !shifts.iter().any(|old| old.id == new.id && is_unknown(old))
+        });
+
+        let chat = view.map_or(&[][..], |view| &view.chat);
+        let keys = view.map_or(&[][..], |view| &view.keys);
+        let field = if assigns_duty {
+            "shifts"
+        } else if written(&self.chat, chat).any(|chat| chat.service == ChatService::Unknown) {
+            "chat"
+        } else if written(&self.keys, keys).any(|key| key.kind == KeyKind::Unknown) {
+            "keys"
+        } else {
+            return Ok(());
+        };
+
+        Err(FieldError::new(
+            field,
+            "has the value \"unknown\", which stands for one from a newer version and cannot be assigned",
+            "choose another value, or upgrade this node to edit the element",
+        ))
+    }
+
     fn into_ops_on(self, view: Option<&ContactView>) -> Result<Vec<Op>, FieldError> {
+        self.check_stand_ins(view)?;
+
         let ContactPatch {
             name,
             status,

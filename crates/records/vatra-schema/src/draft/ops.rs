@@ -295,7 +295,7 @@ pub(super) fn time_value(at: WallMs) -> Value {
 pub(super) fn op_bytes(op: &Op) -> usize {
     let value_bytes = |value: &Value| match value {
         Value::Text(text) => text.len() + 5,
-        Value::Null | Value::Bool(_) | Value::Int(_) => 9,
+        Value::Null | Value::Bool(_) | Value::Int(_) | Value::Unknown => 9,
     };
     match op {
         Op::Set { field, value } => 2 + field.len() + 5 + value_bytes(value),

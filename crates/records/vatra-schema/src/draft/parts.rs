@@ -322,7 +322,9 @@ pub(super) fn patch_indicators(
         }
     }
 
-    let mut new = apply(&mut shards, patch, referenced.is_empty());
+    // An indicator that moves is written again from its view, without the fields that this version cannot read.
+    let stays_in_core = referenced.is_empty() || alert.newer_than_node;
+    let mut new = apply(&mut shards, patch, stays_in_core);
     for shard in &mut shards {
         let Some((part, _)) = &shard.part else {
             continue;
@@ -335,6 +337,7 @@ pub(super) fn patch_indicators(
         }
     }
 
+    check_moved(stored, &new)?;
     let rest = fill_shards(&mut shards, new, referenced.is_empty());
     let total: usize = shards
         .iter()
@@ -385,6 +388,22 @@ pub(super) fn patch_indicators(
         .filter_map(|owner| Some(part_counts_op(*owner, counts.get(owner)?)));
     core.splice(0..0, names);
     Ok(changes)
+}
+
+/// Checks that none of the `new` indicators leaves a part that this version cannot read in full.
+fn check_moved(stored: &[StoredPart], new: &[&Indicator]) -> Result<(), FieldError> {
+    let newer = stored.iter().filter(|part| part.view.newer_than_node);
+    let indicators = newer.flat_map(|part| &part.view.indicators);
+    let ids = BTreeSet::from_iter(indicators.map(|indicator| indicator.iid.as_str()));
+    if new.iter().all(|item| !ids.contains(item.iid.as_str())) {
+        return Ok(());
+    }
+
+    Err(FieldError::new(
+        INDICATORS,
+        "would lose content from a newer version of Vatra",
+        "upgrade this node, or make the change on an upgraded one",
+    ))
 }
 
 /// Checks a list that replaces all indicators. An indicator that is already stored unchanged is always accepted.
@@ -477,12 +496,12 @@ fn check_missing(
 
 /// Applies removals and replacements, and returns the indicators that still need a shard.
 ///
-/// If the alert has parts, a modified indicator moves out of the core, so that a list that changes daily does not fill
+/// Unless it `stays_in_core`, a modified indicator moves out of the core, so that a list that changes daily does not fill
 /// the core.
 fn apply<'a>(
     shards: &mut [Shard<'a>],
     patch: &'a SetPatch<Indicator>,
-    has_core_only: bool,
+    stays_in_core: bool,
 ) -> Vec<&'a Indicator> {
     let added: BTreeSet<&str> = patch.added().iter().map(|item| item.iid.as_str()).collect();
     for shard in shards.iter_mut() {
@@ -514,7 +533,7 @@ fn apply<'a>(
                 // Concurrent writers may have added the indicator to different parts. Keep only one copy.
                 Some(_) if is_present => shard.remove(&item.iid),
                 Some(old) if *old == item => is_present = true,
-                Some(_) if !shard.is_writable || (shard.part.is_none() && !has_core_only) => {
+                Some(_) if !shard.is_writable || (shard.part.is_none() && !stays_in_core) => {
                     shard.remove(&item.iid)
                 }
                 Some(_) => {

@@ -278,6 +278,7 @@ fn to_json(value: &vatra_schema::Value) -> serde_json::Value {
         vatra_schema::Value::Bool(value) => (*value).into(),
         vatra_schema::Value::Int(value) => (*value).into(),
         vatra_schema::Value::Text(value) => value.as_str().into(),
+        vatra_schema::Value::Unknown => "(unknown value)".into(),
     }
 }
 

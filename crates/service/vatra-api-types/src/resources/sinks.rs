@@ -138,7 +138,7 @@ impl PagingPolicy {
         let duties = self
             .recipients
             .keys()
-            .filter(|name| ShiftDuty::find(name).is_some());
+            .filter(|name| ShiftDuty::find(name).is_some_and(ShiftDuty::is_cover));
         self.contacts
             .keys()
             .map(RecordId::to_string)

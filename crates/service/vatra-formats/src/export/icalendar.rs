@@ -65,10 +65,10 @@ fn event(
     details.extend(phones.iter().map(|phone| phone.number.clone()));
     details.extend(shift.note.clone());
 
-    let duty = if shift.duty == Some(ShiftDuty::Backup) {
-        "backup"
-    } else {
-        "on call"
+    let duty = match shift.duty {
+        None | Some(ShiftDuty::Primary) => "on call",
+        Some(ShiftDuty::Backup) => "backup",
+        Some(ShiftDuty::Unknown) => "unknown duty",
     };
     let label = if tlp > Tlp::Green {
         tlp_label(tlp) + " "

@@ -85,7 +85,7 @@ impl Desk {
         for name in policy
             .recipients
             .keys()
-            .filter(|name| ShiftDuty::find(name).is_none())
+            .filter(|name| !ShiftDuty::find(name).is_some_and(ShiftDuty::is_cover))
         {
             let problem = match find(&contacts, name)[..] {
                 [] => "is not an active contact of this member",

@@ -276,7 +276,8 @@ impl<'a> MemberRoster<'a> {
         }
     }
 
-    /// Returns the shifts that overlap the period, except those whose person is not an active contact then.
+    /// Returns the shifts that overlap the period, except those of an unknown duty and those whose person is not an
+    /// active contact then.
     pub(super) fn staffed(&self, from: WallMs, to: WallMs) -> Vec<Staffed<'a>> {
         let mut staffed = Vec::new();
         for desk in &self.contacts {
@@ -289,6 +290,7 @@ impl<'a> MemberRoster<'a> {
 
                 let person = shift.person.parse().ok().and_then(|id| self.by_id.get(&id));
                 if let Some(person) = person
+                    && shift.duty.is_none_or(ShiftDuty::is_cover)
                     && person.valid_at(start)
                     && desk.valid_at(start)
                 {

@@ -1232,6 +1232,7 @@ export const MESSAGES = {
   'chatService.threema': 'Threema',
   'chatService.sip': 'SIP',
   'chatService.radio': 'Radio',
+  'chatService.unknown': 'Unknown service',
 
   'linkCost.lan': 'LAN',
   'linkCost.wan': 'WAN',
@@ -1292,4 +1293,5 @@ export const MESSAGES = {
   'titleReading.several': 'Ignored: names several contacts',
   'shiftDuty.primary': 'Primary',
   'shiftDuty.backup': 'Backup',
+  'shiftDuty.unknown': 'Unknown duty',
 };

@@ -1338,6 +1338,7 @@ export const MESSAGES = {
   'chatService.threema': 'Threema',
   'chatService.sip': 'SIP',
   'chatService.radio': 'Радіо',
+  'chatService.unknown': 'Невідомий сервіс',
 
   'linkCost.lan': 'LAN',
   'linkCost.wan': 'WAN',
@@ -1398,4 +1399,5 @@ export const MESSAGES = {
   'titleReading.several': 'Пропущено: названо кілька контактів',
   'shiftDuty.primary': 'Основний',
   'shiftDuty.backup': 'Резервний',
+  'shiftDuty.unknown': 'Невідоме чергування',
 };

@@ -229,7 +229,8 @@ function shiftCells(shift, zone, previews) {
     time('to', t('contacts.to')),
     menu(
       t('contacts.duty'),
-      SHIFT_DUTIES,
+      // A duty from a newer version can be kept, but not assigned.
+      shift.duty === 'unknown' ? [shift.duty, ...SHIFT_DUTIES] : SHIFT_DUTIES,
       shift.duty,
       duty => label('shiftDuty', duty),
       duty => {

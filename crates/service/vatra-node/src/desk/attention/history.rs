@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use vatra_projection::views::RecordEntry;
-use vatra_protocol::{KeyId, LogId, MemberCode, Seq, WallMs};
-use vatra_schema::change::{Initiator, Op, Value};
+use vatra_protocol::{Class, KeyId, LogId, MemberCode, Seq, WallMs};
+use vatra_schema::change::{Initiator, Op, SEVERITY, Value};
 use vatra_schema::enums::{Severity, Urgency};
 use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS};
 use vatra_schema::{Change, SectionId};
@@ -90,8 +90,24 @@ impl History {
                 push(RESPONSE.to_owned(), None);
             }
 
+            let is_flash = entry.entry.header.class == Class::Flash;
             for op in ops {
                 let (field, value) = match op {
+                    // Values from a newer version are read as in the view.
+                    Op::Set { field, value } if field == SEVERITY && value != Value::Null => {
+                        let Some(severity) = Severity::of_value(&value, is_flash) else {
+                            continue;
+                        };
+                        (field, Value::Text(severity.to_string()))
+                    }
+                    Op::Set {
+                        field,
+                        value: Value::Text(text),
+                    } if field == "urgency" && Urgency::find(&text).is_none() => continue,
+                    Op::Set {
+                        value: Value::Unknown,
+                        ..
+                    } => continue,
                     Op::Set { field, value }
                         if FIELDS.contains(&field.as_str())
                             || MATERIAL_FIELDS.contains(&field.as_str()) =>

@@ -59,6 +59,23 @@ fn import<'a>(events: impl IntoIterator<Item = (&'a str, u64, u64)>) -> Rota {
     Team::new().import(DESK, events)
 }
 
+#[test]
+fn shift_of_unknown_duty_is_no_cover() {
+    let mut team = Team::new();
+    team.import(DESK, [("Olena", 0, 200)]);
+    let on_call = |team: &Team| {
+        let roster = MemberRoster::new(team.0[DESK].owner, team.0.iter().map(AsRef::as_ref));
+        let call = roster.on_call(NOW).value;
+        (call.people.len(), call.gap.is_some())
+    };
+    assert_eq!(on_call(&team), (1, false));
+
+    for shift in &mut Arc::make_mut(&mut team.0[DESK]).shifts {
+        shift.duty = Some(ShiftDuty::Unknown);
+    }
+    assert_eq!(on_call(&team), (0, true));
+}
+
 fn hours_of(rota: &Rota, person: &str) -> Vec<(u64, u64)> {
     let own = rota.shifts.iter().filter(|shift| shift.person == person);
     own.map(|shift| (shift.from.0 / HOUR_MS, shift.to.0 / HOUR_MS))
