@@ -20,8 +20,6 @@ fi
 export SOURCE_DATE_EPOCH
 # Messages in dependencies embed the paths of their source files.
 export RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}/registry/src=/crates"
-# Shrink the relocation table.
-RUSTFLAGS="$RUSTFLAGS -C link-arg=-Wl,-z,pack-relative-relocs"
 # Multi-threaded compression output depends on the number of threads.
 export DPKG_DEB_THREADS_MAX=1
 
@@ -62,7 +60,7 @@ mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
 mkdir "$tree/DEBIAN"
 install -m 755 deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm "$tree/DEBIAN/"
 (cd "$tree" && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
-glibc=$(objdump -T "$tree"/usr/bin/* | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -n 1)
+glibc=$(objdump -T "$tree"/usr/bin/* | grep -o 'GLIBC_[0-9][0-9.]*' | sort -Vu | tail -n 1)
 size=$(find "$tree/usr" -type f -printf '%s\n' | awk '{ bytes += $1 } END { print int(bytes / 1024) }')
 sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \
   -e "s/@GLIBC@/${glibc#GLIBC_}/" -e "s/@SIZE@/$size/" deploy/debian/control > "$tree/DEBIAN/control"
