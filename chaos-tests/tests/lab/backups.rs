@@ -418,17 +418,16 @@ fn node_without_sealing_keys_is_unhealthy_unless_it_is_relay_only() -> anyhow::R
     Ok(())
 }
 
-/// Pins the formats of the archive, the store, the charter, the site state, the audit log and the key files.
-#[test]
-fn golden_backup_of_version_0_1_restores() -> anyhow::Result<()> {
+/// Verifies and restores the golden backup `name`, and starts its node as the only one of a lab.
+pub(crate) fn start_golden_backup(name: &str) -> anyhow::Result<Lab> {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
     let mut lab = Lab::empty(1, None)?;
     let dir = lab.dir().join("ua-1");
     let (mesh, api) = lab.addresses(0);
 
     let [from, identity, to] = [
-        golden.join("node-0.1.age"),
-        golden.join("node-0.1.identity"),
+        golden.join(format!("{name}.age")),
+        golden.join(format!("{name}.identity")),
         dir.clone(),
     ]
     .map(|it| it.display().to_string());
@@ -449,15 +448,22 @@ fn golden_backup_of_version_0_1_restores() -> anyhow::Result<()> {
 
     let node = lab.adopt("ua-1", "UA", &dir)?;
     lab.start(node)?;
+    Ok(lab)
+}
+
+/// Pins the formats of the archive, the store, the charter, the site state, the audit log and the key files.
+#[test]
+fn golden_backup_of_version_0_1_restores() -> anyhow::Result<()> {
+    let lab = start_golden_backup("node-0.1")?;
     for (command, expected) in [
         ("alert list", "Open alert"),
         ("alert list", "Sealed alert"),
         ("contact list", "Duty desk"),
         ("token list", "siem"),
-        ("sink list", "soar"),
+        ("sink list", "soar.example"),
         ("audit verify", "verified"),
     ] {
-        let printed = lab.cli(node).run(command.split(' '))?.stdout;
+        let printed = lab.cli(0).run(command.split(' '))?.stdout;
         ensure!(printed.contains(expected), "{command}: {printed}");
     }
 

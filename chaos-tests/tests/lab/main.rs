@@ -84,6 +84,7 @@ mod site_lab;
 mod site_state;
 mod sneakernet;
 mod sources;
+mod stored_state;
 mod stores;
 mod streams;
 mod subscriber_state;

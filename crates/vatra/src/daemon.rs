@@ -17,6 +17,7 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use vatra_config::NodeConfig;
 use vatra_node::{Node, StartError};
+use vatra_runtime::maintenance::is_other_schema;
 
 use self::logging::LogControl;
 pub(crate) use self::logging::LogFormat;
@@ -122,6 +123,14 @@ async fn serve(
     let mut node =
         match Node::start(config.clone(), crate::VERSION, api_runtime, &mut registry).await {
             Ok(node) => node,
+            Err(StartError::Store(error)) if is_other_schema(&error) => {
+                if !repairs.may_rebuild(&config) {
+                    return Err(error);
+                }
+
+                tracing::warn!("store was written with another schema and must be rebuilt");
+                return Ok(StopReason::Rebuild);
+            }
             Err(StartError::Store(error)) if repairs.can_fix_open_failure(&config) => {
                 tracing::error!(error = format!("{error:#}"), "failed to open store");
                 return Ok(StopReason::Rebuild);

@@ -68,7 +68,8 @@ impl NodeCore {
     /// subscription cursors refer to.
     ///
     /// # Errors
-    /// Fails if the store cannot be read, or if the current charter does not allow this node to write.
+    /// Fails if the store cannot be read or has another schema, or if the current charter does not allow this node to
+    /// write.
     pub fn start(
         mut store: Store,
         mut fence: Fence,
@@ -76,6 +77,8 @@ impl NodeCore {
         now: Now,
     ) -> Result<(NodeCore, StoreId), StartError> {
         let reader = store.reader();
+        check_schema(&reader)?;
+
         let me = config.certificate.certificate().clone();
         let state = stored_state(&reader)?;
         let stored = restore_logs(&reader)?;
@@ -105,7 +108,9 @@ impl NodeCore {
 
         let mut commit = Commit::default();
         recovery.save(&mut commit);
-        check_schema(&reader, &mut commit)?;
+        commit
+            .meta
+            .push((SCHEMA, vatra_schema::fingerprint().to_vec()));
         let store_id = select_store_id(&reader, &config.seed, is_new_incarnation, &mut commit)?;
         add_incarnation(&reader, incarnation, reason, &mut commit)?;
         commit.meta.push((MetaKey::CHARTER, charter.encode()));
@@ -170,22 +175,12 @@ impl NodeCore {
     }
 }
 
-/// Records the schema of a new store in `commit`, and requests a rebuild if the store has another one.
-fn check_schema(reader: &Reader, commit: &mut Commit) -> Result<(), CoreError> {
+/// Fails if the rows of the store were derived under another schema, because this version would misread them.
+fn check_schema(reader: &Reader) -> Result<(), StartError> {
     match reader.meta(SCHEMA)? {
-        None => commit
-            .meta
-            .push((SCHEMA, vatra_schema::fingerprint().to_vec())),
-        Some(stored) if stored == vatra_schema::fingerprint() => {}
-        Some(_) => {
-            tracing::warn!("store was written with another schema and must be rebuilt");
-            reader.report_inconsistency();
-            // If the rebuild has to wait, the rows become a mixture that matches neither version.
-            commit.meta.push((SCHEMA, Vec::new()));
-        }
+        Some(stored) if stored != vatra_schema::fingerprint() => Err(StartError::OtherSchema),
+        _ => Ok(()),
     }
-
-    Ok(())
 }
 
 /// Returns what the store may lack after this start.

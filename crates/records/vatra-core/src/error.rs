@@ -46,6 +46,12 @@ pub enum StartError {
     /// The current charter does not admit this node.
     #[error("{0}; {remedy}", remedy = .0.remedy())]
     NotAdmitted(NotAdmitted),
+    /// Another version has derived the rows of the store, which must be rebuilt.
+    #[error(
+        "the store was written with another schema, and has not been rebuilt; make room for a second copy of the store, \
+         and run `vatra node rebuild`"
+    )]
+    OtherSchema,
     /// The stored ID of the store has the wrong length.
     #[error("the store ID is corrupt; run `vatra fsck`")]
     CorruptStoreId,

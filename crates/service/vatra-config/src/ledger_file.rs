@@ -6,6 +6,7 @@
 use std::io;
 use std::path::Path;
 
+use anyhow::anyhow;
 use vatra_protocol::Sha256;
 use vatra_site::{LedgerContent, SavedLedger};
 use vatra_store::replace_file;
@@ -52,7 +53,12 @@ pub fn mark_new_member(dir: &Path) -> io::Result<()> {
 
 /// Reads the ledger. Without a fence, the file did not survive on this disk but was restored from a backup.
 pub fn load(dir: &Path, has_fence: bool) -> SavedLedger {
-    let file = read_file(&dir.join(SITE_STATE_FILE), BYTES_MAX).unwrap_or_default();
+    let file = match read_file(&dir.join(SITE_STATE_FILE), BYTES_MAX) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return SavedLedger::Lost,
+        Err(error) => return SavedLedger::Unreadable(error.to_string()),
+    };
+
     match file
         .split_first_chunk::<32>()
         .filter(|(checksum, bytes)| Sha256::digest(bytes)[..] == checksum[..])
@@ -62,48 +68,71 @@ pub fn load(dir: &Path, has_fence: bool) -> SavedLedger {
         None if file == NEW_MEMBER => SavedLedger::NewMember,
         None if file == NEW_SITE => SavedLedger::NewSite,
         None if file == NEW_NODE => SavedLedger::NewNode,
-        None => SavedLedger::Lost,
+        None => SavedLedger::Unreadable("its checksum does not match".to_owned()),
     }
 }
 
-/// Returns the content of the ledger, which is empty if the ledger is missing or corrupt.
-pub fn content(dir: &Path) -> anyhow::Result<LedgerContent> {
-    let SavedLedger::Current(bytes) = load(dir, true) else {
-        return Ok(LedgerContent::default());
-    };
-
-    Ok(LedgerContent::decode(&bytes)?)
+/// Returns the content of the ledger in `dir`, `None` if the node has not saved one, or the reason why it is unreadable.
+///
+/// # Errors
+///
+/// Fails if the ledger is inaccessible, corrupt or of a later version.
+pub fn read(dir: &Path) -> Result<Option<LedgerContent>, String> {
+    match load(dir, true) {
+        SavedLedger::Current(bytes) => match LedgerContent::decode(&bytes) {
+            Ok(content) => Ok(Some(content)),
+            Err(error) => Err(error.to_string()),
+        },
+        SavedLedger::Unreadable(reason) => Err(reason),
+        _ => Ok(None),
+    }
 }
 
-/// Merges the ledger of the backup that is extracted in `archived` into that of the stopped node in `dir`, if it has one.
+/// Like [`read`], for a command that must refuse an unreadable ledger.
+///
+/// # Errors
+///
+/// Fails like [`read`], with the remedy.
+pub fn content(dir: &Path) -> anyhow::Result<Option<LedgerContent>> {
+    read(dir).map_err(|reason| {
+        let path = dir.join(SITE_STATE_FILE);
+        anyhow!(
+            "cannot read {}: {reason}; install the release that wrote it, or stop the node and move the file out of its directory",
+            path.display()
+        )
+    })
+}
+
+/// Merges the ledger of the backup that is extracted in `archived` into that of the stopped node in `dir`.
 ///
 /// The node's own ledger is newer, but need not be complete: a pod starts on its empty volume before anybody can restore it.
 ///
 /// # Errors
 ///
-/// Fails if the backup's ledger is of another version, or if the node directory is not writable.
+/// Fails if either ledger is unreadable, or if the node directory is not writable.
 pub fn restore(dir: &Path, archived: &Path) -> anyhow::Result<()> {
-    let SavedLedger::Current(bytes) = load(dir, true) else {
+    let Some(backup) = content(archived)? else {
         return Ok(());
     };
 
-    // A ledger of a later version must not prevent a downgrade. The node treats it as lost.
-    let Ok(mut own) = LedgerContent::decode(&bytes) else {
-        return Ok(());
+    let mut own = match content(dir)? {
+        Some(own) => own,
+        // The operator has moved an unreadable ledger away, or it was lost.
+        None if dir.join(FENCE_FILE).try_exists()? => LedgerContent::default(),
+        // On a disk where the node has not run, the backup's file is installed with the others.
+        None => return Ok(()),
     };
 
-    own.add_restored(content(archived)?);
+    own.add_restored(backup);
     Ok(save(dir, &own.encode())?)
 }
 
 /// Reduces the ledger of a node that becomes a relay to the site's token revocations and quarantine rules.
 pub fn keep_policy(dir: &Path) -> anyhow::Result<()> {
-    let SavedLedger::Current(bytes) = load(dir, true) else {
-        return Ok(mark_new_node(dir)?);
-    };
-
-    let policy = LedgerContent::decode(&bytes)?.into_policy();
-    Ok(save(dir, &policy.encode())?)
+    match content(dir)? {
+        Some(own) => Ok(save(dir, &own.into_policy().encode())?),
+        None => Ok(mark_new_node(dir)?),
+    }
 }
 
 /// Replaces the ledger in `dir` atomically with the encoded state `bytes`.

@@ -25,6 +25,7 @@ pub mod revocations;
 mod schema;
 pub mod sealing;
 mod secret_file;
+pub mod state_file;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod text;

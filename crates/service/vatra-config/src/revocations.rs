@@ -22,10 +22,13 @@ const BYTES_MAX: usize = 4 << 20;
 /// Returns all revocations that are saved in the node directory `dir`.
 ///
 /// # Errors
-/// Fails if the revocations file is unreadable or corrupt, or if the ledger has another format.
+/// Fails if the revocations file or the ledger is unreadable.
 pub fn saved(dir: &Path) -> anyhow::Result<Revocations> {
     let mut revoked = read(dir)?;
-    revoked.include(&ledger_file::content(dir)?.revocations());
+    if let Some(ledger) = ledger_file::content(dir)? {
+        revoked.include(&ledger.revocations());
+    }
+
     Ok(revoked)
 }
 

@@ -26,6 +26,7 @@ mod sealing;
 mod sinks;
 mod sources;
 mod stopped;
+mod stored;
 mod tokens;
 
 use vatra_api_types::IssueSeverity::{Note, Warning};
@@ -53,6 +54,7 @@ pub(crate) use self::sealing::SealingFacts;
 pub use self::sinks::DeliveryDelay;
 pub(crate) use self::sinks::conceal_late_consumers;
 pub use self::stopped::diagnose_offline;
+pub(crate) use self::stored::{UnreadableState, unreadable_files};
 pub(crate) use self::tokens::{ListedToken, TokenFacts};
 
 /// Maximum number of findings in a diagnosis. A large outage produces more, but they are repetitive.
@@ -81,6 +83,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sinks::check(&facts.subscriptions, &mut findings);
     sinks::check_delays(&facts.delays, &mut findings);
     sinks::check_site_state(facts, &mut findings);
+    stored::check(&facts.unreadable, &mut findings);
     sources::check(&facts.sources, facts.at, &mut findings);
     alarms::check(&facts.alarm_senders, facts.at, &mut findings);
     tokens::check(facts, &mut findings);

@@ -45,8 +45,9 @@
 //! ```
 
 // Each module uses only the groups above its own, which `chaos-tests/tests/repository/workspace.rs` checks.
-pub mod health;
 mod sink_trust;
+
+pub mod health;
 
 mod context;
 

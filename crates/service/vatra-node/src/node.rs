@@ -161,7 +161,7 @@ impl Node {
             || driver.disk.write_started_at().is_some()
     }
 
-    /// Returns whether data other than entries is corrupt or has another schema, so that the store must be rebuilt.
+    /// Returns whether data other than entries is corrupt, so that the store must be rebuilt.
     #[must_use]
     pub fn needs_rebuild(&self) -> bool {
         let store = &self.handle.0.admin.logs.reader;

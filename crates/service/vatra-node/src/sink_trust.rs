@@ -18,12 +18,14 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use url::Url;
 use vatra_api_types::{PagingPolicy, SourceConfig, SourceKind};
 use vatra_config::layout::ACCEPTED_SINKS_FILE;
 use vatra_config::retired_keys::{OwnKey, own_keys};
-use vatra_config::{NodeConfig, TokenConfig, TokenRole, decode_certificate, read_file};
+use vatra_config::state_file::StateFile;
+use vatra_config::{NodeConfig, TokenConfig, TokenRole, decode_certificate};
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::{Public, WallMs, codec};
 use vatra_replica::Trust;
@@ -32,7 +34,6 @@ use vatra_schema::enums::Tlp;
 use vatra_seal::SettingsKey;
 use vatra_sinks::{SinkConfig, SinkKind};
 use vatra_site::{SUBSCRIPTIONS_MAX, Subscription, Version};
-use vatra_store::replace_file;
 
 /// Domain-separation label of the creator's signature.
 const SIGNATURE_LABEL: &str = "vatra sink v1";
@@ -43,8 +44,12 @@ const TOKEN_REVOKED: &str = "the token that created it was removed or lost its p
 pub(crate) const ROLLED_BACK: &str =
     "this node was rolled back, and the sink may have been removed since";
 
-/// The settings of a subscription that every node of the site can read.
+/// The reason why this node does not run a subscription, sink or source that another version has written.
+pub(crate) const UNREADABLE: &str = "this version cannot read its settings or its progress";
+
+/// The settings of a subscription that every node of the site can read. An unknown field might be a restriction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Settings {
     pub(crate) filter: Vec<String>,
     /// Name of the token that consumes the subscription, if it is not a sink.
@@ -53,14 +58,24 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Decodes a subscription's settings. Settings that cannot be parsed have no token and no sink.
-    pub(crate) fn of(subscription: &Subscription) -> Settings {
-        serde_json::from_str(&subscription.settings).unwrap_or_default()
+    /// Decodes a subscription's settings. Returns `None` if this version cannot read them.
+    pub(crate) fn of(subscription: &Subscription) -> Option<Settings> {
+        let settings: Settings = serde_json::from_str(&subscription.settings).ok()?;
+        (settings.sink.is_some() == subscription.is_sink()).then_some(settings)
     }
 
     pub(crate) fn encode(&self) -> String {
         serde_json::json!(self).to_string()
     }
+}
+
+/// Decodes the report or cursor of a sink or source, which is empty until it has run. Returns `None` if it is unreadable.
+pub(crate) fn decode_progress<T: Default + DeserializeOwned>(json: &str) -> Option<T> {
+    if json.is_empty() {
+        return Some(T::default());
+    }
+
+    serde_json::from_str(json).ok()
 }
 
 /// The secret configuration of a sink or source. The two have no kind in common, so the encoding needs no tag.
@@ -122,6 +137,7 @@ pub(crate) enum ConnectorKind {
 
 /// The description of a sink without its secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct SinkSummary {
     pub(crate) kind: ConnectorKind,
     pub(crate) receiver: String,
@@ -142,6 +158,26 @@ pub(crate) struct SinkSummary {
     /// SHA-256 hash of that token in hexadecimal. A new token with the same name does not inherit the sink, and every node
     /// can tell that the token was revoked, even while the creating node is down.
     pub(crate) token_sha256: String,
+}
+
+impl SinkSummary {
+    /// Returns the summary of a sink or source whose settings this version can read.
+    pub(crate) fn of(subscription: &Subscription) -> Option<SinkSummary> {
+        Settings::of(subscription)?.sink
+    }
+}
+
+/// The content of the file with the tags of the sinks that this node trusts.
+pub(crate) struct AcceptedSinks(BTreeSet<Vec<u8>>);
+
+impl StateFile for AcceptedSinks {
+    const BYTES_MAX: usize = SUBSCRIPTIONS_MAX * 32;
+
+    fn parse(bytes: &[u8]) -> Option<AcceptedSinks> {
+        let (tags, rest) = bytes.as_chunks::<32>();
+        let tags = tags.iter().map(|tag| tag.to_vec());
+        rest.is_empty().then(|| AcceptedSinks(tags.collect()))
+    }
 }
 
 /// A sink that this node has decrypted and authenticated.
@@ -397,33 +433,40 @@ impl SinkAuthority {
                 .verify(SIGNATURE_LABEL, &bytes, signature)
                 .ok()?;
 
-            let config = serde_json::from_slice(payload).ok()?;
-            let is_current = Some(key) == self.current_key();
-            Some(OpenedSink {
-                config,
-                signed,
-                key,
-                is_trusted: is_current || own.is_some(),
-            })
+            let config = serde_json::from_slice(payload);
+            Some((config, signed))
         };
-        signed
+        let (config, signed) = signed
             .and_then(verify)
-            .ok_or_else(|| "its settings are not authentic".to_owned())
+            .ok_or("its settings are not authentic")?;
+
+        let is_current = Some(key) == self.current_key();
+        Ok(OpenedSink {
+            config: config.map_err(|_| UNREADABLE)?,
+            signed,
+            key,
+            is_trusted: is_current || own.is_some(),
+        })
     }
 
     /// Assesses `sink`. `was_trusted` states whether this node trusted the same version before the sealing key changed.
     fn inspect(&self, name: &str, sink: &Subscription, was_trusted: bool) -> Inspection {
         let mut inspection = Inspection {
-            settings: Settings::of(sink),
+            settings: Settings::default(),
             creator: String::new(),
             opened: None,
             hold: None,
-            obstacle: Some("its settings cannot be read by this version".to_owned()),
+            obstacle: Some(UNREADABLE.to_owned()),
             at: wall(),
             rank: 0,
             has_retired_creator: false,
             has_revoked_token: false,
         };
+
+        let Some(settings) = Settings::of(sink) else {
+            return inspection;
+        };
+        inspection.settings = settings;
 
         let Some(summary) = &inspection.settings.sink else {
             return inspection;
@@ -535,8 +578,8 @@ impl SinkInspector {
         let accepted_path = config.dir.join(ACCEPTED_SINKS_FILE);
 
         // Without the file, sinks under a replaced sealing key need an administrator's approval.
-        let tags = read_file(&accepted_path, SUBSCRIPTIONS_MAX * 32).unwrap_or_default();
-        let accepted = Mutex::new(tags.chunks(32).map(<[u8]>::to_vec).collect());
+        let tags = AcceptedSinks::read_or_log(&accepted_path).map(|it| it.0);
+        let accepted = Mutex::new(tags.unwrap_or_default());
         SinkInspector {
             own,
             authority: Mutex::default(),
@@ -624,7 +667,7 @@ impl SinkInspector {
 
         // The timeout keeps a stalled disk from delaying the scheduler. The write then continues in the background.
         let path = self.accepted_path.clone();
-        let write = tokio::task::spawn_blocking(move || replace_file(&path, &bytes));
+        let write = tokio::task::spawn_blocking(move || AcceptedSinks::replace(&path, &bytes));
         if let Ok(Ok(Err(error))) =
             tokio::time::timeout(std::time::Duration::from_secs(1), write).await
         {

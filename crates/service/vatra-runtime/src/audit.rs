@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use vatra_config::layout::AUDIT_DIR;
 use vatra_protocol::{Sha256, WallMs};
 
-pub use self::cursor::Cursor;
+pub use self::cursor::{Cursor, SavedCursor};
 pub use self::event::{AuditClass, AuditEvent, is_restricted, with_address};
 pub use self::queue::{Disclosure, Reads};
 pub(crate) use self::restore::restore;

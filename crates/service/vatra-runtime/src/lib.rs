@@ -18,6 +18,7 @@ pub mod metrics;
 
 pub mod audit;
 pub mod crash_marker;
+mod saved_peers;
 
 pub mod startup;
 

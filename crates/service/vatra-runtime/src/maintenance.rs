@@ -19,7 +19,9 @@ pub use self::files::check_store_location;
 pub use self::fsck::is_damaged;
 pub use self::fsck::{FsckOutcome, fsck};
 pub use self::heads::stored_heads;
-pub use self::rebuild::{Reading, RebuildOutcome, can_rebuild, clean_up_rebuild, rebuild};
+pub use self::rebuild::{
+    Reading, RebuildOutcome, can_rebuild, clean_up_rebuild, is_other_schema, rebuild,
+};
 
 pub use self::rekey::{install_key, replace_key, retire_key};
 pub use self::stopped::{StoppedStore, has_lost_store, inspect, not_admitted};

@@ -11,15 +11,14 @@ use vatra_config::{EngineKind, NodeConfig};
 use vatra_core::boot::{CoreConfig, FirstStart, newest_charter};
 use vatra_core::{NodeCore, NotAdmitted, StartError};
 use vatra_formats::Formats;
-use vatra_protocol::certificate::SignedCertificate;
-use vatra_protocol::codec;
 use vatra_replica::{Now, Workers};
-use vatra_store::{Fence, MemoryDisk, MetaKey, OpenError, OpenOptions, Reader, Store};
+use vatra_store::{Fence, MemoryDisk, OpenError, OpenOptions, Store};
 use vatra_stream::StoreId;
 
 use crate::crash_marker::CrashMarkerFile;
 use crate::metrics::Metrics;
 use crate::metrics::disk_wait::DiskWait;
+use crate::saved_peers::SavedPeers;
 
 /// Opens or creates the node's store and starts a core on it. The core reports its writes to `disk_wait`.
 pub(crate) fn start_core(
@@ -41,7 +40,7 @@ pub(crate) fn start_core(
     crash_marker.observer = disk_wait.clone();
 
     let listed = config.peers.iter().map(|peer| peer.certificate.clone());
-    let mut certificates = stored_certificates(&store.reader())?;
+    let mut certificates = SavedPeers::read(&store.reader())?.certificates;
     certificates.extend(listed);
 
     let core_config = CoreConfig {
@@ -133,24 +132,4 @@ const WORKERS_MAX: usize = 8;
 pub(crate) fn start_workers() -> anyhow::Result<Workers> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     Workers::start(cores.min(WORKERS_MAX), "vatra-worker").context("failed to start worker threads")
-}
-
-/// Reads the certificates that other nodes presented in earlier runs, without verifying them.
-///
-/// # Errors
-/// Fails if the store cannot be read.
-pub(crate) fn stored_certificates(reader: &Reader) -> anyhow::Result<Vec<SignedCertificate>> {
-    let Some(bytes) = reader.meta(MetaKey::CERTIFICATES)? else {
-        return Ok(Vec::new());
-    };
-
-    // An invalid row must not prevent startup, because running nodes present their certificates again.
-    let encoded: Vec<Vec<u8>> = codec::decode(&bytes, "certificates").unwrap_or_else(|error| {
-        tracing::warn!(%error, "failed to read the saved certificates of other nodes");
-        Vec::new()
-    });
-    let certificates = encoded
-        .iter()
-        .filter_map(|bytes| SignedCertificate::decode(bytes).ok());
-    Ok(certificates.collect())
 }

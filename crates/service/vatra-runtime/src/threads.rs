@@ -21,7 +21,7 @@ pub mod recent_events;
 pub(crate) mod scrub;
 pub mod search_index;
 pub(crate) mod serve_queue;
-pub(crate) mod served;
+pub mod served;
 pub mod site;
 mod supervisor;
 pub mod trace;

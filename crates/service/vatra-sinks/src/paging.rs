@@ -51,6 +51,8 @@ pub struct DeskState {
 pub struct PagerReport {
     /// The reason why a page has not been delivered.
     pub failing: Option<Failure>,
+    /// Absent from the report of an ordinary sink that a pager has replaced.
+    #[serde(default)]
     pages: BTreeMap<String, Page>,
     #[serde(default)]
     informed: BTreeMap<RecordId, Informed>,

@@ -10,8 +10,9 @@ use std::time::Duration;
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
-use vatra_protocol::{WallMs, codec};
+use vatra_protocol::WallMs;
 
+use crate::format::{self, FormatError};
 use crate::shares::{Shares, Unconfirmed};
 use crate::site::Host;
 use crate::state::{Changes, Command, Outcome, Revocations, SiteState};
@@ -40,8 +41,32 @@ pub enum SavedLedger {
     Current(Vec<u8>),
     /// Bytes from an earlier call to [`Host::save_ledger`], restored from a backup of unknown age.
     Restored(Vec<u8>),
-    /// The ledger is missing or corrupt.
+    /// The ledger is missing.
     Lost,
+    /// The ledger exists, but is corrupt or inaccessible for this reason.
+    Unreadable(String),
+}
+
+impl SavedLedger {
+    /// Returns the content, `None` if the ledger is lost, or the reason why it cannot be read.
+    fn into_content(self) -> Result<Option<LedgerContent>, String> {
+        let decode = |bytes: &[u8]| LedgerContent::decode(bytes).map_err(|error| error.to_string());
+
+        let mut content = LedgerContent::default();
+        match self {
+            SavedLedger::NewMember | SavedLedger::NewSite => content.state = SiteState::complete(),
+            SavedLedger::NewNode => {}
+            SavedLedger::Current(bytes) => content = decode(&bytes)?,
+            SavedLedger::Restored(bytes) => {
+                content = decode(&bytes)?;
+                content.state = content.state.into_unconfirmed();
+            }
+            SavedLedger::Lost => return Ok(None),
+            SavedLedger::Unreadable(reason) => return Err(reason),
+        }
+
+        Ok(Some(content))
+    }
 }
 
 /// The content of a saved ledger.
@@ -57,26 +82,23 @@ impl LedgerContent {
     /// # Errors
     ///
     /// Returns an error if `bytes` is not a ledger of this version.
-    pub fn decode(bytes: &[u8]) -> Result<LedgerContent, codec::DecodeError> {
-        if let Ok((state, shares)) = codec::decode_serde(bytes, "the site's state") {
-            return Ok(LedgerContent { state, shares });
-        }
+    pub fn decode(bytes: &[u8]) -> Result<LedgerContent, FormatError> {
+        let what = "the site's state";
+        let (state, shares) = match format::decode_stored(bytes, what) {
+            // Before the site format had a version, empty shares were omitted.
+            Err(_) if format::is_unmarked(bytes) => {
+                (format::decode_stored(bytes, what)?, Shares::default())
+            }
+            decoded => decoded?,
+        };
 
-        let state = codec::decode_serde(bytes, "the site's state")?;
-        Ok(LedgerContent {
-            state,
-            shares: Shares::default(),
-        })
+        Ok(LedgerContent { state, shares })
     }
 
-    /// Encodes the site's state, followed by the shares of revocations unless there are none.
+    /// Encodes the site's state, followed by the shares of revocations.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        if self.shares == Shares::default() {
-            codec::encode_serde(&self.state)
-        } else {
-            codec::encode_serde(&(&self.state, &self.shares))
-        }
+        format::encode(&(&self.state, &self.shares))
     }
 
     /// Returns all revocations.
@@ -126,17 +148,32 @@ pub(crate) struct Ledger {
     has_progress: AtomicBool,
     /// A notification that a subscriber has acknowledged events at this node.
     acknowledged: Notify,
+    /// The reason why the saved ledger cannot be read. Such a ledger is never replaced.
+    pub(crate) unreadable: Option<String>,
 }
 
 impl Ledger {
-    /// Creates a ledger with the shares of revocations in `saved`, and an empty state.
-    pub(crate) fn with_shares(saved: &SavedLedger) -> Ledger {
-        let ledger = Ledger::default();
-        if let SavedLedger::Current(bytes) | SavedLedger::Restored(bytes) = saved
-            && let Ok(content) = LedgerContent::decode(bytes)
-        {
-            *ledger.shares.write() = content.shares;
+    /// Creates the ledger from the saved one and from the state in the store.
+    ///
+    /// `is_store_current` states whether the store has been in continuous use, rather than restored, cloned or replaced.
+    pub(crate) fn open(
+        saved: SavedLedger,
+        stored: SiteState,
+        is_store_current: bool,
+        now: WallMs,
+    ) -> Ledger {
+        let mut ledger = Ledger::default();
+        let mut known = None;
+        match saved.into_content() {
+            Ok(Some(content)) => {
+                ledger.shares = RwLock::new(content.shares);
+                known = Some(content.state);
+            }
+            Ok(None) => {}
+            Err(reason) => ledger.unreadable = Some(reason),
         }
+
+        ledger.merge(&initial_state(known, stored, is_store_current, now));
         ledger
     }
 
@@ -305,6 +342,10 @@ impl Ledger {
     }
 
     async fn save(&self, host: &Arc<dyn Host>) -> Result<(), String> {
+        if let Some(reason) = &self.unreadable {
+            return Err(format!("the saved state is kept, because {reason}"));
+        }
+
         // The flag is cleared before the state is read, so that progress during the save sets it again.
         self.has_progress.store(false, Ordering::Relaxed);
         let host = host.clone();
@@ -329,27 +370,13 @@ impl Ledger {
     }
 }
 
-/// Builds the initial ledger from the saved one and from the state in the store.
-///
-/// `is_store_current` states whether the store has been in continuous use, rather than restored, cloned or replaced.
-pub(crate) fn initial_state(
-    saved: SavedLedger,
+/// Merges the `known` state of the saved ledger, if there is one, with the state in the store.
+fn initial_state(
+    known: Option<SiteState>,
     stored: SiteState,
     is_store_current: bool,
     now: WallMs,
 ) -> SiteState {
-    let decode = |bytes: &[u8]| {
-        LedgerContent::decode(bytes)
-            .ok()
-            .map(|content| content.state)
-    };
-    let known = match saved {
-        SavedLedger::NewMember | SavedLedger::NewSite => Some(SiteState::complete()),
-        SavedLedger::NewNode => Some(SiteState::default()),
-        SavedLedger::Current(bytes) => decode(&bytes),
-        SavedLedger::Restored(bytes) => decode(&bytes).map(SiteState::into_unconfirmed),
-        SavedLedger::Lost => None,
-    };
     let is_lost = known.is_none() && !is_store_current;
 
     let mut state = known.unwrap_or_default();

@@ -44,6 +44,7 @@
 
 mod confirmations;
 mod election;
+mod format;
 mod ledger;
 mod log_store;
 mod messages;
@@ -63,11 +64,12 @@ mod tests;
 
 pub use self::confirmations::Confirmation;
 pub use self::election::Deliverer;
+pub use self::format::FormatError;
 pub use self::ledger::{LedgerContent, SavedLedger};
-pub use self::log_store::{Row, RowChange};
+pub use self::log_store::{Row, RowChange, check_rows};
 pub use self::shares::Unconfirmed;
 pub use self::sink_tests::{SinkTest, SinkTestError};
-pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory};
+pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory, Unreadable};
 pub use self::state::{
     CLAIM_MS, CLAIMS_MAX, CLIENT_SUBSCRIPTIONS_MAX, CURSOR_BYTES_MAX, Claim, Command,
     NAME_BYTES_MAX, Outcome, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin, REPORT_BYTES_MAX,

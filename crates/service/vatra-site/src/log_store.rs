@@ -12,8 +12,9 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use vatra_protocol::Incarnation;
-use vatra_protocol::codec::{self, DecodeError};
+use vatra_protocol::codec::DecodeError;
 
+use crate::format::{self, FormatError};
 use crate::messages::{Entry, LogId, Types, Vote};
 use crate::site::Host;
 use crate::state::SiteState;
@@ -55,27 +56,35 @@ pub(crate) struct PersistentState {
 }
 
 impl PersistentState {
-    pub(crate) fn read(rows: Vec<Row>) -> Result<PersistentState, DecodeError> {
+    pub(crate) fn read(rows: Vec<Row>) -> Result<PersistentState, FormatError> {
         let mut stored = PersistentState::default();
         for (key, value) in rows {
             match &key[..] {
                 SELF => {
-                    stored.identity = Some(codec::decode_serde(
+                    stored.identity = Some(format::decode_stored(
                         &value,
                         "the Raft identity of this node",
                     )?)
                 }
-                VOTE => stored.vote = Some(codec::decode_serde(&value, "the Raft vote")?),
+                VOTE => stored.vote = Some(format::decode_stored(&value, "the Raft vote")?),
                 PURGED => {
-                    stored.purged =
-                        Some(codec::decode_serde(&value, "the last purged Raft log ID")?)
+                    stored.purged = Some(format::decode_stored(
+                        &value,
+                        "the last purged Raft log ID",
+                    )?)
                 }
                 SNAPSHOT => {
-                    stored.snapshot = Some(codec::decode_serde(&value, "the Raft snapshot")?)
+                    stored.snapshot = Some(format::decode_stored(&value, "the Raft snapshot")?)
+                }
+                key if key.starts_with(LOG) => {
+                    let entry: Entry = format::decode_stored(&value, "a Raft log entry")?;
+                    stored.entries.insert(entry.log_id.index, entry);
                 }
                 _ => {
-                    let entry: Entry = codec::decode_serde(&value, "a Raft log entry")?;
-                    stored.entries.insert(entry.log_id.index, entry);
+                    return Err(FormatError::Malformed(DecodeError {
+                        what: "a Raft row",
+                        reason: "its key is unknown".to_owned(),
+                    }));
                 }
             }
         }
@@ -85,9 +94,9 @@ impl PersistentState {
 
     /// Rebuilds the site state by replaying the whole local log on top of the snapshot. Other nodes may have later
     /// entries.
-    pub(crate) fn state(&self) -> Result<SiteState, DecodeError> {
+    pub(crate) fn state(&self) -> Result<SiteState, FormatError> {
         let mut state = match &self.snapshot {
-            Some(stored) => codec::decode_serde(&stored.state, "the site state")?,
+            Some(stored) => format::decode_stored(&stored.state, "the site state")?,
             None => SiteState::default(),
         };
 
@@ -106,6 +115,15 @@ impl PersistentState {
     }
 }
 
+/// Checks that this release can read the rows that a site has stored.
+///
+/// # Errors
+///
+/// Returns the problem with the first row that it cannot read.
+pub fn check_rows(rows: Vec<Row>) -> Result<(), FormatError> {
+    PersistentState::read(rows)?.state().map(drop)
+}
+
 /// Writes `rows` and waits until they are durable.
 pub(crate) async fn write(host: &dyn Host, rows: Vec<RowChange>) -> io::Result<()> {
     let (done, written) = oneshot::channel();
@@ -120,7 +138,7 @@ pub(crate) async fn write(host: &dyn Host, rows: Vec<RowChange>) -> io::Result<(
 pub(crate) async fn reset(host: &dyn Host, old: &[Row], identity: RaftIdentity) -> io::Result<()> {
     let mut rows: Vec<RowChange> = old.iter().map(|(key, _)| (key.clone(), None)).collect();
     rows.retain(|(key, _)| key != SELF);
-    rows.push((SELF.to_vec(), Some(codec::encode_serde(&identity))));
+    rows.push((SELF.to_vec(), Some(format::encode(&identity))));
     write(host, rows).await
 }
 
@@ -179,7 +197,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let row = (VOTE.to_vec(), Some(codec::encode_serde(vote)));
+        let row = (VOTE.to_vec(), Some(format::encode(vote)));
         write(&*self.host, vec![row]).await?;
         self.log().vote = Some(*vote);
         Ok(())
@@ -193,12 +211,7 @@ impl RaftLogStorage<Types> for LogStore {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let rows = entries
             .iter()
-            .map(|entry| {
-                (
-                    log_key(entry.log_id.index),
-                    Some(codec::encode_serde(entry)),
-                )
-            })
+            .map(|entry| (log_key(entry.log_id.index), Some(format::encode(entry))))
             .collect();
 
         self.log()
@@ -229,7 +242,7 @@ impl RaftLogStorage<Types> for LogStore {
             .into_iter()
             .map(|index| (log_key(index), None))
             .collect();
-        rows.push((PURGED.to_vec(), Some(codec::encode_serde(&to))));
+        rows.push((PURGED.to_vec(), Some(format::encode(&to))));
         write(&*self.host, rows).await
     }
 }

@@ -1,6 +1,6 @@
 //! RPC messages between the nodes of a site, carried over their existing replication links.
 //!
-//! They are encoded with bincode, so the order of variants and fields is part of the wire format.
+//! They are encoded with bincode, so the order of variants and fields is part of the site format (`format.rs`).
 
 use std::fmt;
 

@@ -13,8 +13,9 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use vatra_protocol::{NodeKey, codec};
+use vatra_protocol::NodeKey;
 
+use crate::format;
 use crate::messages::{Node, Packet, Request, Response, Snapshot, Types, Vote};
 use crate::site::Host;
 use crate::snapshot_transfer;
@@ -69,10 +70,10 @@ impl RpcClient {
         self.waiting().insert(number, (node, reply));
 
         let _pending = PendingRequest { rpc: self, number };
-        if !self.host.send(
-            node,
-            codec::encode_serde(&Packet::Request { number, request }),
-        ) {
+        if !self
+            .host
+            .send(node, format::encode(&Packet::Request { number, request }))
+        {
             return None;
         }
 

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use vatra_protocol::{NodeKey, codec};
+use vatra_protocol::NodeKey;
 
+use crate::format;
 use crate::messages::Packet;
 use crate::site::Shared;
 use crate::state::{Revocations, SiteState};
@@ -76,5 +77,5 @@ fn encode(policy: &SiteState, own: &Revocations) -> Vec<Vec<u8>> {
     rules.quarantine = policy.quarantine.clone();
     packets.push(Packet::Policy(Box::new(rules)));
 
-    packets.iter().map(codec::encode_serde).collect()
+    packets.iter().map(format::encode).collect()
 }

@@ -11,11 +11,12 @@ use thiserror::Error;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use vatra_protocol::{Incarnation, NodeKey, WallMs, codec};
+use vatra_protocol::{Incarnation, NodeKey, WallMs};
 
 use crate::confirmations::{self, Confirmation};
 use crate::election::{self, Deliverer, Election};
-use crate::ledger::{self, Ledger, SavedLedger};
+use crate::format::{self, FormatError};
+use crate::ledger::{Ledger, SavedLedger};
 use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
@@ -44,6 +45,9 @@ const REQUESTS_MAX: usize = 64;
 
 /// Maximum time to wait for a sibling to say whether it has a sealing key.
 const SEALING_KEY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time for which an unreadable message is reported. It outlasts the interval at which the policy is repeated.
+const UNREADABLE_REPORT_TIME: Duration = Duration::from_secs(30);
 
 /// Another node of the same site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +135,17 @@ pub struct GroupStatus {
     pub has_quorum: bool,
 }
 
+/// What this node cannot read, each with the reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Unreadable {
+    /// The saved ledger. The node does not replace it, so its own changes are not durable outside the Raft log.
+    pub ledger: Option<String>,
+    /// The Raft state in the store. The node leaves it unchanged, and stays out of the group.
+    pub rows: Option<FormatError>,
+    /// The siblings that have recently sent such a message. The node has neither applied nor acknowledged it.
+    pub messages: BTreeMap<NodeKey, FormatError>,
+}
+
 /// This node's Raft ID and instance. The node may not have joined a group yet.
 #[derive(Clone)]
 pub(crate) struct Member {
@@ -181,9 +196,26 @@ pub(crate) struct Shared {
     /// Each sibling has its own slots, so that its requests cannot crowd out those of the others.
     request_slots: Mutex<BTreeMap<NodeKey, Arc<Semaphore>>>,
     sink_tests: SinkTests,
+    pub(crate) unreadable_rows: Mutex<Option<FormatError>>,
+    /// The latest unreadable message of each sibling, with the time of its arrival.
+    unreadable_messages: Mutex<BTreeMap<NodeKey, (FormatError, Instant)>>,
 }
 
 impl Shared {
+    /// Records for [`Site::unreadable`] if something that `from` has sent could not be `decoded`.
+    fn note_unreadable<T>(
+        &self,
+        from: NodeKey,
+        decoded: Result<T, FormatError>,
+    ) -> Result<T, FormatError> {
+        if let Err(error) = &decoded {
+            let noted = (error.clone(), Instant::now());
+            self.unreadable_messages.lock().insert(from, noted);
+        }
+
+        decoded
+    }
+
     pub(crate) fn member(&self) -> Option<Member> {
         self.member.lock().clone()
     }
@@ -354,6 +386,10 @@ impl Shared {
                 match received {
                     Received::Partial => Response::Chunk,
                     Received::Complete(vote, snapshot) => {
+                        // Raft would discard its log for the snapshot, and stop when it then fails to install it.
+                        let state = format::decode_stored(&snapshot.snapshot, "a Raft snapshot");
+                        self.note_unreadable::<SiteState>(from, state).ok()?;
+
                         Response::Install(raft.install_full_snapshot(vote, snapshot).await.ok()?)
                     }
                     Received::Rejected => return None,
@@ -392,21 +428,21 @@ impl Site {
             ledger: saved,
         } = history;
 
-        // The supervisor reads the rows again and reports any failure.
-        let stored = host
-            .rows()
-            .ok()
-            .and_then(|rows| PersistentState::read(rows).ok())
-            .unwrap_or_default();
-        let is_current = stored
-            .identity
-            .is_some_and(|identity| identity.incarnation == incarnation);
+        // The supervisor reads the rows again, and changes none of them until that succeeds.
+        let mut is_current = false;
+        let mut stored_state = SiteState::default();
+        let mut unreadable_rows = None;
+        if let Ok(rows) = host.rows() {
+            match PersistentState::read(rows).and_then(|it| Ok((it.identity, it.state()?))) {
+                Ok((identity, state)) => {
+                    is_current = identity.is_some_and(|it| it.incarnation == incarnation);
+                    stored_state = state;
+                }
+                Err(error) => unreadable_rows = Some(error),
+            }
+        }
 
-        let stored_state = stored.state().unwrap_or_default();
-        let ledger = Arc::new(Ledger::with_shares(&saved));
-        let initial = ledger::initial_state(saved, stored_state, is_current, host.now());
-        ledger.merge(&initial);
-
+        let ledger = Arc::new(Ledger::open(saved, stored_state, is_current, host.now()));
         let shared = Arc::new(Shared {
             rpc: Arc::new(RpcClient::new(host.clone())),
             host: host.clone(),
@@ -422,6 +458,8 @@ impl Site {
             tokens: Mutex::default(),
             request_slots: Mutex::default(),
             sink_tests: SinkTests::default(),
+            unreadable_rows: Mutex::new(unreadable_rows),
+            unreadable_messages: Mutex::default(),
         });
 
         let mut tasks = JoinSet::new();
@@ -446,8 +484,11 @@ impl Site {
     /// # Errors
     ///
     /// Returns an error if `bytes` is not a valid message of this version.
-    pub fn receive(&self, from: NodeKey, bytes: &[u8]) -> Result<(), codec::DecodeError> {
-        match codec::decode_serde(bytes, "a site message")? {
+    pub fn receive(&self, from: NodeKey, bytes: &[u8]) -> Result<(), FormatError> {
+        match self
+            .shared
+            .note_unreadable(from, format::decode_message(bytes))?
+        {
             Packet::Response { number, response } => {
                 self.shared.rpc.handle_response(from, number, response)
             }
@@ -467,10 +508,9 @@ impl Site {
                 tokio::spawn(async move {
                     if let Some(response) = shared.handle_request(from, request).await {
                         // If the link is gone, the requester times out and retries.
-                        let _ = shared.host.send(
-                            from,
-                            codec::encode_serde(&Packet::Response { number, response }),
-                        );
+                        let _ = shared
+                            .host
+                            .send(from, format::encode(&Packet::Response { number, response }));
                     }
                     drop(permit);
                 });
@@ -485,9 +525,12 @@ impl Site {
     /// # Errors
     ///
     /// Returns an error if `bytes` is not a valid policy of this version.
-    pub fn receive_policy(&self, from: NodeKey, bytes: &[u8]) -> Result<(), codec::DecodeError> {
+    pub fn receive_policy(&self, from: NodeKey, bytes: &[u8]) -> Result<(), FormatError> {
         // A relay must not store claims or sinks, whatever the sender has included.
-        match codec::decode_serde(bytes, "the site's policy")? {
+        match self
+            .shared
+            .note_unreadable(from, format::decode_message(bytes))?
+        {
             Packet::Policy(state) => {
                 self.shared.ledger.merge(&state.policy());
             }
@@ -717,7 +760,7 @@ impl Site {
     /// so the caller must repeat it.
     pub fn send_alarm_senders(&self, senders: &[u8]) {
         let host = &self.shared.host;
-        let packet = codec::encode_serde(&Packet::AlarmSenders(senders.to_vec()));
+        let packet = format::encode(&Packet::AlarmSenders(senders.to_vec()));
         for sibling in host.siblings().iter().filter(|it| it.is_linked) {
             host.send(sibling.key, packet.clone());
         }
@@ -775,6 +818,22 @@ impl Site {
             members,
             leader,
             has_quorum,
+        }
+    }
+
+    /// Returns what this node cannot read of its own state, and of its siblings' messages.
+    #[must_use]
+    pub fn unreadable(&self) -> Unreadable {
+        let mut messages = self.shared.unreadable_messages.lock();
+        messages.retain(|_, (_, at)| at.elapsed() < UNREADABLE_REPORT_TIME);
+        let recent = messages
+            .iter()
+            .map(|(node, (error, _))| (*node, error.clone()));
+
+        Unreadable {
+            ledger: self.shared.ledger.unreadable.clone(),
+            rows: self.shared.unreadable_rows.lock().clone(),
+            messages: recent.collect(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The replicated state of a site. Applying the same commands in the same order gives the same state on every node.
 //!
-//! These types are encoded with bincode in Raft messages, log entries and snapshots, so the order of variants and
-//! fields must not change.
+//! These types are encoded with bincode in Raft messages, log entries and snapshots, so a change to their
+//! variants or fields needs a new version of the site format (`format.rs`).
 
 mod merge;
 mod quarantine;

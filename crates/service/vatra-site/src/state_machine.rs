@@ -8,8 +8,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
-use vatra_protocol::codec;
 
+use crate::format::{self, FormatError};
 use crate::ledger::Ledger;
 use crate::log_store::{SNAPSHOT, write};
 use crate::messages::{LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
@@ -101,10 +101,10 @@ impl StateMachine {
         host: Arc<dyn Host>,
         applied_state: Arc<AppliedState>,
         stored: Option<StoredSnapshot>,
-    ) -> Result<StateMachine, codec::DecodeError> {
+    ) -> Result<StateMachine, FormatError> {
         let state = stored
             .as_ref()
-            .map(|stored| codec::decode_serde(&stored.state, "the site state"))
+            .map(|stored| format::decode_stored(&stored.state, "the site state"))
             .transpose()?;
         applied_state.replace(state.unwrap_or_default());
 
@@ -130,7 +130,7 @@ async fn save(
     slot: &Mutex<Option<StoredSnapshot>>,
     stored: StoredSnapshot,
 ) -> io::Result<()> {
-    let row = (SNAPSHOT.to_vec(), Some(codec::encode_serde(&stored)));
+    let row = (SNAPSHOT.to_vec(), Some(format::encode(&stored)));
     write(host, vec![row]).await?;
     *slot.lock() = Some(stored);
     Ok(())
@@ -182,7 +182,7 @@ impl RaftStateMachine<Types> for StateMachine {
             last_membership: self.members.clone(),
         };
 
-        let state = self.state.read(codec::encode_serde);
+        let state = self.state.read(format::encode);
         PendingSnapshot {
             host: self.host.clone(),
             next: StoredSnapshot { meta, state },
@@ -195,7 +195,7 @@ impl RaftStateMachine<Types> for StateMachine {
             meta: meta.clone(),
             state: snapshot,
         };
-        let state = codec::decode_serde(&stored.state, "the site state")
+        let state = format::decode_stored(&stored.state, "the site state")
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
 
         save(&*self.host, &self.saved, stored).await?;

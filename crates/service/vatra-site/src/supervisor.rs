@@ -111,9 +111,11 @@ impl Supervisor {
     }
 
     pub(crate) async fn run(mut self) {
+        let mut last_error = None;
         loop {
             match self.open().await {
                 Ok(member) => {
+                    last_error = None;
                     self.shared.set_member(Some(member.clone()));
                     let stop_reason = self.supervise(member.clone()).await;
                     self.shared.set_member(None);
@@ -140,8 +142,10 @@ impl Supervisor {
                         "the site's Raft group failed to write to the store; reopening it"
                     );
                 }
+                Err(error) if last_error.as_ref() == Some(&error) => {}
                 Err(error) => {
-                    tracing::error!(error, "failed to open the site's Raft group; retrying")
+                    tracing::error!(error, "failed to open the site's Raft group; retrying");
+                    last_error = Some(error);
                 }
             }
 
@@ -154,10 +158,8 @@ impl Supervisor {
         let host = &self.shared.host;
         let decoded =
             PersistentState::read(host.rows()?).and_then(|stored| stored.state().map(|_| stored));
-        let stored = decoded.unwrap_or_else(|error| {
-            tracing::error!(%error, "failed to decode the stored Raft state of the site");
-            PersistentState::default()
-        });
+        *self.shared.unreadable_rows.lock() = decoded.as_ref().err().cloned();
+        let stored = decoded.map_err(|error| error.to_string())?;
 
         // A store of another incarnation may have forgotten a vote, so its Raft ID must never be used again. `leave`
         // stores an identity for this incarnation, which the second call finds.

@@ -18,6 +18,9 @@ use crate::{
 
 const NOW: WallMs = WallMs(1_800_000_000_000);
 
+/// Stands for something that only a later release can express.
+const NEWER: &str = "from a newer release";
+
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The nodes of a site, with their disks and injected faults.
@@ -30,6 +33,8 @@ struct World {
     partitioned: Mutex<BTreeSet<NodeKey>>,
     revoked: Mutex<BTreeSet<NodeKey>>,
     fails_to_save_ledgers: Mutex<bool>,
+    /// A node that receives the messages which contain [`NEWER`] in the next site format.
+    outdated: Mutex<Option<NodeKey>>,
 }
 
 struct TestHost {
@@ -140,7 +145,13 @@ impl Host for TestHost {
             sleep(Duration::from_millis(1)).await;
             let site = world.sites.lock().get(&node).and_then(Weak::upgrade);
             if let Some(site) = site.filter(|_| world.is_linked(&me, &node)) {
-                site.receive(me, &bytes).expect("message is valid");
+                let is_newer = *world.outdated.lock() == Some(node)
+                    && bytes.windows(NEWER.len()).any(|it| it == NEWER.as_bytes());
+                if is_newer {
+                    site.receive(me, &in_next_format(&bytes)).unwrap_err();
+                } else {
+                    site.receive(me, &bytes).expect("message is valid");
+                }
             }
         });
         true
@@ -183,6 +194,10 @@ impl Host for TestHost {
     fn now(&self) -> WallMs {
         NOW
     }
+}
+
+fn in_next_format(bytes: &[u8]) -> Vec<u8> {
+    [&[bytes[0], bytes[1] + 1][..], &bytes[2..]].concat()
 }
 
 fn claim(alert: u8, by: &str) -> Command {
@@ -318,6 +333,75 @@ async fn raft_state_is_kept_until_the_ledger_is_saved() {
     *world.fails_to_save_ledgers.lock() = false;
     commit(&site, &claim(1, "olena")).await;
     assert!(site.read(|state| state.subscriptions.contains_key("siem")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn newer_ledger_and_log_are_reported_and_kept_for_the_release_that_wrote_them() {
+    let world = Arc::<World>::default();
+    let site = world.start(1, 1);
+    set_sink(&site, "siem", Some("secret")).await;
+    site.stop().await;
+
+    let rows = world.back_up(1);
+    let ledger = world.ledgers.lock()[&key(1)].clone();
+    let newer_rows = Rows::from_iter(
+        rows.iter()
+            .map(|(key, row)| (key.clone(), in_next_format(row))),
+    );
+    let newer_ledger = in_next_format(&ledger);
+
+    for (rows_on_disk, ledger_on_disk) in [
+        (&newer_rows, &newer_ledger),
+        (&newer_rows, &ledger),
+        (&rows, &newer_ledger),
+    ] {
+        world.disks.lock().insert(key(1), rows_on_disk.clone());
+        world.ledgers.lock().insert(key(1), ledger_on_disk.clone());
+        let site = world.start(1, 1);
+        sleep(Duration::from_secs(20)).await;
+
+        let has_newer_rows = *rows_on_disk == newer_rows;
+        let has_newer_ledger = *ledger_on_disk == newer_ledger;
+        assert_eq!(site.unreadable().rows.is_some(), has_newer_rows);
+        assert_eq!(site.unreadable().ledger.is_some(), has_newer_ledger);
+        assert_eq!(sinks(&site).is_empty(), has_newer_rows && has_newer_ledger);
+        assert_eq!(site.write(claim(1, "olena")).await.is_err(), has_newer_rows);
+
+        site.stop().await;
+        assert!(!has_newer_rows || world.back_up(1) == newer_rows);
+        assert!(!has_newer_ledger || world.ledgers.lock()[&key(1)] == newer_ledger);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_node_neither_skips_nor_applies_a_newer_command() {
+    let world = Arc::<World>::default();
+    let sites = start_three(&world).await;
+    commit(&sites[0], &claim(1, "olena")).await;
+    let leader = sites[0].status().leader.unwrap();
+    let (old, new) = if leader == key(1) {
+        (1, 0)
+    } else {
+        (0, usize::from(leader.0[0]) - 1)
+    };
+    *world.outdated.lock() = Some(key(u8::try_from(old).unwrap() + 1));
+
+    commit(&sites[new], &claim(2, NEWER)).await;
+    commit(&sites[new], &claim(3, "taras")).await;
+    sleep(Duration::from_secs(5)).await;
+    let has_claim =
+        |alert| sites[old].read(|state| state.claims.contains_key(&RecordId([alert; 16])));
+    assert!(!has_claim(2) && !has_claim(3));
+    assert_eq!(
+        sites[old].unreadable().messages[&leader].to_string(),
+        "a site message has site format 2, but this node supports site format 1"
+    );
+
+    *world.outdated.lock() = None;
+    wait_until("the upgraded node has caught up", || {
+        has_claim(2) && has_claim(3) && sites[old].unreadable().messages.is_empty()
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -178,6 +178,7 @@ impl Admin {
                 .map(|certificate| certificate.node.clone())
                 .collect(),
             site_state_lost_at: self.site_state_lost_at(),
+            unreadable: self.unreadable_state(&config, &trust),
             cuts: self.active_drills(),
             warnings: [config.warnings.clone(), self.catalog.blocklists.warnings()].concat(),
             load_failures: config.load_failures.clone(),
@@ -242,6 +243,22 @@ impl Admin {
                 .as_ref()
                 .map(|retention| retention.waived.clone()),
             old_copies: Vec::new(),
+        }
+    }
+
+    fn unreadable_state(&self, config: &NodeConfig, trust: &Trust) -> health::UnreadableState {
+        let site = self.context.site().unreadable();
+        let messages = site.messages.iter();
+        let siblings = messages.map(|(node, error)| (name_of(trust, node), error.to_string()));
+
+        health::UnreadableState {
+            ledger: site.ledger,
+            raft_log: site.rows.map(|error| error.to_string()),
+            rows: self.driver.unreadable_rows.clone(),
+            files: health::unreadable_files(&config.dir),
+            subscriptions: self.subscriptions.unreadable(),
+            sources: self.sources.unreadable(),
+            siblings: siblings.collect(),
         }
     }
 

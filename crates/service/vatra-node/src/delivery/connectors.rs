@@ -13,6 +13,7 @@ use vatra_config::SSO_PREFIX;
 use vatra_protocol::WallMs;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
+use vatra_schema::enums::Tlp;
 use vatra_site::{
     Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
 };
@@ -137,17 +138,19 @@ impl Connectors {
         name: &str,
         known: &Subscription,
     ) -> Result<(), ServiceError> {
-        let settings = Settings::of(known);
         let config = self.context.config();
-        let consumer = config
-            .api
-            .tokens
-            .iter()
-            .find(|token| settings.token.as_ref() == Some(&token.name));
-        let label = settings
-            .sink
-            .map(|sink| sink.tlp)
-            .or(consumer.map(|token| token.tlp));
+        let label = match Settings::of(known) {
+            Some(Settings {
+                sink: Some(sink), ..
+            }) => Some(sink.tlp),
+            Some(Settings { token: name, .. }) => {
+                let mut tokens = config.api.tokens.iter();
+                let consumer = tokens.find(|token| name.as_ref() == Some(&token.name));
+                consumer.map(|token| token.tlp)
+            }
+            // A label that cannot be read counts as the strictest.
+            None => Some(Tlp::Red),
+        };
         if let Some(label) = label
             && !caller.is_cleared_for(label)
         {

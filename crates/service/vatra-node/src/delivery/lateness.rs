@@ -26,7 +26,7 @@ use super::connectors::source_name;
 use super::subscriptions::report;
 use crate::health::DeliveryDelay;
 use crate::read::StoredLogs;
-use crate::sink_trust::Settings;
+use crate::sink_trust::{Settings, SinkSummary};
 
 /// Minimum interval between measurements. Each request for the status runs a health check.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -191,7 +191,7 @@ impl Subscriptions {
 
         let mut consumers = Vec::new();
         for (name, subscription) in all {
-            let is_audit_sink = Settings::of(&subscription).sink.is_some_and(|it| it.audit);
+            let is_audit_sink = SinkSummary::of(&subscription).is_some_and(|it| it.audit);
             if source_name(&name).is_none() && !is_audit_sink {
                 let evidence = evidence.get(&name).cloned().unwrap_or_default();
                 consumers.push((name, subscription, evidence));
@@ -207,7 +207,8 @@ impl Subscriptions {
         is_judge: bool,
         lineage: &Lineage,
     ) -> Consumption {
-        let settings = Settings::of(subscription);
+        // Nothing is delivered with settings that this version cannot read, so everything waits.
+        let settings = Settings::of(subscription).unwrap_or_default();
         let place = &subscription.place;
         let cursor = self.local_cursor(place);
 

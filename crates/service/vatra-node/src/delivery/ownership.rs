@@ -9,7 +9,7 @@ use super::Subscriptions;
 use super::connectors::{
     USE_READING_NODE, Update, forbidden, not_found_error, source_name, successor,
 };
-use crate::sink_trust::Settings;
+use crate::sink_trust::SinkSummary;
 
 impl Subscriptions {
     /// Makes `caller` the creator of the sinks and sources of the token `token`, whose hash is `sha256`, except those that
@@ -80,7 +80,7 @@ impl Subscriptions {
             .read(|state| state.subscriptions.clone())
         {
             // An audit sink outlives its token.
-            if let Some(summary) = Settings::of(&known).sink
+            if let Some(summary) = SinkSummary::of(&known)
                 && summary.token_sha256 == sha256
                 && !summary.audit
             {

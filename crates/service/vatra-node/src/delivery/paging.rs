@@ -12,6 +12,7 @@ use vatra_stream::{Filter, Origin};
 
 use super::lateness::PagerProgress;
 use super::{Subscriptions, Turn};
+use crate::sink_trust::decode_progress;
 
 /// Interval at which the attention list is evaluated.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -36,11 +37,9 @@ impl Subscriptions {
             .find(name)
             .map(|known| known.report)
             .unwrap_or_default();
-        let mut pager = self.pager(
-            sink,
-            config,
-            serde_json::from_str(&saved).unwrap_or_default(),
-        );
+
+        // `run_sink` does not start a pager whose report is unreadable.
+        let mut pager = self.pager(sink, config, decode_progress(&saved).unwrap_or_default());
 
         let mut tests = self.context.site().sink_tests(name);
         let mut progress = PagerProgress::default();

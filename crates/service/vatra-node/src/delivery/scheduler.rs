@@ -17,7 +17,7 @@ use vatra_site::{Deliverer, Subscription};
 
 use super::connectors::source_name;
 use super::{Subscriptions, Turn};
-use crate::sink_trust::{Inspection, ROLLED_BACK, Settings};
+use crate::sink_trust::{Inspection, ROLLED_BACK, SinkSummary};
 
 impl Subscriptions {
     /// Starts and stops sinks and sources as they change and as nodes come and go. Never returns; dropping the future
@@ -172,10 +172,7 @@ impl Subscriptions {
             .site()
             .read(|state| state.subscriptions.clone())
         {
-            if Settings::of(&sink)
-                .sink
-                .is_none_or(|summary| !summary.audit)
-            {
+            if SinkSummary::of(&sink).is_none_or(|summary| !summary.audit) {
                 self.pause_automatically(&name, sink.version.generation, ROLLED_BACK);
             }
         }

@@ -14,7 +14,7 @@ use vatra_site::Subscription;
 use vatra_stream::{Cursor, Filter, ResumePoint, Start};
 
 use super::sink_changes::audit_subjects;
-use super::subscriptions::report;
+use super::subscriptions::{is_readable, report};
 use super::{Subscriptions, Turn};
 use crate::read::RecordReader;
 use crate::sink_trust::{Inspection, Settings};
@@ -34,7 +34,7 @@ impl Subscriptions {
     pub(super) async fn run_sink(
         self: Arc<Self>,
         name: String,
-        subscription: Subscription,
+        mut subscription: Subscription,
         inspection: Arc<Inspection>,
         turn: Arc<Turn>,
     ) {
@@ -45,6 +45,23 @@ impl Subscriptions {
         else {
             return;
         };
+
+        // Delivery would replace the report, with its dead letters or open pages. A newer sibling may be able to read it.
+        while !is_readable(&subscription) {
+            turn.record(Attempt {
+                started: Instant::now(),
+                is_success: false,
+            });
+            sleep(RETRY_DELAY).await;
+
+            match self
+                .connectors
+                .in_generation(&name, subscription.version.generation)
+            {
+                Some(current) => subscription = current,
+                None => return,
+            }
+        }
 
         let mut subjects = audit_subjects(&name, config);
         if let Some(sink) = &inspection.settings.sink {

@@ -9,13 +9,13 @@ use vatra_protocol::{Position, WallMs};
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
-use vatra_sinks::Report;
+use vatra_sinks::{PagerReport, Report};
 use vatra_site::{StreamPosition, Subscription, Version};
 use vatra_stream::{Cursor, KeyTag, Receipts, ResumePoint, Start};
 
 use super::Subscriptions;
 use super::connectors::{Update, not_found_error, source_name, successor};
-use crate::sink_trust::Settings;
+use crate::sink_trust::{Settings, UNREADABLE, decode_progress};
 
 /// A named subscription that has been opened for consumption.
 pub struct OpenedSubscription {
@@ -78,6 +78,16 @@ impl Subscriptions {
             .collect()
     }
 
+    /// Returns the names of the subscriptions and sinks that this version cannot read.
+    pub(crate) fn unreadable(&self) -> Vec<String> {
+        self.context.site().read(|state| {
+            let all = state.subscriptions.iter();
+            let unreadable =
+                all.filter(|(name, it)| source_name(name).is_none() && !is_readable(it));
+            unreadable.map(|(name, _)| name.clone()).collect()
+        })
+    }
+
     /// Creates a subscription or sink, or replaces its settings.
     pub async fn put(
         &self,
@@ -133,6 +143,10 @@ impl Subscriptions {
                 new.paused = None;
             }
 
+            if !is_report_readable(&new.report) {
+                new.report.clear();
+            }
+
             let filter = request.filter.clone();
             match &request.sink {
                 Some(config) => {
@@ -169,7 +183,7 @@ impl Subscriptions {
         start: Start,
     ) -> Result<OpenedSubscription, ServiceError> {
         let mut subscription = self.find_or_subscribe(caller, &name, start).await?;
-        check_owner(caller, &subscription)?;
+        let settings = check_owner(caller, &name, &subscription)?;
         if let Some(reason) = &subscription.paused {
             let detail = format!("subscription {name} is paused: {reason}");
             return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
@@ -225,7 +239,7 @@ impl Subscriptions {
 
         Ok(OpenedSubscription {
             start: self.start_at(&subscription.place),
-            filter: Settings::of(&subscription).filter,
+            filter: settings.filter,
             changed,
             incomplete,
             acknowledged,
@@ -293,6 +307,10 @@ impl Subscriptions {
         let control = |known: Option<&Subscription>, version| {
             let known = known.ok_or_else(|| not_found_error(&name))?;
             self.connectors.check_may_change(caller, &name, known)?;
+            if action != SubscriptionAction::Remove && !is_readable(known) {
+                return Err(unreadable_error(&name));
+            }
+
             let mut new = successor(Some(known), version, &place);
             match action {
                 SubscriptionAction::Acknowledge(_) => return Ok(Update::Keep),
@@ -326,7 +344,10 @@ impl Subscriptions {
     }
 
     fn describe(&self, name: &str, subscription: &Subscription) -> NamedSubscription {
-        let Settings { filter, token, .. } = Settings::of(subscription);
+        let (filter, token) = match Settings::of(subscription) {
+            Some(settings) => (settings.filter, settings.token),
+            None => (Vec::new(), None),
+        };
         let StreamPosition {
             cursor,
             portable,
@@ -350,13 +371,19 @@ impl Subscriptions {
             end.0.saturating_sub(here.position.0)
         });
 
+        let paused = if is_readable(subscription) {
+            hold.flatten().or_else(|| subscription.paused.clone())
+        } else {
+            Some(UNREADABLE.to_owned())
+        };
+
         NamedSubscription {
             name: name.to_owned(),
             filter,
             incomplete,
             token,
             sink,
-            paused: hold.flatten().or_else(|| subscription.paused.clone()),
+            paused,
             cursor,
             portable_cursor: portable,
             at,
@@ -371,7 +398,9 @@ impl Subscriptions {
         known: &Subscription,
         request: &SubscriptionRequest,
     ) -> bool {
-        let settings = Settings::of(known);
+        let Some(settings) = Settings::of(known) else {
+            return false;
+        };
         let inspection = known
             .is_sink()
             .then(|| self.connectors.inspect(name, known));
@@ -503,7 +532,7 @@ impl Subscriptions {
         cursor: Cursor,
     ) -> Result<Subscription, ServiceError> {
         let subscription = self.connectors.find(name)?;
-        check_owner(caller, &subscription)?;
+        check_owner(caller, name, &subscription)?;
 
         let mut generation = subscription.version.generation;
         if let Some(consumer) = self.opened.lock().get(name) {
@@ -559,8 +588,26 @@ impl Subscriptions {
     }
 }
 
+/// Returns whether this version can read the settings and the report of a subscription or sink. If not, this node
+/// neither delivers nor changes it.
+pub(super) fn is_readable(subscription: &Subscription) -> bool {
+    Settings::of(subscription).is_some() && is_report_readable(&subscription.report)
+}
+
+/// A report is valid for both kinds of sink, because one can be replaced by the other.
+fn is_report_readable(report: &str) -> bool {
+    decode_progress::<Report>(report).is_some() && decode_progress::<PagerReport>(report).is_some()
+}
+
+/// Returns the report of a sink. Only use it to change a sink that [`is_readable`].
 pub(super) fn report(subscription: &Subscription) -> Report {
-    serde_json::from_str(&subscription.report).unwrap_or_default()
+    decode_progress(&subscription.report).unwrap_or_default()
+}
+
+fn unreadable_error(name: &str) -> ServiceError {
+    let detail = format!("subscription {name} cannot be used on this node: {UNREADABLE}");
+    ServiceError::new(ServiceErrorKind::Unavailable, detail)
+        .with_remedy("use a node with the release that wrote it, or add it again with --replace")
 }
 
 fn exists_error(name: &str) -> ServiceError {
@@ -572,12 +619,17 @@ fn exists_error(name: &str) -> ServiceError {
 }
 
 /// Checks that the subscription belongs to the client's token. A client that could move another's cursor could make it
-/// miss alerts.
-fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), ServiceError> {
-    if !subscription.is_sink() && Settings::of(subscription).token.as_deref() == Some(caller.name())
-    {
-        return Ok(());
+/// miss alerts. Returns its settings.
+fn check_owner(
+    caller: &Caller,
+    name: &str,
+    subscription: &Subscription,
+) -> Result<Settings, ServiceError> {
+    let settings = Settings::of(subscription).ok_or_else(|| unreadable_error(name))?;
+    if !subscription.is_sink() && settings.token.as_deref() == Some(caller.name()) {
+        return Ok(settings);
     }
+
     Err(ServiceError::new(
         ServiceErrorKind::NotCleared,
         "this subscription name belongs to another token or to a sink",

@@ -20,7 +20,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     }
 
     if facts.store.needs_rebuild {
-        let message = "the store is damaged or has another version's schema, and has not been rebuilt; records may be shown wrongly";
+        let message =
+            "the store is damaged, and has not been rebuilt; records may be shown wrongly";
         let remedy = "make room for a second copy of the store, and the node rebuilds it; otherwise stop it and run `vatra node rebuild`";
         findings.add(finding(Warning, Code::RebuildNeeded, message, remedy));
     }

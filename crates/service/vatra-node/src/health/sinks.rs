@@ -6,6 +6,7 @@ use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{Failure, Finding, Issue, NamedSubscription, SinkStatus};
 
 use super::{Code, Facts, FindingExt, Findings, finding};
+use crate::sink_trust::UNREADABLE;
 
 /// Time for which the loss of the site's state is a warning, in milliseconds.
 const LOSS_WARNING_MS: u64 = 24 * 3_600_000;
@@ -83,6 +84,8 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
     for subscription in subscriptions {
         let name = &subscription.name;
         let stopped = match (&subscription.paused, &subscription.sink) {
+            // This has its own finding, and cannot be resumed.
+            (Some(reason), _) if reason == UNREADABLE => None,
             (Some(reason), _) => Some(paused_finding(subscription, reason)),
             (None, Some(sink)) => failing_finding(name, sink),
             (None, None) => None,

@@ -5,6 +5,7 @@ use vatra_api_types::{NoticeKind, SourceKind, SourceStatus};
 use vatra_protocol::WallMs;
 
 use super::{Code, FindingExt, Findings, finding};
+use crate::sink_trust::UNREADABLE;
 
 /// Time for which a feed of public warnings may fail before that is critical, in milliseconds. Public servers often fail
 /// for a few minutes, which must not wake anybody.
@@ -36,6 +37,8 @@ pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findin
             );
         };
         match (paused, failing) {
+            // This has its own finding, and cannot be approved.
+            (Some(reason), _) if reason == UNREADABLE => {}
             (Some(reason), _) => warn(
                 Code::SourcePaused,
                 format!("source {name}, which imports from {origin}, is paused: {reason}"),

@@ -126,9 +126,21 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         .iter()
         .map(|peer| peer.certificate.certificate().clone());
     let configured = config.charter.current().epoch;
-    let ledger = vatra_config::ledger_file::content(&config.dir).unwrap_or_default();
-    let revoked = vatra_config::revocations::saved(&config.dir).unwrap_or_default();
-    config.api.apply_revocations(&revoked);
+
+    let mut unreadable = super::UnreadableState {
+        files: super::unreadable_files(&config.dir),
+        ..Default::default()
+    };
+    let mut unconfirmed = Vec::new();
+    match vatra_config::ledger_file::read(&config.dir) {
+        Ok(ledger) => unconfirmed.extend(ledger.iter().flat_map(|it| it.unconfirmed())),
+        Err(reason) => unreadable.ledger = Some(reason),
+    }
+    match vatra_config::revocations::saved(&config.dir) {
+        Ok(revoked) => config.api.apply_revocations(&revoked),
+        Err(_) if unreadable.ledger.is_some() => {}
+        Err(error) => config.warnings.push(format!("{error:#}")),
+    }
 
     Facts {
         at: wall(),
@@ -188,6 +200,7 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
             dir: config.dir,
         },
         site_state_lost_at: None,
+        unreadable,
         limits: Vec::new(),
         quota: Default::default(),
         sealing: SealingFacts::default(),
@@ -199,7 +212,7 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
             revoked: super::ListedToken::revoked(&config.api),
             defined: config.api.tokens,
             last_used: Default::default(),
-            unconfirmed: ledger.unconfirmed(),
+            unconfirmed,
         },
     }
 }

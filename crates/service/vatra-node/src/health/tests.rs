@@ -129,6 +129,7 @@ fn healthy() -> Facts {
         records_near_limit: Vec::new(),
         search_problem: None,
         site_state_lost_at: None,
+        unreadable: Default::default(),
         limits: Vec::new(),
         quota: Default::default(),
         sealing: SealingFacts::default(),

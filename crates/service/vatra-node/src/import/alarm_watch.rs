@@ -4,8 +4,6 @@
 //! of its siblings into its own, which needs neither a quorum nor a working store.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +11,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::Problem;
 use vatra_config::layout::ALARM_SENDERS_FILE;
+use vatra_config::state_file::StateFile;
 use vatra_protocol::pacing::{Rate, TokenBucket};
-use vatra_protocol::wire::SITE_BYTES_MAX;
 use vatra_runtime::clock::wall;
 
 use crate::context::Context;
@@ -53,10 +51,7 @@ impl AlarmWatch {
     /// Resumes from the file in the node directory.
     pub(super) fn load(context: Arc<Context>) -> AlarmWatch {
         let path = context.config().dir.join(ALARM_SENDERS_FILE);
-        let senders = read(&path).unwrap_or_else(|error| {
-            tracing::error!(%error, file = %path.display(), "failed to read which tokens have delivered alarms");
-            AlarmSenders::default()
-        });
+        let senders = AlarmSenders::read_or_log(&path).unwrap_or_default();
 
         let state = State {
             senders,
@@ -199,7 +194,7 @@ impl AlarmWatch {
             let state = self.state.clone();
             let write = move || {
                 let _guard = guard;
-                let result = vatra_store::replace_file(&path, &bytes);
+                let result = AlarmSenders::replace(&path, &bytes);
 
                 let mut state = state.lock();
                 if let Err(error) = &result
@@ -213,13 +208,6 @@ impl AlarmWatch {
             let _cancelled_at_shutdown = tokio::task::spawn_blocking(write).await;
         };
         let _continues_in_background = timeout(SAVE_TIMEOUT, save).await;
-    }
-}
-
-fn read(path: &Path) -> io::Result<AlarmSenders> {
-    match vatra_config::read_file(path, SITE_BYTES_MAX) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(AlarmSenders::default()),
-        bytes => Ok(serde_json::from_slice(&bytes?)?),
     }
 }
 

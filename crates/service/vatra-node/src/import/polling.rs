@@ -10,6 +10,7 @@ use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_sinks::Attempt;
+use vatra_site::Subscription;
 use vatra_sources::{Cursor, Inventory, PollError, Source};
 
 use super::Sources;
@@ -17,6 +18,13 @@ use super::intake::Intake;
 use super::source_report::{RETRY_AFTER_MAX, Report};
 use crate::delivery::{Turn, source_name};
 use crate::read::ImportScope;
+use crate::sink_trust::decode_progress;
+
+/// Returns the cursor and the report of `source`, or `None` if this version cannot read one of them.
+pub(super) fn progress_of(source: &Subscription) -> Option<(Cursor, Report)> {
+    let cursor = decode_progress(source.place.portable.as_deref().unwrap_or_default())?;
+    Some((cursor, Report::of(source)?))
+}
 
 impl Sources {
     /// Polls the source `key` on its schedule until it leaves `generation`. Dropping the future cancels the poll.
@@ -32,8 +40,8 @@ impl Sources {
 
         while let Some(source) = self.connectors.in_generation(&key, generation) {
             // The schedule continues across restarts and failovers. The bound guards against a wrong clock.
-            let previous = Report::of(&source);
-            if let Some(due) = previous.next_poll
+            if let Some(previous) = Report::of(&source)
+                && let Some(due) = previous.next_poll
                 && previous.generation == generation
             {
                 let delay = Duration::from_millis(due.0.saturating_sub(wall().0));
@@ -43,9 +51,15 @@ impl Sources {
             let Some(source) = self.connectors.in_generation(&key, generation) else {
                 return;
             };
-            let saved = source.place.portable.as_deref().unwrap_or_default();
-            let mut cursor: Cursor = serde_json::from_str(saved).unwrap_or_default();
-            let mut report = Report::of(&source);
+            let Some((mut cursor, mut report)) = progress_of(&source) else {
+                // A poll would replace what this version cannot read. A newer sibling may take over.
+                turn.record(Attempt {
+                    started: Instant::now(),
+                    is_success: false,
+                });
+                sleep(interval).await;
+                continue;
+            };
             report.counts = ImportCounts::default();
             report.left_out.clear();
             report.remove_decided(&self.inbox.decided_items(name).await);

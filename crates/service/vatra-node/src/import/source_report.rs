@@ -58,8 +58,9 @@ fn excerpt(text: &str, bytes_max: usize) -> String {
 }
 
 impl Report {
-    pub(super) fn of(source: &Subscription) -> Report {
-        serde_json::from_str(&source.report).unwrap_or_default()
+    /// Returns the report of `source`, or `None` if this version cannot read it.
+    pub(super) fn of(source: &Subscription) -> Option<Report> {
+        crate::sink_trust::decode_progress(&source.report)
     }
 
     pub(super) fn encode(&self) -> String {

@@ -15,6 +15,7 @@ use vatra_runtime::errors::shutdown_error;
 use vatra_site::{Deliverer, StreamPosition, Subscription};
 use vatra_sources::Source;
 
+use super::polling::progress_of;
 use super::source_report::Report;
 use super::{Imports, Inbox};
 use crate::context::Context;
@@ -23,7 +24,7 @@ use crate::delivery::{
 };
 use crate::read::Catalog;
 use crate::records::Records;
-use crate::sink_trust::{Connector, ConnectorKind};
+use crate::sink_trust::{Connector, ConnectorKind, Settings, UNREADABLE};
 
 /// The sources that the site polls for alerts. Changes require a quorum, but listing and polling do not.
 pub struct Sources {
@@ -69,6 +70,22 @@ impl Sources {
             .iter()
             .filter_map(|(key, source)| self.describe(key, source).ok())
             .collect()
+    }
+
+    /// Returns the names of the sources that this version cannot read.
+    pub(crate) fn unreadable(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        self.context.site().read(|state| {
+            for (key, source) in &state.subscriptions {
+                if let Some(name) = source_name(key)
+                    && (Settings::of(source).is_none() || progress_of(source).is_none())
+                {
+                    names.push(name.to_owned());
+                }
+            }
+        });
+
+        names
     }
 
     /// Validates a source, and adds or replaces it. Downloads the start of a `document` whose format is not given.
@@ -240,7 +257,10 @@ impl Sources {
 
         // Only a node that has polled the source has this file.
         let _ = tokio::fs::remove_file(self.inventory_path(&name)).await;
-        self.describe(&key, &source)
+        self.describe(&key, &source).map_err(|_| {
+            let detail = format!("source {name} was removed, but has no status: {UNREADABLE}");
+            ServiceError::new(ServiceErrorKind::Conflict, detail)
+        })
     }
 
     fn describe(&self, key: &str, source: &Subscription) -> Result<SourceStatus, ServiceError> {
@@ -267,6 +287,10 @@ impl Sources {
             .clone()
             .filter(|_| deliverer != Deliverer::Outdated)
             .or(source.paused.clone());
+        let (mut report, paused) = match progress_of(source) {
+            Some((_, report)) => (report, paused),
+            None => (Report::default(), Some(UNREADABLE.to_owned())),
+        };
         let (polled_by, obstacle) = match deliverer {
             _ if paused.is_some() => (None, None),
             Deliverer::Me => (Some(self.context.name.clone()), None),
@@ -281,7 +305,6 @@ impl Sources {
             Deliverer::Outdated | Deliverer::Undecided => (None, None),
         };
 
-        let mut report = Report::of(source);
         report.expire_problems(wall());
         Ok(SourceStatus {
             name: name.to_owned(),

@@ -31,7 +31,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
 use crate::context::Context;
-use crate::sink_trust::Settings;
+use crate::sink_trust::SinkSummary;
 
 /// Time for which the request for a file updates the index. The update continues after the request has timed out.
 pub(super) const FILE_WAIT: Duration = Duration::from_secs(120);
@@ -155,7 +155,7 @@ impl BlocklistIndex {
                 .subscriptions
                 .values()
                 .filter(|it| it.paused.is_none());
-            for summary in running.filter_map(|it| Settings::of(it).sink) {
+            for summary in running.filter_map(SinkSummary::of) {
                 urls.push(summary.receiver);
                 urls.extend(summary.proxy);
             }

@@ -78,7 +78,7 @@ fn sink(node: &SinkAuthority, key: Option<[u8; 32]>) -> Subscription {
         &node.config.api.tokens[0],
     );
 
-    let settings = Settings::of(&sink);
+    let settings = Settings::of(&sink).unwrap();
     node.sign(
         "soar",
         &mut sink,

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Seek, SeekFrom};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use vatra_store::replace_file;
+use vatra_config::state_file::StateFile;
 
 use super::AuditLine;
 
@@ -22,33 +22,40 @@ pub struct Cursor {
 
 /// The contents of a cursor file.
 #[derive(Serialize, Deserialize)]
-struct Saved {
+pub struct SavedCursor {
     reader: String,
     cursor: Cursor,
+}
+
+impl StateFile for SavedCursor {
+    const BYTES_MAX: usize = 4096;
+
+    fn parse(bytes: &[u8]) -> Option<SavedCursor> {
+        serde_json::from_slice(bytes).ok()
+    }
 }
 
 impl Cursor {
     /// Loads the cursor that `reader` saved at `path`. If there is none or it is unreadable, returns the default, which
     /// repeats lines instead of skipping them.
     pub fn load(path: &Path, reader: &str) -> Cursor {
-        let bytes = fs::read(path).unwrap_or_default();
-        match serde_json::from_slice::<Saved>(&bytes) {
-            Ok(saved) if saved.reader == reader => saved.cursor,
+        match SavedCursor::read_or_log(path) {
+            Some(saved) if saved.reader == reader => saved.cursor,
             _ => Cursor::default(),
         }
     }
 
-    /// Replaces the file at `path` atomically.
+    /// Replaces the file at `path` atomically, unless it is unreadable.
     pub fn save(&self, path: &Path, reader: &str) -> io::Result<()> {
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
 
-        let saved = Saved {
+        let saved = SavedCursor {
             reader: reader.to_owned(),
             cursor: self.clone(),
         };
-        replace_file(path, &serde_json::to_vec(&saved)?)
+        SavedCursor::replace(path, &serde_json::to_vec(&saved)?)
     }
 
     /// Returns up to `limit` of the following lines in the audit log of `dir`, each with its own cursor.

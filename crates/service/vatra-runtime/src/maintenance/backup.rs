@@ -20,7 +20,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use vatra_config::directory::ensure_absent;
 use vatra_config::layout::{self, CONFIG_FILE, Locations, Policy, STORE_DIR};
 use vatra_config::privileges::as_owner;
-use vatra_config::{ConfigFile, NodeConfig, retired_keys};
+use vatra_config::{ConfigFile, NodeConfig, ledger_file, retired_keys};
 use vatra_core::boot::restore_logs;
 use vatra_projection::rows::current_incarnation;
 use vatra_protocol::WallMs;
@@ -150,6 +150,7 @@ fn back_up_from(
 ) -> anyhow::Result<Manifest> {
     let _lock = lock(store)?;
     check_restorable(config, store)?;
+    ledger_file::content(&config.dir)?;
     let files = files_of(config, store)?;
     let partial = sibling_path(to, "part");
     let file = as_owner(to, || {

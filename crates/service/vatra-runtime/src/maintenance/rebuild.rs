@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
-use vatra_config::NodeConfig;
+use vatra_config::{NodeConfig, ledger_file};
+use vatra_core::StartError;
 use vatra_core::rebuild::{Loss, Rebuilt, Sources, StoreOwner};
 use vatra_formats::Formats;
 use vatra_protocol::WallMs;
-use vatra_store::{Fence, Salvage, StoreLock};
+use vatra_store::{Commit, Fence, Salvage, Store, StoreLock};
 
 use super::damaged;
 use super::files::{
@@ -21,6 +22,7 @@ use super::files::{
 };
 use crate::crash_marker::CrashMarkerFile;
 use crate::disk::directory_size;
+use crate::saved_peers::SavedPeers;
 use crate::startup;
 
 /// Suffix of the store that is being built and, after the exchange, of the previous one.
@@ -77,6 +79,12 @@ pub fn rebuild(
 pub fn can_rebuild(config: &NodeConfig) -> anyhow::Result<()> {
     let store = &config.store.path;
     check_staging_space(store, directory_size(store).unwrap_or(0))
+}
+
+/// Returns whether a node has failed to start with `error` because its store has another schema.
+#[must_use]
+pub fn is_other_schema(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(StartError::OtherSchema))
 }
 
 /// Completes or undoes a rebuild that was interrupted. Does nothing while another process has the store open.
@@ -209,8 +217,28 @@ fn write(
 
     let mut store = startup::open_store_at(config, path)?;
     let rebuilt = vatra_core::rebuild::rebuild(sources, &mut store, owner, now, progress)?;
+    discard_unreadable_rows(config, &mut store)?;
     drop(store);
 
     finalize_store(path)?;
     Ok(rebuilt)
+}
+
+/// Removes from a rebuilt `store` the local rows that this version cannot read. Peers and the ledger have their content.
+fn discard_unreadable_rows(config: &NodeConfig, store: &mut Store) -> anyhow::Result<()> {
+    let mut commit = Commit::default();
+    SavedPeers::read(&store.reader())?.clear_unreadable(&mut commit);
+
+    // While the ledger is unreadable too, the release that wrote both may still need them.
+    let rows = store.reader().site_rows()?.rows;
+    if vatra_site::check_rows(rows.clone()).is_err() && ledger_file::read(&config.dir).is_ok() {
+        commit
+            .site
+            .extend(rows.into_iter().map(|(key, _)| (key, None)));
+    }
+
+    if !commit.is_empty() {
+        store.commit(&commit)?;
+    }
+    Ok(())
 }

@@ -12,12 +12,13 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use vatra_protocol::certificate::SignedCertificate;
-use vatra_protocol::{MemberCode, NodeKey, codec};
+use vatra_protocol::codec::DecodeError;
+use vatra_protocol::{MemberCode, NodeKey};
 use vatra_replica::Trust;
 use vatra_store::{Commit, MetaKey, Reader};
 use vatra_transport::ResolvedNames;
 
-use crate::startup::stored_certificates;
+use crate::saved_peers::SavedPeers;
 
 /// Minimum interval between writes. Address changes tend to come in bursts, so they are batched.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,6 +33,7 @@ pub(crate) struct AddressBook {
     /// A subset of the trust store's certificates, and so within its limits.
     certificates: BTreeMap<NodeKey, SignedCertificate>,
     names: ResolvedNames,
+    unreadable: Vec<(MetaKey, DecodeError)>,
     is_dirty: bool,
     last_write: Option<Instant>,
 }
@@ -42,29 +44,21 @@ impl AddressBook {
     /// # Errors
     /// Fails if the store cannot be read.
     pub(crate) fn load(reader: &Reader) -> anyhow::Result<AddressBook> {
-        let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> =
-            match reader.meta(MetaKey::ADDRESS_BOOK)? {
-                // A row that cannot be decoded must not prevent startup, because the charter also provides addresses.
-                Some(bytes) => codec::decode(&bytes, "address book").unwrap_or_default(),
-                None => Vec::new(),
-            };
-
+        let saved = SavedPeers::read(reader)?;
         let row = |(node, member, addresses): (NodeKey, String, Vec<SocketAddr>)| -> Option<Row> {
             Some((node, (member.parse().ok()?, addresses)))
         };
-        let names = reader
-            .meta(MetaKey::RESOLVED_NAMES)?
-            .and_then(|bytes| codec::decode(&bytes, "resolved names").ok());
-        let nodes = rows.into_iter().filter_map(row).collect();
-        let names = names.unwrap_or_default();
-        let certificates = stored_certificates(reader)?
+        let nodes = saved.addresses.into_iter().filter_map(row).collect();
+        let certificates = saved
+            .certificates
             .into_iter()
             .map(|signed| (signed.certificate().key, signed))
             .collect();
         Ok(AddressBook {
             nodes,
             certificates,
-            names,
+            names: saved.names,
+            unreadable: saved.unreadable,
             is_dirty: false,
             last_write: None,
         })
@@ -115,6 +109,11 @@ impl AddressBook {
         }
     }
 
+    /// Describes the rows that could not be read, and which the book therefore does not replace.
+    pub(crate) fn unreadable_rows(&self) -> Vec<String> {
+        Vec::from_iter(self.unreadable.iter().map(|(_, error)| error.to_string()))
+    }
+
     /// Returns the last good addresses of host names.
     pub(crate) fn names(&self) -> &ResolvedNames {
         &self.names
@@ -160,19 +159,15 @@ impl AddressBook {
         let row = |(node, (member, addresses)): (&NodeKey, &(MemberCode, Vec<SocketAddr>))| {
             (*node, member.to_string(), addresses.clone())
         };
-        let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> = self.nodes.iter().map(row).collect();
-        let mut commit = Commit::default();
-        commit
-            .meta
-            .push((MetaKey::ADDRESS_BOOK, codec::encode(&rows)));
-        commit
-            .meta
-            .push((MetaKey::RESOLVED_NAMES, codec::encode(&self.names)));
+        let saved = SavedPeers {
+            addresses: self.nodes.iter().map(row).collect(),
+            names: self.names.clone(),
+            certificates: self.certificates.values().cloned().collect(),
+            unreadable: self.unreadable.clone(),
+        };
 
-        let certificates = Vec::from_iter(self.certificates.values().map(|signed| signed.encode()));
-        commit
-            .meta
-            .push((MetaKey::CERTIFICATES, codec::encode(&certificates)));
+        let mut commit = Commit::default();
+        saved.save(&mut commit);
         Some(commit)
     }
 }

@@ -168,6 +168,8 @@ pub struct DriverHandle {
     pub disk: Arc<DiskWait>,
     /// The site's Raft group.
     pub site: Arc<Site>,
+    /// Descriptions of the rows about other nodes that could not be read at startup.
+    pub unreadable_rows: Vec<String>,
     /// Set when a peer reveals that the site's only node was rolled back, until its sinks have been paused.
     pub has_unchecked_sinks: AtomicBool,
     /// Whether the listing may still be older than what clients have seen.
@@ -518,7 +520,17 @@ impl Driver {
         }
 
         self.quarantine_changes.mark_unchanged();
-        let rules = self.shared.site.read(|state| state.quarantined());
+        let mut rules = self.shared.site.read(|state| state.quarantined());
+
+        // A rule that is missing may be in the unreadable ledger, so its absence is no release.
+        if self.shared.site.unreadable().ledger.is_some()
+            && let Some(applied) = self.shared.origins.quarantine()
+        {
+            for (origin, rule) in &applied.0 {
+                rules.entry(*origin).or_insert_with(|| rule.clone());
+            }
+        }
+
         self.core.set_quarantine(rules);
     }
 

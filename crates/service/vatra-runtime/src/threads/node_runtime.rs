@@ -196,6 +196,7 @@ impl NodeRuntime {
 
         core.set_workers(start_workers()?);
 
+        let address_book = AddressBook::load(reader)?;
         let served = ServedFile::load(&config.dir);
         let bounds = ClockBounds {
             not_before: core.not_before(),
@@ -228,11 +229,11 @@ impl NodeRuntime {
             pulse: watch::Sender::new(Instant::now()),
             disk,
             site,
+            unreadable_rows: address_book.unreadable_rows(),
             has_unchecked_sinks: false.into(),
             is_recovering: Arc::new(core.recovery().is_recovering.into()),
         });
 
-        let address_book = AddressBook::load(reader)?;
         mesh.restore_names(address_book.names().clone());
 
         let policy = PeerPolicy::new(config.mesh.peers, &config.peers);

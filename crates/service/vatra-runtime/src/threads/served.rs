@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use vatra_config::layout::SERVED_FILE;
+use vatra_config::state_file::StateFile;
 use vatra_protocol::WallMs;
 
 /// The file `served` in the node directory, and the time that it contains.
@@ -14,13 +15,22 @@ pub struct ServedFile {
     saved: Mutex<WallMs>,
 }
 
+/// The content of the file.
+pub struct ServedTime(WallMs);
+
+impl StateFile for ServedTime {
+    const BYTES_MAX: usize = 64;
+
+    fn parse(bytes: &[u8]) -> Option<ServedTime> {
+        WallMs::parse(str::from_utf8(bytes).ok()?.trim()).map(ServedTime)
+    }
+}
+
 impl ServedFile {
-    /// Reads the file in `dir`. A missing or invalid file means that nothing has been served.
+    /// Reads the file in `dir`. Without a readable file, no time is known to have been served.
     pub(crate) fn load(dir: &Path) -> ServedFile {
         let path = dir.join(SERVED_FILE);
-        let saved = std::fs::read_to_string(&path)
-            .ok()
-            .and_then(|text| WallMs::parse(text.trim()));
+        let saved = ServedTime::read_or_log(&path).map(|it| it.0);
         ServedFile {
             path,
             saved: Mutex::new(saved.unwrap_or_default()),
@@ -36,9 +46,7 @@ impl ServedFile {
         let mut saved = self.saved.lock();
         if served > *saved {
             *saved = served;
-            if let Err(error) =
-                vatra_store::replace_file(&self.path, format!("{served}\n").as_bytes())
-            {
+            if let Err(error) = ServedTime::replace(&self.path, format!("{served}\n").as_bytes()) {
                 tracing::warn!(path = %self.path.display(), %error, "failed to record the latest served timestamp");
             }
         }

@@ -14,7 +14,7 @@ use super::diff::truncated;
 use crate::desk::Desk;
 use crate::desk::roster::{COVERAGE_MS, MemberRoster};
 use crate::health::{ISOLATED_AFTER_MS, prevents_storing};
-use crate::sink_trust::Settings;
+use crate::sink_trust::SinkSummary;
 
 /// Time for which a node may fail to store without an item. A sibling takes over its pagers in less.
 const NODE_FAILURE_GRACE_MS: u64 = 10_000;
@@ -103,10 +103,7 @@ impl Desk {
         now: WallMs,
     ) -> Option<AttentionItem> {
         let pagers = self.context.site().read(|state| {
-            let summaries = state
-                .subscriptions
-                .values()
-                .filter_map(|it| Settings::of(it).sink);
+            let summaries = state.subscriptions.values().filter_map(SinkSummary::of);
             Vec::from_iter(
                 summaries
                     .filter(|sink| sink.pager)

@@ -121,7 +121,12 @@ impl InboxStorage {
             if let Some(request) = name.strip_suffix(".state") {
                 let bytes = fs::read(&path)?;
                 let entries = serde_json::Deserializer::from_slice(&bytes).into_iter::<Entry>();
-                index.insert(request.to_owned(), entries.map_while(Result::ok).collect());
+                let entries = entries.collect::<Result<_, _>>().map_err(|_| {
+                    io::Error::other(format!(
+                        "{name} is corrupt, or another version wrote it; install that version, or move the file away"
+                    ))
+                })?;
+                index.insert(request.to_owned(), entries);
             } else if name.ends_with(".new") {
                 // A crash interrupted `replace_file`, and the file may contain a draft. The next start tries again.
                 let _ = fs::remove_file(&path);

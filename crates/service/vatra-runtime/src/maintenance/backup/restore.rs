@@ -137,6 +137,8 @@ pub fn restore_archive(
     } = extract(dir, backup)?;
 
     let _lock = lock_files(dir)?;
+    ledger_file::content(dir).context("failed to restore the backup (the node is unchanged)")?;
+
     let is_new = current.is_none();
     let file = match current {
         Some(file) => file,
@@ -346,6 +348,12 @@ fn extract(dir: &Path, backup: BackupArchive<'_>) -> anyhow::Result<Extracted> {
         if let Some(charter) = charter_path(dir).filter(|path| path.exists()) {
             let is_same = read_charter(&charter)?.founding_hash() == config.charter.founding_hash();
             ensure!(is_same, "it belongs to another federation");
+        }
+
+        if let Err(reason) = ledger_file::read(&root) {
+            bail!(
+                "its site state is unreadable: {reason}; use the release that made it, or another backup"
+            );
         }
 
         let entries = check_backup(&config, &config.store.path)?;

@@ -156,8 +156,8 @@ impl Host for SiteHost {
 
     fn rows(&self) -> Result<Vec<Row>, String> {
         let page = self.reader.site_rows().map_err(|error| error.to_string())?;
-        // Return a corrupt row with an empty value. The site then treats its whole state as unreadable and deletes this
-        // key with the others.
+        // Return a corrupt row with an empty value. The site then treats its Raft state as unreadable, until the
+        // store has been rebuilt.
         let corrupt = page
             .corrupt
             .into_iter()
