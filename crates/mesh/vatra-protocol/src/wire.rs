@@ -26,6 +26,9 @@ pub use run::{EntriesFrame, LogDescriptor, Run, RunEntry, WireSlot};
 /// Protocol version. This is the only version that the crate supports.
 pub const PROTOCOL_VERSION: u16 = 5;
 
+/// The end of every reason for a link that fails over versions. Diagnostics recognise such a failure by it.
+pub const VERSION_REMEDY: &str = "upgrade the older node";
+
 /// Uncompressed size of the entries that a sender puts in one frame, in bytes.
 pub const FRAME_ENTRIES_BYTES: usize = 256 * 1024;
 /// Maximum number of logs listed in one message.

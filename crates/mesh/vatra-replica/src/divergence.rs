@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use vatra_protocol::wire::StateDigest;
-use vatra_protocol::{MonoMs, NodeKey, Sha256};
+use vatra_protocol::{Incarnation, MonoMs, NodeKey, Sha256};
 
 use crate::{Now, Replica};
 
@@ -23,8 +23,13 @@ pub(crate) struct Divergence {
     differences: BTreeMap<NodeKey, Difference>,
 }
 
+/// One run of a node's process: its incarnation, and the number of the start in it.
+type Boot = (Incarnation, u64);
+
 #[derive(Debug)]
 struct Difference {
+    /// The run of the other node in which the difference was seen.
+    boot: Boot,
     since: MonoMs,
     is_lasting: bool,
 }
@@ -38,8 +43,26 @@ impl Divergence {
             .map(|difference| difference.since)
     }
 
-    /// Compares the state that `node` reported at `seen` with ours. Only an equal state ends a difference.
-    fn compare(&mut self, now: MonoMs, node: NodeKey, theirs: StateDigest, seen: MonoMs) {
+    /// Compares the state that `node` reported at `seen` with ours.
+    ///
+    /// Only an equal state or a restart of `node` ends a difference.
+    fn compare(
+        &mut self,
+        now: MonoMs,
+        node: NodeKey,
+        boot: Boot,
+        theirs: StateDigest,
+        seen: MonoMs,
+    ) {
+        // The node may have been upgraded to another schema, after which no state would ever be comparable.
+        if self
+            .differences
+            .get(&node)
+            .is_some_and(|it| it.boot != boot)
+        {
+            self.differences.remove(&node);
+        }
+
         let Some(ours) = self
             .history
             .iter()
@@ -54,6 +77,7 @@ impl Divergence {
         }
 
         let difference = self.differences.entry(node).or_insert(Difference {
+            boot,
             since: now,
             is_lasting: false,
         });
@@ -104,8 +128,9 @@ impl Replica {
         let beacons = self.gossip.beacons();
         for (node, latest) in beacons.iter() {
             if let Some(theirs) = latest.report.as_ref().and_then(|report| report.digest) {
+                let boot = (latest.beacon.incarnation, latest.beacon.boot);
                 self.divergence
-                    .compare(now.mono, *node, theirs, latest.last_seen);
+                    .compare(now.mono, *node, boot, theirs, latest.last_seen);
             }
         }
 
@@ -131,7 +156,7 @@ mod tests {
                 inputs: [inputs; 8],
                 views: [views; 8],
             };
-            divergence.compare(MonoMs(at), node, theirs, MonoMs(at));
+            divergence.compare(MonoMs(at), node, (Incarnation(1), 1), theirs, MonoMs(at));
             divergence.since(&node)
         };
 
@@ -141,5 +166,28 @@ mod tests {
         assert_eq!(report(80_000, 1, 2), Some(MonoMs(50_000)));
         assert_eq!(report(90_000, 3, 3), Some(MonoMs(50_000)));
         assert_eq!(report(99_000, 1, 1), None);
+    }
+
+    #[test]
+    fn difference_ends_when_the_peer_is_upgraded_to_another_schema() {
+        let node = NodeKey([1; 32]);
+        let mut divergence = Divergence::default();
+        divergence.history.push_front(StateDigest {
+            inputs: [1; 8],
+            views: [1; 8],
+        });
+        let mut report = |at, boot, inputs| {
+            let theirs = StateDigest {
+                inputs: [inputs; 8],
+                views: [2; 8],
+            };
+            divergence.compare(MonoMs(at), node, (Incarnation(1), boot), theirs, MonoMs(at));
+            divergence.since(&node)
+        };
+
+        assert_eq!(report(0, 1, 1), None);
+        assert_eq!(report(30_000, 1, 1), Some(MonoMs(0)));
+        assert_eq!(report(40_000, 2, 2), None);
+        assert_eq!(report(90_000, 2, 2), None);
     }
 }

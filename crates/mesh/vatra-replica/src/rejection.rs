@@ -3,6 +3,7 @@
 use thiserror::Error;
 use vatra_protocol::charter::AdmitError;
 use vatra_protocol::fork::ForkError;
+use vatra_protocol::wire::{PROTOCOL_VERSION, VERSION_REMEDY};
 use vatra_protocol::{EntryError, LogId};
 
 /// The reason why a message, entry, log or charter was rejected. The rejected item does not change the replicated
@@ -10,8 +11,11 @@ use vatra_protocol::{EntryError, LogId};
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Reject {
-    /// The peer's range of protocol versions does not include ours.
-    #[error("incompatible protocol version: the peer supports versions {min} to {max}")]
+    /// The peer's range of protocol versions does not include ours. The operators of both nodes read the message.
+    #[error(
+        "incompatible protocol versions: the rejecting node supports version {PROTOCOL_VERSION}, and the rejected node \
+         versions {min} to {max}; {VERSION_REMEDY}"
+    )]
     Version { min: u16, max: u16 },
     /// The peer belongs to a different federation.
     #[error("the two nodes have charters of different federations")]

@@ -12,10 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use vatra_protocol::wire::VERSION_REMEDY;
 use vatra_protocol::{Lane, NodeKey};
 
 use crate::config::MeshLimits;
 use crate::connection::Transport;
+use crate::frame::MESH_VERSION;
 use crate::link::Link;
 
 /// Capacity of the [`LinkEvents`] channel.
@@ -156,6 +158,15 @@ pub enum RejectReason {
     /// A connection limit has been reached.
     #[error("too many connections")]
     Limit,
+    /// The peer uses another version of the mesh framing.
+    #[error(
+        "incompatible framing versions: this node uses version {MESH_VERSION}, and the peer version {peer}; \
+         {VERSION_REMEDY}"
+    )]
+    Version {
+        /// The version of the peer.
+        peer: u16,
+    },
 }
 
 /// A frame received from a peer.

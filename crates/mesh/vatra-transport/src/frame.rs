@@ -180,8 +180,8 @@ pub(crate) fn decode_process(hello: &[u8]) -> Option<ProcessId> {
     )))
 }
 
-/// Encodes a hello: `version u16 LE | lane u8 | 0 u8`.
-fn encode_hello(lane: Lane) -> [u8; 4] {
+/// Encodes a hello: `version u16 LE | lane u8 | 0 u8`. As a response, it rejects the peer's hello.
+pub(crate) fn encode_hello(lane: Lane) -> [u8; 4] {
     let [low, high] = MESH_VERSION.to_le_bytes();
     [low, high, lane as u8, 0]
 }

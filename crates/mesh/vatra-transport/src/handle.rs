@@ -228,6 +228,12 @@ impl Mesh {
             .cloned()
     }
 
+    /// Returns the key of the node that last responded at an address that is configured without a key.
+    #[must_use]
+    pub fn learned_key(&self, address: &DialAddress) -> Option<NodeKey> {
+        self.inner.shared.learned_keys().get(address).copied()
+    }
+
     /// Returns the keys that two processes are using concurrently. Includes this node's key if a peer has reported it.
     #[must_use]
     pub fn shared_keys(&self) -> Vec<SharedKey> {
@@ -274,6 +280,7 @@ pub(crate) struct MeshState {
     changed: Notify,
     links: RwLock<BTreeMap<NodeKey, Arc<Link>>>,
     failed_dials: Mutex<BTreeMap<Destination, String>>,
+    learned_keys: Mutex<BTreeMap<DialAddress, NodeKey>>,
     shared_keys: Mutex<Vec<SharedKey>>,
     pub(crate) totals: Arc<Counters>,
     pub(crate) stopped: watch::Sender<bool>,
@@ -294,6 +301,11 @@ impl MeshState {
     /// Locks the latest dial error of each destination. Only current dial targets have an entry, which bounds the map.
     pub(crate) fn failed_dials(&self) -> MutexGuard<'_, BTreeMap<Destination, String>> {
         self.failed_dials.lock()
+    }
+
+    /// Locks the keys that were learned by dialling addresses that are configured without a key.
+    pub(crate) fn learned_keys(&self) -> MutexGuard<'_, BTreeMap<DialAddress, NodeKey>> {
+        self.learned_keys.lock()
     }
 
     /// Locks the list of shared keys, after removing expired entries.
@@ -349,6 +361,7 @@ impl MeshState {
             changed: Notify::new(),
             links: RwLock::default(),
             failed_dials: Mutex::default(),
+            learned_keys: Mutex::default(),
             shared_keys: Mutex::default(),
             totals,
             stopped: watch::Sender::new(false),

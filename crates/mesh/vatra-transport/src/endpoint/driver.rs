@@ -71,8 +71,6 @@ pub(crate) struct Driver {
     /// Handshakes of incoming connections. A flood on one transport must not block the other.
     quic_handshakes: Handshakes,
     tcp_handshakes: Handshakes,
-    /// Keys learned by dialling addresses that were configured without a key.
-    learned: BTreeMap<DialAddress, NodeKey>,
     /// The path history of admitted peers.
     histories: BTreeMap<NodeKey, PathHistory>,
     takeovers: Takeovers,
@@ -139,7 +137,6 @@ impl Driver {
             senders,
             desired: DesiredState::default(),
             admitted: BTreeSet::new(),
-            learned: BTreeMap::new(),
             histories: BTreeMap::new(),
             takeovers: Takeovers::default(),
             state: BTreeMap::new(),
@@ -621,6 +618,7 @@ impl Driver {
         let state = self.state.remove(&id)?;
         state.link.mark_ended();
         drop(state.connection.close(code));
+        self.report_other_version(&state.link);
 
         // Keys are free to generate, so a history for provisional ones would be unbounded.
         if self.admitted.contains(&state.link.node) {

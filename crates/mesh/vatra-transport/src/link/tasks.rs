@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use vatra_protocol::Lane;
 
 use super::Link;
@@ -17,7 +17,7 @@ use crate::connection::{Connection, ProcessId, Stream};
 use crate::events::{DownReason, Frame, FrameSender, LinkId};
 use crate::frame::{
     FRAME_HEADER_BYTES, FrameError, FrameReader, HelloError, HelloResponse, check_accept,
-    decode_hello, decode_process, encode_accept, encode_hello_from, write_frames,
+    decode_hello, decode_process, encode_accept, encode_hello, encode_hello_from, write_frames,
 };
 use crate::takeovers::Holders;
 
@@ -33,6 +33,9 @@ const FRAME_COST_MIN: usize = 1 << 10;
 
 /// Maximum size of a hello response, in bytes.
 const HELLO_RESPONSE_BYTES_MAX: usize = 256;
+
+/// Time for which a connection stays open after a hello of another version, so that the response can reach the peer.
+const VERSION_LINGER: Duration = Duration::from_secs(1);
 
 /// A stream opened by the peer. This node writes only the hello response to it.
 pub(crate) type PeerStream = Box<dyn Stream>;
@@ -94,7 +97,7 @@ pub(crate) async fn run_outbound(
     // compatible, and the link is not up before that has arrived.
     let (reader, writer) = tokio::io::split(stream);
     let response = async {
-        if let Some(response) = read_hello_response(lane, reader, hello_timeout).await? {
+        if let Some(response) = read_hello_response(&link, lane, reader, hello_timeout).await? {
             link.set_seen_at(response.seen_at);
             if let Some(holders) = response.holders {
                 report(&reports, link.id, TaskEvent::KeyShared(holders)).await;
@@ -159,7 +162,12 @@ fn down_reason(lane: Lane, error: FrameError) -> DownReason {
     }
 }
 
-fn hello_failure(error: &HelloError) -> DownReason {
+/// Returns the reason to close `link` for an invalid hello or response, and notes the peer's version if it differs.
+fn hello_failure(link: &Link, error: &HelloError) -> DownReason {
+    if let HelloError::Version(version) = error {
+        link.other_version.get_or_init(|| *version);
+    }
+
     protocol(error.to_string())
 }
 
@@ -186,6 +194,7 @@ async fn send_hello(
 
 /// Waits for the peer to accept the hello.
 async fn read_hello_response(
+    link: &Link,
     lane: Lane,
     stream: impl AsyncRead + Unpin,
     hello_timeout: Duration,
@@ -203,7 +212,7 @@ async fn read_hello_response(
         }
     };
 
-    check_accept(&reply, lane).map_err(|error| hello_failure(&error))
+    check_accept(&reply, lane).map_err(|error| hello_failure(link, &error))
 }
 
 /// Reads the peer's hello and accepts it.
@@ -236,7 +245,17 @@ async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
 
     match timeout(hello_timeout, exchange).await {
         Ok(Ok(Ok(lane))) => Ok((lane, reader)),
-        Ok(Ok(Err(error))) => Err(hello_failure(&error)),
+        Ok(Ok(Err(error))) => {
+            let failure = hello_failure(link, &error);
+            if matches!(error, HelloError::Version(_)) {
+                // The peer may never see a hello of this node, and a close code has no room for a version. It closes the
+                // connection when it has read the response, which ends this task.
+                let rejection = encode_hello(Lane::Control);
+                let _ = timeout(VERSION_LINGER, reader.reply(&rejection)).await;
+                sleep(VERSION_LINGER).await;
+            }
+            Err(failure)
+        }
         Ok(Err(error @ FrameError::TooLarge { .. })) => Err(protocol(format!("hello: {error}"))),
         Ok(Err(error)) => Err(lost(&format!("hello: {error}"))),
         Err(_) => Err(lost(&format!(

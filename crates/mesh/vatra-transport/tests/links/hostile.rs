@@ -13,6 +13,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use tokio::time::timeout;
 use vatra_protocol::{Lane, NodeKey};
+use vatra_transport::LinkEvent;
 
 use crate::harness::{Node, TEST_TIMEOUT, ephemeral_address, identity, ordered, pair, text_from};
 
@@ -161,11 +162,35 @@ async fn check(seed: u8, misbehave: impl AsyncFn(&mut Hostile) -> Vec<Stream>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn version_mismatch_closes_connection() {
-    check(140, async |hostile| {
-        hostile.open(&hello(2, 0)).await.into_iter().collect()
-    })
-    .await;
+async fn version_mismatch_closes_connection_and_tells_both_sides() {
+    let (smaller, larger) = ordered(140, 141);
+    for (own, later_seed) in [(smaller, larger), (larger, smaller)] {
+        let (mut node, mut honest) = pair(own, 142).await;
+        node.allow(&[honest.key(), identity(later_seed).node()]);
+        let mut later = Hostile::dial(later_seed, &node).await;
+        let (_send, mut receive) = later.open(&hello(2, 0)).await.expect("open connection");
+
+        let mut response = [0; 8];
+        timeout(TEST_TIMEOUT, receive.read_exact(&mut response))
+            .await
+            .expect("the response should arrive in time")
+            .expect("the response should precede the close");
+        assert_eq!(response[..], hello(1, 0)[..]);
+        later.until_closed().await;
+
+        let LinkEvent::Rejected { reason, .. } = node.link_event().await else {
+            panic!("the mismatch should be reported");
+        };
+        assert_eq!(
+            reason.to_string(),
+            "incompatible framing versions: this node uses version 1, and the peer version 2; upgrade the older node"
+        );
+
+        assert_eq!(node.mesh.totals().links_up, 1);
+        node.send(honest.key(), Lane::Flash, "still")
+            .expect("linked");
+        assert_eq!(text_from(&mut honest.events.urgent).await.1, "still");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,6 +9,7 @@ use vatra_api_types::{
 use vatra_config::is_sibling;
 use vatra_projection::incarnations::REVEALED;
 use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::wire::VERSION_REMEDY;
 use vatra_protocol::{LogId, MemberCode};
 use vatra_runtime::maintenance::revoked::RevokedEntries;
 
@@ -164,6 +165,10 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
 /// Text in a link's failure reason that means that the remote node rejected this node.
 const REJECTED_BY_PEER: &str = "it rejected this node";
 
+/// The remedy for a link that fails over versions. The reason of the failure names both.
+const UPGRADE_REMEDY: &str = "upgrade the node with the lower version, or ask its member to; until then, pass on urgent \
+                              alerts by telephone unless other nodes relay them";
+
 fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
     let code = member.member;
     let reason = last_error(member.reason.as_deref());
@@ -180,7 +185,9 @@ fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
         )
     };
 
-    let remedy = if member.nodes.is_empty() {
+    let remedy = if reason.contains(VERSION_REMEDY) {
+        UPGRADE_REMEDY.to_owned()
+    } else if member.nodes.is_empty() {
         format!(
             "ask {code} whether its nodes are running and at which addresses; first contact uses the addresses \
              in the charter"
@@ -258,6 +265,7 @@ fn check_node(
         let message = format!("the link to {name} is down{reason}; {effect}");
         let remedy = match other {
             Some(other) if is_rebuilt(facts, other) => revocation_remedy(facts, other),
+            _ if reason.contains(VERSION_REMEDY) => UPGRADE_REMEDY.to_owned(),
             _ => "check that the node is running and that its mesh port is open for UDP and TCP; this node reconnects \
                   automatically; if it is gone for good, its member must revoke it with `vatra node revoke`"
                 .to_owned(),

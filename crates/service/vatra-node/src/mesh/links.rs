@@ -102,7 +102,7 @@ impl MeshView {
         peers
     }
 
-    /// Returns the reason why there is no link to `node`: its rejection of this node, the last dial error, or the
+    /// Returns the reason why there is no link to `node`: the refusal of a hello, the last dial error, or the
     /// reason why the last link closed.
     pub(super) fn link_down_reason(
         &self,
@@ -112,7 +112,7 @@ impl MeshView {
         let rejection = self
             .context
             .links()
-            .rejected_by(&node)
+            .refusal(&node)
             .map(|rejection| rejection.reason);
         rejection
             .or_else(|| self.mesh.failed_dial(node))

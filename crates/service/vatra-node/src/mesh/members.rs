@@ -10,6 +10,7 @@ use vatra_api_types::{
 };
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::charter::CharterMember;
+use vatra_protocol::wire::VERSION_REMEDY;
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
 use vatra_replica::{MemberLag, ReplicaStatus, Trust};
 use vatra_runtime::clock::wall;
@@ -56,9 +57,20 @@ impl MeshView {
         let mut reasons = Vec::from_iter(reason);
 
         for address in &member.addresses {
-            if let Ok(address) = address.parse()
-                && let Some(failure) = self.mesh.failed_dial_to(&address)
+            let Ok(address) = address.parse() else {
+                continue;
+            };
+
+            // A node of an incompatible version never gets to present its certificate, so it has no status of its own.
+            let version_failure = || {
+                let node = self.mesh.learned_key(&address)?;
+                let disconnect = self.context.links().last_disconnect(&node);
+                let reason = self.link_down_reason(node, disconnect)?;
+                reason.contains(VERSION_REMEDY).then_some(reason)
+            };
+            if let Some(failure) = self.mesh.failed_dial_to(&address).or_else(version_failure)
                 && !known.contains(&failure)
+                && !reasons.contains(&failure)
             {
                 reasons.push(failure);
             }

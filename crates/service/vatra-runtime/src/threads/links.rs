@@ -24,8 +24,9 @@ use crate::threads::trace;
 pub struct Links {
     links: Mutex<BTreeMap<NodeKey, Arc<LinkLanes>>>,
     disconnects: Mutex<BTreeMap<NodeKey, Disconnect>>,
-    /// Reasons that other nodes gave for rejecting this node. An entry is removed when a link to that node comes up.
-    rejected_by: Mutex<BTreeMap<NodeKey, Disconnect>>,
+    /// Reasons why a hello was refused: any that another node gave, or this node's own if the versions are incompatible.
+    /// An entry is removed when a link to that node comes up.
+    refusals: Mutex<BTreeMap<NodeKey, Disconnect>>,
 }
 
 /// The time and reason of a link's closure or rejection.
@@ -78,7 +79,7 @@ impl Links {
             sent_descriptors: std::array::from_fn(|_| Mutex::new(SentDescriptors::default())),
         };
         self.links.lock().insert(node, Arc::new(lanes));
-        self.rejected_by.lock().remove(&node);
+        self.refusals.lock().remove(&node);
     }
 
     /// Returns whether `link` is the current link of its node.
@@ -112,17 +113,17 @@ impl Links {
         }
     }
 
-    /// Records why `node` rejected this node.
-    pub(crate) fn record_rejected_by(&self, node: NodeKey, rejection: Disconnect) {
-        let mut all = self.rejected_by.lock();
+    /// Records why the hello of a link to `node` was refused.
+    pub(crate) fn record_refusal(&self, node: NodeKey, rejection: Disconnect) {
+        let mut all = self.refusals.lock();
         if all.len() < DISCONNECTS_MAX || all.contains_key(&node) {
             all.insert(node, rejection);
         }
     }
 
-    /// Returns the reason that `node` gave for rejecting this node.
-    pub fn rejected_by(&self, node: &NodeKey) -> Option<Disconnect> {
-        self.rejected_by.lock().get(node).cloned()
+    /// Returns why the hello of the last link to `node` was refused.
+    pub fn refusal(&self, node: &NodeKey) -> Option<Disconnect> {
+        self.refusals.lock().get(node).cloned()
     }
 
     /// Returns the last disconnect from `node` since startup, if any.

@@ -123,7 +123,7 @@ impl Driver {
         for peer in &self.desired.peers {
             let known_key = peer
                 .node
-                .or_else(|| self.learned.get(&peer.address).copied());
+                .or_else(|| self.shared.learned_keys().get(&peer.address).copied());
             let to = match known_key {
                 Some(node) if node == self.shared.node() || !self.may_link(node) => continue,
                 Some(node) => {
@@ -169,13 +169,13 @@ impl Driver {
     /// Records the key of the node at an address that was configured without a key.
     pub(super) fn record_learned_key(&mut self, address: DialAddress, node: NodeKey) {
         // Forgetting the addresses that are no longer configured bounds the map.
-        self.learned.retain(|address, _| {
+        self.shared.learned_keys().retain(|address, _| {
             self.desired
                 .peers
                 .iter()
                 .any(|peer| peer.address == *address)
         });
-        self.learned.insert(address, node);
+        self.shared.learned_keys().insert(address, node);
         self.plan_dials();
     }
 

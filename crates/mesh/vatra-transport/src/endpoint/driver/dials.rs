@@ -210,10 +210,12 @@ impl Driver {
                 return self.record_learned_key(address.clone(), node);
             }
             (Destination::Node(expected), Some((node, remote))) => {
-                let known = self.learned.len();
-                self.learned.retain(|_, answered| answered != expected);
+                let known = self.shared.learned_keys().len();
+                self.shared
+                    .learned_keys()
+                    .retain(|_, answered| answered != expected);
 
-                if self.learned.len() < known {
+                if self.shared.learned_keys().len() < known {
                     // A learned address now belongs to a different node.
                     self.plan_dials();
                 } else if let Some(remote) = remote {

@@ -99,6 +99,14 @@ impl Driver {
                     self.shared.metrics.core.count_rejection(&reason);
                 }
                 tracing::warn!(peer = %self.display_name(&peer), %reason, "rejected peer; closing link");
+
+                // Otherwise the link would show only the ban below, unless the peer's own rejection arrives.
+                if matches!(reason, Reject::Version { .. }) {
+                    let reason = format!("this node rejected it: {reason}");
+                    let refusal = Disconnect { at: wall(), reason };
+                    self.shared.links.record_refusal(peer, refusal);
+                }
+
                 let truncated = reason
                     .to_string()
                     .chars()
@@ -236,7 +244,7 @@ impl Driver {
                 tracing::warn!(peer = %self.display_name(&peer), reason, "peer rejected this node and is closing the link");
                 self.shared
                     .links
-                    .record_rejected_by(peer, Disconnect { at: wall(), reason });
+                    .record_refusal(peer, Disconnect { at: wall(), reason });
             }
             // A rejected peer keeps sending until its link closes, and the reason has been reported.
             Event::Rejected {
