@@ -67,6 +67,7 @@ pub mod lineage;
 pub mod listing;
 pub mod metrics;
 pub mod near_limit;
+pub mod newer;
 mod offline;
 pub mod origins;
 pub mod pending;

@@ -150,6 +150,16 @@ impl View {
         }
     }
 
+    /// Returns whether the record has content that only a later version can show.
+    #[must_use]
+    pub fn is_newer_than_node(&self) -> bool {
+        match self {
+            View::Alert(alert) => alert.newer_than_node,
+            View::Contact(contact) => contact.newer_than_node,
+            View::Part(part) => part.newer_than_node,
+        }
+    }
+
     /// Marks the record as having a change at or after a fork point.
     ///
     /// The mark depends on the known forks instead of on the record's changes, so it must not be included in the

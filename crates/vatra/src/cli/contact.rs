@@ -405,20 +405,22 @@ fn has_expired(key: &ContactKey) -> bool {
 }
 
 fn row(contact: &Stored<ContactView>) -> Vec<String> {
-    let status = if contact.expired {
+    let mut status = vec![if contact.expired {
         "expired"
     } else {
         contact.status.as_str()
-    };
+    }];
+    if contact.keys.iter().any(has_expired) {
+        status.push("key expired");
+    }
+    if contact.newer_than_node {
+        status.push("incomplete");
+    }
+
     vec![
         contact.id.code(),
         contact.owner.to_string(),
-        status.to_owned()
-            + if contact.keys.iter().any(has_expired) {
-                ", key expired"
-            } else {
-                ""
-            },
+        status.join(", "),
         print::truncate(&tlp::contact_name(contact), 30),
         contact.role.map_or("-", |role| role.as_str()).to_owned(),
         Vec::from_iter(contact.phones.iter().map(|phone| phone.number.as_str())).join("\n"),
@@ -437,6 +439,10 @@ fn show(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<
     }
 
     out.line(&print::bold(&print::sanitize(&tlp::contact_name(&contact))))?;
+
+    if contact.newer_than_node {
+        out.line("  incomplete view: this contact uses features that this node's version does not support")?;
+    }
 
     // Omit the name from the fields, and format the keys separately to mark those that have expired.
     contact.view.name.clear();

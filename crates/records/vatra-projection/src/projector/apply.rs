@@ -13,6 +13,7 @@ use super::round::{
 use super::{Projector, inject_faults};
 use crate::Result;
 use crate::follow_up::FollowUp;
+use crate::newer;
 use crate::pending::{PendingChange, section_of};
 use crate::suppression::Reason;
 
@@ -76,6 +77,14 @@ impl Projector {
         let Some(record) = record_of(&change, &decoded) else {
             if matches!(change, Change::Unknown { .. }) {
                 self.metrics.newer.inc();
+
+                // A change of the quarantine rules projects the entry again.
+                let key = newer::entry_key(&decoded);
+                if self.views.origins.is_withheld(&decoded) {
+                    newer::remove(&round.snapshot, &mut round.out.commit, key);
+                } else {
+                    newer::insert(&mut round.out.commit, key);
+                }
             }
             return Ok(());
         };

@@ -27,6 +27,7 @@ use super::{ProjectedChunk, Projector};
 use crate::entry_codec::pack_entry;
 use crate::error::{Context, Result, catch_panic};
 use crate::expiry::{self, Expiry};
+use crate::newer;
 use crate::pending::{self, PENDING_READ_MAX, PendingChange, section_of};
 use crate::views::exports::Residue;
 use crate::views::{
@@ -364,6 +365,8 @@ impl Projector {
                 continue;
             }
 
+            work.round.review_unknown_changes(&decoded);
+
             let mut entry = decoded.entry.clone();
             let mut garbage = 0_u64;
             for (index, slot) in (0..).zip(&mut entry.changes) {
@@ -646,6 +649,25 @@ impl Projector {
     }
 }
 
+impl Round<'_> {
+    /// Removes `decoded` from the index of newer content if statements hide all its unknown changes.
+    fn review_unknown_changes(&mut self, decoded: &DecodedEntry) {
+        let key = newer::entry_key(decoded);
+        if !newer::is_stored(&self.snapshot, &key) {
+            return;
+        }
+
+        let remains = |index| {
+            !self.is_hidden(decoded, index)
+                && decoded.statement(index).is_none()
+                && matches!(decoded.change(index), Ok(Change::Unknown { .. }))
+        };
+        if !(0..decoded.entry.header.change_count).any(remains) {
+            self.out.commit.index.push((key, None));
+        }
+    }
+}
+
 impl RebuiltRecord {
     fn write(self, projector: &Projector, round: &mut Round<'_>, record: RecordId) -> Result<()> {
         let view = self.after.view();
@@ -657,6 +679,8 @@ impl RebuiltRecord {
             decrement_count(&mut round.out.state, &before.summary());
         }
         if view.is_none() {
+            let key = newer::record_key(record);
+            newer::remove(&round.snapshot, &mut round.out.commit, key);
             self.emit_removal(projector, round, record)?;
         }
 

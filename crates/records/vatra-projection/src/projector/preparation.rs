@@ -57,6 +57,7 @@ pub(super) struct ViewFacts {
     /// The alert that the record is a part of, if any.
     pub(super) part_of: Option<RecordId>,
     pub(super) needs_recount: bool,
+    pub(super) is_newer: bool,
 }
 
 impl ViewFacts {
@@ -72,6 +73,7 @@ impl ViewFacts {
             expiry: Expiry::of(view),
             part_of,
             needs_recount: view.as_alert().is_some_and(|alert| alert.needs_recount),
+            is_newer: view.is_newer_than_node(),
         }
     }
 }

@@ -33,6 +33,8 @@ pub(super) struct RecordState {
     pub(super) digest_item: Option<[u8; 32]>,
     /// The record's summary and expiry, if it is visible.
     visible: Option<(Summary, Option<Expiry>)>,
+    /// Whether the record is visible and has content of a later version. `None` if this chunk has not set its view.
+    pub(super) is_newer: Option<bool>,
     /// Whether the document row must be written.
     pub(super) is_edited: bool,
     /// Whether the ID row must be written.
@@ -134,6 +136,7 @@ impl RecordState {
             fresh: None,
             digest_item: None,
             visible: None,
+            is_newer: None,
             is_edited: false,
             is_changed: false,
             has_deferred: false,
@@ -166,6 +169,7 @@ impl RecordState {
     pub(super) fn hide(&mut self, round: &mut Round<'_>) -> Option<Summary> {
         // Earlier events of this chunk still need the view.
         self.render(round);
+        self.is_newer = Some(false);
 
         if let Some(item) = self.digest_item.take() {
             round.digest.remove(&item);
@@ -262,6 +266,7 @@ impl RecordState {
             None => (None, None),
         };
         self.visible = Some((facts.summary, facts.expiry));
+        self.is_newer = Some(facts.is_newer);
         round.update_expiry(expiry_before, facts.expiry);
 
         EventPayload {

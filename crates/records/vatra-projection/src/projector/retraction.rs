@@ -31,6 +31,7 @@ use super::round::{
 use crate::entry_codec::unpack_header;
 use crate::error::{Context, catch_panic};
 use crate::key_ring::KeyState;
+use crate::newer;
 use crate::pending::{ChangeLocation, PendingChange, section_of};
 use crate::quarantine::Quarantine;
 use crate::views::{
@@ -513,6 +514,11 @@ impl Projector {
                 return Ok(false);
             }
         };
+
+        if self.views.is_past_end(&decoded) {
+            let key = newer::entry_key(&decoded);
+            newer::remove(&round.snapshot, &mut round.out.commit, key);
+        }
 
         let header = &decoded.entry.header;
         let keys = &self.views.origins.keys;

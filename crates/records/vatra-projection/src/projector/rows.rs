@@ -14,6 +14,7 @@ use crate::Result;
 use crate::expiry;
 use crate::incarnations::{self, IncarnationInfo};
 use crate::near_limit;
+use crate::newer;
 use crate::pending;
 use crate::rows::{DELETION_PROGRESS, ERASURE_LEDGER, IncarnationRow, STATE};
 use crate::strays::fork_row;
@@ -63,6 +64,15 @@ impl Projector {
             let commit = &mut round.out.commit;
             for (key, row) in std::mem::take(&mut state.pending_updates) {
                 commit.index.push((key, row.map(|_| Vec::new())));
+            }
+
+            match state.is_newer {
+                Some(true) => newer::insert(commit, newer::record_key(record)),
+                // A new record has no row, which saves a read for most alerts.
+                Some(false) if state.fresh.is_none() => {
+                    newer::remove(&round.snapshot, commit, newer::record_key(record));
+                }
+                Some(false) | None => {}
             }
 
             if state.is_edited {

@@ -1,4 +1,4 @@
-//! State digest: an order-independent hash that two nodes compare to check that their views have converged.
+//! State digest: an order-independent hash that two nodes of one schema compare to detect a divergence.
 
 use std::fmt;
 use std::str::FromStr;

@@ -88,6 +88,7 @@ finding_codes! {
     NewerChanges = "newer-changes",
     NextIncarnation = "next-incarnation",
     NoPeers = "no-peers",
+    NodeOutdated = "node-outdated",
     NodeRunning = "node-running",
     NodeSilent = "node-silent",
     NodeStopped = "node-stopped",

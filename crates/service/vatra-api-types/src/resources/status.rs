@@ -55,7 +55,10 @@ pub struct Status {
     pub version: String,
     /// Start time of the process.
     pub started_at: WallMs,
-    /// Digest of all record views. Identical on nodes that have converged.
+    /// Fingerprint of the rules by which the node derives records from its entries, in hexadecimal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<String>,
+    /// Digest of all record views. Identical on nodes that have converged and have the same `schema`.
     pub digest: Digest,
     /// Number of stored alerts.
     pub alerts: u64,

@@ -78,6 +78,7 @@ impl Admin {
 
                 facts.contacts = own_contacts(records, member)?;
                 facts.records_near_limit = records.near_limit(member)?;
+                facts.newer_records = records.newer_than_node()?;
                 facts.store.has_erased_pages = vatra_projection::rows::garbage(&admin.logs.reader)
                     .is_ok_and(|count| count == u64::MAX);
                 facts.store.old_copies = health::old_copies(&config.store.path);
@@ -197,6 +198,8 @@ impl Admin {
             ),
             quota,
             records_near_limit: Vec::new(),
+            has_newer_content: self.has_newer_content(),
+            newer_records: Vec::new(),
             search_problem: self.catalog.search_problem(),
             subscriptions: self.subscriptions.list(),
             delays: self.subscriptions.delays(),
@@ -206,6 +209,12 @@ impl Admin {
             sealing: SealingFacts::of(&config, trust.charter()),
             configuration: health::review(&config, wall()),
         }
+    }
+
+    /// Returns whether the store has content of a later version. The store's own findings report a failure to read.
+    fn has_newer_content(&self) -> bool {
+        let snapshot = self.logs.reader.snapshot();
+        snapshot.is_ok_and(|snapshot| vatra_projection::newer::exists(&snapshot).unwrap_or(false))
     }
 
     fn store_facts(&self, health: Health) -> StoreFacts {

@@ -91,6 +91,7 @@ impl Admin {
             incarnation: replica.incarnation,
             version: self.version.to_owned(),
             started_at: self.context.started.wall,
+            schema: Some(hex::encode(vatra_schema::fingerprint())),
             digest: Digest(state.digest),
             alerts: state.alerts,
             contacts: state.contacts,

@@ -114,6 +114,10 @@ pub(crate) struct Facts {
     pub contacts: Vec<RosterContact>,
     /// Active records in which this member is close to a section limit. Empty for a stopped node.
     pub records_near_limit: Vec<RecordId>,
+    /// Whether the store has content that only a later version can show, whatever its label and audience.
+    pub has_newer_content: bool,
+    /// Some of the records with such content that the caller sees. Empty for a stopped node.
+    pub newer_records: Vec<RecordId>,
     /// The reason why the search index is incomplete and is not catching up.
     pub search_problem: Option<String>,
 }

@@ -1,12 +1,34 @@
-//! Diagnostic rule for records that will soon accept no more edits from this member.
+//! Diagnostic rules for records that this version cannot show in full, or that will soon accept no more edits from this
+//! member.
 
 use vatra_api_types::Finding;
-use vatra_api_types::IssueSeverity::Note;
+use vatra_api_types::IssueSeverity::{Note, Warning};
 use vatra_protocol::limits::SECTION_WARNING_PERCENT;
 
 use super::{Code, Facts, Findings, finding};
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
+    check_newer_content(facts, findings);
+    check_limits(facts, findings);
+}
+
+/// Reports content of a later version. Callers of every clearance read the text, so it has no count, member or time.
+fn check_newer_content(facts: &Facts, findings: &mut Findings) {
+    if !facts.has_newer_content {
+        return;
+    }
+
+    let message = "another node has written content that needs a newer version of Vatra; this node stores and relays \
+                   it, but shows some records incompletely or not at all";
+    let remedy = "upgrade this node; until then, confirm records that are marked as incomplete with their publishers \
+                  (`vatra doctor --json` lists them under `records`)";
+    findings.add(Finding {
+        records: facts.newer_records.clone(),
+        ..finding(Warning, Code::NodeOutdated, message, remedy)
+    });
+}
+
+fn check_limits(facts: &Facts, findings: &mut Findings) {
     let Some(first) = facts.records_near_limit.first() else {
         return;
     };

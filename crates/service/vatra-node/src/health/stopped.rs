@@ -193,6 +193,8 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         hlc_time: stored.hlc_time,
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
+        has_newer_content: stored.has_newer_content,
+        newer_records: Vec::new(),
         search_problem: None,
         paths: NodePaths {
             store: config.store.path.clone(),

@@ -127,6 +127,8 @@ fn healthy() -> Facts {
         hlc_time: ago(5),
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
+        has_newer_content: false,
+        newer_records: Vec::new(),
         search_problem: None,
         site_state_lost_at: None,
         unreadable: Default::default(),
@@ -872,6 +874,36 @@ fn own_fork_is_dated_by_incarnation_that_it_caused() {
         Some((Warning, None)),
         "the detection time is unknown"
     );
+}
+
+#[test]
+fn content_of_a_later_version_asks_for_an_upgrade() {
+    check(
+        |facts| facts.has_newer_content = true,
+        &[(Warning, Code::NodeOutdated)],
+    );
+}
+
+#[test]
+fn link_that_fails_over_versions_names_both_and_asks_for_an_upgrade() {
+    let reject = vatra_replica::Reject::Version { min: 8, max: 10 };
+    let mut facts = healthy();
+    let mut members = facts.members.iter_mut();
+    let other = members
+        .find(|it| it.reachability != Reachability::Own)
+        .unwrap();
+    other.reachability = Reachability::Unreachable;
+    other.reason = Some(format!("it rejected this node: {reject}"));
+
+    let findings = diagnose(&facts).findings;
+    let found = findings
+        .iter()
+        .find(|it| it.code == Code::MemberUnreachable);
+    let found = found.unwrap();
+    let own = format!("version {}", vatra_protocol::wire::PROTOCOL_VERSION);
+    assert!(found.message.contains(&own), "{found:?}");
+    assert!(found.message.contains("versions 8 to 10"), "{found:?}");
+    assert!(found.remedy.starts_with("upgrade"), "{found:?}");
 }
 
 #[test]

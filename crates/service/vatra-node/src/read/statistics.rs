@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{AudienceStatus, Audiences};
 use vatra_projection::listing::ListRow;
+use vatra_projection::newer;
 use vatra_projection::views::all_positions;
 use vatra_protocol::{KeyId, MemberCode, RecordId};
 use vatra_schema::RecordKind;
@@ -12,6 +13,9 @@ use vatra_seal::SealingKeys;
 use vatra_store::Snapshot;
 
 use super::visible_records::VisibleRecords;
+
+/// Maximum number of incomplete records that a diagnosis lists.
+const NEWER_RECORDS_MAX: usize = 100;
 
 /// The number of records of each kind.
 #[derive(Default)]
@@ -41,6 +45,17 @@ impl VisibleRecords<'_> {
 
         records.retain(|record| self.row(*record).is_some_and(is_open));
         Ok(records)
+    }
+
+    /// Returns some of the alerts and contacts that have content of a later version.
+    pub(crate) fn newer_than_node(&self) -> anyhow::Result<Vec<RecordId>> {
+        let is_shown = |record| {
+            self.row(record)
+                .is_some_and(|row| row.summary.record_kind != RecordKind::Part)
+        };
+
+        let snapshot = self.snapshot()?;
+        Ok(newer::records(&snapshot, NEWER_RECORDS_MAX, is_shown)?)
     }
 
     /// Computes record counts and a digest for each audience, over the sealed records within the caller's clearance.

@@ -6,7 +6,8 @@ use vatra_api_types::ForkStatus;
 use vatra_config::{EngineKind, NodeConfig, NotAdmitted};
 use vatra_core::boot::{StoredLogs, new_incarnation_reason, newest_charter, restore_logs};
 use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
-use vatra_projection::rows::{current_incarnation, stored_state};
+use vatra_projection::newer;
+use vatra_projection::rows::{SCHEMA, current_incarnation, stored_state};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
 use vatra_replica::RestoredLog;
@@ -31,6 +32,8 @@ pub struct StoppedStore {
     pub forks: Vec<ForkStatus>,
     /// Entries of revoked keys that lie past the valid end of their logs.
     pub revoked: Vec<RevokedEntries>,
+    /// Whether the store has content that only a later version can show.
+    pub has_newer_content: bool,
     /// Epoch of the latest charter, from the store or the node directory.
     pub charter_epoch: u64,
     /// Reason why the current charter does not admit the node, if it does not.
@@ -59,7 +62,13 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
         Some((id, descriptor))
     });
 
+    // The index of a store that awaits its rebuild says what an earlier version could not read.
+    let schema = reader.meta(SCHEMA).unwrap_or_default();
+    let is_current = schema.is_some_and(|stored| stored == vatra_schema::fingerprint());
+    let has_newer_content = is_current && newer::exists(&reader.snapshot()?).unwrap_or(false);
+
     Ok(StoppedStore {
+        has_newer_content,
         revoked: revoked::scan(&reader, &current, logs)?,
         not_admitted: NotAdmitted::check(&current, &config.certificate).err(),
         incarnations: incarnations::read(&reader)?,

@@ -588,7 +588,7 @@ export const MESSAGES = {
   'mesh.fingerprint': 'Fingerprint: {hash}',
   'mesh.store': 'Store: {state}',
   'mesh.digest': 'Digest {digest}',
-  'mesh.digestTooltip': 'Nodes with the same data have the same digest',
+  'mesh.digestTooltip': 'Equal data gives equal digests within one version',
   'mesh.legendDirect': 'Direct link',
   'mesh.legendRelayed': 'Relays for us',
   'mesh.legendSlow': 'Slow or metered',
@@ -857,6 +857,8 @@ export const MESSAGES = {
   'contacts.none':
     'Your member has no contacts. Add at least the number of your duty desk.',
   'contacts.more': '{count} more. Use the search to find them.',
+  'contacts.newerFormat':
+    'Part of this contact cannot be shown. It requires a newer version of Vatra.',
   'contacts.shifts': { one: '{count} shift', other: '{count} shifts' },
   'contacts.unverified': {
     one: '{count} of our contacts needs verification.',

@@ -651,7 +651,8 @@ export const MESSAGES = {
   'mesh.fingerprint': 'Відбиток: {hash}',
   'mesh.store': 'Сховище: {state}',
   'mesh.digest': 'Дайджест {digest}',
-  'mesh.digestTooltip': 'Вузли з однаковими даними мають однаковий дайджест',
+  'mesh.digestTooltip':
+    'Вузли однієї версії з однаковими даними мають однаковий дайджест',
   'mesh.legendDirect': 'Прямий канал',
   'mesh.legendRelayed': 'Ретранслює для нас',
   'mesh.legendSlow': 'Повільний або тарифікований',
@@ -947,6 +948,8 @@ export const MESSAGES = {
   'contacts.none':
     'У вашої організації немає контактів. Додайте принаймні номер чергової служби.',
   'contacts.more': 'Ще {count}. Скористайтеся пошуком.',
+  'contacts.newerFormat':
+    'Частину контакту не можна показати. Потрібна новіша версія Ватри.',
   'contacts.shifts': {
     one: '{count} чергування',
     few: '{count} чергування',

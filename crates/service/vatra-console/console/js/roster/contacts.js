@@ -206,7 +206,12 @@ function row(contact) {
         ),
       ),
     ),
-    h('p', h('small', { class: isDue && 'stale' }, verificationLabel(contact))),
+    h(
+      'p',
+      h('small', { class: isDue && 'stale' }, verificationLabel(contact)),
+      contact.newer_than_node &&
+        h('small', { class: 'stale' }, ' ', t('contacts.newerFormat')),
+    ),
     h(
       'p',
       { class: 'buttons' },
