@@ -11,7 +11,7 @@ use vatra_sim::scenario::timings::Sample;
 use vatra_sim::scenario::verdict::{EffectCheck, INVARIANTS, Outcome, Violation};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::history::{Alert, Comparison, Event, Reader, Record, Verb, Write};
+use super::history::{Alert, Comparison, Event, NodeState, Reader, Record, Verb, Write};
 use super::machine::METRICS;
 
 /// The invariants whose violation clients can observe, each with the symptom that the checker detects.
@@ -565,7 +565,7 @@ impl<'h> Checker<'h> {
         is_core: bool,
         nodes: &[usize],
         took: Option<u64>,
-        states: &[(String, String)],
+        states: &[NodeState],
     ) {
         let outcome = &mut self.outcome;
         let names = nodes.iter().map(|node| outcome.nodes[*node].clone());
@@ -582,8 +582,11 @@ impl<'h> Checker<'h> {
             return;
         }
 
-        let lines = nodes.iter().zip(states).map(|(node, (frontier, digest))| {
-            format!("\nnode {node}: frontier {frontier:.8}, digest {digest:.8}")
+        let lines = nodes.iter().zip(states).map(|(node, state)| {
+            format!(
+                "\nnode {node}: frontier {:.8}, schema {:.8}, digest {:.8}",
+                state.frontier, state.schema, state.digest
+            )
         });
         let lines = String::from_iter(lines);
         self.require("L2", at, took.is_some(), || {
@@ -592,9 +595,8 @@ impl<'h> Checker<'h> {
 
         // Nodes may store entries beyond a gap, which the frontier omits. That counts as a failure to converge.
         let are_alike = took.is_some()
-            || states
-                .iter()
-                .any(|state| state.0.is_empty() || state.0 != states[0].0);
+            || !NodeState::have_equal_frontiers(states)
+            || NodeState::have_equal_digests(states);
         let message = || format!("equal frontiers but different digests{lines}");
         self.require("S2", at, are_alike, message);
         if self.count("clock_changes") > 0 {

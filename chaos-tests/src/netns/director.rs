@@ -30,7 +30,7 @@ use super::InnerArgs;
 use super::clients::SECRET;
 use super::consumers::Consumers;
 use super::federation::{Federation, public_ip};
-use super::history::{self, Alert, Event, Reader};
+use super::history::{self, Alert, Event, NodeState, Reader};
 use super::machine::Machine;
 use super::machine::MachineIdentity;
 use super::run::Run;
@@ -695,12 +695,17 @@ impl Director {
                 .iter()
                 .map(|node| run.machines[*node].client.status().unwrap_or_default());
             states = statuses
-                .map(|status| (text(&status["frontier"], "hash"), text(&status, "digest")))
+                .map(|status| NodeState {
+                    frontier: text(&status["frontier"], "hash"),
+                    schema: text(&status, "schema"),
+                    digest: text(&status, "digest"),
+                })
                 .collect();
-            states
-                .iter()
-                .all(|state| !state.0.is_empty() && *state == states[0])
+            NodeState::have_equal_frontiers(&states) && NodeState::have_equal_digests(&states)
         });
+        if converged && states.iter().any(|state| state.schema != states[0].schema) {
+            run.note("digests were compared only between nodes of one schema".to_owned());
+        }
 
         run.record(Event::Agreed {
             is_core,

@@ -77,13 +77,12 @@ pub enum Event {
         files: u64,
         dials: u64,
     },
-    /// Healed nodes converged after `took` microseconds, or failed to. `states` has the frontier hash and digest of
-    /// each.
+    /// Healed nodes converged after `took` microseconds, or failed to. `states` has the state of each.
     Agreed {
         is_core: bool,
         nodes: Vec<usize>,
         took: Option<u64>,
-        states: Vec<(String, String)>,
+        states: Vec<NodeState>,
     },
     /// The final state of a node: its alerts, its readers and its number of corrupt rows.
     Holds {
@@ -235,6 +234,31 @@ impl Alert {
                 .collect(),
             is_cancelled: view["status"] == "cancelled" || view["cancel_disputed"] == true,
             is_sealed: view["tlp"] != "green",
+        })
+    }
+}
+
+/// What a node stores and derives, according to its status. The fields are empty if it did not respond.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeState {
+    pub frontier: String,
+    pub schema: String,
+    pub digest: String,
+}
+
+impl NodeState {
+    /// Returns whether all nodes responded, and store the same entries.
+    pub(super) fn have_equal_frontiers(states: &[NodeState]) -> bool {
+        let is_like_first =
+            |state: &NodeState| !state.frontier.is_empty() && state.frontier == states[0].frontier;
+        states.iter().all(is_like_first)
+    }
+
+    /// Returns whether the nodes of each schema have one digest. Those of different schemas are not comparable.
+    pub(super) fn have_equal_digests(states: &[NodeState]) -> bool {
+        states.iter().all(|state| {
+            let mut comparable = states.iter().filter(|other| other.schema == state.schema);
+            comparable.all(|other| other.digest == state.digest)
         })
     }
 }

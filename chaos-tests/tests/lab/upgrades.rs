@@ -1,11 +1,12 @@
 //! A rolling upgrade to a version with a larger schema. A debug build stands in for the older version.
 
 use anyhow::{Result, ensure};
-use chaos_tests::lab::{Lab, LabConfig};
-use serde_json::json;
+use chaos_tests::lab::{Client, Lab, LabConfig, text};
+use serde_json::{Value, json};
 
 use crate::erasure::alert;
 use crate::recovery::BLOCKLIST;
+use crate::verify;
 
 const SECONDS_MAX: u64 = 60;
 /// The variable that lists the names which the schema of a node lacks.
@@ -18,6 +19,65 @@ fn upgrade(lab: &mut Lab, node: usize) -> Result<()> {
 
     lab.wait_until(SECONDS_MAX, "the rebuild", || {
         Ok(lab.node(node).log()?.contains("rebuilt store") && lab.client(node).status().is_ok())
+    })
+    .map(drop)
+}
+
+/// Returns the node's finding `node-outdated` from the doctor, or null.
+fn outdated(client: &Client) -> Result<Value> {
+    let diagnosis = client.get("/api/v1/doctor")?.expect_status(200)?;
+    let mut findings = diagnosis["findings"].as_array().into_iter().flatten();
+    let found = findings.find(|finding| finding["code"] == "node-outdated");
+    Ok(found.cloned().unwrap_or_default())
+}
+
+#[test]
+fn outdated_node_asks_for_an_upgrade_and_passes_verify() -> Result<()> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+    lab.node_mut(1).set_environment(OMITTED, "onset");
+    lab.start_all()?;
+    ensure!(outdated(lab.client(1))?.is_null());
+
+    let mut newer = alert("New field");
+    newer["onset"] = json!("2026-01-05T03:00:00Z");
+    newer["tlp"] = json!("amber");
+    let id = lab.client(0).publish(&newer)?.id;
+    let is_listed = |lab: &Lab| anyhow::Ok(outdated(lab.client(1))?["records"] == json!([id]));
+    lab.wait_until(SECONDS_MAX, "the finding", || is_listed(&lab))?;
+    ensure!(outdated(lab.client(0))?.is_null());
+
+    let add = ["token", "add", "--name", "low", "--role", "operator"];
+    let added = lab
+        .cli(1)
+        .run(add.iter().chain(&["--tlp", "green", "--json"]))?;
+    let token = text(&added.expect_code(0)?.json()?, "token");
+    let uncleared = outdated(&lab.client(1).with_token(&token))?;
+    ensure!(
+        uncleared.is_object() && !uncleared.to_string().contains(&id),
+        "{uncleared}"
+    );
+
+    let report = lab.vatra(verify::arguments(&lab))?.expect_code(0)?.json()?;
+    let reason = report["not_compared_reasons"][0].to_string();
+    ensure!(reason.contains("different schemas"), "{report}");
+
+    lab.node_mut(1).stop()?;
+    let stopped = lab.cli(1).run(["doctor", "--stopped"])?.stdout;
+    ensure!(stopped.contains("upgrade this node"), "{stopped}");
+
+    lab.start(1)?;
+    lab.wait_until(SECONDS_MAX, "the finding after a restart", || {
+        is_listed(&lab)
+    })?;
+    let status = lab.client(1).status()?;
+    ensure!(
+        status["issues"].to_string().contains("node-outdated"),
+        "{status}"
+    );
+
+    upgrade(&mut lab, 1)?;
+    lab.wait_until(SECONDS_MAX, "the end of the finding", || {
+        Ok(outdated(lab.client(1))?.is_null())
     })
     .map(drop)
 }

@@ -17,7 +17,7 @@ use crate::cutoffs;
 use crate::site_lab::SiteLab;
 
 /// Returns `verify --json` with the URL and the admin token of every node.
-fn arguments(lab: &Lab) -> Vec<String> {
+pub(crate) fn arguments(lab: &Lab) -> Vec<String> {
     let mut arguments = vec!["verify".to_owned(), "--json".to_owned()];
     for node in lab.nodes() {
         let token = node.dir().join("admin.token");

@@ -106,7 +106,7 @@ enum Command {
     Status(status::StatusArgs),
     /// Diagnose a running or stopped node and suggest fixes.
     Doctor(doctor::DoctorArgs),
-    /// Print the digests of this node's records (equal digests mean equal data).
+    /// Print the digests of this node's records (comparable between nodes of one schema).
     Digest,
     /// Withhold the new records of a member or node from this site's users.
     #[command(subcommand)]

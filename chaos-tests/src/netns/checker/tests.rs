@@ -89,7 +89,7 @@ fn checker_detects_injected_violations() {
     let shown = |alert| read(1, Reader::Subscriber(0), "f", alert);
     let published = || Event::Write(new.clone());
     let arrived = || shown(alert(4, &[], false));
-    let states = vec![("f".into(), "a".into()), ("f".into(), "b".into())];
+    let states = vec![state("s", "a"), state("s", "b")];
     let cases: Vec<(Vec<Event>, &[&str])> = vec![
         (vec![], &[]),
         (vec![published()], &["S1"]),
@@ -199,4 +199,21 @@ fn checker_detects_injected_violations() {
 fn erased_alert_that_stays_listed_violates_s13() {
     let erasure = Event::Write(write(Verb::Erase, 4, 1));
     assert!(violated_invariants(vec![erasure], &[]).contains(&"S13".to_owned()));
+}
+
+fn state(schema: &str, digest: &str) -> NodeState {
+    NodeState {
+        frontier: "f".into(),
+        schema: schema.into(),
+        digest: digest.into(),
+    }
+}
+
+#[test]
+fn digests_are_compared_only_within_a_schema() {
+    let mut states = vec![state("old", "a"), state("new", "b"), state("new", "b")];
+    assert!(NodeState::have_equal_digests(&states));
+
+    states.push(state("new", "c"));
+    assert!(!NodeState::have_equal_digests(&states));
 }

@@ -9,6 +9,7 @@ use vatra_api_types::{
 };
 use vatra_client::blocking::wait;
 use vatra_protocol::WallMs;
+use vatra_protocol::wire::{REJECT_REASON_BYTES_MAX, VERSION_REMEDY};
 
 use super::exit::Exit;
 use super::print::{self, Printer, health, wrap};
@@ -180,11 +181,7 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
 
     let state = match &member.reason {
         Some(reason) if reachability != Reachability::Linked => {
-            format!(
-                "{} ({})",
-                reachability.as_str(),
-                print::truncate(reason, 30)
-            )
+            format!("{} ({})", reachability.as_str(), abridge(reason, 30))
         }
         _ => reachability.as_str().to_owned(),
     };
@@ -247,6 +244,7 @@ fn duration(seconds: u64) -> String {
 pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let Status {
+        schema,
         digest,
         alerts,
         contacts,
@@ -257,7 +255,7 @@ pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
     let audiences = api.call(ListAudiences {})?.items;
     if out.is_json() {
         out.json(
-            &json!({"digest": digest, "alerts": alerts, "contacts": contacts, "node": node, "audiences": audiences}),
+            &json!({"digest": digest, "schema": schema, "alerts": alerts, "contacts": contacts, "node": node, "audiences": audiences}),
         )?;
     } else {
         out.line(&digest.to_string())?;
@@ -329,13 +327,22 @@ fn describe_drill(drill: &CutStatus) -> String {
     format!("drill: cut from {peers} until {until}: {reason} (by {by})")
 }
 
+/// Shortens the reason why a link is down to `width` characters, unless that would cut off the versions that it names.
+fn abridge(reason: &str, width: usize) -> String {
+    if reason.contains(VERSION_REMEDY) {
+        return print::truncate(reason, REJECT_REASON_BYTES_MAX);
+    }
+
+    print::truncate(reason, width)
+}
+
 fn link_row(link: &LinkStatus) -> Vec<String> {
     let node = link
         .name
         .clone()
         .unwrap_or_else(|| print::truncate(&link.node.to_string(), 16));
     let state = match &link.reason {
-        Some(reason) => format!("{} ({})", link.state.as_str(), print::truncate(reason, 40)),
+        Some(reason) => format!("{} ({})", link.state.as_str(), abridge(reason, 40)),
         None => link.state.as_str().to_owned(),
     };
 

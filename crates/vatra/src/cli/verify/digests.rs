@@ -2,6 +2,8 @@
 //!
 //! Nodes with different entries have different digests for good reason, and a busy federation always has entries in
 //! transit. Each sample therefore carries its version vector, and is compared only with samples of the same one.
+//!
+//! Nodes of different schemas derive different views from the same entries, so only their entries are compared.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,7 +11,7 @@ use vatra_api_types::FrontierStatus;
 use vatra_protocol::{Audience, MemberCode};
 use vatra_schema::view::Digest;
 
-use super::verdict::seconds;
+use super::verdict::{Heights, seconds};
 
 /// Number of version vectors for which a node's sample is kept. Nodes reach the same one at different times.
 const HISTORY_MAX: usize = 16;
@@ -18,6 +20,7 @@ const HISTORY_MAX: usize = 16;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Inputs {
     frontier_hash: String,
+    heights: Heights,
     beyond_gaps: u64,
 }
 
@@ -25,6 +28,7 @@ impl Inputs {
     pub(super) fn of(frontier: &FrontierStatus) -> Inputs {
         Inputs {
             frontier_hash: frontier.hash.clone(),
+            heights: frontier.heights.clone(),
             beyond_gaps: frontier.beyond_gaps,
         }
     }
@@ -34,6 +38,10 @@ impl Inputs {
 #[derive(Clone, Debug, Default)]
 pub(super) struct DigestSample {
     pub(super) inputs: Inputs,
+    /// The fingerprint of the node's schema, if its version reports one.
+    pub(super) schema: Option<String>,
+    /// The node's software version.
+    pub(super) version: String,
     /// The member whose sealed records the node reads, or `None` for a relay-only node.
     pub(super) reader: Option<MemberCode>,
     pub(super) unsealed: Digest,
@@ -52,6 +60,16 @@ pub(super) struct SealedRecords {
 }
 
 impl DigestSample {
+    /// Returns whether the two samples were taken at the same version vector.
+    fn is_comparable(&self, other: &DigestSample) -> bool {
+        if self.schema == other.schema {
+            return self.inputs == other.inputs;
+        }
+
+        // The hashes of the frontiers are what is compared, so they must not select the samples.
+        self.inputs.heights == other.inputs.heights
+    }
+
     /// Returns the digest of an audience, or `None` if the node is not among its readers.
     fn of(&self, audience: &Audience) -> Option<Digest> {
         let is_reader = self.reader.is_some_and(|member| audience.contains(member));
@@ -99,6 +117,27 @@ impl Comparison {
             omissions: Vec::new(),
         };
 
+        let time = seconds(at_ms);
+        let difference = |records: &str| {
+            format!(
+                "{records} differ between {first} and {second} at equal version vectors, at {time}"
+            )
+        };
+
+        if ours.schema != theirs.schema {
+            if ours.inputs.frontier_hash != theirs.inputs.frontier_hash {
+                comparison.differences.push(difference("stored entries"));
+            }
+
+            let omission = format!(
+                "all records of {first} and {second}, because their versions ({} and {}) have different schemas; only \
+                 their stored entries were compared",
+                ours.version, theirs.version
+            );
+            comparison.omissions.push(omission);
+            return comparison;
+        }
+
         // A quarantine withholds changes from any record, which is also why the node announces no digest to its peers.
         if let Some((name, _)) = nodes.iter().find(|(_, sample)| sample.has_quarantine) {
             let omission = format!(
@@ -108,12 +147,6 @@ impl Comparison {
             return comparison;
         }
 
-        let time = seconds(at_ms);
-        let difference = |records: &str| {
-            format!(
-                "{records} differ between {first} and {second} at equal version vectors, at {time}"
-            )
-        };
         if ours.unsealed != theirs.unsealed {
             comparison.differences.push(difference("unsealed records"));
         }
@@ -161,7 +194,7 @@ impl Comparisons {
     /// A node may have stored an entry that it has yet to apply, so a later comparison replaces an earlier one.
     pub(super) fn record(&mut self, node: &str, sample: DigestSample, now_ms: u64) {
         for (other, history) in self.history.iter().filter(|(other, _)| *other != node) {
-            let Some(theirs) = history.iter().find(|it| it.inputs == sample.inputs) else {
+            let Some(theirs) = history.iter().find(|it| it.is_comparable(&sample)) else {
                 continue;
             };
 
@@ -193,7 +226,7 @@ mod tests {
         DigestSample {
             inputs: Inputs {
                 frontier_hash: frontier.to_owned(),
-                beyond_gaps: 0,
+                ..Inputs::default()
             },
             reader: member.parse().ok(),
             unsealed: Digest([digest; 32]),
@@ -287,6 +320,30 @@ mod tests {
             compare(&sample("LT", "a", 2), &ua),
             (0, omission.to_owned())
         );
+    }
+
+    #[test]
+    fn nodes_of_different_schemas_are_compared_by_their_entries() {
+        let mut comparisons = Comparisons::default();
+        let mut record = |member, schema: &str, frontier, digest| {
+            let mut sample = sample(member, frontier, digest);
+            sample.schema = Some(schema.to_owned());
+            comparisons.record(member, sample, 0);
+
+            let latest = comparisons.latest("UA", member);
+            latest.map(|it| (it.differences.concat(), it.omissions.concat()))
+        };
+        record("UA", "new", "a", 1);
+
+        let (differences, omissions) = record("LT", "old", "a", 2).unwrap();
+        assert_eq!(differences, "");
+        assert!(omissions.contains("different schemas"), "{omissions}");
+
+        let (differences, _) = record("LT", "old", "b", 2).unwrap();
+        assert!(differences.starts_with("stored entries differ"));
+
+        let (differences, _) = record("PL", "new", "a", 2).unwrap();
+        assert!(differences.starts_with("unsealed records differ"));
     }
 
     #[test]

@@ -77,6 +77,7 @@ impl Node {
         let inputs = Inputs::of(&before.frontier);
         let is_unchanged = after.node == before.node
             && after.position == before.position
+            && after.schema == before.schema
             && after.digest == before.digest
             && Inputs::of(&after.frontier) == inputs;
         if !is_unchanged {
@@ -85,6 +86,8 @@ impl Node {
 
         let mut sample = DigestSample {
             inputs,
+            schema: before.schema,
+            version: before.version,
             reader: (!self.is_relay_only).then_some(self.member),
             unsealed: before.digest,
             sealed: BTreeMap::new(),
