@@ -41,6 +41,7 @@ fn outdated_node_asks_for_an_upgrade_and_passes_verify() -> Result<()> {
     let mut newer = alert("New field");
     newer["onset"] = json!("2026-01-05T03:00:00Z");
     newer["tlp"] = json!("amber");
+    newer["audience"] = json!(["UA", "LT"]);
     let id = lab.client(0).publish(&newer)?.id;
     let is_listed = |lab: &Lab| anyhow::Ok(outdated(lab.client(1))?["records"] == json!([id]));
     lab.wait_until(SECONDS_MAX, "the finding", || is_listed(&lab))?;
