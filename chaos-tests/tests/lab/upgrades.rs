@@ -1,5 +1,7 @@
 //! A rolling upgrade to a version with a larger schema. A debug build stands in for the older version.
 
+use std::process::Command;
+
 use anyhow::{Result, ensure};
 use chaos_tests::lab::{Client, Lab, LabConfig, text};
 use serde_json::{Value, json};
@@ -63,7 +65,12 @@ fn outdated_node_asks_for_an_upgrade_and_passes_verify() -> Result<()> {
     ensure!(reason.contains("different schemas"), "{report}");
 
     lab.node_mut(1).stop()?;
-    let stopped = lab.cli(1).run(["doctor", "--stopped"])?.stdout;
+    let doctor = Command::new(lab.binary())
+        .env(OMITTED, "onset")
+        .args(["doctor", "--stopped", "--json", "--dir"])
+        .arg(lab.node(1).dir())
+        .output()?;
+    let stopped = String::from_utf8(doctor.stdout)?;
     ensure!(stopped.contains("upgrade this node"), "{stopped}");
 
     lab.start(1)?;
