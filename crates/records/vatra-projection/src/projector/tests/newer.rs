@@ -33,10 +33,13 @@ fn has_newer(fixture: &ProjectorFixture) -> bool {
 
 fn set_quarantine(fixture: &mut ProjectorFixture, is_active: bool) {
     let rule = QuarantineRule {
-        is_active,
+        is_active: true,
         ..QuarantineRule::default()
     };
-    let rules = Quarantine([(QuarantinedOrigin::Member(member(UA)), rule)].into());
+    let mut rules = Quarantine::default();
+    if is_active {
+        rules.0.insert(QuarantinedOrigin::Member(member(UA)), rule);
+    }
 
     let change = fixture.projector.change_quarantine(rules).unwrap().unwrap();
     fixture.store.commit(&change.commit).unwrap();
