@@ -387,7 +387,7 @@ class AlertView(_AlertViewRequired, _AlertViewOptional):
     pass
 
 
-ChatService = Literal["matrix", "signal", "xmpp", "threema", "sip", "radio"]
+ChatService = Literal["matrix", "signal", "xmpp", "threema", "sip", "radio", "unknown"]
 
 
 class Chat(TypedDict):
@@ -419,7 +419,7 @@ Hours = TypedDict("Hours", {"days": list[Day], "from": str, "to": str})
 WeekHours = list[Hours]
 
 
-KeyKind = Literal["openpgp", "smime", "age", "taxii"]
+KeyKind = Literal["openpgp", "smime", "age", "taxii", "unknown"]
 
 
 class _ContactKeyRequired(TypedDict):
@@ -459,7 +459,7 @@ class Phone(_PhoneRequired, _PhoneOptional):
 ContactRole = Literal["duty-officer", "head", "liaison", "technical", "press", "crisis", "exercise"]
 
 
-ShiftDuty = Literal["primary", "backup"]
+ShiftDuty = Literal["primary", "backup", "unknown"]
 
 
 _ShiftRequired = TypedDict("_ShiftRequired", {
