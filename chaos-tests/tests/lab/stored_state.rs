@@ -102,6 +102,11 @@ fn node_with_unreadable_state_replicates_reports_and_keeps_it() -> Result<()> {
     wait_replicated(&site.lab, &[0, 1])?;
     ensure!(!site.client(0).has_alert(&withheld)?);
 
+    let release = site.lab.cli(0).run(["quarantine", "release", "LT"])?.stderr;
+    ensure!(release.contains("nothing was released"), "{release}");
+    let listed = site.lab.cli(0).run(["quarantine", "list"])?.stdout;
+    ensure!(listed.contains("flood"), "{listed}");
+
     site.lab.node_mut(0).stop()?;
     let refused = site.lab.cli(0).run(restore.split(' '))?.stderr;
     let versions = "has site format 2, but this node supports site format 1";

@@ -1,5 +1,6 @@
 //! Quarantine and release of origins (ADR 0100).
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use vatra_api_types::{QuarantinedOrigin as OriginStatus, ServiceError, ServiceErrorKind};
@@ -27,7 +28,7 @@ impl Admin {
     pub async fn quarantined(&self) -> Result<Vec<OriginStatus>, ServiceError> {
         let trust = self.context.trust();
         let mut statuses = Vec::new();
-        for (origin, rule) in self.context.site().read(|state| state.quarantined()) {
+        for (origin, rule) in self.rules_in_force() {
             let status = status_of(self.rule_name(&trust, origin), &rule);
             let logs = self.logs.clone();
             let count =
@@ -79,7 +80,7 @@ impl Admin {
             ));
         }
 
-        let active = self.context.site().read(|state| state.quarantined());
+        let active = self.rules_in_force();
         let earlier = active.get(&origin);
         if earlier.is_some_and(|rule| since.is_none_or(|since| since >= rule.since)) {
             return Ok(());
@@ -128,9 +129,14 @@ impl Admin {
     pub async fn release_origin(&self, caller: &Caller, text: &str) -> Result<(), ServiceError> {
         self.context.check_site_authority()?;
         check_clearance(caller)?;
+        if self.context.site().unreadable().ledger.is_some() {
+            let detail = "nothing was released: this node cannot read the file site-state";
+            return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
+                .with_remedy("apply the remedy that `vatra doctor` gives for state-unreadable"));
+        }
 
         let trust = self.context.trust();
-        let active = self.context.site().read(|state| state.quarantined());
+        let active = self.rules_in_force();
         let Some(origin) = active
             .into_keys()
             .find(|origin| is_named(&self.rule_name(&trust, *origin), *origin, text))
@@ -149,11 +155,23 @@ impl Admin {
     /// Lists the origins in quarantine, without counting their changes.
     pub(super) fn quarantined_origins(&self) -> Vec<OriginStatus> {
         let trust = self.context.trust();
-        let rules = self.context.site().read(|state| state.quarantined());
-        rules
+        self.rules_in_force()
             .iter()
             .map(|(origin, rule)| status_of(self.rule_name(&trust, *origin), rule))
             .collect()
+    }
+
+    fn rules_in_force(&self) -> BTreeMap<QuarantinedOrigin, QuarantineRule> {
+        let site = self.context.site();
+
+        // The driver still applies the rules that the site's state has lost with its ledger.
+        if site.unreadable().ledger.is_some()
+            && let Some(applied) = self.context.origins().quarantine()
+        {
+            return applied.0.clone();
+        }
+
+        site.read(|state| state.quarantined())
     }
 
     /// Returns the name of a quarantined origin. The certificate of a revoked node remains only in its logs.
@@ -189,7 +207,7 @@ impl Admin {
             "the change is in effect, but could not be saved and may be lost if the node restarts";
         Err(
             ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(
-                "make the node directory writable; the node keeps trying to save the change",
+                "run `vatra doctor` to see why site-state cannot be saved; the node keeps trying to save the change",
             ),
         )
     }

@@ -158,7 +158,7 @@ impl Admin {
             let detail = "the revocation is in effect on this node, but is not saved yet and may be lost in a restart";
             return Err(
                 ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(
-                    "make sure that the node directory is writable, and repeat the request",
+                    "run `vatra doctor` to see why site-state cannot be saved, and then repeat the request",
                 ),
             );
         }

@@ -78,12 +78,11 @@ pub(super) fn check(state: &UnreadableState, findings: &mut Findings) {
         let message = format!(
             "cannot read the file {SITE_STATE_FILE}: {reason}; alerts are replicated, but sinks and pagers may be missing, and revoked tokens may be valid"
         );
-        report(
-            Critical,
-            SITE_STATE_FILE,
-            message,
-            move_away(SITE_STATE_FILE),
+        let remedy = format!(
+            "note the output of `vatra quarantine list`, {}; then repeat any missing quarantines and token revocations, and resume any paused sinks",
+            move_away(SITE_STATE_FILE)
         );
+        report(Critical, SITE_STATE_FILE, message, remedy);
     }
 
     if let Some(reason) = &state.raft_log {
