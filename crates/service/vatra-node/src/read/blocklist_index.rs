@@ -409,21 +409,15 @@ impl Age {
 }
 
 impl Ages {
-    fn new(records: &VisibleRecords<'_>, mut horizon: Option<WallMs>) -> Ages {
+    fn new(records: &VisibleRecords<'_>, horizon: Option<WallMs>) -> Ages {
         let mut parts = BTreeMap::<ItemTag, Recency>::new();
         records.unchecked_scan(|row| {
-            if row.summary.record_kind != RecordKind::Part {
-                return;
+            if row.summary.record_kind == RecordKind::Part
+                && let Some(tag) = row.summary.item
+            {
+                let known = parts.entry(tag).or_default();
+                *known = known.merge(row.summary.contents.recency);
             }
-
-            // A row of an earlier schema, which awaits its rebuild, does not name its alert. Any alert may then be current.
-            let Some(tag) = row.summary.item else {
-                horizon = None;
-                return;
-            };
-
-            let known = parts.entry(tag).or_default();
-            *known = known.merge(row.summary.contents.recency);
         });
 
         Ages { horizon, parts }

@@ -239,32 +239,6 @@ fn list_of_addresses_decodes_no_old_alert() {
 }
 
 #[test]
-fn part_that_does_not_name_its_alert_keeps_its_values_listed() {
-    let mut history = History::default();
-    history.publish("new part", 900, large(Some(900), seen("203.0.113.5", 1)));
-
-    let mut listing = Listing::load(&history.fixture.projector.views).unwrap();
-    let is_part = |row: &&ListRow| row.summary.record_kind == RecordKind::Part;
-    let mut part = *listing.all().find(is_part).unwrap();
-    part.summary.item = None;
-    listing.upsert(part.record, Position(part.latest.0 + 1), NOW, part.summary);
-
-    let listing = RwLock::new(listing);
-    let policy = policy(Settings::default());
-    let selection = with_records(&history.fixture, &listing, Tlp::Red, |records| {
-        let records = VisibleRecords {
-            scope: records.scope,
-            expiry_time: NOW,
-            snapshot: records.snapshot.clone(),
-            ..*records
-        };
-        select(&mut State::default(), &records, &policy, Age::Current)
-    });
-
-    assert_eq!(write(&selection, Format::Ipv4), ["203.0.113.5"]);
-}
-
-#[test]
 fn files_equal_those_from_all_alerts_for_any_lifetimes_and_time() {
     let history = history();
 
