@@ -604,11 +604,12 @@ fn revoked_node_reports_revocation_and_remedy() {
     .unwrap();
 
     let lt = RunningNode::start_in(home, "lab/lt-1");
-    let error = fail(home, "bundle import ua.bundle --dir lab/lt-1");
-    assert!(
-        error.contains("is revoked") && !error.contains("joined recently"),
-        "{error}"
-    );
+    let imported = vatra(home, "bundle import ua.bundle --dir lab/lt-1");
+    let report = stderr(&imported);
+    assert!(imported.status.success(), "{report}");
+    assert!(stdout(&imported).contains("2 new"), "{report}");
+    assert!(report.contains("no longer admits the node"), "{report}");
+
     succeed(home, "bundle export lt.bundle --dir lab/lt-1");
     lt.stop();
 
