@@ -481,17 +481,26 @@ fn slow_body_and_exceeded_rate_limit_are_rejected() {
         ..TestConfig::default()
     });
     let client = server.admin();
+    let started = std::time::Instant::now();
     let head = client.head("POST", "/api/v1/alerts", &[JSON, ("Content-Length", "100")]);
     let response = Exchange::open(server.address, &format!("{head}\r\n{{")).into_response();
     assert_eq!(response.status, 408);
     assert_eq!(response.problem_field(), None);
 
-    let statuses: Vec<u16> = (0..3)
-        .map(|_| client.get("/api/v1/status").status)
-        .collect();
-    assert_eq!(statuses, [200, 200, 429]);
+    // The bucket gains a token every second, so a slow host is allowed more than the burst.
+    let mut admitted = 1;
+    let rejected = loop {
+        let response = client.get("/api/v1/status");
+        if response.status != 200 {
+            break response;
+        }
 
-    let rejected = client.get("/api/v1/status");
+        admitted += 1;
+        assert!(admitted <= 3 + started.elapsed().as_secs());
+    };
+
+    assert!(admitted >= 3);
+    assert_eq!(rejected.status, 429);
     assert!(rejected.header("retry-after").is_some() && rejected.json()["limit"] == 1);
     assert_eq!(
         server.client(Role::Operator).get("/api/v1/status").status,
