@@ -166,6 +166,7 @@ impl ViewOracle {
                 let is_authorised = match section {
                     SectionId::Core => alert.writers.contains(author),
                     SectionId::Response(member) => member == author,
+                    SectionId::Unknown => true,
                 };
                 if !is_authorised {
                     unauthorised.push((*id, *author));

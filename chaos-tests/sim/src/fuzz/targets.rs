@@ -276,7 +276,7 @@ fn change(bytes: &[u8]) {
     };
 
     assert!(bytes.len() <= CHANGE_BYTES_MAX);
-    let known = !matches!(&change, Change::Unknown { .. });
+    let known = !change.has_unknown_form();
     let ops = match &change {
         Change::Create(create) => &create.ops[..],
         Change::Edit(edit) => {

@@ -646,6 +646,7 @@ fn backdated_ending_is_not_pruned_before_its_key_can_be_revoked() {
         record: records[1],
         status: AlertStatus::Cancelled,
         erased: None,
+        is_newer: false,
         audience: None,
     };
 

@@ -134,7 +134,7 @@ impl NodeCore {
 
         // Only the responses of writers affect the copy, so no other member can prevent readdressing.
         let responses = alert.writers.iter().copied().map(SectionId::Response);
-        let mut sections = responses.chain([SectionId::Core]);
+        let mut sections = responses.chain([SectionId::Core, SectionId::Unknown]);
         if sections.any(|section| record.is_newer_in(section))
             || parts.iter().any(|part| part.newer_than_node)
         {

@@ -33,6 +33,7 @@ pub(crate) fn for_pruning(alert: &AlertView) -> Option<Tombstone> {
         record: alert.id,
         status: alert.status,
         erased: None,
+        is_newer: false,
         audience: alert.audience.clone(),
     })
 }
@@ -46,6 +47,7 @@ fn erasure_marks(
         record: foreign::erasure_mark(alert.owner, &item, alert.audience.clone()),
         status: AlertStatus::Cancelled,
         erased: None,
+        is_newer: false,
         audience: alert.audience.clone(),
     })
 }
@@ -211,6 +213,7 @@ impl NodeCore {
                     record,
                     status: AlertStatus::Cancelled,
                     erased,
+                    is_newer: false,
                     audience: create.audience,
                 })
             }

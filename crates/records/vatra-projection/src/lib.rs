@@ -62,6 +62,7 @@ mod error;
 pub mod expiry;
 pub mod follow_up;
 pub mod incarnations;
+mod index_pages;
 pub mod key_ring;
 pub mod lineage;
 pub mod listing;

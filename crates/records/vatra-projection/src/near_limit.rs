@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use vatra_protocol::{MemberCode, RecordId};
 use vatra_record::Record;
-use vatra_store::{Commit, PAGE_ROWS_MAX, ReadError, Snapshot};
+use vatra_store::{Commit, ReadError, Snapshot};
+
+use crate::index_pages::index_pages;
 
 /// Key prefix of the index rows. The record ID follows. The value is a JSON object of percentages by member.
 const PREFIX: &[u8] = b"near-limit/";
@@ -44,18 +46,14 @@ pub fn percent(snapshot: &Snapshot, record: RecordId, member: MemberCode) -> Opt
 /// Fails if the store cannot be read.
 pub fn records(snapshot: &Snapshot, member: MemberCode) -> Result<Vec<RecordId>, ReadError> {
     let mut records = Vec::new();
-    let mut after = None;
-    loop {
-        let page = snapshot.index_with_prefix(PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
+    for page in index_pages(snapshot, PREFIX) {
+        let page = page?;
         let own = page
             .rows
             .iter()
             .filter(|(_, row)| decode(row, member).is_some());
         records.extend(own.filter_map(|(key, _)| RecordId::from_slice(key.strip_prefix(PREFIX)?)));
-
-        match page.last {
-            Some(last) if page.has_more => after = Some(last),
-            _ => return Ok(records),
-        }
     }
+
+    Ok(records)
 }

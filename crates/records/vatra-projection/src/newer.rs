@@ -1,12 +1,13 @@
 //! Index of the content that only a later version can read in full. The finding `node-outdated` is raised from it.
 //!
-//! A record has a row while its view is marked `newer_than_node`. A change of an unknown type, or one that creates a
-//! record of an unknown kind, belongs to no view, so its entry has a row instead. The rows are committed with the
-//! changes that add or remove that content, so no history is decoded at startup. A rebuild derives them again.
+//! A record has a row while its view is marked `newer_than_node`. An entry has one if a change in it has an unknown form,
+//! because such a change may belong to no record, or to one that never arrives. The rows are committed with the changes
+//! that add or remove that content, so no history is decoded at startup. A rebuild derives them again.
 
 use vatra_protocol::RecordId;
-use vatra_store::{Commit, PAGE_ROWS_MAX, ReadError, Snapshot};
+use vatra_store::{Commit, ReadError, Snapshot};
 
+use crate::index_pages::index_pages;
 use crate::views::DecodedEntry;
 
 /// Key prefix of all rows. Their values are empty.
@@ -35,19 +36,16 @@ pub fn records(
     is_wanted: impl Fn(RecordId) -> bool,
 ) -> Result<Vec<RecordId>, ReadError> {
     let mut records = Vec::new();
-    let mut after = None;
-    loop {
-        let page = snapshot.index_with_prefix(RECORD_PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
-        for (key, _) in &page.rows {
+    for page in index_pages(snapshot, RECORD_PREFIX) {
+        for (key, _) in &page?.rows {
             let record = key
                 .strip_prefix(RECORD_PREFIX)
                 .and_then(RecordId::from_slice);
             records.extend(record.filter(|record| is_wanted(*record)));
         }
 
-        match page.last {
-            Some(last) if page.has_more && records.len() < limit => after = Some(last),
-            _ => break,
+        if records.len() >= limit {
+            break;
         }
     }
 

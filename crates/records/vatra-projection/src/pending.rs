@@ -18,8 +18,6 @@ use crate::views::{DecodedEntry, Views};
 
 /// Key prefix of pending-change rows.
 const PREFIX: &[u8] = b"waits/";
-/// Key prefix used by version 0.1, whose keys did not include the dependency.
-const LEGACY_PREFIX: &[u8] = b"pending/";
 /// Maximum number of pending changes that are read at once, for example to rebuild a record.
 pub(crate) const PENDING_READ_MAX: usize = 4096;
 /// Placeholder dependency in a key: the change waits for the record's create, or for the record to be repaired.
@@ -102,43 +100,24 @@ pub fn waiting_for(
     dependency: MissingDependency,
     max: usize,
 ) -> Result<PendingPage, ReadError> {
-    let (mut rows, mut has_more) = read_rows(snapshot, &prefix(record, dependency), max)?;
-    // Legacy keys name no dependency, so they are treated as waiting for the record.
-    if dependency == MissingDependency::Create && !has_more {
-        let (old, has_more_legacy) = read_rows(
-            snapshot,
-            &[LEGACY_PREFIX, &record.0].concat(),
-            max - rows.len(),
-        )?;
-        rows.extend(old);
-        has_more = has_more_legacy;
-    }
-
-    Ok((rows, has_more))
+    read_rows(snapshot, &prefix(record, dependency), max)
 }
 
-/// Returns the locations of the pending changes of `record`: at most 4,096 for each key format.
+/// Returns the locations of the pending changes of `record`: at most 4,096.
 pub fn locations(snapshot: &Snapshot, record: RecordId) -> Result<Vec<ChangeLocation>, ReadError> {
-    let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), PENDING_READ_MAX)?;
-    let legacy_prefix = [LEGACY_PREFIX, &record.0].concat();
-    let (legacy, _) = read_rows(snapshot, &legacy_prefix, PENDING_READ_MAX)?;
-    rows.extend(legacy);
+    let (rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), PENDING_READ_MAX)?;
     Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
-/// Returns the locations of the pending changes of all records: at most 4,096 for each key format.
+/// Returns the locations of the pending changes of all records: at most 4,096.
 pub fn all(snapshot: &Snapshot) -> Result<Vec<ChangeLocation>, ReadError> {
-    let (mut rows, _) = read_rows(snapshot, PREFIX, PENDING_READ_MAX)?;
-    let (legacy, _) = read_rows(snapshot, LEGACY_PREFIX, PENDING_READ_MAX)?;
-    rows.extend(legacy);
+    let (rows, _) = read_rows(snapshot, PREFIX, PENDING_READ_MAX)?;
     Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
-/// Returns the index keys of the pending changes of `record`: at most `max` for each key format.
+/// Returns the index keys of the pending changes of `record`: at most `max`.
 pub fn keys(snapshot: &Snapshot, record: RecordId, max: usize) -> Result<Vec<Vec<u8>>, ReadError> {
-    let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), max)?;
-    let (legacy, _) = read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), max)?;
-    rows.extend(legacy);
+    let (rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), max)?;
     Ok(rows.into_iter().map(|(key, _)| key).collect())
 }
 

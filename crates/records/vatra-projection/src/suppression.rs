@@ -13,6 +13,7 @@ use vatra_store::{ReadError, Snapshot};
 
 use crate::Result;
 use crate::entry_codec::unpack_header;
+use crate::index_pages::index_pages;
 use crate::origins::Origins;
 use crate::pending::ChangeLocation;
 
@@ -147,16 +148,9 @@ impl Suppressions {
     /// Loads the suppressed changes from the store.
     pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<Suppressions, ReadError> {
         let mut state = SuppressionState::default();
-        let mut after: Option<Vec<u8>> = None;
-        loop {
-            let page =
-                snapshot.index_with_prefix(PREFIX, after.as_deref(), vatra_store::PAGE_ROWS_MAX)?;
-            for (key, value) in &page.rows {
+        for page in index_pages(snapshot, PREFIX) {
+            for (key, value) in &page?.rows {
                 state.load(key, value, snapshot, origins);
-            }
-            match page.last {
-                Some(last) if page.has_more => after = Some(last),
-                _ => break,
             }
         }
 

@@ -107,8 +107,10 @@ impl Identity {
         section: SectionId,
     ) -> Result<(), RejectReason> {
         match section {
-            SectionId::Core if self.writers.contains(&author) => Ok(()),
-            SectionId::Core => Err(RejectReason::NotWriter),
+            // Any member can mark an alert through its own response too.
+            SectionId::Unknown if self.kind == RecordKind::Alert => Ok(()),
+            SectionId::Core | SectionId::Unknown if self.writers.contains(&author) => Ok(()),
+            SectionId::Core | SectionId::Unknown => Err(RejectReason::NotWriter),
             SectionId::Response(member) if member != author => Err(RejectReason::NotOwnResponse),
             SectionId::Response(_) if SectionSchema::of(self.kind, section).is_none() => {
                 Err(RejectReason::NoSuchSection)
@@ -137,6 +139,6 @@ pub(crate) fn check_edit(
 
     match edit.section {
         SectionId::Response(member) if member != author => Err(RejectReason::NotOwnResponse),
-        SectionId::Core | SectionId::Response(_) => Ok(()),
+        SectionId::Core | SectionId::Response(_) | SectionId::Unknown => Ok(()),
     }
 }

@@ -3,7 +3,11 @@
 //! A client edits what the view shows, and often sends back what it has not changed. Writing that would replace the
 //! stored value with this version's approximation of it, on every node.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use vatra_schema::alert_elements::{Keyed, read_element};
 use vatra_schema::change::{Op, SEVERITY, TLP, Value};
+use vatra_schema::contact_elements::{Chat, ContactKey};
 use vatra_schema::enums::{Severity, Tlp};
 use vatra_schema::fields::SectionSchema;
 use vatra_schema::partial_element::merge_edit;
@@ -15,7 +19,7 @@ use crate::project::{self, Cell, Reading};
 use crate::section::Section;
 
 /// Returns `ops` without those that repeat what is shown in place of an unreadable value, and with the hidden fields
-/// of the elements that they edit.
+/// of the elements that they edit. A removal gets the key under which its element is stored.
 pub(crate) fn preserve(
     identity: &Identity,
     schema: Option<SectionSchema>,
@@ -32,7 +36,7 @@ pub(crate) fn preserve(
 
     let mut removed = Vec::new();
     let mut preserved = Vec::with_capacity(ops.len());
-    for mut op in ops {
+    for mut op in with_stored_keys(&cells, ops) {
         let effect = effect_of(schema, ChangeKind::Edit, &op);
         if let Effect::Delete(field) | Effect::Put(field, Value::Null) = effect
             && field.element.is_some()
@@ -78,6 +82,47 @@ pub(crate) fn preserve(
     }
 
     preserved
+}
+
+/// Translates the keys of removals. A chat address or key of an unknown type is shown under another key than it has.
+fn with_stored_keys(cells: &[Cell<'_>], ops: Vec<Op>) -> Vec<Op> {
+    let mut stored_keys = BTreeMap::<(&str, String), BTreeSet<&str>>::new();
+    for cell in cells {
+        if let Some((shown, stored)) = shown_key(cell).zip(cell.field.element) {
+            let keys = stored_keys.entry((cell.field.name, shown)).or_default();
+            keys.insert(stored);
+        }
+    }
+
+    let mut translated = Vec::with_capacity(ops.len());
+    for op in ops {
+        // Addresses that differ only in their unknown types look the same, so the removal applies to all of them.
+        if let Op::Remove { set, key } = &op
+            && let Some(keys) = stored_keys.get(&(set.as_str(), key.clone()))
+        {
+            translated.extend(keys.iter().map(|key| Op::Remove {
+                set: set.clone(),
+                key: (*key).to_owned(),
+            }));
+            continue;
+        }
+        translated.push(op);
+    }
+
+    translated
+}
+
+/// Returns the key by which a client names the chat address or key in `cell`, or `None` for any other value.
+fn shown_key(cell: &Cell<'_>) -> Option<String> {
+    let Value::Text(json) = cell.value else {
+        return None;
+    };
+
+    match cell.field.name {
+        "chat" => Some(read_element::<Chat>(json)?.0.key()),
+        "keys" => Some(read_element::<ContactKey>(json)?.0.key()),
+        _ => None,
+    }
 }
 
 /// Returns the value with which an edit repeats `label`.

@@ -11,7 +11,7 @@ mod response;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_protocol::time::WallMs;
@@ -162,6 +162,7 @@ pub(crate) fn projected<'a>(
         Arc::new(match section_id {
             SectionId::Core => project_core(id, identity, section),
             SectionId::Response(_) => project_response(section),
+            SectionId::Unknown => ProjectedSection::Empty,
         })
     })
 }
@@ -178,6 +179,15 @@ pub(crate) fn view(
     };
 
     let mut view = view.clone();
+    let unknown = sections.get(&SectionId::Unknown);
+    if unknown.is_some_and(|section| !section.graph.nodes.is_empty()) {
+        match &mut view {
+            View::Alert(alert) => alert.newer_than_node = true,
+            View::Contact(contact) => contact.newer_than_node = true,
+            View::Part(part) => part.newer_than_node = true,
+        }
+    }
+
     for (section_id, section) in sections {
         let (SectionId::Response(member), View::Alert(alert)) = (section_id, &mut view) else {
             continue;
@@ -226,7 +236,33 @@ fn project_core(id: RecordId, identity: &Identity, core: &Section) -> ProjectedS
     };
 
     let view = schema.and_then(|schema| assemble(id, identity, schema.rules(), &cells, meta));
-    view.map_or(ProjectedSection::Empty, ProjectedSection::Core)
+    let Some(mut view) = view else {
+        return ProjectedSection::Empty;
+    };
+
+    disarm_outdated_indicators(&mut view, core);
+    ProjectedSection::Core(view)
+}
+
+/// Keeps an indicator off the blocklists while it also has an unreadable value, which may have withdrawn or replaced it.
+fn disarm_outdated_indicators(view: &mut View, core: &Section) {
+    let indicators = match view {
+        View::Alert(alert) => &mut alert.indicators,
+        View::Part(part) => &mut part.indicators,
+        View::Contact(_) => return,
+    };
+
+    let unreadable = core.graph.unreadable_values();
+    let fields = unreadable.map(|(_, value)| FieldKey::from_key(&value.key));
+    let ids: BTreeSet<&str> = fields
+        .filter(|field| field.name == "indicators")
+        .filter_map(|field| field.element)
+        .collect();
+    for indicator in indicators {
+        if ids.contains(indicator.iid.as_str()) {
+            indicator.to_ids = Some(false);
+        }
+    }
 }
 
 fn project_response(section: &Section) -> ProjectedSection {

@@ -400,12 +400,18 @@ impl Record {
         }
     }
 
-    /// Returns whether `section` has content that this version cannot read in full.
+    /// Returns whether `section` has content that this version cannot read in full. In an unknown section, only the
+    /// changes of the record's writers count.
     #[must_use]
     pub fn is_newer_in(&self, section: SectionId) -> bool {
         let (Some(identity), Some(state)) = (&self.identity, self.sections.get(&section)) else {
             return false;
         };
+        if section == SectionId::Unknown {
+            let mut changes = state.graph.applied();
+            return changes.any(|node| identity.writers.contains(&node.author));
+        }
+
         project::projected(self.id, identity, section, state).is_newer()
     }
 

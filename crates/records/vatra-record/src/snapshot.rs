@@ -239,6 +239,7 @@ fn segment_key(section: SectionId, number: u32) -> Vec<u8> {
     let member = match section {
         SectionId::Core => [0; 8],
         SectionId::Response(member) => member.padded(),
+        SectionId::Unknown => [u8::MAX; 8],
     };
 
     [&member[..], &number.to_be_bytes()].concat()
@@ -314,6 +315,7 @@ fn write_section_header(w: &mut Writer, record: RecordId, id: SectionId, section
     match id {
         SectionId::Core => w.text(""),
         SectionId::Response(member) => w.text(member.as_str()),
+        SectionId::Unknown => w.text("?"),
     }
 
     w.count(section.graph.nodes.len());
@@ -328,6 +330,7 @@ fn write_section_header(w: &mut Writer, record: RecordId, id: SectionId, section
 fn read_section_header(r: &mut Reader<'_>) -> Result<SectionHeader, LoadError> {
     let id = match r.text()? {
         "" => SectionId::Core,
+        "?" => SectionId::Unknown,
         member => SectionId::Response(member.parse().map_err(|_| corrupt("invalid section"))?),
     };
 

@@ -26,7 +26,7 @@ use crate::check;
 use decode::{RawChange, find_token_name};
 use encode::{encode_create, encode_edit};
 pub use tombstone::Tombstone;
-pub use withdrawal::Withdrawal;
+pub use withdrawal::{Withdrawal, WithdrawnAlert};
 
 /// Register that holds the wall-clock time of a create whose HLC timestamp is ahead of the clock.
 pub const ISSUED_AT: &str = "issued_at";
@@ -94,6 +94,8 @@ pub enum SectionId {
     Core,
     /// One member's response, which only that member may edit.
     Response(MemberCode),
+    /// Any section of a later version. Its edits only mark the record, so they are decoded without ops or dependencies.
+    Unknown,
 }
 
 /// The input that makes the id of a new record unique.
@@ -354,6 +356,23 @@ impl Change {
         }
     }
 
+    /// Returns whether the change has a form that this version does not know, whatever record it belongs to.
+    ///
+    /// Only the view of a record reveals unknown fields and values. A create always has one.
+    #[must_use]
+    pub fn has_unknown_form(&self) -> bool {
+        let is_unknown = |op: &Op| matches!(op, Op::Unknown { .. });
+        match self {
+            Change::Edit(edit) => {
+                edit.section == SectionId::Unknown || edit.ops.iter().any(is_unknown)
+            }
+            Change::Tombstone(Tombstone { is_newer, .. })
+            | Change::Withdrawal(Withdrawal { is_newer, .. }) => *is_newer,
+            Change::Unknown { .. } => true,
+            Change::Create(_) | Change::Open(_) => false,
+        }
+    }
+
     /// Returns the time of the change according to its author's clock.
     ///
     /// This is the time recorded in the change, if any, and otherwise the physical part of the entry's HLC timestamp.
@@ -457,6 +476,7 @@ impl fmt::Display for SectionId {
         match self {
             SectionId::Core => f.write_str("core"),
             SectionId::Response(member) => write!(f, "response({member})"),
+            SectionId::Unknown => f.write_str("unknown"),
         }
     }
 }

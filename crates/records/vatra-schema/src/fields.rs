@@ -147,7 +147,8 @@ impl SectionSchema {
             (RecordKind::Alert, SectionId::Response(_)) => Some(SectionSchema::Response),
             (RecordKind::Contact, SectionId::Core) => Some(SectionSchema::Contact),
             (RecordKind::Part, SectionId::Core) => Some(SectionSchema::Part),
-            (RecordKind::Contact | RecordKind::Part, SectionId::Response(_)) => None,
+            (RecordKind::Contact | RecordKind::Part, SectionId::Response(_))
+            | (_, SectionId::Unknown) => None,
         }
     }
 

@@ -61,6 +61,16 @@ impl Projector {
             return Ok(());
         };
 
+        if change.has_unknown_form() {
+            // A change of the quarantine rules projects the entry again.
+            let key = newer::entry_key(&decoded);
+            if self.views.origins.is_withheld(&decoded) {
+                newer::remove(&round.snapshot, &mut round.out.commit, key);
+            } else {
+                newer::insert(&mut round.out.commit, key);
+            }
+        }
+
         if let Change::Tombstone(tombstone) = change {
             round.add_tombstone(&decoded, index, tombstone);
             return Ok(());
@@ -77,14 +87,6 @@ impl Projector {
         let Some(record) = record_of(&change, &decoded) else {
             if matches!(change, Change::Unknown { .. }) {
                 self.metrics.newer.inc();
-
-                // A change of the quarantine rules projects the entry again.
-                let key = newer::entry_key(&decoded);
-                if self.views.origins.is_withheld(&decoded) {
-                    newer::remove(&round.snapshot, &mut round.out.commit, key);
-                } else {
-                    newer::insert(&mut round.out.commit, key);
-                }
             }
             return Ok(());
         };

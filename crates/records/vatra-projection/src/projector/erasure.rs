@@ -660,7 +660,7 @@ impl Round<'_> {
         let remains = |index| {
             !self.is_hidden(decoded, index)
                 && decoded.statement(index).is_none()
-                && matches!(decoded.change(index), Ok(Change::Unknown { .. }))
+                && decoded.change(index).is_ok_and(|it| it.has_unknown_form())
         };
         if !(0..decoded.entry.header.change_count).any(remains) {
             self.out.commit.index.push((key, None));

@@ -18,7 +18,7 @@ use vatra_protocol::{ChangeId, EntryHash, LogId, RecordId, Seq, codec};
 use vatra_record::{MissingDependency, Record, may_restrict};
 use vatra_schema::view::Summary;
 use vatra_schema::{Change, RecordKind};
-use vatra_store::{Commit, PAGE_ROWS_MAX, PageLimits, ReadError, Snapshot, StreamRow};
+use vatra_store::{Commit, PageLimits, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
 use super::Projector;
@@ -30,6 +30,7 @@ use super::round::{
 };
 use crate::entry_codec::unpack_header;
 use crate::error::{Context, catch_panic};
+use crate::index_pages::index_pages;
 use crate::key_ring::KeyState;
 use crate::newer;
 use crate::pending::{ChangeLocation, PendingChange, section_of};
@@ -219,10 +220,8 @@ pub struct QuarantineChange {
 /// Fails if the store cannot be read.
 pub fn revoked_log_ends(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
     let mut ends = BTreeMap::new();
-    let mut after = None;
-    loop {
-        let page = snapshot.index_with_prefix(SCAN_PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
-        for (key, row) in &page.rows {
+    for page in index_pages(snapshot, SCAN_PREFIX) {
+        for (key, row) in &page?.rows {
             let log = key
                 .strip_prefix(SCAN_PREFIX)
                 .and_then(|log| log.try_into().ok())
@@ -231,12 +230,9 @@ pub fn revoked_log_ends(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
             let scan = codec::decode::<LogScan>(row, "the scan progress of a revoked log").ok();
             ends.extend(log.zip(scan.map(|scan| scan.end.height())));
         }
-
-        match page.last {
-            Some(last) if page.has_more => after = Some(last),
-            _ => return Ok(ends),
-        }
     }
+
+    Ok(ends)
 }
 
 /// The retraction work that remains.

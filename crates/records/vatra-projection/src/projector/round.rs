@@ -449,7 +449,7 @@ pub(super) fn edited_type(change: &Change, kind: RecordKind) -> EventType {
     match kind {
         RecordKind::Contact if set_status("left") => EventType::ContactRemoved,
         RecordKind::Contact => EventType::ContactUpdated,
-        _ if matches!(change, Change::Edit(edit) if edit.section != SectionId::Core) => {
+        RecordKind::Alert if matches!(change, Change::Edit(edit) if edit.section != SectionId::Core) => {
             EventType::AlertResponded
         }
         _ if set_status("cancelled") => EventType::AlertCancelled,

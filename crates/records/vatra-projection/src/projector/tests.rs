@@ -18,6 +18,7 @@ mod prefilter;
 mod preparation;
 mod retraction;
 mod strays;
+mod withdrawals;
 
 /// Panics if `change` contains the trigger text.
 pub(super) fn inject_panic(change: &Change) {

@@ -3,9 +3,11 @@
 //! Nothing proves that the author owned a record that no longer exists. A withdrawal therefore has no effect on any record
 //! that this node knows to be another member's, and a record that arrives later replaces its placeholder.
 
-use vatra_protocol::{Position, RecordId};
-use vatra_schema::change::{RecordKind, Withdrawal};
+use vatra_protocol::RecordId;
+use vatra_schema::change::Withdrawal;
 use vatra_schema::foreign::RECORD_PREFIX_BYTES;
+use vatra_schema::foreign::inventory::Element;
+use vatra_schema::view::Summary;
 use vatra_store::StreamRow;
 
 use super::Projector;
@@ -29,9 +31,7 @@ impl Projector {
         withdrawal: &Withdrawal,
     ) -> Result<()> {
         let record = withdrawal.record;
-        let Some(received) = round.validated(entry, withdrawal) else {
-            return Ok(());
-        };
+        let received = round.claimed_residue(entry, withdrawal);
         if self.views.origins.is_withheld(entry) || round.has_namesake(record)? {
             return Ok(());
         }
@@ -104,24 +104,30 @@ impl Projector {
 }
 
 impl Round<'_> {
-    /// Decodes the residue of `withdrawal`, and limits it to what its author may claim.
-    fn validated(&self, entry: &DecodedEntry, withdrawal: &Withdrawal) -> Option<Residue> {
-        let mut residue = Residue::decode(&withdrawal.residue)?;
-        let summary = residue.summary?;
-        if summary.owner != entry.origin.member || summary.record_kind == RecordKind::Part {
-            return None;
-        }
+    /// Returns the residue that `withdrawal` carries, limited to what its author may claim.
+    fn claimed_residue(&self, entry: &DecodedEntry, withdrawal: &Withdrawal) -> Residue {
+        let revision_max = self.now.plus(REVISION_LEAD_MS_MAX);
+        let mut residue = Residue {
+            created: withdrawal.created.min(self.now),
+            next_revision: withdrawal.next_revision.min(revision_max),
+            summary: Some(Summary::of_withdrawal(withdrawal, entry.origin.member)),
+            ..Residue::default()
+        };
 
         let prefix = &withdrawal.record.0[..RECORD_PREFIX_BYTES];
+        for (uuid, &(kind, label)) in &withdrawal.elements {
+            if uuid.as_bytes().starts_with(prefix) {
+                let element = Element {
+                    kind,
+                    label,
+                    revision: 0,
+                    is_held: true,
+                };
+                residue.elements.insert(*uuid, element);
+            }
+        }
+
         residue
-            .elements
-            .retain(|uuid, _| uuid.as_bytes().starts_with(prefix));
-        residue.last = Position(0);
-        residue.created = residue.created.min(self.now);
-        residue.next_revision = residue
-            .next_revision
-            .min(self.now.plus(REVISION_LEAD_MS_MAX));
-        Some(residue)
     }
 
     fn is_present(&self, record: RecordId) -> Result<bool> {

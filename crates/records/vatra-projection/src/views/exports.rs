@@ -80,6 +80,7 @@ impl Residue {
         }
     }
 
+    /// Encodes the residue for this store. Other nodes receive a [`Withdrawal`] instead.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RESIDUE_FORMAT];
         bytes.extend(
@@ -88,7 +89,7 @@ impl Residue {
                 .concat(),
         );
 
-        // A withdrawal must reveal no date of the erased indicators.
+        // A residue must reveal no date of the erased indicators.
         let summary = self.summary.map(|mut summary| {
             summary.contents.recency = Recency::UNBOUNDED;
             summary.to_bytes()
@@ -379,22 +380,28 @@ impl Views {
             Some((residue, _)) => Some(residue),
             None => self.residue(snapshot, view.id())?,
         };
-        let Some(mut residue) = residue else {
+        let Some(residue) = residue else {
+            return Ok(Vec::new());
+        };
+        let Some(summary) = residue.summary else {
             return Ok(Vec::new());
         };
 
-        // Positions mean nothing on another node.
-        residue.last = Position(0);
-
-        let mut elements = std::mem::take(&mut residue.elements)
-            .into_iter()
-            .take(RESIDUE_ELEMENTS_MAX);
+        let mut elements = residue
+            .elements
+            .iter()
+            .take(RESIDUE_ELEMENTS_MAX)
+            .map(|(uuid, element)| (*uuid, (element.kind, element.label)));
         let mut withdrawals = Vec::new();
         while withdrawals.is_empty() || elements.len() > 0 {
-            residue.elements = elements.by_ref().take(WITHDRAWAL_ELEMENTS_MAX).collect();
             withdrawals.push(Withdrawal {
                 record: view.id(),
-                residue: residue.encode(),
+                label: summary.tlp,
+                created: residue.created,
+                next_revision: residue.next_revision,
+                elements: elements.by_ref().take(WITHDRAWAL_ELEMENTS_MAX).collect(),
+                alert: summary.withdrawn_alert(),
+                is_newer: false,
                 audience: view.audience().cloned(),
             });
         }

@@ -1,6 +1,6 @@
-//! Golden-file tests. These bytes must never change, because nodes compare views and sign changes.
+//! Golden-file tests, which detect accidental changes to the encoding of changes and views.
 //!
-//! Never edit a golden file. If the format must change, add a file for the new version.
+//! These files are not test vectors. The frozen formats are in `corpus/`.
 
 use vatra_record::{Record, view_of_create};
 use vatra_schema::change::Change;

@@ -231,6 +231,80 @@ fn unknown_change_of_non_writer_is_rejected() {
 }
 
 #[test]
+fn edit_of_unknown_section_marks_its_record_and_blocks_nothing() {
+    let in_later_section = |change| {
+        rewritten(change, |bytes| {
+            bytes[0] += 1;
+            bytes.extend(b"\x07\x67liaison");
+        })
+    };
+
+    for (author, is_writer) in [("UA", true), ("PL", false)] {
+        // Its dependency is in a section that this version does not track.
+        let later = in_later_section(edit(2, author, 1, &[9], vec![set("title", "Other")]));
+        let mut record = Record::new(joint_record());
+        assert_eq!(record.apply(later.authored()), ApplyOutcome::Waiting);
+        let mut record = Record::load(&record.save()).expect("valid snapshot");
+        record.apply(create(1, 0, alert_ops()).authored());
+        let mut record = Record::load(&record.save()).expect("valid snapshot");
+
+        let cancel = write(&mut record, "UA", 2, vec![set("status", "cancelled")]);
+        assert!(matches!(&cancel.change, Change::Edit(edit) if !edit.deps.contains(&later.id)));
+
+        let view = alert(&record);
+        assert_eq!(view.status, AlertStatus::Cancelled);
+        assert_eq!(view.title, "Grid control down");
+        assert!(view.newer_than_node && view.responses.is_empty());
+        assert_eq!(record.is_newer_in(SectionId::Unknown), is_writer);
+    }
+}
+
+#[test]
+fn chat_address_and_key_of_unknown_type_can_be_removed() {
+    for patch in [
+        json!({"chat": {"remove": ["unknown:desk"]}, "keys": {"remove": ["unknown:ab"]}}),
+        json!({"chat": [], "keys": []}),
+    ] {
+        let mut record = later_contact();
+        let patch = ContactPatch::from_json(patch.to_string().as_bytes()).expect("valid");
+        let ops = patch.into_ops(&contact(&record)).expect("valid");
+
+        let written = write(&mut record, "UA", 1, ops);
+        assert_eq!(
+            ops_of(&written),
+            [remove("chat", "wire:desk"), remove("keys", "ssh:ab")]
+        );
+        let view = contact(&record);
+        assert!(view.chat.is_empty() && view.keys.is_empty());
+    }
+}
+
+#[test]
+fn indicator_is_not_for_blocking_while_it_has_an_unreadable_value() {
+    let assign = |iid: &str, value: Json| {
+        let indicator = json!({"iid": iid, "type": "domain", "value": value, "to_ids": true});
+        element("indicators", iid, &indicator)
+    };
+    let to_ids = |changes: &[TestChange]| {
+        Vec::from_iter(alert_of(changes).indicators.iter().map(|it| it.to_ids))
+    };
+
+    let known = vec![
+        assign("a", json!("a.example")),
+        assign("b", json!("b.example")),
+    ];
+    let mut changes = vec![
+        create(1, 0, alert_ops()),
+        edit(2, "UA", 1, &[1], known.clone()),
+        edit(4, "UA", 2, &[2], vec![assign("a", json!(["c.example"]))]),
+    ];
+    assert_eq!(to_ids(&changes), [Some(false), Some(true)]);
+
+    changes.push(edit(6, "UA", 3, &[4], known));
+    assert_eq!(to_ids(&changes), [Some(true), Some(true)]);
+}
+
+#[test]
 fn unknown_member_of_contact_element_hides_only_itself() {
     let view = serde_json::to_value(contact(&later_contact())).expect("serialises");
 

@@ -172,6 +172,39 @@ fn large_indicator_list_arrives_complete_and_in_order() {
 }
 
 #[test]
+fn indicator_with_hidden_content_is_not_moved_out_of_a_full_part() {
+    let (id, changes) = published(400);
+    let mut node = TestNode::default();
+    for change in &changes {
+        node.apply(change);
+    }
+
+    let alert = node.alert(id);
+    let parts = alert.active_parts().into_iter();
+    let stored = Vec::from_iter(parts.filter_map(|part| node.records[&part.id].stored_part()));
+    let edit = |history, is_newer| {
+        let mut stored = stored.clone();
+        stored[0].history = history;
+        stored[0].view.newer_than_node = is_newer;
+
+        let patch = AlertPatch {
+            indicators: SetPatch::Change {
+                add: vec![indicator(INDICATORS_FIRST, 1)],
+                remove: Vec::new(),
+            },
+            ..AlertPatch::default()
+        };
+        patch.into_changes(member("UA"), &alert, &stored)
+    };
+
+    assert!(edit(0, true).is_ok(), "an edit in place preserves it");
+    assert!(edit(SECTION_HISTORY_MAX, false).is_ok());
+    let error = edit(SECTION_HISTORY_MAX, true).expect_err("the part would be retired");
+    assert_eq!(error.field, "indicators");
+    assert!(error.to_string().contains("newer version"), "{error}");
+}
+
+#[test]
 fn small_patch_of_large_list_produces_small_edits() {
     let (id, changes) = published(5000);
     let mut node = TestNode::default();

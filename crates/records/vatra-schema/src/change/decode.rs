@@ -6,16 +6,17 @@ use minicbor::Decoder;
 use minicbor::data::Type;
 use vatra_protocol::cbor::{self, ChangeError};
 use vatra_protocol::control::{self, CHANGE_KEYS_MAX, ControlFields, KEY_TYPE, TYPE_OPEN};
-use vatra_protocol::ids::{ChangeId, MemberCode, ParseIdError, RecordId};
+use vatra_protocol::ids::{ChangeId, MemberCode, RecordId};
 use vatra_protocol::limits::{
     CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX, EXTERNAL_ID_BYTES_MAX,
     FIELD_NAME_BYTES_MAX, RECORD_WRITERS_MAX, SET_KEY_BYTES_MAX,
 };
 
 use super::keys::*;
+use super::withdrawal::RawResidue;
 use super::{
     ActorId, Change, Create, Edit, HANDLING, IdSeed, Initiator, Op, RecordKind, SectionId, Seen,
-    TLP, Tombstone, Value, Withdrawal,
+    TLP, Tombstone, Value,
 };
 use crate::enums::AlertStatus;
 
@@ -34,8 +35,9 @@ pub(super) struct RawChange {
     seen: Seen,
     status: Option<AlertStatus>,
     erased: Option<ChangeId>,
-    residue: Option<Vec<u8>>,
+    residue: Option<RawResidue>,
     has_unknown_kind: bool,
+    has_unknown_status: bool,
     /// Whether the change has a key or an initiator that no create or edit of this version has.
     has_unknown_content: bool,
 }
@@ -63,10 +65,8 @@ impl RawChange {
             KEY_OPS => self.ops = Some(read_ops(d)?),
             KEY_RECORD => self.record = Some(RecordId(cbor::fixed(d, "record")?)),
             KEY_SECTION => {
-                let member = cbor::text(d, "section", 8)?
-                    .parse()
-                    .map_err(|_: ParseIdError| ChangeError::Malformed { what: "section" })?;
-                self.section = Some(SectionId::Response(member));
+                let member = read_name(d, "section")?.and_then(|name| name.parse().ok());
+                self.section = Some(member.map_or(SectionId::Unknown, SectionId::Response));
             }
             KEY_DEPS => self.deps = Some(read_deps(d)?),
             KEY_SERIES => self.seen.series = cbor::unsigned(d, "series")?,
@@ -77,14 +77,10 @@ impl RawChange {
                 self.has_unknown_content |= number != self.initiator as u64;
             }
             KEY_STATUS => {
-                self.status = AlertStatus::find(cbor::text(d, "status", FIELD_NAME_BYTES_MAX)?)
+                self.status = read_name(d, "status")?.and_then(AlertStatus::find);
+                self.has_unknown_status = self.status.is_none();
             }
-            KEY_RESIDUE => {
-                let bytes = d
-                    .bytes()
-                    .map_err(|_| ChangeError::Malformed { what: "residue" })?;
-                self.residue = Some(bytes.to_vec());
-            }
+            KEY_RESIDUE => self.residue = Some(RawResidue::read(d)?),
             KEY_ERASED => self.erased = Some(ChangeId(cbor::fixed(d, "erased create")?)),
             KEY_TYPE | KEY_TOKEN_NAME => self.control.read_value(d, key)?,
             _ => {
@@ -105,7 +101,13 @@ impl RawChange {
 
         let missing = |what| ChangeError::Missing { what };
         match self.control.kind.ok_or(missing("type"))? {
-            TYPE_CREATE if self.has_unknown_kind => Ok(Change::Unknown { kind: TYPE_CREATE }),
+            kind @ (TYPE_CREATE | TYPE_WITHDRAWAL) if self.has_unknown_kind => {
+                Ok(Change::Unknown { kind })
+            }
+            TYPE_EDIT if self.section == Some(SectionId::Unknown) => {
+                let record = self.record.ok_or(missing("record"))?;
+                Ok(Change::Edit(edit_of_unknown_section(record)))
+            }
             TYPE_CREATE => Ok(Change::Create(Create {
                 kind: self.record_kind.ok_or(missing("record kind"))?,
                 writers: self.writers.ok_or(missing("writers"))?,
@@ -124,20 +126,27 @@ impl RawChange {
                 audience: None,
             })),
             TYPE_OPEN => self.control.into_open().map(Change::Open),
-            TYPE_TOMBSTONE => Ok(Change::Tombstone(Tombstone {
-                record: self.record.ok_or(missing("record"))?,
-                status: self
-                    .status
-                    .filter(|status| status.is_terminal())
-                    .ok_or(missing("final status"))?,
-                erased: self.erased,
-                audience: None,
-            })),
-            TYPE_WITHDRAWAL => Ok(Change::Withdrawal(Withdrawal {
-                record: self.record.ok_or(missing("record"))?,
-                residue: self.residue.ok_or(missing("residue"))?,
-                audience: None,
-            })),
+            TYPE_TOMBSTONE => {
+                // The type says that the record has ended. Only the kind of ending is unknown, and any known one outranks this.
+                let assumed = self.has_unknown_status.then_some(AlertStatus::Resolved);
+                let status = self.status.filter(|status| status.is_terminal());
+                Ok(Change::Tombstone(Tombstone {
+                    record: self.record.ok_or(missing("record"))?,
+                    status: status.or(assumed).ok_or(missing("final status"))?,
+                    erased: self.erased,
+                    is_newer: self.has_unknown_status || self.has_unknown_content,
+                    audience: None,
+                }))
+            }
+            TYPE_WITHDRAWAL => {
+                let record = self.record.ok_or(missing("record"))?;
+                let kind = self.record_kind.ok_or(missing("record kind"))?;
+                let mut residue = self.residue.ok_or(missing("residue"))?;
+                residue.is_newer |= self.has_unknown_content;
+                residue
+                    .into_withdrawal(record, kind)
+                    .map(Change::Withdrawal)
+            }
             kind => match self.record {
                 Some(record) if kind > TYPE_MAX => Ok(Change::Edit(self.into_unknown_edit(record))),
                 _ => Ok(Change::Unknown { kind }),
@@ -147,6 +156,10 @@ impl RawChange {
 
     /// Returns the edit that takes the place of a change of an unknown type in the causal graph of `record`.
     fn into_unknown_edit(self, record: RecordId) -> Edit {
+        if self.section == Some(SectionId::Unknown) {
+            return edit_of_unknown_section(record);
+        }
+
         // The type may give its operations another meaning, but a restriction must never be ignored.
         let mut ops = self.ops.unwrap_or_default();
         ops.retain(|op| match op {
@@ -172,6 +185,31 @@ impl RawChange {
             audience: None,
         }
     }
+}
+
+/// Returns the edit that takes the place of a change to an unknown section of `record`.
+///
+/// It stays out of the known sections: an edit that depended on it there would be pending on every later version.
+fn edit_of_unknown_section(record: RecordId) -> Edit {
+    Edit {
+        record,
+        section: SectionId::Unknown,
+        deps: Vec::new(),
+        seen: Seen::default(),
+        ops: Vec::new(),
+        initiator: Initiator::System,
+        audience: None,
+    }
+}
+
+/// Reads a value that names something. Returns `None` if it is not a text, which a later version may allow.
+pub(super) fn read_name<'b>(
+    d: &mut Decoder<'b>,
+    what: &'static str,
+) -> Result<Option<&'b str>, ChangeError> {
+    let name = d.clone().str().ok();
+    cbor::skip(d, what)?;
+    Ok(name)
 }
 
 /// Finds the token name among the top-level keys of a change.

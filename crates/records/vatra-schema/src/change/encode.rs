@@ -34,9 +34,11 @@ pub(super) fn encode_edit(
     edit: &Edit,
     token_name: Option<&str>,
 ) -> EncodeResult {
-    let section = match edit.section {
+    let section = match &edit.section {
         SectionId::Core => None,
-        SectionId::Response(member) => Some(member),
+        SectionId::Response(member) => Some(member.as_str()),
+        // A member code has no lower-case letters.
+        SectionId::Unknown => Some("unknown"),
     };
 
     let has_series = edit.seen.series != 0;
@@ -50,8 +52,8 @@ pub(super) fn encode_edit(
     ]);
     e.map(4 + optional)?.u64(KEY_TYPE)?.u64(TYPE_EDIT)?;
     e.u64(KEY_RECORD)?.bytes(&edit.record.0)?;
-    if let Some(member) = section {
-        e.u64(KEY_SECTION)?.str(member.as_str())?;
+    if let Some(name) = section {
+        e.u64(KEY_SECTION)?.str(name)?;
     }
 
     e.u64(KEY_DEPS)?.array(edit.deps.len() as u64)?;

@@ -19,6 +19,8 @@ pub struct Tombstone {
     /// The first create of the record, if it was erased. The tombstone has no effect while that change is visible, so
     /// that undoing the erasure restores the record.
     pub erased: Option<ChangeId>,
+    /// Whether the change has a status or a key that this version does not know. Not encoded.
+    pub is_newer: bool,
     /// Audience of the record. Not encoded: see [`Change::with_audience`](super::Change::with_audience).
     pub audience: Option<Audience>,
 }
@@ -51,6 +53,7 @@ mod tests {
                 record: RecordId([1; 16]),
                 status,
                 erased,
+                is_newer: false,
                 audience: None,
             });
             let bytes = change.encode();
@@ -71,5 +74,23 @@ mod tests {
             )
         );
         assert!(!encode(AlertStatus::Active, None).1);
+    }
+
+    #[test]
+    fn tombstone_with_unknown_status_still_ends_its_record() {
+        let expected = Change::Tombstone(Tombstone {
+            record: RecordId([1; 16]),
+            status: AlertStatus::Resolved,
+            erased: None,
+            is_newer: true,
+            audience: None,
+        });
+
+        // The statuses are the text "over" and an array.
+        for status in ["646f766572", "8101"] {
+            let encoded = format!("a300060650{}181b{status}", "01".repeat(16));
+            let bytes = hex::decode(encoded).expect("hexadecimal");
+            assert_eq!(Change::decode(&bytes).as_ref(), Ok(&expected));
+        }
     }
 }

@@ -64,7 +64,8 @@ impl ElementKind {
         Self::Translations,
     ];
 
-    fn field(self) -> &'static str {
+    /// Returns the field of an alert that has the elements of this kind. Withdrawals name the kind by it.
+    pub(crate) fn field(self) -> &'static str {
         [
             "indicators",
             "vulnerabilities",
@@ -75,7 +76,7 @@ impl ElementKind {
         ][self as usize]
     }
 
-    fn of(field: &str) -> Option<ElementKind> {
+    pub(crate) fn of(field: &str) -> Option<ElementKind> {
         ElementKind::ALL
             .into_iter()
             .find(|kind| kind.field() == field)

@@ -8,8 +8,8 @@ use vatra_protocol::limits::SUMMARY_BYTES;
 use vatra_protocol::{Audience, Sha256};
 
 use super::AttentionLevel;
-use crate::change::RecordKind;
-use crate::enums::{AlertKind, AlertStatus, ContactStatus, Severity, Tlp};
+use crate::change::{RecordKind, Withdrawal, WithdrawnAlert};
+use crate::enums::{AlertKind, AlertStatus, ContactStatus, Sector, Severity, Tlp};
 use crate::view::{AlertView, ContactView, Contents, PartView, Recency, View};
 
 /// The fields of a view that are stored in an index row.
@@ -132,6 +132,69 @@ impl Summary {
         }
     }
 
+    /// Summarises the erased record that `withdrawal` describes. Its author is `owner`.
+    #[must_use]
+    pub fn of_withdrawal(withdrawal: &Withdrawal, owner: MemberCode) -> Summary {
+        let audience = withdrawal.audience.as_ref();
+        let record = Summary {
+            record_kind: withdrawal.record_kind(),
+            tlp: withdrawal.label,
+            alert_kind: None,
+            severity: Severity::Unknown,
+            status: AlertStatus::Active,
+            cancel_disputed: false,
+            has_conflicts: false,
+            class: None,
+            contents: Contents::default(),
+            sectors: 0,
+            owner,
+            item: None,
+            is_expired: false,
+            text_hash: 0,
+            ack_hash: 0,
+            content_hash: 0,
+            attention: AttentionLevel::None,
+            is_sealed: audience.is_some(),
+            is_exercise: audience.and_then(Audience::exercise).is_some(),
+        };
+        let Some(alert) = &withdrawal.alert else {
+            return record;
+        };
+
+        let attention = if alert.is_urgent {
+            AttentionLevel::Urgent
+        } else if alert.class == Class::Bulk {
+            AttentionLevel::None
+        } else {
+            AttentionLevel::Normal
+        };
+        Summary {
+            alert_kind: Some(alert.kind),
+            severity: alert.severity,
+            status: alert.status,
+            class: Some(alert.class),
+            sectors: sector_bits(&alert.sectors),
+            attention,
+            ..record
+        }
+    }
+
+    /// Returns the fields that the withdrawal of an alert carries, or `None` for other records.
+    #[must_use]
+    pub fn withdrawn_alert(&self) -> Option<WithdrawnAlert> {
+        let mut sectors = Sector::ALL.to_vec();
+        sectors.retain(|sector| self.sectors & sector.bit() != 0);
+
+        Some(WithdrawnAlert {
+            kind: self.alert_kind?,
+            severity: self.severity,
+            class: self.class?,
+            status: self.status,
+            sectors,
+            is_urgent: self.attention == AttentionLevel::Urgent,
+        })
+    }
+
     /// Returns whether the record is an item of a feed that needs no acknowledgement.
     #[must_use]
     pub fn is_feed_item(&self) -> bool {
@@ -161,10 +224,7 @@ impl Summary {
             has_conflicts: !alert.conflicts.is_empty(),
             class: Some(alert.class),
             contents: alert.contents(),
-            sectors: alert
-                .sectors
-                .iter()
-                .fold(0, |bits, sector| bits | sector.bit()),
+            sectors: sector_bits(&alert.sectors),
             owner: alert.owner,
             item: ItemTag::of(alert).filter(|_| alert.exercise.is_none()),
             is_exercise: alert.exercise.is_some(),
@@ -396,6 +456,10 @@ impl Summary {
     }
 }
 
+fn sector_bits(sectors: &[Sector]) -> u32 {
+    sectors.iter().fold(0, |bits, sector| bits | sector.bit())
+}
+
 fn pack_owner(owner: MemberCode, recency: Recency) -> [u8; 8] {
     let mut characters = 0;
     for character in owner.as_str().bytes().rev() {
@@ -481,12 +545,11 @@ mod tests {
         assert_eq!(Summary::from_bytes(&summary.to_bytes()), Some(summary));
         assert!(summary.to_bytes()[0] < 0x80);
 
-        // Withdrawals carry this form to other nodes, so it must not change.
-        let mut sent = summary;
-        sent.contents.recency = Recency::UNBOUNDED;
-        assert_eq!(sent.to_bytes()[1] & FLAG_RECENCY, 0);
-        assert_eq!(&sent.to_bytes()[8..16], b"NATO0A9Z");
-        assert_eq!(Summary::from_bytes(&sent.to_bytes()), Some(sent));
+        let mut undated = summary;
+        undated.contents.recency = Recency::UNBOUNDED;
+        assert_eq!(undated.to_bytes()[1] & FLAG_RECENCY, 0);
+        assert_eq!(&undated.to_bytes()[8..16], b"NATO0A9Z");
+        assert_eq!(Summary::from_bytes(&undated.to_bytes()), Some(undated));
 
         let contact = Summary {
             record_kind: RecordKind::Contact,

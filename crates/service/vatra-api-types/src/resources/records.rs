@@ -174,7 +174,7 @@ pub struct HistoryItem {
     pub log: LogId,
     /// Sequence number of the entry.
     pub seq: Seq,
-    /// Section of the record: `core`, or a member's response such as `response(LT)`.
+    /// Section of the record: `core`, a member's response such as `response(LT)`, or `unknown` if it is a newer version's.
     pub section: String,
     /// Kind of change: `create` or `edit`.
     pub action: Cow<'static, str>,
@@ -186,10 +186,7 @@ impl HistoryItem {
     /// Formats a section id for [`HistoryItem::section`].
     #[must_use]
     pub fn section_name(section: SectionId) -> String {
-        match section {
-            SectionId::Core => "core".to_owned(),
-            SectionId::Response(member) => format!("response({member})"),
-        }
+        section.to_string()
     }
 }
 

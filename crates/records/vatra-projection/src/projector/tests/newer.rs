@@ -20,11 +20,17 @@ fn fixture_with(change: Change) -> ProjectorFixture {
     fixture
 }
 
-/// Returns an alert with an unknown field, and a change that belongs to no record.
-fn newer_changes() -> [Change; 2] {
+/// Returns an alert with an unknown field, a change that belongs to no record, and two whose record never arrives.
+fn newer_changes() -> [Change; 4] {
     let mut alert = create(1);
     alert.ops.push(text("casualties", "3"));
-    [Change::Create(alert), Change::Unknown { kind: 99 }]
+    let record = record_id(member(UA), &alert);
+    [
+        Change::Create(alert),
+        Change::Unknown { kind: 99 },
+        edit(record, SectionId::Core, Vec::new(), Op::UNKNOWN_CONTENT),
+        edit(record, SectionId::Unknown, Vec::new(), text("mood", "good")),
+    ]
 }
 
 fn has_newer(fixture: &ProjectorFixture) -> bool {
