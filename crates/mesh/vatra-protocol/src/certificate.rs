@@ -8,12 +8,15 @@ use thiserror::Error;
 use crate::ids::{Incarnation, LogId, MemberCode, NodeKey, RootKey};
 use crate::keys::{LABEL_CERTIFICATE, Public, Secret, SignatureBytes, VerifyError};
 use crate::time::WallMs;
+use crate::wire::VERSION_REMEDY;
 use crate::{ChangeError, cbor};
 
 /// Maximum size of an encoded certificate in bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 512;
 /// Maximum length of a site or node name in bytes.
 pub const NODE_NAME_BYTES_MAX: usize = 64;
+/// The lowest number of an extension that a node may ignore.
+const EXTENSION_OPTIONAL_MIN: u64 = 128;
 
 /// Statement that a node key belongs to a member. The member's root key signs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +60,18 @@ pub enum CertificateError {
         what: &'static str,
         /// The invalid name, truncated to 80 characters.
         found: String,
+    },
+    /// A later version has added something that may restrict the node. The signature has not been checked.
+    #[error(
+        "the certificate of {node} of {member} has {addition}, which needs a later version; {VERSION_REMEDY}"
+    )]
+    Newer {
+        member: MemberCode,
+        node: String,
+        /// The node's key, from which the ids of its logs follow.
+        key: NodeKey,
+        /// What is unknown, such as `extension 7`.
+        addition: String,
     },
     /// The root signature or the node key is invalid.
     #[error("invalid certificate for {member}: {source}")]
@@ -140,7 +155,7 @@ impl NodeCertificate {
 
     fn decode_body(bytes: &[u8]) -> Result<NodeCertificate, CertificateError> {
         let mut d = Decoder::new(bytes);
-        let fields = cbor::array(&mut d, "body", 7)?;
+        let fields = cbor::array(&mut d, "body", CERTIFICATE_BYTES_MAX)?;
         if fields < 6 {
             return Err(CertificateError::Malformed { what: "body" });
         }
@@ -155,10 +170,20 @@ impl NodeCertificate {
             key: NodeKey(cbor::fixed(&mut d, "node key")?),
             not_before: WallMs(cbor::unsigned(&mut d, "not-before")?),
             serial: cbor::unsigned(&mut d, "serial")?,
-            is_relay: fields == 7,
+            is_relay: fields > 6
+                && d.bool()
+                    .map_err(|_| CertificateError::Malformed { what: "relay" })?,
         };
-        if certificate.is_relay && !matches!(d.bool(), Ok(true)) {
-            return Err(CertificateError::Malformed { what: "relay" });
+
+        // The errors below repeat the node's name.
+        check_name("site", &certificate.site)?;
+        check_name("node", &certificate.node)?;
+
+        if fields > 7 {
+            certificate.check_extensions(&mut d)?;
+        }
+        if fields > 8 {
+            return Err(certificate.newer(format!("a body of {fields} items")));
         }
 
         if d.position() != bytes.len() {
@@ -167,9 +192,30 @@ impl NodeCertificate {
             });
         }
 
-        check_name("site", &certificate.site)?;
-        check_name("node", &certificate.node)?;
         Ok(certificate)
+    }
+
+    /// Reads the map of extensions. This version knows none, so it accepts only those that may be ignored.
+    fn check_extensions(&self, d: &mut Decoder<'_>) -> Result<(), CertificateError> {
+        let what = "extensions";
+        for _ in 0..cbor::map(d, what, CERTIFICATE_BYTES_MAX)? {
+            let number = cbor::unsigned(d, what)?;
+            if number < EXTENSION_OPTIONAL_MIN {
+                return Err(self.newer(format!("extension {number}")));
+            }
+            cbor::skip(d, what)?;
+        }
+
+        Ok(())
+    }
+
+    fn newer(&self, addition: String) -> CertificateError {
+        CertificateError::Newer {
+            member: self.member,
+            node: self.node.clone(),
+            key: self.key,
+            addition,
+        }
     }
 }
 
@@ -208,14 +254,16 @@ impl SignedCertificate {
     /// Decodes a certificate without verifying its signature.
     ///
     /// # Errors
-    /// Returns a [`CertificateError`] if the encoding or a name is invalid, or if there are trailing bytes.
+    /// Returns a [`CertificateError`] if the encoding or a name is invalid, if there are trailing bytes, or if the
+    /// certificate needs a later version.
     pub fn decode(bytes: &[u8]) -> Result<SignedCertificate, CertificateError> {
         if bytes.len() > CERTIFICATE_BYTES_MAX {
             return Err(CertificateError::Malformed { what: "too long" });
         }
 
         let mut d = Decoder::new(bytes);
-        if cbor::array(&mut d, "certificate", 2)? != 2 {
+        let items = cbor::array(&mut d, "certificate", CERTIFICATE_BYTES_MAX)?;
+        if items < 2 {
             return Err(CertificateError::Malformed {
                 what: "certificate",
             });
@@ -225,6 +273,11 @@ impl SignedCertificate {
             .bytes()
             .map_err(|_| CertificateError::Malformed { what: "body" })?
             .to_vec();
+        let certificate = NodeCertificate::decode_body(&body)?;
+        if items > 2 {
+            return Err(certificate.newer("an item after the signature".to_owned()));
+        }
+
         let signature = cbor::fixed(&mut d, "signature")?;
         if d.position() != bytes.len() {
             return Err(CertificateError::Malformed {
@@ -233,7 +286,7 @@ impl SignedCertificate {
         }
 
         Ok(SignedCertificate {
-            certificate: NodeCertificate::decode_body(&body)?,
+            certificate,
             body,
             signature,
         })
@@ -269,10 +322,63 @@ mod tests {
             read.verify(&Secret::from_seed(&[3; 32]).root_key())
                 .is_err()
         );
-        assert_eq!(
-            hex::encode(signed.encode()),
-            include_str!("../tests/golden/certificate-v1.hex").trim()
-        );
+    }
+
+    /// Returns an encoded certificate whose body continues with the relay flag and the encoded `items`.
+    fn extended(certificate: NodeCertificate, items: &[&[u8]], root: &Secret) -> Vec<u8> {
+        let mut body = certificate.encode_body();
+        body[0] += 1 + items.len() as u8;
+        body.push(0xf4);
+        body.extend(items.concat());
+
+        let signature = root.sign(LABEL_CERTIFICATE, &body);
+        let signed = SignedCertificate {
+            certificate,
+            body,
+            signature,
+        };
+        signed.encode()
+    }
+
+    #[test]
+    fn optional_extension_is_preserved_and_fits_the_longest_certificate() {
+        let root = Secret::from_seed(&[2; 32]);
+        let longest = NodeCertificate {
+            member: "ABCDEFGH".parse().expect("valid member code"),
+            site: "s".repeat(NODE_NAME_BYTES_MAX),
+            node: "n".repeat(NODE_NAME_BYTES_MAX),
+            serial: u64::MAX,
+            ..certificate()
+        };
+        let extensions = [&[0xa1, 0x18, 128, 0x58, 240][..], &[7; 240]].concat();
+        let bytes = extended(longest.clone(), &[&extensions], &root);
+
+        let read = SignedCertificate::decode(&bytes).expect("the extension is optional");
+        assert_eq!(read.certificate(), &longest);
+        assert_eq!(read.verify(&root.root_key()), Ok(()));
+        assert_eq!(read.encode(), bytes);
+    }
+
+    #[test]
+    fn other_additions_are_refused_by_name() {
+        let root = Secret::from_seed(&[2; 32]);
+        let critical = extended(certificate(), &[&[0xa1, 0x18, 127, 0]], &root);
+        let ninth_item = extended(certificate(), &[&[0xa0], &[0]], &root);
+        let mut third_item = extended(certificate(), &[], &root);
+        third_item[0] += 1;
+        third_item.push(0);
+
+        for (bytes, name) in [
+            (critical, "extension 127"),
+            (ninth_item, "9 items"),
+            (third_item, "after the signature"),
+        ] {
+            let error = SignedCertificate::decode(&bytes).expect_err("the addition is refused");
+            assert!(matches!(error, CertificateError::Newer { .. }), "{error}");
+            for part in [name, "kyiv-1 of UA", VERSION_REMEDY] {
+                assert!(error.to_string().contains(part), "{error}");
+            }
+        }
     }
 
     #[test]

@@ -22,6 +22,7 @@ use thiserror::Error;
 use self::own_revocation::Insertion;
 use crate::certificate::{CertificateError, SignedCertificate};
 use crate::ids::{MemberCode, NodeKey};
+use crate::wire::VERSION_REMEDY;
 use crate::{ChangeError, Sha256};
 pub use cutoff::{Cutoff, MemberCutoff, StoredHead};
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
@@ -83,6 +84,12 @@ pub enum CharterError {
     /// The encoding is invalid.
     #[error("malformed charter: {what}")]
     Malformed { what: &'static str },
+    /// A later version has added something that may restrict access.
+    #[error("the charter has {addition}, which needs a later version; {VERSION_REMEDY}")]
+    Newer {
+        /// What is unknown, such as `role 3 of UA`.
+        addition: String,
+    },
     /// A member, name or list violates a validation rule.
     #[error("charter epoch {epoch}: {problem}")]
     Rule { epoch: u64, problem: String },

@@ -51,6 +51,30 @@ pub fn decode<T: Decode<()>>(bytes: &[u8], what: &'static str) -> Result<T, Deco
     require_consumed(bytes, what, bincode::decode_from_slice(bytes, CONFIG))
 }
 
+/// Decodes a value at the start of `bytes`, and ignores the fields that a later version has appended to it.
+///
+/// # Errors
+/// Returns a [`DecodeError`] if the input is malformed or exceeds the allocation limit.
+pub fn decode_extensible<T: Decode<()>>(
+    bytes: &[u8],
+    what: &'static str,
+) -> Result<T, DecodeError> {
+    match bincode::decode_from_slice(bytes, CONFIG) {
+        Ok((value, _)) => Ok(value),
+        Err(error) => Err(DecodeError {
+            what,
+            reason: error.to_string(),
+        }),
+    }
+}
+
+/// Decodes a value from the start of `bytes`, and advances `bytes` past it. Returns `None` if it is malformed.
+pub(crate) fn take<T: Decode<()>>(bytes: &mut &[u8]) -> Option<T> {
+    let (value, used) = bincode::decode_from_slice(bytes, CONFIG).ok()?;
+    *bytes = bytes.get(used..)?;
+    Some(value)
+}
+
 /// Decodes a value that implements only serde's `Deserialize`, such as a type from another crate.
 ///
 /// # Errors

@@ -43,7 +43,17 @@ pub const MEMBER_LIMIT_FACTOR: usize = 4;
 /// CBOR prefix of a statement, which is encoded as the change `{0: 4, 15: bytes}`.
 const PREFIX: [u8; 4] = [0xa2, 0, 4, 15];
 
+const TYPE_ERASE: u8 = 0;
+const TYPE_CHECKPOINT: u8 = 1;
+const TYPE_DELETE_NOW: u8 = 2;
+/// The lowest type of a hint, which hides nothing and which a node may ignore.
+const TYPE_HINT_MIN: u8 = 128;
+const TYPE_EXPEDITE: u8 = 128;
+const TYPE_CONFIRM: u8 = 129;
+
 /// Reference to a change by location and id. The id distinguishes the branches of a fork.
+///
+/// Statements and epochs sign its fields in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[expect(missing_docs, reason = "the fields are self-explanatory")]
 pub struct ChangeRef {
@@ -83,6 +93,8 @@ impl ChangeRef {
 }
 
 /// A member's instruction about entries, which all nodes must be able to read. It is stored in an unsealed entry.
+///
+/// [`Statement::encode`] writes the signed form. The derived encoding serves only the local [`ErasureLedger`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Statement {
     /// Removes the bytes of changes but keeps their hashes.
@@ -118,6 +130,17 @@ pub enum Statement {
     Confirm {
         /// The log and sequence number of each entry.
         entries: Vec<(LogId, u64)>,
+    },
+    /// A statement of a later version that may erase something: its type is unknown, or it has further fields. It has no
+    /// effect here.
+    Newer {
+        /// The number of its type.
+        kind: u8,
+    },
+    /// A hint of a later version, which is ignored.
+    UnknownHint {
+        /// The number of its type.
+        kind: u8,
     },
 }
 
@@ -196,13 +219,29 @@ fn deletion_bytes(founding: [u8; 32], member: MemberCode, statements: &[ChangeId
 }
 
 impl Statement {
-    /// Encodes the statement as a change.
+    /// Encodes the statement as a change. Of a statement of a later version, only the type is known.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        let body = match self {
+            Statement::Erase {
+                reason,
+                changes,
+                ranges,
+            } => codec::encode(&(TYPE_ERASE, reason, changes, ranges)),
+            Statement::Checkpoint { epoch, ranges } => {
+                codec::encode(&(TYPE_CHECKPOINT, epoch, ranges))
+            }
+            Statement::DeleteNow {
+                statements,
+                signature,
+            } => codec::encode(&(TYPE_DELETE_NOW, statements, signature)),
+            Statement::Expedite { entries } => codec::encode(&(TYPE_EXPEDITE, entries)),
+            Statement::Confirm { entries } => codec::encode(&(TYPE_CONFIRM, entries)),
+            Statement::Newer { kind } | Statement::UnknownHint { kind } => vec![*kind],
+        };
+
         let mut encoder = Encoder::new(PREFIX.to_vec());
-        encoder
-            .bytes(&codec::encode(self))
-            .expect("writing to a Vec cannot fail");
+        encoder.bytes(&body).expect("writing to a Vec cannot fail");
         encoder.into_writer()
     }
 
@@ -211,14 +250,58 @@ impl Statement {
         change.starts_with(&PREFIX)
     }
 
-    /// Decodes a change as a statement. Returns `None` if it is not one.
+    /// Decodes a change as a statement. Returns `None` if it is not one, or is malformed.
     #[must_use]
     pub fn decode(change: &[u8]) -> Option<Statement> {
-        codec::decode(
-            Decoder::new(change.strip_prefix(&PREFIX)?).bytes().ok()?,
-            "a statement",
+        let value = change.strip_prefix(&PREFIX)?;
+        let mut decoder = Decoder::new(value);
+        let (&kind, mut fields) = decoder.bytes().ok()?.split_first()?;
+        if decoder.position() != value.len() {
+            return None;
+        }
+
+        let statement = match kind {
+            TYPE_ERASE => {
+                // The reason is only shown to people, so no content of it may void the erasure.
+                let reason: Vec<u8> = codec::take(&mut fields)?;
+                Statement::Erase {
+                    reason: String::from_utf8_lossy(&reason).into_owned(),
+                    changes: codec::take(&mut fields)?,
+                    ranges: codec::take(&mut fields)?,
+                }
+            }
+            TYPE_CHECKPOINT => Statement::Checkpoint {
+                epoch: codec::take(&mut fields)?,
+                ranges: codec::take(&mut fields)?,
+            },
+            TYPE_DELETE_NOW => Statement::DeleteNow {
+                statements: codec::take(&mut fields)?,
+                signature: codec::take(&mut fields)?,
+            },
+            TYPE_EXPEDITE => Statement::Expedite {
+                entries: codec::take(&mut fields)?,
+            },
+            TYPE_CONFIRM => Statement::Confirm {
+                entries: codec::take(&mut fields)?,
+            },
+            _ if kind < TYPE_HINT_MIN => Statement::Newer { kind },
+            _ => Statement::UnknownHint { kind },
+        };
+
+        // A further field may limit what is deleted, and a deletion cannot be undone.
+        if !fields.is_empty() && !statement.is_hint() {
+            return Some(Statement::Newer { kind });
+        }
+        Some(statement)
+    }
+
+    /// Returns whether the statement only affects the order of requests and receipts. The ledger holds no hints.
+    #[must_use]
+    pub fn is_hint(&self) -> bool {
+        matches!(
+            self,
+            Statement::Expedite { .. } | Statement::Confirm { .. } | Statement::UnknownHint { .. }
         )
-        .ok()
     }
 }
 

@@ -8,7 +8,7 @@ use minicbor::{Decoder, Encoder};
 use super::epoch::{decode_code, expect_array};
 use super::{CHARTER_BYTES_MAX, CharterError, LogEnd, PinnedRange, TRUSTED_NODES_MAX};
 use crate::cbor;
-use crate::certificate::SignedCertificate;
+use crate::certificate::{CertificateError, SignedCertificate};
 use crate::ids::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, Seq};
 
 /// The entries and statements that remain valid when a right to write ends. The default keeps nothing.
@@ -187,13 +187,7 @@ impl MemberCutoff {
         let member = decode_code(d)?;
         let mut trusted = Vec::new();
         for _ in 0..cbor::array(d, "trusted nodes", TRUSTED_NODES_MAX)? {
-            let certificate = d
-                .bytes()
-                .ok()
-                .and_then(|bytes| SignedCertificate::decode(bytes).ok());
-            trusted.push(certificate.ok_or(CharterError::Malformed {
-                what: "certificate of a trusted node",
-            })?);
+            trusted.push(decode_trusted(d)?);
         }
 
         Ok(MemberCutoff {
@@ -202,6 +196,17 @@ impl MemberCutoff {
             cutoff: Cutoff::decode(d)?,
         })
     }
+}
+
+fn decode_trusted(d: &mut Decoder<'_>) -> Result<SignedCertificate, CharterError> {
+    let what = "certificate of a trusted node";
+    let bytes = cbor::bytes(d, what, CHARTER_BYTES_MAX)?;
+    SignedCertificate::decode(bytes).map_err(|error| match error {
+        CertificateError::Newer { node, addition, .. } => CharterError::Newer {
+            addition: format!("{addition} in the certificate of the trusted node {node}"),
+        },
+        _ => CharterError::Malformed { what },
+    })
 }
 
 fn decode_ranges(d: &mut Decoder<'_>) -> Result<LogEnd, CharterError> {

@@ -392,7 +392,7 @@ impl CharterEpoch {
 
     fn decode(bytes: &[u8]) -> Result<CharterEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
-        let items = cbor::array(&mut d, "epoch", 11)?;
+        let items = open_array(&mut d, "epoch", 5, 11)?;
         let epoch = cbor::unsigned(&mut d, "epoch number")?;
         let previous = cbor::fixed(&mut d, "previous epoch")?;
         let federation = cbor::text(&mut d, "federation", CHARTER_NAME_BYTES_MAX)?.to_owned();
@@ -411,15 +411,14 @@ impl CharterEpoch {
             }
         }
 
-        let groups = match items {
-            5 => BTreeMap::new(),
-            6..=9 | 11 => decode_groups(&mut d)?,
-            _ => return Err(CharterError::Malformed { what: "epoch" }),
-        };
+        let mut groups = BTreeMap::new();
+        if items >= 6 {
+            groups = decode_groups(&mut d)?;
+        }
 
-        // An absent item is null if a later item follows.
+        // Null means the same as an absent item.
         let is_present = |d: &mut Decoder<'_>, item| {
-            items >= item && !(items > item && d.probe().null().is_ok() && d.null().is_ok())
+            items >= item && !(d.probe().null().is_ok() && d.null().is_ok())
         };
         let retention = is_present(&mut d, 7)
             .then(|| decode_retention(&mut d))
@@ -437,9 +436,12 @@ impl CharterEpoch {
             .unwrap_or_default();
 
         let mut erasures = BTreeMap::new();
-        let mut extensions = BTreeMap::new();
-        if items == 11 {
+        if items >= 10 {
             erasures = decode_erasures(&mut d)?;
+        }
+
+        let mut extensions = BTreeMap::new();
+        if items >= 11 {
             extensions = decode_named_values(&mut d, "extensions")?;
         }
         if d.position() != bytes.len() {
@@ -467,16 +469,40 @@ impl CharterEpoch {
     }
 }
 
+/// Reads the header of an array of `min` to `max` items. A longer one is of a later version.
+fn open_array(
+    d: &mut Decoder<'_>,
+    what: &'static str,
+    min: usize,
+    max: usize,
+) -> Result<usize, CharterError> {
+    let items = cbor::array(d, what, CHARTER_BYTES_MAX)?;
+    if items < min {
+        return Err(CharterError::Malformed { what });
+    }
+    if items > max {
+        let addition = format!("item {} in one {what}", max + 1);
+        return Err(CharterError::Newer { addition });
+    }
+
+    Ok(items)
+}
+
 pub(super) fn expect_array(
     d: &mut Decoder<'_>,
     what: &'static str,
     count: usize,
 ) -> Result<(), CharterError> {
-    if cbor::array(d, what, count)? == count {
-        Ok(())
-    } else {
-        Err(CharterError::Malformed { what })
-    }
+    open_array(d, what, count, count).map(|_| ())
+}
+
+/// Decodes a sealing key. One of another length belongs to a later suite.
+pub(super) fn decode_sealing_key(d: &mut Decoder<'_>) -> Result<SealingPublicKey, CharterError> {
+    let bytes = cbor::bytes(d, "sealing key", CHARTER_BYTES_MAX)?;
+    let key = bytes.try_into().map_err(|_| CharterError::Newer {
+        addition: format!("a sealing key of {} bytes", bytes.len()),
+    })?;
+    Ok(SealingPublicKey::new(key))
 }
 
 pub(super) fn decode_code(d: &mut Decoder<'_>) -> Result<MemberCode, CharterError> {
@@ -566,15 +592,14 @@ fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {
     let role = match cbor::unsigned(d, "member role")? {
         1 => MemberRole::Member,
         2 => MemberRole::Observer,
-        _ => {
-            return Err(CharterError::Malformed {
-                what: "member role",
-            });
+        role => {
+            let addition = format!("role {role} for {code}");
+            return Err(CharterError::Newer { addition });
         }
     };
 
     let root = RootKey(cbor::fixed(d, "root key")?);
-    let sealing = SealingPublicKey::new(cbor::fixed(d, "sealing key")?);
+    let sealing = decode_sealing_key(d)?;
     let mut addresses = Vec::new();
     for _ in 0..cbor::array(d, "addresses", MEMBER_ADDRESSES_MAX)? {
         addresses.push(cbor::text(d, "address", 256)?.to_owned());
@@ -626,12 +651,9 @@ impl Revocation {
     }
 
     pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Revocation, CharterError> {
-        let fields = cbor::array(d, "revocation", 4)?;
+        let fields = open_array(d, "revocation", 2, 4)?;
         let key = NodeKey(cbor::fixed(d, "revoked key")?);
         let cutoff = Cutoff::decode(d)?;
-        if fields < 2 {
-            return Err(CharterError::Malformed { what: "revocation" });
-        }
 
         let mut name = String::new();
         if fields > 2 {
@@ -694,7 +716,7 @@ impl SignedEpoch {
     /// Returns the hash of an encoded epoch without decoding its body or signatures.
     pub(super) fn hash_of(bytes: &[u8]) -> Result<[u8; 32], CharterError> {
         let mut d = Decoder::new(bytes);
-        expect_array(&mut d, "signed epoch", 2)?;
+        open_array(&mut d, "signed epoch", 2, CHARTER_BYTES_MAX)?;
         let body = d
             .bytes()
             .map_err(|_| CharterError::Malformed { what: "body" })?;
@@ -770,7 +792,8 @@ impl SignedEpoch {
     /// Decodes and validates an epoch without verifying its signatures.
     ///
     /// # Errors
-    /// Returns [`CharterError::Malformed`] if the encoding is invalid, or [`CharterError::Rule`] if validation fails.
+    /// Returns [`CharterError::Malformed`] if the encoding is invalid, [`CharterError::Newer`] if it needs a later
+    /// version, or [`CharterError::Rule`] if validation fails.
     pub fn decode(bytes: &[u8]) -> Result<SignedEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
         expect_array(&mut d, "signed epoch", 2)?;

@@ -31,6 +31,8 @@ pub struct MergeOutcome {
     /// Number of the first conflicting epoch, if the copies branch from a common epoch and the other branch cannot
     /// replace the local one.
     pub diverged: Option<u64>,
+    /// The [`CharterError::Newer`] for a part of the other copy that was left out because it needs a later version.
+    pub unread: Option<CharterError>,
 }
 
 /// The items of an encoded charter, before verification.
@@ -38,13 +40,33 @@ struct RawCharter<'b> {
     epochs: Vec<&'b [u8]>,
     own: Vec<OwnRevocation>,
     rekeys: Vec<Rekey>,
+    /// The error for the first item after the epochs that needs a later version.
+    unread: Option<CharterError>,
+}
+
+impl RawCharter<'_> {
+    /// Adds an item that follows the epochs. The types of its first two items tell its kind.
+    fn add_trailing(&mut self, d: &mut Decoder<'_>) -> Result<(), CharterError> {
+        let mut probe = d.clone();
+        let has_member = probe.array().is_ok() && probe.str().is_ok();
+        if has_member && probe.clone().array().is_ok() {
+            self.own.push(OwnRevocation::decode(d)?);
+        } else if has_member && probe.u64().is_ok() {
+            self.rekeys.push(Rekey::decode(d)?);
+        } else {
+            let addition = "an unknown kind of item after its epochs".to_owned();
+            return Err(CharterError::Newer { addition });
+        }
+
+        Ok(())
+    }
 }
 
 impl Charter {
     /// Decodes and verifies a charter.
     ///
     /// # Errors
-    /// Returns a [`CharterError`] for the first epoch or statement that is invalid.
+    /// Returns a [`CharterError`] for the first epoch or statement that is invalid or needs a later version.
     pub fn decode(bytes: &[u8]) -> Result<Charter, CharterError> {
         let parts = split(bytes)?;
         let mut epochs = parts.epochs.into_iter();
@@ -56,6 +78,9 @@ impl Charter {
         for next in epochs {
             charter.extend(SignedEpoch::decode(next)?)?;
         }
+        if let Some(error) = parts.unread {
+            return Err(error);
+        }
         for rekey in parts.rekeys {
             charter.add_rekey(rekey)?;
         }
@@ -66,7 +91,27 @@ impl Charter {
         Ok(charter)
     }
 
+    /// Decodes and verifies as much of a charter as this version can read, and returns it with the
+    /// [`CharterError::Newer`] for the rest.
+    ///
+    /// # Errors
+    /// Returns a [`CharterError`] if that part is invalid, or if even the first epoch needs a later version.
+    pub fn decode_readable(bytes: &[u8]) -> Result<(Charter, Option<CharterError>), CharterError> {
+        let unread = match Charter::decode(bytes) {
+            Err(error @ CharterError::Newer { .. }) => error,
+            decoded => return Ok((decoded?, None)),
+        };
+
+        let first = SignedEpoch::decode(split(bytes)?.epochs[0])?;
+        let founding = Charter::from_first_epoch(first)?;
+        let readable = founding.merged(bytes)?.charter.unwrap_or(founding);
+        Ok((readable, Some(unread)))
+    }
+
     /// Merges another encoded copy of the charter with this one.
+    ///
+    /// An epoch that needs a later version is left out with all its successors, and so is such an item after the epochs.
+    /// Everything else takes effect, because it may end somebody's access.
     ///
     /// Known epochs are compared by hash only, and the local versions are kept, because other copies may have fewer or
     /// forged signatures. Only new epochs are verified, one at a time, which bounds the cost of a fabricated long
@@ -79,8 +124,8 @@ impl Charter {
     /// # Errors
     /// Returns a [`CharterError`] if the copy is malformed, belongs to another federation, or has an invalid new epoch.
     pub fn merged(&self, bytes: &[u8]) -> Result<MergeOutcome, CharterError> {
-        let theirs = split(bytes)?;
-        let (mut charter, diverged) = self.extended_with(&theirs.epochs)?;
+        let mut theirs = split(bytes)?;
+        let (mut charter, diverged) = self.extended_with(&theirs.epochs, &mut theirs.unread)?;
         let mut failures: BTreeMap<MemberCode, usize> = BTreeMap::new();
         for own in &theirs.own {
             let failed = failures.entry(own.member).or_default();
@@ -113,12 +158,17 @@ impl Charter {
             charter,
             peer_is_behind,
             diverged,
+            unread: theirs.unread,
         })
     }
 
     /// Returns this charter extended with the new epochs in `theirs`, and the number of the first conflicting epoch if
-    /// the copies cannot be reconciled.
-    fn extended_with(&self, theirs: &[&[u8]]) -> Result<(Charter, Option<u64>), CharterError> {
+    /// the copies cannot be reconciled. Stops at an epoch that needs a later version, and stores its error in `unread`.
+    fn extended_with(
+        &self,
+        theirs: &[&[u8]],
+        unread: &mut Option<CharterError>,
+    ) -> Result<(Charter, Option<u64>), CharterError> {
         let mut differing = None;
         for (ours, theirs) in self.epochs.iter().zip(theirs) {
             if SignedEpoch::hash_of(theirs)? != ours.hash() {
@@ -137,14 +187,23 @@ impl Charter {
         };
         let known = charter.epochs.len();
         for next in theirs.iter().skip(known) {
-            charter.extend(SignedEpoch::decode(next)?)?;
+            match SignedEpoch::decode(next) {
+                Err(error @ CharterError::Newer { .. }) => {
+                    *unread = Some(error);
+                    break;
+                }
+                next => charter.extend(next?)?,
+            }
         }
 
         if differing.is_some() {
             // The voters of our newest epoch must have signed the successor of the rival epoch. A founder may be the
             // only voter in epoch 1, so a thief of its key could otherwise take over every node that is still at
             // epoch 2.
-            let (have, need) = charter.epochs[known + 1].votes(self.current())?;
+            let Some(successor) = charter.epochs.get(known + 1) else {
+                return Ok((self.clone(), differing));
+            };
+            let (have, need) = successor.votes(self.current())?;
             if have < need || !charter.preserves(self.current()) {
                 return Ok((self.clone(), differing));
             }
@@ -202,26 +261,27 @@ fn split(bytes: &[u8]) -> Result<RawCharter<'_>, CharterError> {
         epochs: Vec::new(),
         own: Vec::new(),
         rekeys: Vec::new(),
+        unread: None,
     };
 
     let items_max = CHARTER_EPOCHS_MAX + MEMBERS_MAX * (OWN_REVOCATIONS_MAX + REKEYS_MAX);
-    for _ in 0..cbor::array(&mut d, "epochs", items_max)? {
-        match d.datatype() {
-            Ok(Type::Bytes) if parts.own.is_empty() && parts.rekeys.is_empty() => {
-                parts.epochs.push(
-                    d.bytes()
-                        .map_err(|_| CharterError::Malformed { what: "epoch" })?,
-                );
+    for index in 0..cbor::array(&mut d, "epochs", items_max)? {
+        let is_epoch = index == parts.epochs.len() && matches!(d.datatype(), Ok(Type::Bytes));
+        if is_epoch {
+            let epoch = cbor::bytes(&mut d, "epoch", CHARTER_BYTES_MAX)?;
+            parts.epochs.push(epoch);
+            continue;
+        }
+
+        // An item of a later version must not hide the revocations that follow it.
+        let mut item = d.clone();
+        d.skip()
+            .map_err(|_| CharterError::Malformed { what: "epoch" })?;
+        match parts.add_trailing(&mut item) {
+            Err(error @ CharterError::Newer { .. }) => {
+                parts.unread.get_or_insert(error);
             }
-            Ok(Type::Array)
-                if d.probe()
-                    .array()
-                    .is_ok_and(|items| items == Some(Rekey::ITEMS)) =>
-            {
-                parts.rekeys.push(Rekey::decode(&mut d)?)
-            }
-            Ok(Type::Array) => parts.own.push(OwnRevocation::decode(&mut d)?),
-            _ => return Err(CharterError::Malformed { what: "epoch" }),
+            added => added?,
         }
     }
 

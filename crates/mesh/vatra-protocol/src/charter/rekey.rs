@@ -7,7 +7,7 @@
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
 
-use super::epoch::{decode_code, expect_array};
+use super::epoch::{decode_code, decode_sealing_key, expect_array};
 use super::{Charter, CharterError, CharterMember, REKEYS_MAX, SealingPublicKey};
 use crate::cbor;
 use crate::ids::MemberCode;
@@ -137,9 +137,6 @@ impl Charter {
 }
 
 impl Rekey {
-    /// Length of the CBOR array, which distinguishes a rotation from a revocation.
-    pub(super) const ITEMS: u64 = 4;
-
     fn signed_bytes(&self, founding: [u8; 32]) -> Vec<u8> {
         [
             &founding[..],
@@ -155,7 +152,7 @@ impl Rekey {
         &self,
         e: &mut Encoder<W>,
     ) -> Result<(), minicbor::encode::Error<W::Error>> {
-        e.array(Rekey::ITEMS)?
+        e.array(4)?
             .str(self.member.as_str())?
             .u64(self.number)?
             .bytes(self.sealing.as_bytes())?
@@ -168,7 +165,7 @@ impl Rekey {
         Ok(Rekey {
             member: decode_code(d)?,
             number: cbor::unsigned(d, "key rotation number")?,
-            sealing: SealingPublicKey::new(cbor::fixed(d, "sealing key")?),
+            sealing: decode_sealing_key(d)?,
             signature: cbor::fixed(d, "signature")?,
         })
     }

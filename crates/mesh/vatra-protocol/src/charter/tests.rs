@@ -1,4 +1,5 @@
 mod cutoffs;
+mod newer;
 
 use super::*;
 use crate::certificate::NodeCertificate;

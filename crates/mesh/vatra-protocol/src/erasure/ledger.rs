@@ -85,6 +85,12 @@ pub struct HeldStatement {
 }
 
 impl HeldStatement {
+    /// Returns whether the version that added the statement to the ledger could not read it.
+    #[must_use]
+    pub fn is_newer(&self) -> bool {
+        matches!(*self.statement, Statement::Newer { .. })
+    }
+
     /// Decides whether the statement at `by` is valid. The result depends only on the statement and the charter.
     fn verdict(
         &self,
@@ -115,9 +121,11 @@ impl HeldStatement {
             } if changes.is_empty() || !ranges.iter().all(ErasedRange::is_valid) => {
                 Err(InvalidStatement::Malformed)
             }
-            Statement::Erase { .. } | Statement::Expedite { .. } | Statement::Confirm { .. } => {
-                Ok(())
-            }
+            Statement::Erase { .. }
+            | Statement::Expedite { .. }
+            | Statement::Confirm { .. }
+            | Statement::Newer { .. }
+            | Statement::UnknownHint { .. } => Ok(()),
             Statement::Checkpoint { ranges, .. }
                 if is_pruned(&Pruned::from_iter(ranges.iter().copied()), by) =>
             {
@@ -157,7 +165,10 @@ fn weight(statement: &Statement) -> (usize, usize) {
         Statement::Erase {
             changes, ranges, ..
         } => (changes.len() + ranges.len(), 0),
-        Statement::Expedite { .. } | Statement::Confirm { .. } => (0, 0),
+        Statement::Expedite { .. } | Statement::Confirm { .. } | Statement::UnknownHint { .. } => {
+            (0, 0)
+        }
+        Statement::Newer { .. } => (0, CHECKPOINT_RANGES_MIN),
         Statement::Checkpoint { ranges, .. } => (0, ranges.len().max(CHECKPOINT_RANGES_MIN)),
         // It does not count as erased changes, so that a member at the limit of erased changes can still delete immediately.
         Statement::DeleteNow { statements, .. } => (0, statements.len().max(CHECKPOINT_RANGES_MIN)),
@@ -226,7 +237,9 @@ fn effect(statements: &Statements, is_included: impl Fn(&HeldStatement) -> bool)
             }
             Statement::DeleteNow { .. }
             | Statement::Expedite { .. }
-            | Statement::Confirm { .. } => {}
+            | Statement::Confirm { .. }
+            | Statement::Newer { .. }
+            | Statement::UnknownHint { .. } => {}
         }
     }
 
@@ -298,6 +311,24 @@ impl ErasureLedger {
         })
     }
 
+    /// Returns the member and the type of the valid statements that only a later version can carry out.
+    #[must_use]
+    pub fn newer_types(&self) -> BTreeSet<(MemberCode, u8)> {
+        let mut types = BTreeSet::new();
+        for (member, _, held) in self.all_statements() {
+            if let Statement::Newer { kind } = *held.statement {
+                types.insert((member, kind));
+            }
+        }
+        types
+    }
+
+    /// Returns whether `member` has a valid statement that only a later version can carry out.
+    #[must_use]
+    pub fn has_newer(&self, member: MemberCode) -> bool {
+        self.statements(member).any(|(_, held)| held.is_newer())
+    }
+
     /// Returns the members that have statements, with the changes that those hide.
     pub fn iter(&self) -> impl Iterator<Item = (MemberCode, &DroppedChanges)> {
         self.0
@@ -356,20 +387,29 @@ impl ErasureLedger {
             };
 
             let by = ChangeRef::of(entry.entry(), &entry.hash(), index);
-            if self.of(member).statements.contains_key(&by)
-                || is_pruned(&self.deleted(member).pruned, &by)
-            {
+
+            // What an earlier version could not read is evaluated again, when the upgrade rebuilds the store.
+            let known = self.of(member).statements.get(&by);
+            let is_evaluated = known.is_some_and(|held| !held.is_newer());
+            if is_evaluated || is_pruned(&self.deleted(member).pruned, &by) {
                 continue;
             }
             let Some(mut statement) = Statement::decode(bytes) else {
+                if known.is_some() {
+                    let statements: &mut Statements =
+                        updated.get_or_insert_with(|| self.of(member).statements.clone());
+                    statements.remove(&by);
+                }
                 invalid.push(InvalidStatement::Malformed);
                 continue;
             };
 
-            match &mut statement {
-                Statement::Erase { reason, .. } => *reason = String::new(),
-                Statement::Expedite { .. } | Statement::Confirm { .. } => continue,
-                _ => {}
+            let is_unchanged = known.is_some_and(|held| *held.statement == statement);
+            if is_unchanged || statement.is_hint() {
+                continue;
+            }
+            if let Statement::Erase { reason, .. } = &mut statement {
+                *reason = String::new();
             }
 
             let held = HeldStatement {
@@ -383,6 +423,8 @@ impl ErasureLedger {
 
             let statements: &mut Statements =
                 updated.get_or_insert_with(|| self.of(member).statements.clone());
+            statements.remove(&by);
+
             let size = weight(&held.statement);
             let mut verdict = held.verdict(member, &by, charter);
             if verdict.is_ok() && !fits(statements, signer, false, size, 4) {
@@ -394,6 +436,7 @@ impl ErasureLedger {
                 && super::was_deletion_authorised(charter, member, &held.statement);
             if let Err(reason) = verdict
                 && !has_lapsed
+                && !held.is_newer()
             {
                 invalid.push(reason);
             }
@@ -483,7 +526,13 @@ impl ErasureLedger {
         for (member, ledger) in &other.0 {
             let mut statements = self.of(*member).statements.clone();
             for (by, held) in &ledger.statements {
-                statements.entry(*by).or_insert_with(|| held.clone()).is_due |= held.is_due;
+                let ours = statements.entry(*by).or_insert_with(|| held.clone());
+
+                // One copy may have been written before an upgrade.
+                if ours.is_newer() {
+                    *ours = held.clone();
+                }
+                ours.is_due |= held.is_due;
             }
             self.set(*member, statements);
         }

@@ -11,6 +11,7 @@ const ENTRIES_MAX: u64 = 256;
 /// Consecutive changes of a log that were signed in the same millisecond, like the parts of a file.
 ///
 /// The time keeps the range from covering another branch of a fork, or entries that have not been written yet.
+/// Statements sign the fields in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct ErasedRange {
     /// The log that contains the changes.

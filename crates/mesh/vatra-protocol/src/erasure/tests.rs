@@ -90,7 +90,6 @@ fn entry(node: u8, seq: u64, change: Vec<u8>) -> CheckedEntry {
         prev,
         hlc: Hlc(1),
         class: Class::Priority,
-        expires_hours: 0,
         key: None,
     };
     Entry::sign(&draft, vec![change], &secret(node)).expect("the change fits")
@@ -300,5 +299,129 @@ proptest! {
         lagging.apply_charter(&new);
         prop_assert_eq!(lagging.for_member(ua()), informed.for_member(ua()));
         prop_assert_eq!(ErasureLedger::decode(&lagging.encode()), Ok(lagging));
+    }
+}
+
+/// Returns the change that contains a statement with the encoding `body`.
+fn framed(body: &[u8]) -> Vec<u8> {
+    let mut encoder = Encoder::new(PREFIX.to_vec());
+    encoder.bytes(body).expect("writing to a Vec cannot fail");
+    encoder.into_writer()
+}
+
+#[test]
+fn statements_have_the_specified_encoding() {
+    let erased = ChangeRef {
+        log: TARGET,
+        seq: Seq(300),
+        index: 2,
+        id: ChangeId([7; 16]),
+        key: Some(KeyId([6; 16])),
+        written: WallMs(5),
+    };
+    let erase = Statement::Erase {
+        reason: "r".to_owned(),
+        changes: vec![(erased, RecordId([4; 16]))],
+        ranges: ErasedRange::covering(vec![(erased, 3)]),
+    };
+    let checkpoint = Statement::Checkpoint {
+        epoch: 2,
+        ranges: vec![(TARGET, 3, 4)],
+    };
+    let delete = Statement::DeleteNow {
+        statements: vec![erased.id],
+        signature: [8; 64],
+    };
+    let entries = vec![(TARGET, 3)];
+    let expedite = Statement::Expedite {
+        entries: entries.clone(),
+    };
+
+    let [log, id, key, record] = ["09", "07", "06", "04"].map(|byte| byte.repeat(16));
+    let place = "fb2c01 02";
+    let range = format!("{log} {place} {place} 05");
+    let change = format!("{log} {place} {id} 01{key} 05 {record}");
+    for (statement, body) in [
+        (erase, format!("00 0172 01 {change} 01 {range}")),
+        (checkpoint, format!("01 02 01 {log} 03 04")),
+        (delete, format!("02 01 {id} {}", "08".repeat(64))),
+        (expedite, format!("80 01 {log} 03")),
+        (Statement::Confirm { entries }, format!("81 01 {log} 03")),
+    ] {
+        let bytes = framed(&hex::decode(body.replace(' ', "")).expect("valid hexadecimal"));
+        assert_eq!(statement.encode(), bytes, "{statement:?}");
+        assert_eq!(Statement::decode(&bytes), Some(statement));
+    }
+}
+
+#[test]
+fn additions_to_statements_are_not_malformed() {
+    let decode = |body: &[u8]| Statement::decode(&framed(body));
+    assert_eq!(decode(&[127, 1]), Some(Statement::Newer { kind: 127 }));
+    assert_eq!(decode(&[1, 2, 0, 9]), Some(Statement::Newer { kind: 1 }));
+    assert_eq!(
+        decode(&[255, 1]),
+        Some(Statement::UnknownHint { kind: 255 })
+    );
+    assert_eq!(
+        decode(&[128, 0, 9]),
+        Some(Statement::Expedite { entries: vec![] })
+    );
+    assert!(
+        matches!(decode(&[0, 1, 0xff, 0, 0]), Some(Statement::Erase { .. })),
+        "no reason voids an erasure"
+    );
+    assert_eq!(decode(&[1, 2]), None);
+}
+
+#[test]
+fn newer_statement_is_held_without_effect_until_its_key_is_revoked() {
+    let mut charter = charter(1);
+    let mut ledger = ErasureLedger::default();
+    let hint = Statement::UnknownHint { kind: 200 };
+    assert_eq!(apply(&mut ledger, 1, 1, &hint, &charter).1, None);
+    assert!(ledger.is_empty());
+
+    let newer = Statement::Newer { kind: 9 };
+    assert_eq!(apply(&mut ledger, 1, 2, &newer, &charter).1, None);
+    assert_eq!(**ledger.for_member(ua()), DroppedChanges::default());
+
+    let mut restarted = ErasureLedger::decode(&ledger.encode()).expect("valid encoding");
+    assert_eq!(restarted.newer_types(), [(ua(), 9)].into());
+
+    revoke(&mut charter, secret(1).node_key());
+    restarted.apply_charter(&charter);
+    assert!(!restarted.has_newer(ua()));
+}
+
+#[test]
+fn upgraded_node_evaluates_a_newer_statement_again() {
+    let charter = charter(1);
+    let erase = Statement::Erase {
+        reason: String::new(),
+        changes: vec![(change(1), RecordId([4; 16]))],
+        ranges: Vec::new(),
+    };
+    let mut upgraded = ErasureLedger::default();
+    apply(&mut upgraded, 1, 1, &erase, &charter);
+
+    // This is the ledger of a version that does not know erasures.
+    let (by, held) = upgraded.statements(ua()).next().expect("it is valid");
+    let unread = HeldStatement {
+        statement: Arc::new(Statement::Newer { kind: 0 }),
+        ..held.clone()
+    };
+    let mut stored = Vec::new();
+    push_item(&mut stored, &("UA", by, unread));
+    let earlier = ErasureLedger::decode(&stored).expect("valid encoding");
+
+    let mut rebuilt = earlier.clone();
+    apply(&mut rebuilt, 1, 1, &erase, &charter);
+    assert_eq!(rebuilt, upgraded);
+
+    // The copy next to the fence is still the earlier one.
+    for (mut ledger, other) in [(earlier.clone(), &upgraded), (upgraded.clone(), &earlier)] {
+        ledger.merge(other);
+        assert_eq!(ledger, upgraded);
     }
 }

@@ -1,0 +1,140 @@
+//! Charters with additions of a later version.
+
+use super::*;
+
+/// Returns the second epoch, which revokes a key and has all eleven items.
+fn second_epoch(first: &Charter) -> CharterEpoch {
+    CharterEpoch {
+        epoch: 2,
+        previous: first.hash(),
+        revocations: vec![revocation_of(50)],
+        extensions: [("later".to_owned(), vec![1])].into(),
+        ..founding()
+    }
+}
+
+fn revocation_of(seed: u8) -> Revocation {
+    Revocation {
+        key: root(seed).node_key(),
+        name: String::new(),
+        only_of: None,
+        cutoff: Cutoff::default(),
+    }
+}
+
+fn first_charter() -> Charter {
+    Charter::from_first_epoch(signed(founding(), &[1, 2])).expect("enough votes")
+}
+
+/// Encodes `epoch` with a body that `change` has modified, signed by a majority.
+fn modified(epoch: CharterEpoch, change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut epoch = signed(epoch, &[]);
+    change(&mut epoch.body);
+    epoch.sign(&root(1));
+    epoch.sign(&root(2));
+    epoch.encode()
+}
+
+/// Overwrites the byte at `offset` from the first occurrence of `marker`.
+fn patch(body: &mut [u8], marker: &[u8], offset: usize, byte: u8) {
+    let start = body.windows(marker.len()).position(|it| it == marker);
+    body[start.expect("the body has the marker") + offset] = byte;
+}
+
+#[test]
+fn additions_to_an_epoch_are_refused_by_name() {
+    // Each is the marker, the offset and the new value of an array's header or a role.
+    let cases: [(&[u8], usize, u8, &str); 5] = [
+        (&[0x8b, 2], 0, 0x8c, "item 12 in one epoch"),
+        (b"\x86\x62LT", 0, 0x87, "item 7 in one member"),
+        (b"of LT\x01", 5, 3, "role 3 for LT"),
+        (b"\x81\x82\x58\x20", 1, 0x85, "item 5 in one revocation"),
+        (b"\x82\x80\x80", 0, 0x83, "item 3 in one cut"),
+    ];
+
+    for (marker, offset, byte, name) in cases {
+        let epoch = second_epoch(&first_charter());
+        let bytes = modified(epoch, |body| patch(body, marker, offset, byte));
+        let error = SignedEpoch::decode(&bytes).expect_err("the addition is refused");
+        let addition = name.to_owned();
+        assert_eq!(error, CharterError::Newer { addition });
+        assert!(error.to_string().contains(VERSION_REMEDY), "{error}");
+    }
+}
+
+#[test]
+fn epoch_may_end_after_its_tenth_item() {
+    let bytes = modified(second_epoch(&first_charter()), |body| {
+        body[0] -= 1;
+        body.truncate(body.len() - b"\xa1\x65later\x41\x01".len());
+    });
+    let epoch = SignedEpoch::decode(&bytes).expect("the epoch is valid");
+    assert!(epoch.epoch().extensions.is_empty());
+}
+
+#[test]
+fn readable_epochs_and_revocations_take_effect() {
+    let first = first_charter();
+    let mut readable = first.clone();
+    let second = signed(second_epoch(&first), &[1, 2]);
+    readable.extend(second).expect("enough votes");
+
+    let member = "UA".parse().expect("valid member code");
+    let own = OwnRevocation::sign(first.founding_hash(), member, revocation_of(51), &root(1));
+    let own = own.expect("valid revocation");
+    readable.revoke(own.clone()).expect("signed by the member");
+
+    let third = CharterEpoch {
+        epoch: 3,
+        ..second_epoch(&readable)
+    };
+    let third = modified(third, |body| {
+        body[0] += 1;
+        body.push(0);
+    });
+
+    for has_newer_epoch in [true, false] {
+        let bytes = encoded(|e| {
+            e.array(4)?;
+            for epoch in readable.epochs() {
+                e.bytes(&epoch.encode())?;
+            }
+            if has_newer_epoch {
+                e.bytes(&third)?;
+            } else {
+                e.array(2)?.u8(1)?.str("a later kind of item")?;
+            }
+            own.encode(e)
+        });
+
+        let error = Charter::decode(&bytes).expect_err("the addition is refused");
+        assert!(matches!(error, CharterError::Newer { .. }), "{error}");
+
+        let merged = first.merged(&bytes).expect("the rest is valid");
+        assert_eq!(merged.charter.as_ref(), Some(&readable));
+        assert_eq!(merged.unread.as_ref(), Some(&error));
+        assert!(!merged.peer_is_behind);
+        assert_eq!(
+            Charter::decode_readable(&bytes),
+            Ok((readable.clone(), Some(error)))
+        );
+    }
+}
+
+#[test]
+fn unreadable_rival_does_not_replace_the_newest_epoch() {
+    let first = first_charter();
+    let mut ours = first.clone();
+    let second = signed(second_epoch(&first), &[1, 2]);
+    ours.extend(second).expect("enough votes");
+
+    let rival = modified(second_epoch(&first), |body| body[0] += 1);
+    let bytes = encoded(|e| {
+        e.array(3)?.bytes(&first.epochs()[0].encode())?;
+        e.bytes(&rival)?.bytes(&rival).map(|_| ())
+    });
+
+    let merged = ours.merged(&bytes).expect("same federation");
+    assert_eq!((merged.charter, merged.diverged), (None, Some(2)));
+    assert!(merged.unread.is_some());
+}
