@@ -8,7 +8,7 @@ use thiserror::Error;
 use vatra_protocol::charter::SealingPublicKey;
 use vatra_protocol::control::KeyAnnouncement;
 use vatra_protocol::limits::{CHANGE_BYTES_MAX, MEMBERS_MAX};
-use vatra_protocol::pack::Packer;
+use vatra_protocol::pack::{Packer, UnpackError};
 use vatra_protocol::{Entry, EntryHeader, KeyId, KeyRef, LogId, MemberCode, Realm, Seq};
 use zeroize::Zeroizing;
 
@@ -31,6 +31,9 @@ pub enum UnwrapError {
     /// The wraps, readers and key id are inconsistent with each other. No reader accepts such an announcement.
     #[error("the key wraps do not match the readers that the announcement declares")]
     Inconsistent,
+    /// The suite of the wraps or the form of the head is unknown. A later version may open the announcement.
+    #[error("the content key is announced in a form of a later version")]
+    Newer,
 }
 
 /// A symmetric key with its readers. It is valid only in the log that announces it, and is zeroised on drop.
@@ -91,8 +94,8 @@ impl ContentKey {
     /// the same key. [`ContentKey::unwrap_cost`] bounds the time that this takes.
     ///
     /// # Errors
-    /// Returns [`UnwrapError::NoMatchingKey`] if no wrap is addressed to `keys`, or [`UnwrapError::Inconsistent`] if
-    /// the entry is not a correct announcement.
+    /// Returns [`UnwrapError::NoMatchingKey`] if no wrap is addressed to `keys`, [`UnwrapError::Inconsistent`] if
+    /// the entry is not a correct announcement, or [`UnwrapError::Newer`] if it needs a later version.
     pub fn unwrap(
         keys: &SealingKeys,
         entry: &Entry,
@@ -100,10 +103,11 @@ impl ContentKey {
     ) -> Result<ContentKey, UnwrapError> {
         let header = &entry.header;
         let announcement = announcement_in(entry).ok_or(UnwrapError::Inconsistent)?;
-        let wraps = announcement
-            .wraps
-            .strip_prefix(&[SUITE])
-            .ok_or(UnwrapError::NoMatchingKey)?;
+        let wraps = match announcement.wraps.split_first() {
+            Some((&SUITE, wraps)) => wraps,
+            Some(_) => return Err(UnwrapError::Newer),
+            None => return Err(UnwrapError::Inconsistent),
+        };
         let context = context(header.realm, header.log, header.seq);
         let info = wrap_info(&context);
         let open = |wrap: &[u8]| {
@@ -120,9 +124,10 @@ impl ContentKey {
             .take(MEMBERS_MAX)
             .find_map(open)
             .ok_or(UnwrapError::NoMatchingKey)?;
-        let head = Cipher::derive(&context, &secret, CHANGE_KEY)
-            .open(&announcement.head)
-            .ok();
+        let head = match Cipher::derive(&context, &secret, CHANGE_KEY).open(&announcement.head) {
+            Err(OpenError::Newer) => return Err(UnwrapError::Newer),
+            head => head.ok(),
+        };
         let readers = head.and_then(|head| Readers::decode_head(&head, wraps.len() / WRAP_BYTES));
         let mut key = ContentKey::new(
             secret,
@@ -288,9 +293,12 @@ impl ContentKey {
     /// # Errors
     /// Returns an [`OpenError`] if the input is not a valid ciphertext for this key.
     pub fn open(&self, packer: &mut Packer, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
-        packer
-            .unpack(&self.changes.open_padded(sealed)?, CHANGE_BYTES_MAX)
-            .map_err(|_| OpenError::Unreadable)
+        let packed = self.changes.open_padded(sealed)?;
+        match packer.unpack(&packed, CHANGE_BYTES_MAX) {
+            Ok(change) => Ok(change),
+            Err(UnpackError::Tag(_)) => Err(OpenError::Newer),
+            Err(UnpackError::Corrupt { .. }) => Err(OpenError::Unreadable),
+        }
     }
 
     /// Encrypts a row of a reader's local store.
@@ -338,4 +346,12 @@ fn context(realm: Realm, log: LogId, announced: Seq) -> Vec<u8> {
 
 fn wrap_info(context: &[u8]) -> Vec<u8> {
     [b"vatra content key v1", context].concat()
+}
+
+#[cfg(test)]
+impl ContentKey {
+    /// Encrypts a change that is already packed, as a later version could with another tag.
+    pub(crate) fn seal_packed(&self, packed: &[u8]) -> Vec<u8> {
+        self.changes.seal_padded(packed, 0)
+    }
 }

@@ -102,17 +102,25 @@ impl<R: Read> SealedReader<R> {
     /// Reads the header and decrypts the first chunk.
     ///
     /// # Errors
-    /// Returns an error if the input is not a sealed file, is not sealed for any of `keys`, or is corrupt.
+    /// Returns an error if the input is not a sealed file, is not sealed for any of `keys`, or is corrupt. Its kind is
+    /// [`io::ErrorKind::Unsupported`] if the file has another version.
     pub fn new(
         mut source: R,
         keys: &SealingKeys,
         founding: &[u8; 32],
     ) -> io::Result<SealedReader<R>> {
         let head = read_up_to(&mut source, SEALED_MAGIC.len() + 1 + ENC_BYTES)?;
-        let enc = head
+        let (&version, enc) = head
             .strip_prefix(&SEALED_MAGIC)
-            .and_then(|rest| rest.strip_prefix(&[VERSION]))
-            .ok_or_else(|| invalid("the file is not a sealed file of a supported version"))?;
+            .and_then(<[u8]>::split_first)
+            .ok_or_else(|| invalid("the file is not a sealed file"))?;
+        if version != VERSION {
+            let message = format!(
+                "the file is sealed with version {version}, but this release supports version {VERSION}"
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+        }
+
         let contexts = keys.receivers(enc, &info(founding)).collect();
         let ahead = read_up_to(&mut source, CHUNK_BYTES)?;
         let mut reader = SealedReader {

@@ -47,7 +47,7 @@
 //! let realm = writer.realm();
 //! let key = Some(writer.reference());
 //! let prev = EntryHash([5; 32]);
-//! let draft = EntryDraft { realm, log, seq, prev, hlc: Hlc(1), class: Class::Flash, expires_hours: 0, key };
+//! let draft = EntryDraft { realm, log, seq, prev, hlc: Hlc(1), class: Class::Flash, key };
 //! let entry = Entry::sign(&draft, writer.announcement().to_changes(), &Secret::from_seed(&[6; 32]))?;
 //! let mut packer = Packer::new();
 //! let ciphertext = writer.seal(&mut packer, b"an encoded change");

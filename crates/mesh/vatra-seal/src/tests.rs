@@ -15,8 +15,8 @@ use vatra_protocol::{
 use zeroize::Zeroizing;
 
 use crate::{
-    ContentKey, PLAIN_BYTES_MAX, Readers, SealedReader, SealedWriter, SealingKeys, UnwrapError,
-    keys, public_key,
+    ContentKey, OpenError, PLAIN_BYTES_MAX, Readers, SealedReader, SealedWriter, SealingKeys,
+    UnwrapError, keys, public_key,
 };
 
 const LOG: LogId = LogId([7; 16]);
@@ -65,7 +65,6 @@ fn entry(key: &ContentKey, announcement: &KeyAnnouncement) -> Entry {
         prev,
         hlc: Hlc(1),
         class: Class::Flash,
-        expires_hours: 0,
         key,
     };
 
@@ -161,20 +160,54 @@ fn sealed_formats_match_golden_file() {
     let key = ContentKey::derive(&[1; 32], LOG, Seq(1), readers(&["LT", "UA"]));
     let KeyAnnouncement { wraps, head } = key.announcement();
     let file = sealed_file(b"a bundle");
-    let ends = [&file[..64], &file[file.len() - 16..]].concat();
-    let actual = [
-        key.reference().id.0.to_vec(),
-        wraps,
-        head,
-        key.seal(&mut Packer::new(), b"a change"),
-        ends,
+    let change = key.seal(&mut Packer::new(), b"a change");
+    let actual: [(&str, &[u8]); 14] = [
+        ("sealing_seed_lt", &secret(code("LT"))),
+        ("sealing_seed_ua", &secret(code("UA"))),
+        ("content_seed", &[1; 32]),
+        ("log", &LOG.0),
+        ("change", b"a change"),
+        ("founding_hash", &[2; 32]),
+        ("bundle_randomness", &[3; 32]),
+        ("bundle", b"a bundle"),
+        ("key_id", &key.reference().id.0),
+        ("wraps", &wraps),
+        ("head", &head),
+        ("sealed_change", &change),
+        ("sealed_bundle_start", &file[..64]),
+        ("sealed_bundle_end", &file[file.len() - 16..]),
     ];
-    assert_eq!(
-        actual.map(hex::encode)[..],
-        include_str!("../golden/sealed-3.hex")
-            .lines()
-            .collect::<Vec<_>>()
-    );
+
+    let actual = actual.map(|(name, bytes)| format!("{name} = {}", hex::encode(bytes)));
+    let lines = include_str!("../golden/sealing-vector.txt").lines();
+    let expected = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    assert_eq!(actual[..], Vec::from_iter(expected));
+}
+
+#[test]
+fn later_forms_are_told_apart_from_tampering() {
+    let key = key(0, &["LT", "UA"]);
+    let mut suite = key.announcement();
+    let mut head = suite.clone();
+    suite.wraps[0] += 1;
+    head.head[0] += 1;
+    for announcement in [suite, head] {
+        let error = unwrap("LT", &key, &announcement).err();
+        assert_eq!(error, Some(UnwrapError::Newer));
+    }
+
+    let mut packer = Packer::new();
+    let mut form = key.seal(&mut packer, b"a change");
+    form[0] += 1;
+    for sealed in [form, key.seal_packed(&[99, 1])] {
+        assert_eq!(key.open(&mut packer, &sealed), Err(OpenError::Newer));
+    }
+
+    let mut file = sealed_file(b"a bundle");
+    file[8] = 3;
+    let error = opened_file("LT", &file).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::Unsupported);
+    assert!(error.to_string().contains("with version 3"), "{error}");
 }
 
 #[test]

@@ -18,6 +18,7 @@ use super::round::Round;
 use crate::entry_codec::unpack_entry;
 use crate::error::Result;
 use crate::key_ring::{self, KeyState};
+use crate::newer;
 use crate::suppression::{Reason, WHOLE_ENTRY};
 use crate::views::DecodedEntry;
 
@@ -309,6 +310,7 @@ impl Projector {
             [UNTRIED, &self.unsealing.tried_prefix()]
                 .map(|prefix| ([prefix, &suffix].concat(), None)),
         );
+        index.push((newer::entry_key(entry), None));
 
         // Any origin can put another's key ID in a header.
         if entry.key().is_some() {
@@ -440,6 +442,12 @@ impl Projector {
                 ];
                 let index = &mut round.out.commit.index;
                 index.push((row.concat(), Some(Vec::new())));
+            }
+            // The key may be for this node. The rebuild after an upgrade tries it again.
+            Err(UnwrapError::Newer) => {
+                if !self.views.is_past_end(entry) {
+                    newer::insert(&mut round.out.commit, newer::entry_key(entry));
+                }
             }
             Err(UnwrapError::Inconsistent) => {
                 round.suppress(entry, WHOLE_ENTRY, Reason::SealingMismatch)

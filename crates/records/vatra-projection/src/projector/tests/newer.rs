@@ -139,3 +139,38 @@ fn newer_edit_marks_its_record() {
     assert_eq!(newer::records(&snapshot, 9, |_| true).unwrap(), [record]);
     assert_eq!(newer::records(&snapshot, 9, |_| false).unwrap(), []);
 }
+
+#[test]
+fn key_of_an_unknown_suite_is_newer_content() {
+    let mut fixture = ProjectorFixture::new();
+    let keys = vatra_seal::SealingKeys::new([&[1; 32]]);
+    fixture.projector.set_keys(keys).unwrap();
+
+    let first = fixture.entry(UA, &[Change::Create(create(1))]);
+    let key = vatra_protocol::KeyRef {
+        id: vatra_protocol::KeyId([5; 16]),
+        announced: Seq(1),
+    };
+    let draft = EntryDraft {
+        realm: Realm::OPS,
+        log: log_of(UA),
+        seq: Seq(1),
+        prev: first.hash(),
+        hlc: Hlc(2_000 << 16),
+        class: Class::Flash,
+        key: Some(key),
+    };
+    let announcement = vatra_protocol::control::KeyAnnouncement {
+        wraps: vec![99],
+        head: Vec::new(),
+    };
+    let entry = Entry::sign(&draft, announcement.to_changes(), &secret(UA)).unwrap();
+
+    fixture.ingest(vec![first, Arc::new(entry)]);
+    fixture.finish();
+    assert!(has_newer(&fixture));
+    assert_eq!(fixture.suppressed(), []);
+
+    fixture.ingest_charter(&revoking_charter(UA, None));
+    assert!(!has_newer(&fixture));
+}
