@@ -3,6 +3,7 @@
 use std::io;
 
 use thiserror::Error;
+use vatra_protocol::certificate::CertificateError;
 use vatra_protocol::charter::{AdmitError, CharterError};
 use vatra_protocol::fork::ForkError;
 use vatra_protocol::{EntryError, LogId, VerifyError};
@@ -90,7 +91,7 @@ pub enum ReadError {
     #[error("the bundle's charter has diverged from this node's charter")]
     CharterDiverged,
     /// The bundle's charter fails verification.
-    #[error("the bundle's charter is invalid: {0}")]
+    #[error("cannot use the bundle's charter: {0}")]
     Charter(#[source] CharterError),
     /// No epoch of the charter admits the node that exported the bundle.
     #[error("the node that exported the bundle is not admitted: {0}")]
@@ -131,8 +132,11 @@ impl ReadError {
             ReadError::NotABundle => {
                 "use a file written by `vatra bundle export`, and copy it in binary mode"
             }
-            ReadError::Version { .. } | ReadError::UnknownSection { .. } => {
-                "upgrade this node, or export the bundle with the older release"
+            ReadError::Version { found } => version_remedy(*found),
+            ReadError::UnknownSection { .. }
+            | ReadError::Charter(CharterError::Newer { .. })
+            | ReadError::Exporter(AdmitError::Certificate(CertificateError::Newer { .. })) => {
+                UPGRADE_REMEDY
             }
             ReadError::Truncated { .. } => "copy the complete file, then import it again",
             ReadError::Corrupt { .. } | ReadError::TooLong { .. } | ReadError::Trailing { .. } => {
@@ -164,6 +168,18 @@ impl ReadError {
     }
 }
 
+/// Advice for a file that only a later version can read.
+const UPGRADE_REMEDY: &str = "upgrade this node, then use the file again";
+
+/// Returns advice for a bundle or receipt with the unsupported format version `found`.
+fn version_remedy(found: u8) -> &'static str {
+    if found > FORMAT_VERSION {
+        UPGRADE_REMEDY
+    } else {
+        "a prerelease wrote the file; have its sender upgrade and write it again"
+    }
+}
+
 /// Advice for a member or certificate that the local charter does not recognise.
 const UNKNOWN_MEMBER_REMEDY: &str =
     "if the member joined recently, install the newer charter first";
@@ -189,7 +205,8 @@ pub enum ReceiptError {
     NotAReceipt,
     /// The file has an unsupported format version, probably a newer one.
     #[error(
-        "unsupported receipt format version {found} (this release supports version {FORMAT_VERSION})"
+        "unsupported receipt format version {found} (this release supports version {FORMAT_VERSION}); {}",
+        version_remedy(*found)
     )]
     Version { found: u8 },
     /// The file is corrupt or exceeds the size limit.

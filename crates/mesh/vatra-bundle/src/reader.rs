@@ -5,7 +5,7 @@ use std::io::Read;
 use std::sync::Arc;
 
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
-use vatra_protocol::charter::{AdmitError, Charter, LogEnd, Writer};
+use vatra_protocol::charter::{AdmitError, Charter, CharterError, LogEnd, Writer};
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Run};
 use vatra_protocol::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq, Sha256, codec};
@@ -80,6 +80,7 @@ pub struct BundleReader<R> {
     charter_bytes: Vec<u8>,
     charter: Charter,
     has_newer_charter: bool,
+    unread_charter: Option<CharterError>,
     is_exporter_revoked: bool,
     ignored_fork_proofs: u64,
     logs: BTreeMap<LogId, (LogDescriptor, Public)>,
@@ -122,7 +123,8 @@ impl<R: Read> BundleReader<R> {
             return Err(ReadError::ContentMismatch { what: "charter" });
         }
 
-        let enclosed = Charter::decode(&second.payload).map_err(ReadError::Charter)?;
+        let (enclosed, unread_charter) =
+            Charter::decode_readable(&second.payload).map_err(ReadError::Charter)?;
         if enclosed.founding_hash() != founding {
             return Err(other(enclosed.founding_hash()));
         }
@@ -142,9 +144,13 @@ impl<R: Read> BundleReader<R> {
         // An archive must outlive the key that exported it, so a certificate of any epoch will do.
         let is_exporter_revoked = effective.admit(&manifest.certificate).is_err();
         if is_exporter_revoked {
+            let refusal = |error| match unread_charter.clone() {
+                Some(unread) => ReadError::Charter(unread),
+                None => ReadError::Exporter(error),
+            };
             effective
                 .admit_log(&manifest.certificate)
-                .map_err(ReadError::Exporter)?;
+                .map_err(refusal)?;
         }
 
         Ok(BundleReader {
@@ -155,6 +161,7 @@ impl<R: Read> BundleReader<R> {
             charter_bytes: second.payload,
             charter: effective,
             has_newer_charter,
+            unread_charter,
             is_exporter_revoked,
             ignored_fork_proofs: 0,
             logs: BTreeMap::new(),
@@ -211,7 +218,25 @@ impl<R: Read> BundleReader<R> {
             .then_some(self.charter_bytes.as_slice())
     }
 
-    /// Returns the number of entries read so far.
+    /// Returns the encoding of the bundle's own charter.
+    #[must_use]
+    pub fn charter_bytes(&self) -> &[u8] {
+        &self.charter_bytes
+    }
+
+    /// Returns the error for a part of the bundle's charter that needs a later version, and is therefore not in effect.
+    #[must_use]
+    pub fn unread_charter(&self) -> Option<&CharterError> {
+        self.unread_charter.as_ref()
+    }
+
+    /// Returns the number of the last readable epoch in the bundle's own charter.
+    #[must_use]
+    pub fn enclosed_epoch(&self) -> u64 {
+        self.enclosed_epoch
+    }
+
+    /// Returns the number of entries read so far, including the refused ones.
     #[must_use]
     pub fn entry_count(&self) -> u64 {
         self.entries
@@ -362,8 +387,24 @@ impl<R: Read> BundleReader<R> {
             return Err(ReadError::Malformed { offset, what });
         }
 
-        self.logs.insert(log.id, (descriptor.clone(), public));
-        Ok(Some(log))
+        Ok(described)
+    }
+
+    /// Returns the described log and the reason for refusing its entries, if only a later version can admit it.
+    fn newer_format(&self, descriptor: &LogDescriptor) -> Option<(LogId, NewerFormat)> {
+        descriptor.newer_format().or_else(|| {
+            // The epoch that this version cannot read may admit the origin.
+            self.unread_charter.as_ref()?;
+            let signed = SignedCertificate::decode(&descriptor.certificate).ok()?;
+            self.charter.admit_log(&signed).err()?;
+
+            let certificate = signed.certificate();
+            let format = NewerFormat {
+                member: certificate.member,
+                addition: "an origin from the unreadable part of the charter".to_owned(),
+            };
+            Some((certificate.log(descriptor.incarnation), format))
+        })
     }
 
     /// Returns the described log and its origin's key, if any epoch of the charter admits the origin.

@@ -299,7 +299,11 @@ impl Replica {
 
         // Only the member that wrote a change can erase it, so our operator cannot confirm the omissions of others.
         let is_ours = state.member() == self.identity.member();
-        if is_ours && !state.contains(header.seq.0) && !state.removals.permits_omissions(entry) {
+        let is_unexplained =
+            is_ours && !state.contains(header.seq.0) && !state.removals.permits_omissions(entry);
+
+        // A statement of a later version may explain them, and then the remedy is an upgrade.
+        if is_unexplained && !self.removals().has_newer(state.member()) {
             self.logs.record_omissions(entry);
         }
     }

@@ -139,6 +139,8 @@ pub(crate) struct Peers {
     pub(crate) unlinked: BTreeMap<NodeKey, MonoMs>,
     /// Nodes that sent a charter which diverges from ours.
     pub(crate) with_other_charter: BTreeSet<NodeKey>,
+    /// The latest charter since the start that this version could not read in full.
+    pub(crate) unread_charter: Option<crate::UnreadCharter>,
     /// The next request ID. IDs are shared by all links, so that a late response from a closed link cannot match a
     /// newer request.
     next_request: u32,

@@ -1,10 +1,11 @@
 //! Reasons for rejecting input from a peer or a file.
 
 use thiserror::Error;
+use vatra_protocol::certificate::CertificateError;
 use vatra_protocol::charter::AdmitError;
 use vatra_protocol::fork::ForkError;
 use vatra_protocol::wire::{PROTOCOL_VERSION, VERSION_REMEDY};
-use vatra_protocol::{EntryError, LogId};
+use vatra_protocol::{EntryError, LogId, MemberCode};
 
 /// The reason why a message, entry, log or charter was rejected. The rejected item does not change the replicated
 /// state.
@@ -17,6 +18,9 @@ pub enum Reject {
          versions {min} to {max}; {VERSION_REMEDY}"
     )]
     Version { min: u16, max: u16 },
+    /// Only a later version can accept the input, which is no fault of its sender. The text has the remedy.
+    #[error("{0}")]
+    Outdated(String),
     /// The peer belongs to a different federation.
     #[error("the two nodes have charters of different federations")]
     OtherFederation,
@@ -60,4 +64,27 @@ pub enum Reject {
     /// A message is not allowed at this point, such as one before the hello or a second hello.
     #[error("protocol violation: unexpected {0}")]
     Unexpected(&'static str),
+}
+
+impl Reject {
+    /// Returns the rejection of an entry that lacks changes, while `member` has a statement of a later version.
+    #[must_use]
+    pub fn erased_by_newer(member: MemberCode, log: LogId, seq: u64) -> Reject {
+        Reject::Outdated(format!(
+            "entry {seq} of log {log} lacks changes that {member} may have erased with a statement of a later \
+             version; {VERSION_REMEDY}"
+        ))
+    }
+
+    /// Returns whether the cause is a difference of versions.
+    #[must_use]
+    pub fn needs_upgrade(&self) -> bool {
+        matches!(
+            self,
+            Reject::Version { .. }
+                | Reject::Newer(_)
+                | Reject::Outdated(_)
+                | Reject::Admit(AdmitError::Certificate(CertificateError::Newer { .. }))
+        )
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vatra_protocol::charter::CharterError;
 use vatra_protocol::limits::SOFTWARE_BYTES_MAX;
 use vatra_protocol::{
     Head, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Seq, SeqRange, WallMs,
@@ -26,6 +27,8 @@ pub struct ReplicaStatus {
     pub charter_epoch: u64,
     /// The hash of that epoch.
     pub charter_hash: [u8; 32],
+    /// The latest charter since the start that this version could not read in full.
+    pub unread_charter: Option<UnreadCharter>,
     /// The hash of the durable frontier.
     pub frontier_hash: [u8; 32],
     /// The live links, sorted by node key.
@@ -115,6 +118,15 @@ pub struct MemberLag {
     pub last_seen: Option<MonoMs>,
 }
 
+/// A charter of which a part needs a later version, and is therefore not in force at this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnreadCharter {
+    /// The peer that sent it, or `None` if it came in a bundle.
+    pub peer: Option<NodeKey>,
+    /// The error that names the part.
+    pub error: CharterError,
+}
+
 /// The status of one log.
 #[derive(Clone, Debug)]
 pub struct LogStatus {
@@ -164,6 +176,7 @@ impl Replica {
             opened: self.identity.opened(),
             charter_epoch: self.trust.charter().current().epoch,
             charter_hash: self.trust.charter().hash(),
+            unread_charter: self.peers.unread_charter.clone(),
             frontier_hash: self.frontier().hash(),
             links: self.links(now),
             nodes: self.nodes(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::certificate::{CertificateError, NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::{AdmitError, Charter, MemberRole, Writer};
 use vatra_protocol::wire::{Beacon, LogDescriptor, SignedBeacon, SignedPulse};
 use vatra_protocol::{ForkProof, InjectedScheme, LogId, MemberCode, NodeKey, Public, VerifyError};
@@ -171,7 +171,7 @@ impl Trust {
         }
 
         let public = self.public(&key).map_err(|source| {
-            AdmitError::Certificate(vatra_protocol::certificate::CertificateError::Verify {
+            AdmitError::Certificate(CertificateError::Verify {
                 member: signed.certificate().member,
                 source,
             })
@@ -346,7 +346,8 @@ impl Trust {
     /// Verifies a beacon. Its node must be known, or the beacon must carry a certificate that the charter admits.
     ///
     /// Returns `Ok(None)` for a beacon of an unknown node without a certificate. A later beacon will carry one. It
-    /// does the same for a revoked key, because a correct peer relays its beacons until it learns of the revocation.
+    /// does the same for a revoked key, because a correct peer relays its beacons until it learns of the revocation,
+    /// and for a certificate that needs a later version.
     ///
     /// # Errors
     ///
@@ -358,9 +359,9 @@ impl Trust {
             detail,
         };
         let beacon = signed.beacon().map_err(|e| malformed(e.to_string()))?;
-        let certificate = match &beacon.certificate {
-            Some(bytes) => Some(SignedCertificate::decode(bytes).map_err(AdmitError::Certificate)?),
-            None => None,
+        let certificate = match beacon.certificate.as_deref().map(SignedCertificate::decode) {
+            Some(Err(CertificateError::Newer { .. })) => return Ok(None),
+            decoded => decoded.transpose().map_err(AdmitError::Certificate)?,
         };
         if certificate
             .as_ref()

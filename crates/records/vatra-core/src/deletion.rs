@@ -71,7 +71,9 @@ impl NodeCore {
 
         let mut ages_ms = BTreeMap::new();
         for (_, by, held) in ledger.all_statements() {
-            if held.is_due || matches!(*held.statement, Statement::DeleteNow { .. }) {
+            let hides_nothing =
+                held.is_newer() || matches!(*held.statement, Statement::DeleteNow { .. });
+            if held.is_due || hides_nothing {
                 continue;
             }
             let age = state

@@ -94,7 +94,7 @@ const REJECT_REASONS: [&str; 12] = [
 /// Returns the label that identifies a rejection in metrics and API responses.
 pub fn reject_reason(reject: &Reject) -> &'static str {
     match reject {
-        Reject::Version { .. } => "version",
+        Reject::Version { .. } | Reject::Newer(_) | Reject::Outdated(_) => "version",
         Reject::OtherFederation => "other_federation",
         Reject::Admit(_) => "not_admitted",
         Reject::Malformed { .. } => "malformed",

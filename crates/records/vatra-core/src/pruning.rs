@@ -529,8 +529,11 @@ impl PruneScan {
             Some(
                 Statement::DeleteNow { .. }
                 | Statement::Expedite { .. }
-                | Statement::Confirm { .. },
+                | Statement::Confirm { .. }
+                | Statement::UnknownHint { .. },
             ) => return Ok(group),
+            // Pruning it could bring back what it has erased at upgraded nodes.
+            Some(Statement::Newer { .. }) => return Ok(Vec::new()),
             Some(Statement::Erase {
                 mut changes,
                 mut ranges,

@@ -68,8 +68,8 @@ pub enum ConfigError {
         /// Expected kind of file, and how to obtain it.
         expected: &'static str,
     },
-    /// The charter file is malformed or fails verification.
-    #[error("{} is not a valid charter", file.display())]
+    /// The charter file is malformed, fails verification or needs a later version.
+    #[error("{} is not a valid charter for this version", file.display())]
     Charter {
         file: PathBuf,
         #[source]

@@ -67,7 +67,7 @@ fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
         return Some((FileKind::Other, "a bundle receipt".to_owned()));
     }
 
-    if let Ok(charter) = Charter::decode(bytes) {
+    if let Ok((charter, _)) = Charter::decode_readable(bytes) {
         return Some((
             FileKind::Charter,
             format!("a charter (epoch {})", charter.current().epoch),

@@ -8,6 +8,8 @@
 mod corruption;
 mod golden;
 mod hostile;
+mod later_versions;
+mod newer_charter;
 mod receipts;
 mod revoked;
 mod roundtrip;

@@ -49,6 +49,10 @@ impl Logs {
 
         // The signature stays valid when a change is replaced by its hash, so a relay could otherwise censor it.
         if !state.removals.permits_omissions(entry) {
+            let member = state.member();
+            if self.removals.has_newer(member) {
+                return Err(Reject::erased_by_newer(member, log, seq));
+            }
             return Err(Reject::Entry {
                 log,
                 seq,

@@ -1,7 +1,7 @@
 //! Link lifecycle: the hello handshake, control message dispatch and charter exchange.
 
 use vatra_protocol::certificate::SignedCertificate;
-use vatra_protocol::charter::{AdmitError, CHARTER_BYTES_MAX, Charter, CharterError};
+use vatra_protocol::charter::{AdmitError, CHARTER_BYTES_MAX, Charter, CharterError, MergeOutcome};
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_protocol::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message, PROTOCOL_VERSION};
 use vatra_protocol::{MemberCode, MonoMs, NodeKey, WallMs};
@@ -10,6 +10,7 @@ use super::{AHEAD_OF_REQUEST, Peer};
 use crate::gossip::Cost;
 use crate::input::{Effect, Event, Now, Reject};
 use crate::replica::Replica;
+use crate::status::UnreadCharter;
 
 /// Number of mismatches after which a charter that was already sent is sent again.
 const CHARTER_RESEND_AFTER: u32 = 4;
@@ -442,7 +443,55 @@ impl Replica {
         bytes: &[u8],
         effects: &mut Vec<Effect>,
     ) {
-        let ours = self.trust.charter();
+        let mut merged = match self.trust.charter().merged(bytes) {
+            Ok(merged) => merged,
+            Err(error) => {
+                let reject = Reject::Charter(error.to_string());
+                return effects.push(Effect::Event(Event::Rejected { peer, reject }));
+            }
+        };
+
+        let unread = merged.unread.take();
+        self.adopt_charter(now, peer, merged, effects);
+        if let Some(error) = unread {
+            self.report_unread_charter(now, UnreadCharter { peer, error }, effects);
+        }
+    }
+
+    /// Reports the part of a charter that needs a later version. Its sender stays linked if the rest admits it.
+    fn report_unread_charter(
+        &mut self,
+        now: Now,
+        unread: UnreadCharter,
+        effects: &mut Vec<Effect>,
+    ) {
+        let peer = unread.peer;
+        let reject = Reject::Outdated(unread.error.to_string());
+
+        let link = peer.and_then(|peer| self.peers.get_mut(&peer));
+        let pending = link.and_then(|link| link.pending_hello.take());
+        if let (Some(peer), Some(mut hello)) = (peer, pending) {
+            // The epoch that the hello names will not be installed, so it must not be requested again.
+            let epoch = self.trust.charter().current().epoch;
+            hello.charter_epoch = hello.charter_epoch.min(epoch);
+            if self.handle_hello(now, peer, *hello, effects).is_err() {
+                let reason = reject;
+                return effects.push(Effect::Close { peer, reason });
+            }
+        }
+
+        self.peers.unread_charter = Some(unread);
+        effects.push(Effect::Event(Event::Rejected { peer, reject }));
+    }
+
+    /// Installs and forwards the result of a merge with the charter that `peer` has sent.
+    fn adopt_charter(
+        &mut self,
+        now: Now,
+        peer: Option<NodeKey>,
+        merged: MergeOutcome,
+        effects: &mut Vec<Effect>,
+    ) {
         let rejected = |detail: String| {
             Effect::Event(Event::Rejected {
                 peer,

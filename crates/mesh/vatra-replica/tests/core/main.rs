@@ -19,6 +19,7 @@ mod quotas;
 mod rate_limits;
 mod repair;
 mod revocation;
+mod signed_additions;
 mod status;
 mod trust;
 mod urgency;

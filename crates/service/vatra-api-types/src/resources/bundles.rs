@@ -73,7 +73,8 @@ pub struct BundleImportResult {
     pub duplicate: u64,
     /// Number of entries that were rejected.
     pub rejected: u64,
-    /// Rejected entries, grouped by reason.
+    /// Rejected entries, grouped by reason. The reason `charter` has no entries, and names a part of the bundle's charter
+    /// that needs a later version.
     pub reasons: Vec<BundleRejection>,
     /// Number of fork proofs that were ignored, because both their key and the creator are revoked.
     #[serde(default)]

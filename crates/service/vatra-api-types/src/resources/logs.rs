@@ -60,6 +60,8 @@ pub enum StatementKind {
     Erasure,
     /// Prunes records after the retention period.
     Checkpoint,
+    /// Needs a later version, and may erase records.
+    Unknown,
 }
 
 impl StatementKind {
@@ -69,6 +71,7 @@ impl StatementKind {
         match self {
             StatementKind::Erasure => "erasure",
             StatementKind::Checkpoint => "checkpoint",
+            StatementKind::Unknown => "unknown",
         }
     }
 }

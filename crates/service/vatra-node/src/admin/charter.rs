@@ -135,9 +135,13 @@ impl Admin {
 /// Verifies the encoded charter `bytes`, and checks that the node of `config`, which holds `held`, may apply it.
 fn accept(bytes: &[u8], held: &Charter, config: &NodeConfig) -> Result<Accepted, ServiceError> {
     let submitted = Charter::decode(bytes).map_err(|error| {
+        let remedy = match error {
+            CharterError::Newer { .. } => "upgrade this node, then send the charter again",
+            _ => "send a charter with all the required signatures",
+        };
         ServiceError::new(ServiceErrorKind::Invalid, error.to_string())
             .with_field("body")
-            .with_remedy("send a charter with all the required signatures")
+            .with_remedy(remedy)
     })?;
     let charter = charter_update::merge(held, &submitted).map_err(merge_error)?;
 

@@ -200,6 +200,11 @@ impl Admin {
             records_near_limit: Vec::new(),
             has_newer_content: self.has_newer_content(),
             newer_records: Vec::new(),
+            newer_statements: self.logs.origins.erasure_ledger().newer_types(),
+            unread_charter: replica.unread_charter.clone().map(|unread| {
+                let peer = unread.peer.map(|peer| name_of(&trust, &peer));
+                (peer.unwrap_or_else(|| "a bundle".to_owned()), unread.error)
+            }),
             search_problem: self.catalog.search_problem(),
             subscriptions: self.subscriptions.list(),
             delays: self.subscriptions.delays(),

@@ -1,5 +1,6 @@
 //! Input of the diagnostic rules: plain data collected from a running node or from a node directory.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -8,6 +9,7 @@ use vatra_api_types::{CutStatus, ForkStatus, MemberStatus, QuarantinedOrigin, Su
 use vatra_config::{Change, NodeConfig, NotAdmitted};
 use vatra_projection::incarnations::IncarnationInfo;
 use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::charter::CharterError;
 use vatra_protocol::{Incarnation, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_runtime::disk::directory_size;
 use vatra_runtime::maintenance::damaged::DamagedStore;
@@ -118,6 +120,10 @@ pub(crate) struct Facts {
     pub has_newer_content: bool,
     /// Some of the records with such content that the caller sees. Empty for a stopped node.
     pub newer_records: Vec<RecordId>,
+    /// The member and the type of each statement that only a later version can carry out.
+    pub newer_statements: BTreeSet<(MemberCode, u8)>,
+    /// The sender of a charter that this version could not read in full, and the error. `None` for a stopped node.
+    pub unread_charter: Option<(String, CharterError)>,
     /// The reason why the search index is incomplete and is not catching up.
     pub search_problem: Option<String>,
 }

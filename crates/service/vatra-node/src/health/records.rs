@@ -1,14 +1,19 @@
 //! Diagnostic rules for records that this version cannot show in full, or that will soon accept no more edits from this
 //! member.
 
+use std::collections::BTreeMap;
+
 use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::{Note, Warning};
 use vatra_protocol::limits::SECTION_WARNING_PERCENT;
 
-use super::{Code, Facts, Findings, finding};
+use super::{Code, Facts, FindingExt, Findings, finding};
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_newer_content(facts, findings);
+    check_newer_statements(facts, findings);
+    check_unread_charter(facts, findings);
+    check_newer_entries(facts, findings);
     check_limits(facts, findings);
 }
 
@@ -26,6 +31,49 @@ fn check_newer_content(facts: &Facts, findings: &mut Findings) {
         records: facts.newer_records.clone(),
         ..finding(Warning, Code::NodeOutdated, message, remedy)
     });
+}
+
+fn check_newer_statements(facts: &Facts, findings: &mut Findings) {
+    let mut by_member: BTreeMap<_, Vec<String>> = BTreeMap::new();
+    for (member, kind) in &facts.newer_statements {
+        by_member.entry(*member).or_default().push(kind.to_string());
+    }
+
+    for (member, kinds) in by_member {
+        let message = format!(
+            "{member} has signed statements of type {} that need a newer version of Vatra; this node stores and \
+             relays them, but may still show records that they erase",
+            kinds.join(", ")
+        );
+        let remedy = format!("upgrade this node; until then, ask {member} what it has erased");
+        findings.add(finding(Warning, Code::NodeOutdated, message, remedy).about(member.as_str()));
+    }
+}
+
+fn check_unread_charter(facts: &Facts, findings: &mut Findings) {
+    let Some((sender, error)) = &facts.unread_charter else {
+        return;
+    };
+
+    let (epoch, _) = facts.charter_epochs;
+    let message = format!(
+        "this node could not read all of the charter from {sender}, so it is at epoch {epoch} and may still trust \
+         members and keys that have been removed: {error}"
+    );
+    let remedy = "upgrade this node; until then, ask another member what has changed before you publish restricted \
+                  records";
+    findings.add(finding(Warning, Code::NodeOutdated, message, remedy).about("charter"));
+}
+
+/// Reports entries that are refused. The peer is named, because this node cannot verify what it has sent.
+fn check_newer_entries(facts: &Facts, findings: &mut Findings) {
+    for (format, peer) in &facts.newer_formats {
+        let message =
+            format!("{format}; {peer} has sent them, but this node neither stores nor shows them");
+        let remedy = "upgrade this node, which then fetches them; until then, ask that member to pass on urgent alerts \
+                      by telephone";
+        findings.add(finding(Warning, Code::NodeOutdated, message, remedy).about(format.member));
+    }
 }
 
 fn check_limits(facts: &Facts, findings: &mut Findings) {

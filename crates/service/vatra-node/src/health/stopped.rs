@@ -195,6 +195,8 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         records_near_limit: Vec::new(),
         has_newer_content: stored.has_newer_content,
         newer_records: Vec::new(),
+        newer_statements: stored.newer_statements,
+        unread_charter: None,
         search_problem: None,
         paths: NodePaths {
             store: config.store.path.clone(),

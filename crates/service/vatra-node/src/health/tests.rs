@@ -129,6 +129,8 @@ fn healthy() -> Facts {
         records_near_limit: Vec::new(),
         has_newer_content: false,
         newer_records: Vec::new(),
+        newer_statements: Default::default(),
+        unread_charter: None,
         search_problem: None,
         site_state_lost_at: None,
         unreadable: Default::default(),
@@ -874,6 +876,44 @@ fn own_fork_is_dated_by_incarnation_that_it_caused() {
         Some((Warning, None)),
         "the detection time is unknown"
     );
+}
+
+#[test]
+fn newer_statements_and_charters_are_named_and_ask_for_an_upgrade() {
+    let addition = "role 3 for LT".to_owned();
+    let error = vatra_protocol::charter::CharterError::Newer { addition };
+    let mut facts = healthy();
+    facts.newer_statements = [(code("LT"), 9), (code("LT"), 11)].into();
+    facts.unread_charter = Some(("PL/pl-1".to_owned(), error));
+
+    let mut findings = diagnose(&facts).findings;
+    findings.retain(|it| it.code == Code::NodeOutdated && it.severity == Warning);
+    assert_eq!(findings.len(), 2, "{findings:?}");
+    for names in [["LT has", "type 9, 11"], ["PL/pl-1", "role 3 for LT"]] {
+        let is_named = |message: &str| names.iter().all(|name| message.contains(name));
+        let found = findings.iter().find(|it| is_named(&it.message));
+        assert!(found.unwrap().remedy.starts_with("upgrade"), "{found:?}");
+    }
+}
+
+#[test]
+fn refused_entries_name_the_version_the_member_and_the_sender() {
+    let mut facts = healthy();
+    let format = vatra_protocol::wire::NewerFormat {
+        member: "LT".parse().unwrap(),
+        addition: "header version 4".into(),
+    };
+    facts.newer_formats = vec![(format, "ee-1".into())];
+
+    let findings = diagnose(&facts).findings;
+    let [found] = &findings[..] else {
+        panic!("expected one finding: {findings:?}");
+    };
+    assert_eq!(found.severity, Warning);
+    assert_eq!(found.code, Code::NodeOutdated);
+    for part in ["entries of LT have header version 4", "ee-1"] {
+        assert!(found.message.contains(part), "{found:?}");
+    }
 }
 
 #[test]

@@ -16,7 +16,7 @@ use vatra_bundle::{
 use vatra_core::ImportResult;
 use vatra_core::metrics::reject_reason;
 use vatra_protocol::certificate::NodeCertificate;
-use vatra_protocol::charter::Charter;
+use vatra_protocol::charter::{Charter, CharterError};
 use vatra_protocol::{CheckedEntry, ForkProof, LogId, WallMs};
 use vatra_replica::{CheckedLog, Input, Trust};
 use vatra_store::{Health, ReadOnlyReason};
@@ -47,6 +47,9 @@ struct VerifiedBundle {
     /// The effective charter: the local charter, or the bundle's if it extends the local one.
     charter: Charter,
     newer_charter: Option<Vec<u8>>,
+    is_charter_advanced: bool,
+    /// The error for that part.
+    unread_charter: Option<CharterError>,
     entries: u64,
     /// The entries that chain to a cutoff, if the exporter is revoked.
     chains: Option<Chains>,
@@ -162,7 +165,11 @@ impl Bundles {
             self.post(Urgency::Control, weight, item)?;
         }
 
-        let tally = self.apply(&spool, &verified, progress)?;
+        let mut tally = self.apply(&spool, &verified, progress)?;
+        if let Some(error) = &verified.unread_charter {
+            tally.rejected.insert("charter", (0, error.to_string()));
+        }
+
         let new = tally.new;
         let rejected = tally.rejected_count();
         let duplicate = verified.entries.saturating_sub(new + rejected);
@@ -194,7 +201,7 @@ impl Bundles {
             },
             created: verified.created,
             charter_epoch: verified.charter.current().epoch,
-            charter_advanced: verified.newer_charter.is_some(),
+            charter_advanced: verified.is_charter_advanced,
             entries: verified.entries,
             new,
             duplicate,
@@ -258,12 +265,19 @@ impl Bundles {
             None => None,
         };
 
+        // The replica raises the finding about an unreadable part, so it gets such a charter even if nothing else is new.
+        let is_charter_advanced = reader.newer_charter().is_some();
+        let unread_charter = reader.unread_charter().cloned();
+        let is_submitted = is_charter_advanced || unread_charter.is_some();
+
         Ok(VerifiedBundle {
             id: reader.id(),
             exporter: reader.exporter().clone(),
             created: reader.manifest().created,
             charter: reader.charter().clone(),
-            newer_charter: reader.newer_charter().map(<[u8]>::to_vec),
+            newer_charter: is_submitted.then(|| reader.charter_bytes().to_vec()),
+            is_charter_advanced,
+            unread_charter,
             entries: reader.entry_count(),
             chains,
             ignored_fork_proofs: reader.ignored_fork_proofs(),
@@ -553,6 +567,14 @@ fn verification_error(error: &ReadError) -> ServiceError {
         .with_remedy(
             "import it on a node that has the receiver's sealing key, or copy the file again",
         );
+    }
+
+    if let ReadError::Io(error) = error
+        && error.kind() == std::io::ErrorKind::Unsupported
+    {
+        let detail = format!("{error}; nothing was changed");
+        return ServiceError::new(ServiceErrorKind::Invalid, detail)
+            .with_remedy("upgrade this node, then import the file again");
     }
 
     let kind = match error {

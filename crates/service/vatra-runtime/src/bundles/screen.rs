@@ -66,6 +66,10 @@ impl Screen<'_> {
                 );
                 Ok(Verdict::Reject(UNCHAINED, message))
             }
+            None if !removals.permits_omissions(entry) && self.ledger.has_newer(member) => {
+                let reject = Reject::erased_by_newer(member, log, seq.0);
+                Ok(Verdict::Reject(reject_reason(&reject), reject.to_string()))
+            }
             // The replica would reject the entry too, but would also ask the operator to confirm the deletion.
             None if !removals.permits_omissions(entry) => {
                 let message = format!(

@@ -58,7 +58,7 @@ pub(super) fn heads_of(reader: &Reader) -> anyhow::Result<Vec<StoredHead>> {
     Ok(heads)
 }
 
-/// Groups the erasures and checkpoints among `statements` by log, keeping their order.
+/// Groups those of `statements` that a cutoff lists by log, keeping their order.
 pub fn statements_by_log<'l>(
     statements: impl Iterator<Item = (&'l ChangeRef, &'l HeldStatement)>,
 ) -> BTreeMap<LogId, Vec<LogStatement>> {
@@ -67,7 +67,10 @@ pub fn statements_by_log<'l>(
         let kind = match *held.statement {
             Statement::Erase { .. } => StatementKind::Erasure,
             Statement::Checkpoint { .. } => StatementKind::Checkpoint,
+            // A cutoff that omitted it would bring back what it has erased at upgraded nodes.
+            Statement::Newer { .. } => StatementKind::Unknown,
             Statement::DeleteNow { .. }
+            | Statement::UnknownHint { .. }
             | Statement::Expedite { .. }
             | Statement::Confirm { .. } => continue,
         };

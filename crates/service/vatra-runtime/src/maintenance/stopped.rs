@@ -7,7 +7,7 @@ use vatra_config::{EngineKind, NodeConfig, NotAdmitted};
 use vatra_core::boot::{StoredLogs, new_incarnation_reason, newest_charter, restore_logs};
 use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
 use vatra_projection::newer;
-use vatra_projection::rows::{SCHEMA, current_incarnation, stored_state};
+use vatra_projection::rows::{SCHEMA, current_incarnation, stored_erasure_ledger, stored_state};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
 use vatra_replica::RestoredLog;
@@ -34,6 +34,8 @@ pub struct StoppedStore {
     pub revoked: Vec<RevokedEntries>,
     /// Whether the store has content that only a later version can show.
     pub has_newer_content: bool,
+    /// The member and the type of each statement that only a later version can carry out.
+    pub newer_statements: BTreeSet<(MemberCode, u8)>,
     /// Epoch of the latest charter, from the store or the node directory.
     pub charter_epoch: u64,
     /// Reason why the current charter does not admit the node, if it does not.
@@ -66,9 +68,11 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
     let schema = reader.meta(SCHEMA).unwrap_or_default();
     let is_current = schema.is_some_and(|stored| stored == vatra_schema::fingerprint());
     let has_newer_content = is_current && newer::exists(&reader.snapshot()?).unwrap_or(false);
+    let ledger = stored_erasure_ledger(&reader).ok().filter(|_| is_current);
 
     Ok(StoppedStore {
         has_newer_content,
+        newer_statements: ledger.unwrap_or_default().newer_types(),
         revoked: revoked::scan(&reader, &current, logs)?,
         not_admitted: NotAdmitted::check(&current, &config.certificate).err(),
         incarnations: incarnations::read(&reader)?,

@@ -73,7 +73,10 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
         entries, example, ..
     } in &result.reasons
     {
-        print::warning(&format!("{entries} rejected, for example: {example}"));
+        match entries {
+            0 => print::warning(example),
+            _ => print::warning(&format!("{entries} rejected, for example: {example}")),
+        }
     }
 
     if let Err(error) = saved {

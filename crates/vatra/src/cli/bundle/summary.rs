@@ -72,7 +72,8 @@ impl Summary {
         let mut finder = reader
             .is_exporter_revoked()
             .then(|| ChainFinder::new(REVOKED_ENTRIES_MAX));
-        summary.problem = summary.read_items(&mut reader, finder.as_mut()).err();
+        let problem = summary.read_items(&mut reader, finder.as_mut()).err();
+        summary.problem = problem.or(reader.unread_charter().cloned().map(ReadError::Charter));
 
         if let Some(finder) = finder {
             // There is no store, so only the entries in the file can form a chain.

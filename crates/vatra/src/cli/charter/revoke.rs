@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use clap::Args;
 use vatra_api_types::routes::ReadStatus;
-use vatra_api_types::{LogHead, LogStatement, UnconfirmedMembers};
+use vatra_api_types::{LogHead, LogStatement, StatementKind, UnconfirmedMembers};
 use vatra_founding::node_register::NodeRegister;
 use vatra_founding::signing_request::count_entries;
 use vatra_founding::{CharterDraft, PublicMember};
@@ -249,6 +249,11 @@ fn is_statement_kept(args: &RevokedNode, statement: &LogStatement, is_log_ended:
         return false;
     }
 
+    // The queried node cannot tell whether upgraded nodes have already deleted what such a statement erases.
+    if statement.kind == StatementKind::Unknown {
+        return true;
+    }
+
     // A thief may have signed a statement that is still in its grace period, so keeping it must be a decision.
     statement.deleted
         || is_log_ended
@@ -318,6 +323,14 @@ impl RevocationPlan {
             out.table(&["statement", "kind", "verdict"], rows)?;
             print::hint(
                 "a void statement no longer hides its records; erase them again if it was genuine",
+            );
+        }
+
+        let mut statements = self.logs.iter().flat_map(|log| &log.head.statements);
+        if statements.any(|statement| statement.kind == StatementKind::Unknown) {
+            print::warning(
+                "a statement of an unknown kind may erase records; if the key was stolen, review it on an upgraded \
+                 node, and void it with --void-statement",
             );
         }
 
@@ -442,6 +455,26 @@ fn describe_candidate(certificate: &NodeCertificate) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn statement_of_a_later_version_is_kept_unless_it_is_voided() {
+        let statement = LogStatement {
+            id: ChangeId([1; 16]),
+            seq: Seq(1),
+            kind: StatementKind::Unknown,
+            deleted: false,
+        };
+        let mut args = RevokedNode {
+            node: "lt-2".to_owned(),
+            keep: Vec::new(),
+            keep_statement: Vec::new(),
+            void_statement: Vec::new(),
+        };
+        assert!(is_statement_kept(&args, &statement, false));
+
+        args.void_statement.push(statement.id);
+        assert!(!is_statement_kept(&args, &statement, false));
+    }
 
     #[test]
     fn keep_accepts_sequence_number_or_none() {

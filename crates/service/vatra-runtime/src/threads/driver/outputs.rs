@@ -101,7 +101,7 @@ impl Driver {
                 tracing::warn!(peer = %self.display_name(&peer), %reason, "rejected peer; closing link");
 
                 // Otherwise the link would show only the ban below, unless the peer's own rejection arrives.
-                if matches!(reason, Reject::Version { .. }) {
+                if reason.needs_upgrade() {
                     let reason = format!("this node rejected it: {reason}");
                     let refusal = Disconnect { at: wall(), reason };
                     self.shared.links.record_refusal(peer, refusal);
@@ -166,7 +166,10 @@ impl Driver {
                     ),
                     Statement::Checkpoint { .. } => ("applyCheckpoint", Vec::new()),
                     Statement::DeleteNow { .. } => ("applyImmediateDeletion", Vec::new()),
-                    Statement::Expedite { .. } | Statement::Confirm { .. } => continue,
+                    Statement::Expedite { .. }
+                    | Statement::Confirm { .. }
+                    | Statement::Newer { .. }
+                    | Statement::UnknownHint { .. } => continue,
                 };
                 self.shared.audit.record(AuditEvent::done(
                     format!("member {}", origin.member),
