@@ -401,7 +401,6 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
         founding: config.charter.founding_hash(),
         certificate: certificate.clone(),
         created: WallMs(1),
-        charter_epoch: config.charter.current().epoch,
         charter_hash: Sha256::digest(&charter).into(),
         software: "test".into(),
         receiver: None,
@@ -443,7 +442,6 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
             prev: EntryHash::ZERO,
             hlc: Hlc(1 << 56),
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
         bundle.add(

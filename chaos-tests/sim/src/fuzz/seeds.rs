@@ -234,7 +234,6 @@ pub(super) fn entry(seq: u64, changes: Vec<Vec<u8>>) -> Option<CheckedEntry> {
         },
         hlc: Hlc(1_800_000_000_000 << 16),
         class: Class::Routine,
-        expires_hours: 24,
         key: None,
     };
     Entry::sign(&draft, changes, &node()).ok()
@@ -320,6 +319,7 @@ pub(super) fn messages() -> Vec<Message> {
             request: Some(1),
             logs: vec![descriptor()],
             runs: vec![run],
+            newer_runs: Vec::new(),
         }),
         Message::Done {
             request: 1,

@@ -146,7 +146,6 @@ fn sealed(bytes: &[u8]) {
         prev,
         hlc: Hlc(1),
         class: Class::Flash,
-        expires_hours: 0,
         key,
     };
 

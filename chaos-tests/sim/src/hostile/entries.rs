@@ -92,7 +92,6 @@ impl World {
             prev: next.prev,
             hlc: next.hlc,
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
 
@@ -117,6 +116,7 @@ impl World {
             request: None,
             logs: vec![self.own_descriptor(node)],
             runs,
+            newer_runs: Vec::new(),
         });
         self.send_raw(node, to, Lane::Routine, message);
     }
@@ -262,7 +262,6 @@ impl World {
             prev: next.prev,
             hlc: next.hlc,
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
 
@@ -275,6 +274,7 @@ impl World {
                 request: None,
                 logs: vec![descriptor.clone()],
                 runs: Vec::clone(&runs),
+                newer_runs: Vec::new(),
             };
             self.send_raw(node, peer, Lane::Routine, Message::Entries(frame));
         }
@@ -375,6 +375,7 @@ impl World {
             request: None,
             logs: vec![descriptor],
             runs,
+            newer_runs: Vec::new(),
         };
         for peer in self.peers_of(node) {
             self.send_raw(node, peer, Lane::Routine, Message::Entries(frame.clone()));
@@ -388,6 +389,7 @@ impl World {
             request: None,
             logs: rows.map(|row| row.descriptor.clone()).collect(),
             runs: vec![],
+            newer_runs: Vec::new(),
         };
         self.claim(node, &mut frame);
 
@@ -447,7 +449,6 @@ impl World {
             prev: own.prev,
             hlc: own.hlc,
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
 
@@ -457,7 +458,6 @@ impl World {
         let entry = RunEntry {
             hlc: own.hlc.0,
             class: Class::Routine as u8,
-            expires_hours: 0,
             sealed: None,
             signature,
             changes: changes
@@ -478,6 +478,7 @@ impl World {
             request: None,
             logs: vec![self.own_descriptor(node)],
             runs: vec![run],
+            newer_runs: Vec::new(),
         };
         for peer in self.peers_of(node) {
             self.send_raw(node, peer, Lane::Routine, Message::Entries(frame.clone()));
@@ -519,6 +520,7 @@ impl World {
                 request: None,
                 logs: vec![descriptor.clone()],
                 runs: runs.clone(),
+                newer_runs: Vec::new(),
             };
             self.send_raw(node, peer, Lane::Bulk, Message::Entries(frame));
             self.send_raw(

@@ -27,7 +27,6 @@ impl World {
         let part = RunEntry {
             hlc: 0,
             class: 99,
-            expires_hours: u32::MAX,
             sealed: None,
             signature: [0; 64],
             changes: Vec::new(),
@@ -44,6 +43,7 @@ impl World {
             request: Some(0),
             logs: Vec::new(),
             runs: vec![run; 50],
+            newer_runs: Vec::new(),
         };
 
         let own = self.nodes[node]
@@ -69,6 +69,7 @@ impl World {
                 request,
                 logs: Vec::new(),
                 runs: vec![empty.clone()],
+                newer_runs: Vec::new(),
             };
             self.send_raw(node, peer, lane, Message::Entries(nothing));
             self.send_raw(

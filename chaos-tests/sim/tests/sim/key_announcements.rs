@@ -395,7 +395,6 @@ fn key_planted_with_stolen_node_key_is_not_reloaded() {
         prev: head.head,
         hlc: Hlc(core(&world, 0).state().hlc.0 + 1),
         class: Class::Flash,
-        expires_hours: 0,
         key: Some(key.reference()),
     };
     let secret =

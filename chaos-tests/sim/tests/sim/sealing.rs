@@ -395,7 +395,6 @@ pub(crate) fn signed<'k>(
             prev,
             hlc,
             class,
-            expires_hours: 0,
             key,
         };
 

@@ -21,9 +21,9 @@ use crate::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX, SEQ_MA
 use crate::time::Hlc;
 
 /// Version of the header layout that this crate writes.
-pub const ENTRY_VERSION: u8 = 2;
+pub const ENTRY_VERSION: u8 = 3;
 /// Length of an encoded header in bytes.
-pub const HEADER_LEN: usize = 140;
+pub const HEADER_LEN: usize = 136;
 
 /// The content key of a sealed entry, as named in its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -55,10 +55,10 @@ pub struct EntryHeader {
     pub prev: EntryHash,
     /// Hybrid logical clock (HLC) timestamp from the origin.
     pub hlc: Hlc,
-    /// Priority class.
+    /// Priority class by which the entry is scheduled.
     pub class: Class,
-    /// Hours after which the entry may be pruned, or 0 for never.
-    pub expires_hours: u32,
+    /// The signed class number, if a later version has defined it. `class` is then [`Class::Priority`].
+    pub newer_class: Option<u8>,
     /// Number of changes in the entry.
     pub change_count: u16,
     /// Total stored size of the changes in bytes.
@@ -76,9 +76,6 @@ pub enum EntryError {
     /// The header has an unsupported layout version.
     #[error("unsupported entry version {0} (this node supports version {ENTRY_VERSION})")]
     Version(u8),
-    /// The class number is unknown to this version.
-    #[error("unknown priority class {0} in the entry header")]
-    Class(u8),
     /// The encoded changes are truncated or followed by trailing bytes.
     #[error("the entry is truncated or has trailing bytes")]
     Length,
@@ -139,8 +136,7 @@ impl EntryHeader {
         put(&self.seq.0.to_le_bytes());
         put(&self.prev.0);
         put(&self.hlc.0.to_le_bytes());
-        put(&[self.class as u8]);
-        put(&self.expires_hours.to_le_bytes());
+        put(&[self.class_number()]);
         put(&self.change_count.to_le_bytes());
         put(&self.changes_len.to_le_bytes());
         put(&self.changes_root);
@@ -156,8 +152,7 @@ impl EntryHeader {
     /// Decodes a header.
     ///
     /// # Errors
-    /// Returns [`EntryError::Version`], [`EntryError::Class`], [`EntryError::Prev`] or [`EntryError::Key`] if that
-    /// field is invalid.
+    /// Returns [`EntryError::Version`], [`EntryError::Prev`] or [`EntryError::Key`] if that field is invalid.
     pub fn decode(bytes: &[u8; HEADER_LEN]) -> Result<EntryHeader, EntryError> {
         let mut rest = bytes.as_slice();
         let [version] = take(&mut rest);
@@ -165,17 +160,22 @@ impl EntryHeader {
             return Err(EntryError::Version(version));
         }
 
+        let realm = Realm(take(&mut rest));
+        let log = LogId(take(&mut rest));
+        let seq = Seq(u64::from_le_bytes(take(&mut rest)));
+        let prev = EntryHash(take(&mut rest));
+        let hlc = Hlc(u64::from_le_bytes(take(&mut rest)));
+        let [class_number] = take(&mut rest);
+        let (class, newer_class) = read_class(class_number);
+
         let header = EntryHeader {
-            realm: Realm(take(&mut rest)),
-            log: LogId(take(&mut rest)),
-            seq: Seq(u64::from_le_bytes(take(&mut rest))),
-            prev: EntryHash(take(&mut rest)),
-            hlc: Hlc(u64::from_le_bytes(take(&mut rest))),
-            class: {
-                let [number] = take(&mut rest);
-                Class::from_u8(number).ok_or(EntryError::Class(number))?
-            },
-            expires_hours: u32::from_le_bytes(take(&mut rest)),
+            realm,
+            log,
+            seq,
+            prev,
+            hlc,
+            class,
+            newer_class,
             change_count: u16::from_le_bytes(take(&mut rest)),
             changes_len: u32::from_le_bytes(take(&mut rest)),
             changes_root: take(&mut rest),
@@ -204,6 +204,12 @@ impl EntryHeader {
         }
     }
 
+    /// Returns the class number that the origin signed.
+    #[must_use]
+    pub fn class_number(&self) -> u8 {
+        self.newer_class.unwrap_or(self.class as u8)
+    }
+
     /// Returns whether the entry announces the key that it names, instead of being sealed with it.
     #[must_use]
     pub fn is_announcement(&self) -> bool {
@@ -214,6 +220,17 @@ impl EntryHeader {
     #[must_use]
     pub fn hash(&self) -> EntryHash {
         EntryHash(Sha256::digest(self.encode()))
+    }
+}
+
+/// Returns the values of [`EntryHeader::class`] and [`EntryHeader::newer_class`] for a class number.
+///
+/// An unknown class may be urgent, so it must not wait behind the backlog. It may also be plentiful, so it must not
+/// delay flash entries.
+pub(crate) fn read_class(number: u8) -> (Class, Option<u8>) {
+    match Class::from_u8(number) {
+        Some(class) => (class, None),
+        None => (Class::Priority, Some(number)),
     }
 }
 
@@ -281,8 +298,6 @@ pub struct EntryDraft {
     pub hlc: Hlc,
     /// Priority class.
     pub class: Class,
-    /// Hours after which the entry may be pruned, or 0 for never.
-    pub expires_hours: u32,
     /// The key that the entry announces or is sealed with, or `None` if it is not sealed.
     pub key: Option<KeyRef>,
 }
@@ -303,7 +318,7 @@ impl EntryDraft {
             prev: self.prev,
             hlc: self.hlc,
             class: self.class,
-            expires_hours: self.expires_hours,
+            newer_class: None,
             change_count: u16::try_from(changes.len()).unwrap_or(u16::MAX),
             changes_len: u32::try_from(len).unwrap_or(u32::MAX),
             changes_root: changes_root(changes),

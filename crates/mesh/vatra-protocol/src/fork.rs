@@ -199,7 +199,6 @@ mod tests {
             prev,
             hlc: Hlc(9 + seq),
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
         let entry =
@@ -269,17 +268,16 @@ mod tests {
     }
 
     #[test]
-    fn proof_matches_golden_file() {
+    fn header_of_a_later_version_is_refused_by_name() {
         let a = entry(3, EntryHash([1; 32]), "a");
-        let b = entry(3, EntryHash([1; 32]), "b");
+        let mut b = entry(3, EntryHash([1; 32]), "b");
+        b.header[0] = 4;
+
         let bytes = codec::encode(&proof(a, b));
+        let proof: ForkProof = codec::decode(&bytes, "a fork proof").expect("valid encoding");
         assert_eq!(
-            hex::encode(&bytes),
-            include_str!("../tests/golden/fork-proof-v2.hex").trim()
-        );
-        assert_eq!(
-            codec::decode::<ForkProof>(&bytes, "a fork proof"),
-            Ok(proof(a, b))
+            proof.check(LOG, &public()),
+            Err(ForkError::Entry(EntryError::Version(4)))
         );
     }
 

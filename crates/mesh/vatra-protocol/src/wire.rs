@@ -21,7 +21,9 @@ use crate::time::WallMs;
 pub use beacon::{BEACON_ADDRESSES_MAX, Beacon, Neighbour, SignedBeacon};
 pub use bounds::MessageTooLarge;
 pub use pulse::{Pulse, SignedPulse, StateDigest, StoreReport};
-pub use run::{EntriesFrame, LogDescriptor, Run, RunEntry, WireSlot};
+pub use run::{
+    EncodedRun, EntriesFrame, LogDescriptor, NewerEntries, NewerFormat, Run, RunEntry, WireSlot,
+};
 
 /// Protocol version. This is the only version that the crate supports.
 pub const PROTOCOL_VERSION: u16 = 5;

@@ -2,10 +2,11 @@
 //!
 //! An entry can be missing because it was never received (`planner`), because its stored copy is corrupt (`repair`),
 //! because it arrived while the store could not be written (`unsaved`), or because it was deleted under a statement that
-//! is now void (`refetch`). See docs/reference/protocol.md, section 7.4.
+//! is now void (`refetch`). See docs/internals/scheduling.md.
 
 mod dependencies;
 mod lag;
+mod newer;
 mod planner;
 mod prioritised;
 mod ranges;
@@ -26,6 +27,7 @@ use crate::log::Logs;
 use crate::peer::{Peer, Peers};
 use crate::replica::Replica;
 use crate::trust::Trust;
+pub(crate) use newer::newer_formats;
 use planner::FetchState;
 pub(crate) use planner::{accepted_height, is_growing};
 use rate::IngestRates;

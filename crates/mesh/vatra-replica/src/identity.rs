@@ -169,7 +169,6 @@ impl Identity {
             prev,
             hlc: self.hlc,
             class,
-            expires_hours: 0,
             key: key.map(ContentKey::reference),
         };
         Entry::sign(&draft, changes, &self.secret)

@@ -4,7 +4,7 @@ use core::net::SocketAddr;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_protocol::wire::{Message, Want};
+use vatra_protocol::wire::{Message, NewerEntries, Want};
 use vatra_protocol::{
     CheckedEntry, Class, EntryHash, ForkProof, Lane, LogId, MonoMs, NodeKey, Seq, SignedHeader,
     WallMs,
@@ -63,6 +63,13 @@ pub enum Input {
         /// The logs of the entries, as far as the sender has described them.
         logs: Vec<CheckedLog>,
         entries: Vec<Arc<CheckedEntry>>,
+    },
+    /// A peer sent entries that need a later version. This input must precede the `Done` of their response.
+    NewerEntries {
+        peer: NodeKey,
+        /// The ID of the request that the entries respond to, or `None` for a push.
+        request: Option<u32>,
+        runs: Vec<NewerEntries>,
     },
     /// A local client publishes changes.
     Publish {

@@ -10,8 +10,8 @@ use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::AdmitError;
 use vatra_protocol::entry::EntryError;
 use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
-use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Run};
-use vatra_protocol::{CheckedEntry, Entry, LogId, NodeKey, Seq};
+use vatra_protocol::wire::{EntriesFrame, LogDescriptor, NewerEntries, NewerFormat, Run};
+use vatra_protocol::{CheckedEntry, Entry, LogId, MemberCode, NodeKey, Seq};
 
 use crate::input::Reject;
 use crate::trust::{CheckedLog, Trust};
@@ -66,6 +66,7 @@ impl SentDescriptors {
             request,
             logs: logs.into_values().collect(),
             runs,
+            newer_runs: Vec::new(),
         }
     }
 
@@ -91,6 +92,8 @@ pub struct ReceivedDescriptors {
     /// Descriptors that could not be verified on arrival, for example because only a newer charter lists their member.
     /// They are sent only once, so they are kept and checked again whenever entries arrive.
     unverified: BTreeMap<LogId, LogDescriptor>,
+    /// The logs whose certificates are of a later version.
+    newer: BTreeMap<LogId, NewerFormat>,
     /// The logs that were described since the last eviction.
     recent: BTreeSet<LogId>,
 }
@@ -102,6 +105,8 @@ pub struct ReceivedEntries {
     pub request: Option<u32>,
     /// The entries, in frame order.
     pub entries: Vec<Arc<CheckedEntry>>,
+    /// The entries that were refused because they need a later version, for [`crate::Input::NewerEntries`].
+    pub newer: Vec<NewerEntries>,
     /// The first reason for which entries were skipped because their log cannot currently be verified or supported.
     pub skipped: Option<Reject>,
 }
@@ -123,6 +128,7 @@ impl ReceivedDescriptors {
         let mut received = ReceivedEntries {
             request: frame.request,
             entries: Vec::new(),
+            newer: Vec::new(),
             skipped: None,
         };
 
@@ -131,6 +137,7 @@ impl ReceivedDescriptors {
             let recent = std::mem::take(&mut self.recent);
             self.logs.retain(|log, _| recent.contains(log));
             self.unverified.retain(|log, _| recent.contains(log));
+            self.newer.retain(|log, _| recent.contains(log));
         }
 
         for descriptor in frame.logs {
@@ -141,6 +148,11 @@ impl ReceivedDescriptors {
         // All runs share one budget, so that a small frame of compressed entries cannot exhaust memory.
         let mut budget_bytes = FRAME_INFLATED_BYTES_MAX;
         for run in frame.runs {
+            if let Some(format) = self.newer.get(&run.log) {
+                received.newer.push(run.refuse(format.clone()));
+                continue;
+            }
+
             if let Some(unverified) = self.unverified.remove(&run.log) {
                 self.add_descriptor(trust, unverified, &mut received)?;
             }
@@ -163,6 +175,17 @@ impl ReceivedDescriptors {
                 .extend(run.check(&log.public, &mut budget_bytes).map_err(reject)?);
         }
 
+        for run in frame.newer_runs {
+            let member = self.member(&run.log);
+            let member = member.ok_or(Reject::UndescribedLog(run.log))?;
+            received.newer.push(run.refuse(member));
+        }
+
+        if let Some(first) = received.newer.first() {
+            let reject = Reject::Newer(first.format.clone());
+            received.skipped.get_or_insert(reject);
+        }
+
         Ok(received)
     }
 
@@ -183,15 +206,35 @@ impl ReceivedDescriptors {
         self.logs.get(log).map(|log| log.certificate.key)
     }
 
+    /// Returns the member that the descriptor of `log` names, whether or not it could be verified.
+    fn member(&self, log: &LogId) -> Option<MemberCode> {
+        if let Some(checked) = self.logs.get(log) {
+            return Some(checked.certificate.member);
+        }
+        if let Some(format) = self.newer.get(log) {
+            return Some(format.member);
+        }
+
+        let signed = SignedCertificate::decode(&self.unverified.get(log)?.certificate).ok()?;
+        Some(signed.certificate().member)
+    }
+
     fn add_descriptor(
         &mut self,
         trust: &Trust,
         descriptor: LogDescriptor,
         received: &mut ReceivedEntries,
     ) -> Result<LogId, Reject> {
+        if let Some((id, format)) = descriptor.newer_format() {
+            self.newer.insert(id, format);
+            return Ok(id);
+        }
+
         let certificate =
             SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
         let id = certificate.certificate().log(descriptor.incarnation);
+        self.newer.remove(&id);
+
         match trust.check_log(descriptor.clone()) {
             Ok(log) => {
                 self.logs.insert(id, log);

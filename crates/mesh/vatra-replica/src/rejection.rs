@@ -42,6 +42,9 @@ pub enum Reject {
         #[source]
         source: EntryError,
     },
+    /// Entries have a header or a certificate of a later version.
+    #[error("{0}; upgrade this node")]
+    Newer(vatra_protocol::wire::NewerFormat),
     /// An entry was written by an observer, or with a revoked key after its last valid entry.
     #[error("entry {seq} of log {log} was written by an observer or with a revoked key")]
     NotEntitled { log: LogId, seq: u64 },

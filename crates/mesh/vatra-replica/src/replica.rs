@@ -207,6 +207,11 @@ impl Replica {
             } => {
                 self.handle_entries(now, peer, request, logs, entries, effects);
             }
+            Input::NewerEntries {
+                peer,
+                request,
+                runs,
+            } => self.fetcher().record_newer(peer, request, runs),
             Input::Publish {
                 token,
                 readers,

@@ -43,6 +43,9 @@ pub struct ReplicaStatus {
     pub dormant_logs: Vec<LogStatus>,
     /// Number of peers' logs that this node rejected, because they exceed a quota or cannot contain valid entries.
     pub rejected_logs: usize,
+    /// The formats of a later version in which missing entries have arrived, one per member, each with a linked peer
+    /// that has sent it.
+    pub newer_formats: Vec<(vatra_protocol::wire::NewerFormat, NodeKey)>,
     /// The storage that each node key uses, sorted by member and key.
     pub usage: Vec<crate::OriginUsage>,
     /// Number of corrupt entries awaiting repair.
@@ -184,6 +187,7 @@ impl Replica {
             logs: Self::log_statuses(self.logs.iter()),
             dormant_logs: Self::log_statuses(self.logs.dormant()),
             rejected_logs: self.fetch.rejected_count(),
+            newer_formats: crate::fetch::newer_formats(&self.logs, &self.peers),
             usage: self.quota_usage().collect(),
             corrupt: self.fetch.repair.len(),
             software: self.identity.software.clone(),

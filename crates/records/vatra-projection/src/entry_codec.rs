@@ -101,7 +101,6 @@ mod tests {
             prev: EntryHash::ZERO,
             hlc: Hlc(9),
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
 

@@ -144,7 +144,6 @@ impl ProjectorFixture {
             prev,
             hlc: Hlc((1_000 + seq) << 16),
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
 
@@ -504,7 +503,6 @@ pub fn batch_from_another_node(named: Create) -> Batch {
         prev: EntryHash::ZERO,
         hlc: Hlc(9_000 << 16),
         class: Class::Routine,
-        expires_hours: 0,
         key: None,
     };
 

@@ -34,7 +34,6 @@
 //!     prev: EntryHash([3; 32]),
 //!     hlc: Hlc::new(WallMs(1_800_000_000_000), 0),
 //!     class,
-//!     expires_hours: 0,
 //!     key: None,
 //! };
 //! let entry = Entry::sign(&header, vec![change.encode()], &secret)?.into_entry();

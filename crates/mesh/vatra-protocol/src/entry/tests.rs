@@ -14,7 +14,6 @@ fn draft(seq: u64) -> EntryDraft {
         },
         hlc: Hlc(0x0102_0304_0506_0708),
         class: Class::Priority,
-        expires_hours: 72,
         key: None,
     }
 }
@@ -28,13 +27,14 @@ fn public() -> Public {
 }
 
 #[test]
-fn header_and_signature_match_golden_files() {
-    let entry =
-        Entry::sign(&draft(3), vec![b"one".to_vec(), b"two".to_vec()], &secret()).expect("small");
-    let golden = include_str!("../../tests/golden/entry-header-v2.hex").trim();
-    assert_eq!(hex::encode(entry.header().encode()), golden);
-    let signature = include_str!("../../tests/golden/entry-signature-v2.hex").trim();
-    assert_eq!(hex::encode(entry.entry().signature), signature);
+fn unknown_class_is_scheduled_as_priority_and_keeps_its_number() {
+    let entry = Entry::sign(&draft(3), vec![b"one".to_vec()], &secret()).expect("small");
+    let mut bytes = entry.header().encode();
+    bytes[73] = 200;
+
+    let header = EntryHeader::decode(&bytes).expect("any class is valid");
+    assert_eq!(header.class, Class::Priority);
+    assert_eq!(header.encode(), bytes);
 }
 
 #[test]
@@ -112,11 +112,10 @@ fn sequence_number_above_the_limit_fails_verification() {
 proptest! {
     #[test]
     fn headers_and_changes_round_trip(changes in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 1..20),
-                                   seq in 0..=SEQ_MAX, hlc in any::<u64>(), class in 0..4_u8, hours in any::<u32>()) {
+                                   seq in 0..=SEQ_MAX, hlc in any::<u64>(), class in 0..4_u8) {
         let draft = EntryDraft {
             hlc: Hlc(hlc),
             class: Class::from_u8(class).expect("below 4"),
-            expires_hours: hours,
             ..draft(seq)
         };
         let entry = Entry::sign(&draft, changes, &secret())

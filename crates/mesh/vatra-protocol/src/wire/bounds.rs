@@ -105,7 +105,8 @@ fn check_entries(frame: &EntriesFrame) -> Result<(), MessageTooLarge> {
     }
 
     // Limit runs separately, because empty runs cost the receiver work but do not count as entries.
-    check_limit("runs", FRAME_ENTRIES_MAX, frame.runs.len())?;
+    let runs = frame.runs.len() + frame.newer_runs.len();
+    check_limit("runs", FRAME_ENTRIES_MAX, runs)?;
     check_limit(
         "entries",
         FRAME_ENTRIES_MAX,
@@ -169,7 +170,6 @@ mod tests {
         let entry = RunEntry {
             hlc: 0,
             class: 0,
-            expires_hours: 0,
             sealed: None,
             signature: [0; 64],
             changes: vec![WireSlot::Erased([0; 32]); changes],
@@ -187,6 +187,7 @@ mod tests {
             request: None,
             logs: vec![log; logs],
             runs: vec![run; runs],
+            newer_runs: Vec::new(),
         })
     }
 

@@ -1,12 +1,17 @@
 //! Wire encoding of entries as runs: consecutive entries of one log, without the fields that the receiver can derive.
 
+mod encoding;
+mod newer;
+
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 
-use crate::class::Class;
+pub use self::encoding::EncodedRun;
+pub use self::newer::{NewerEntries, NewerFormat};
 use crate::entry::{
     CheckedEntry, CompressedChanges, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot,
+    read_class,
 };
 use crate::ids::{EntryHash, Incarnation, LogId, Realm, Seq};
 use crate::keys::{Public, SignatureBytes};
@@ -22,7 +27,7 @@ pub struct LogDescriptor {
 }
 
 /// A batch of entries, grouped into runs.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntriesFrame {
     /// Id of the request that this frame responds to, or `None` for a push.
     pub request: Option<u32>,
@@ -30,10 +35,12 @@ pub struct EntriesFrame {
     pub logs: Vec<LogDescriptor>,
     /// Runs of entries.
     pub runs: Vec<Run>,
+    /// Runs of a later header version, which this version can only skip. It never sends any.
+    pub newer_runs: Vec<EncodedRun>,
 }
 
 /// Consecutive entries of one log.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
     /// Log that the entries belong to.
     pub log: LogId,
@@ -52,8 +59,6 @@ pub struct RunEntry {
     pub hlc: u64,
     /// Priority class, as a wire number.
     pub class: u8,
-    /// Hours after which the entry may be pruned, or 0 for never.
-    pub expires_hours: u32,
     /// Realm and key of a sealed entry or key announcement. Other entries belong to the operations realm.
     pub sealed: Option<(Realm, KeyRef)>,
     /// The origin's signature.
@@ -65,7 +70,7 @@ pub struct RunEntry {
 }
 
 /// A change in a frame.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WireSlot {
     /// The encoded change.
     Present(Arc<[u8]>),
@@ -194,8 +199,7 @@ impl RunEntry {
         };
         RunEntry {
             hlc: entry.header.hlc.0,
-            class: entry.header.class as u8,
-            expires_hours: entry.header.expires_hours,
+            class: entry.header.class_number(),
             sealed: entry.header.key.map(|key| (entry.header.realm, key)),
             signature: entry.signature,
             changes: entry.changes.iter().map(wire).collect(),
@@ -208,7 +212,6 @@ impl RunEntry {
         RunPosition { log, seq, prev }: RunPosition,
         budget_bytes: &mut usize,
     ) -> Result<(Entry, Option<CompressedChanges>), EntryError> {
-        let class = Class::from_u8(self.class).ok_or(EntryError::Class(self.class))?;
         let slot = |slot| match slot {
             WireSlot::Present(bytes) => Ok(Slot::Present(bytes)),
             WireSlot::Erased(hash) => Ok(Slot::Erased(hash)),
@@ -232,7 +235,7 @@ impl RunEntry {
             .sealed
             .map_or((Realm::OPS, None), |(realm, key)| (realm, Some(key)));
         let hlc = Hlc(self.hlc);
-        let expires_hours = self.expires_hours;
+        let (class, newer_class) = read_class(self.class);
         let draft = EntryDraft {
             realm,
             log,
@@ -240,12 +243,12 @@ impl RunEntry {
             prev,
             hlc,
             class,
-            expires_hours,
             key,
         };
 
         let header = draft.header_for(&changes);
         let header = EntryHeader {
+            newer_class,
             changes_len: self.changes_len.unwrap_or(header.changes_len),
             ..header
         };
@@ -265,9 +268,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::class::Class;
     use crate::codec;
-    use crate::keys::Secret;
-    use crate::wire::Message;
+    use crate::keys::{LABEL_ENTRY, Secret};
 
     fn chain(texts: &[Vec<Vec<u8>>]) -> Vec<Entry> {
         let secret = Secret::from_seed(&[1; 32]);
@@ -281,7 +284,6 @@ mod tests {
                 prev,
                 hlc: Hlc(1000 + seq),
                 class: Class::Routine,
-                expires_hours: 0,
                 key: None,
             };
             let entry = Entry::sign(&draft, changes.clone(), &secret).expect("small");
@@ -293,23 +295,54 @@ mod tests {
     }
 
     #[test]
-    fn entries_frame_matches_golden_file() {
-        let entries = chain(&[
-            vec![b"first".to_vec()],
-            vec![b"second".to_vec(), b"third".to_vec()],
-        ]);
-        let run = Run::of(&entries.iter().collect::<Vec<_>>()).expect("two entries");
-        let message = Message::Entries(EntriesFrame {
-            request: Some(7),
-            logs: vec![],
-            runs: vec![run],
+    fn run_of_a_later_version_is_skipped_and_other_faults_are_rejected() {
+        let entries = chain(&[vec![b"first".to_vec()], vec![b"second".to_vec()]]);
+        let runs = Vec::from_iter(entries.iter().map(Run::from_first));
+        let decode = |middle: &EncodedRun| {
+            let encoded = vec![runs[0].encode(), middle.clone(), runs[1].encode()];
+            let bytes = codec::encode(&(Some(7_u32), Vec::<LogDescriptor>::new(), encoded));
+            codec::decode::<EntriesFrame>(&bytes, "a frame")
+        };
+
+        let changed = |change: fn(&mut EncodedRun)| {
+            let mut run = runs[0].encode();
+            change(&mut run);
+            run
+        };
+
+        let newer = changed(|run| {
+            run.version += 1;
+            run.body = vec![0xff; 9];
         });
-        let bytes = codec::encode(&message);
-        assert_eq!(
-            hex::encode(&bytes),
-            include_str!("../../tests/golden/entries-frame-v2.hex").trim()
-        );
-        assert_eq!(codec::decode::<Message>(&bytes, "a message"), Ok(message));
+        let frame = decode(&newer).expect("the other runs are valid");
+        assert_eq!((&frame.runs, frame.newer_runs), (&runs, vec![newer]));
+
+        assert!(decode(&changed(|_| {})).is_ok());
+        assert!(decode(&changed(|run| run.version -= 1)).is_err());
+        assert!(decode(&changed(|run| run.count = 2)).is_err());
+        assert!(decode(&changed(|run| run.body.push(0))).is_err());
+
+        let inflated = changed(|run| {
+            run.version += 1;
+            run.count = u64::MAX;
+        });
+        assert!(decode(&inflated).is_err());
+    }
+
+    #[test]
+    fn entry_of_an_unknown_class_is_verified_and_relayed_unchanged() {
+        let secret = Secret::from_seed(&[1; 32]);
+        let key = Public::new(&secret.node_key().0).expect("valid key");
+        let mut entry = chain(&[vec![b"first".to_vec()]]).remove(0);
+        (entry.header.class, entry.header.newer_class) = read_class(200);
+        entry.signature = secret.sign(LABEL_ENTRY, &entry.header.encode());
+
+        let run = Run::from_first(&entry);
+        assert_eq!(run.entries[0].class, 200);
+
+        let received = run.check(&key, &mut 0).expect("valid signature");
+        assert_eq!(received[0].entry(), &entry);
+        assert_eq!(received[0].header().class, Class::Priority);
     }
 
     /// Returns the run with one field of its second entry or of its header modified, selected by `case`.
@@ -319,7 +352,7 @@ mod tests {
         match case {
             0 => entry.hlc += 1,
             1 => entry.class = Class::Bulk as u8,
-            2 => entry.expires_hours += 1,
+            2 => entry.class = 200,
             3 => entry.changes[0] = WireSlot::Present(b"other".as_slice().into()),
             4 => drop(entry.changes.pop()),
             5 => entry.changes_len = Some(7),
@@ -370,11 +403,11 @@ mod tests {
                 request: None,
                 logs: vec![],
                 runs: vec![Run::from_first(&entries[0])],
+                newer_runs: Vec::new(),
             };
             frame.use_compressed(&entries[0], compressed);
 
-            let run: Run =
-                codec::decode(&codec::encode(&frame.runs[0]), "a run").expect("valid encoding");
+            let run = frame.runs[0].encode().decode().expect("valid encoding");
             run.check(&key, &mut budget_bytes)
                 .map(|mut entries| entries.remove(0))
                 .map_err(|(_, error)| error)
@@ -440,7 +473,6 @@ mod tests {
                 prev,
                 hlc: Hlc(1),
                 class,
-                expires_hours: 0,
                 key,
             };
 
@@ -488,8 +520,7 @@ mod tests {
             let entries = chain(&texts);
             let from = from.min(entries.len() - 1);
             let run = Run::of(&entries[from..].iter().collect::<Vec<_>>()).expect("at least one");
-            let bytes = codec::encode(&run);
-            let run: Run = codec::decode(&bytes, "a run").expect("valid encoding");
+            let run = run.encode().decode().expect("valid encoding");
             let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("valid key");
             let rebuilt = run.check(&key, &mut 0).expect("valid signatures");
             let rebuilt: Vec<&Entry> = rebuilt.iter().map(|entry| entry.entry()).collect();

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use vatra_protocol::{LogId, MemberCode, NodeKey, SeqRange};
 
+use super::newer::{lacks_readable, newer_count};
 use super::planner::accepted_height;
 use super::{Fetch, Fetcher};
 use crate::gossip::Beacons;
@@ -19,14 +20,16 @@ use crate::replica::Replica;
 
 impl Replica {
     /// Returns whether at least one linked peer has sent its frontier and no peer credibly has entries that are missing
-    /// here. Entries of an origin that is over its quota do not count.
+    /// here. Entries of an origin that is over its quota do not count, nor do entries that need a later version.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         let is_current = |peer: &crate::peer::Peer, log| {
             self.logs.get(log).is_none_or(|state| {
-                state.next_kept(state.durable().height)
-                    >= peer.heights.credible(log).min(state.end())
+                let top = peer.heights.credible(log).min(state.end());
+                state.next_kept(state.durable().height) >= top
                     || self.logs.is_blocked(log)
+                    || (peer.heights.newer.has_log(log)
+                        && !lacks_readable(&self.logs, peer, log, SeqRange::new(0, top)))
             })
         };
         self.has_complete_own_logs()
@@ -102,8 +105,12 @@ impl Replica {
             None => self.fetch.rejected_logs.contains_key(log),
         };
 
-        let mut reported = self.peers.iter().flat_map(|(_, peer)| peer.heights.iter());
-        self.peers.has_any_frontier() && reported.all(|(log, _)| is_whole(log))
+        // The owner of a log that this version cannot read would never become known.
+        let mut reported = self.peers.iter().flat_map(|(_, peer)| {
+            let logs = peer.heights.iter().map(|(log, _)| log);
+            logs.filter(|log| self.logs.get(log).is_some() || !peer.heights.newer.has_log(log))
+        });
+        self.peers.has_any_frontier() && reported.all(is_whole)
     }
 }
 
@@ -161,7 +168,16 @@ impl Fetch {
                 .durable()
                 .height
                 .saturating_add(state.ahead_count() as u64);
-            let entries = credible_height(logs, peers, beacons, log).saturating_sub(stored);
+            let height = credible_height(logs, peers, beacons, log);
+            if height <= stored {
+                continue;
+            }
+
+            // Entries that need a later version are reported as such, because no link can supply them.
+            let newer = peers
+                .iter()
+                .map(|(_, peer)| newer_count(logs, peer, log, height));
+            let entries = (height - stored).saturating_sub(newer.max().unwrap_or(0));
             if entries > 0 {
                 let since = self
                     .behind_since

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::vec;
 
-use vatra_protocol::limits::AHEAD_ENTRIES_MAX;
+use vatra_protocol::limits::{AHEAD_ENTRIES_MAX, AHEAD_RESERVE};
 use vatra_protocol::wire::{Want, WantClasses};
 use vatra_protocol::{LogId, MemberCode, MonoMs, NodeKey, SeqRange};
 
@@ -405,6 +405,7 @@ impl Fetcher<'_> {
         let is_free = |peer: &Peer| has_free_slot(peer, pass) && peer.heights.of(&log) > height;
         let rank = |peer: &Peer| {
             (
+                peer.heights.newer.has_log(&log),
                 peer.requests.stalls(),
                 peer.path.cost(),
                 peer.requests.iter().len(),
@@ -544,6 +545,15 @@ impl Fetcher<'_> {
             return None;
         }
 
+        // If the oldest missing entry needs a later version, the room beyond the gap is never freed.
+        let newer = &peer.heights.newer;
+        let oldest_entry = SeqRange::new(lowest, top).truncated(1);
+        let is_stuck = newer.overlapping(*log, oldest_entry).next().is_some();
+        let has_room = expected + max_entries <= (AHEAD_ENTRIES_MAX - AHEAD_RESERVE) as u64;
+        if is_stuck && (is_full || !has_room) {
+            return None;
+        }
+
         let part = |range, classes| Part {
             range,
             classes,
@@ -553,8 +563,8 @@ impl Fetcher<'_> {
         // An empty response to a request for one class is legitimate, so it cannot expose an invented log. Request one
         // entry regardless of its class, which an honest peer must have.
         let fetch = &self.fetch.states[log];
-        if peer.requests.needs_proof() {
-            let mut probe = SeqRange::new(lowest, top).truncated(1);
+        if peer.requests.needs_proof() && !newer.has_log(log) {
+            let mut probe = oldest_entry;
 
             // The oldest entry of a long history would show an alert as active until its ending arrives, which is last.
             if fetch.coverage.has_urgent_backlog
@@ -586,10 +596,11 @@ impl Fetcher<'_> {
             return Some(part(sweep, classes));
         }
 
-        let mut gaps = match state {
-            None => vec![SeqRange::new(0, top)],
-            Some(state) if oldest_first => state.gaps(0, top).take(GAPS_MAX).collect(),
-            Some(state) => state.gaps(0, top).rev().take(GAPS_MAX).collect(),
+        let readable = |gap| newer.readable(*log, gap);
+        let mut gaps = match state.map(|state| state.gaps(0, top).flat_map(readable)) {
+            None => readable(SeqRange::new(0, top)),
+            Some(gaps) if oldest_first => gaps.take(GAPS_MAX).collect(),
+            Some(gaps) => gaps.rev().take(GAPS_MAX).collect(),
         };
 
         let mut excluded = Vec::from_iter(in_flight.iter().map(Want::range));

@@ -7,9 +7,9 @@ use vatra_protocol::wire::{Want, WantClasses};
 use vatra_protocol::{LogId, MemberCode, NodeKey, SeqRange};
 
 use super::Fetcher;
+use super::newer::lacks_readable;
 use super::planner::accepted_height;
 use crate::input::Now;
-use crate::log::Logs;
 use crate::peer::OpenRequest;
 
 /// The way in which a request ended.
@@ -92,7 +92,7 @@ impl Fetcher<'_> {
 
     /// Handles the `Done` that ends a response. `more` means that the peer stopped before the end of the range.
     pub(crate) fn finish_request(&mut self, now: Now, key: NodeKey, request: u32, more: bool) {
-        let Some(request) = self.peers.finish(now, &key, request, more) else {
+        let Some(mut request) = self.peers.finish(now, &key, request, more) else {
             return;
         };
 
@@ -104,7 +104,8 @@ impl Fetcher<'_> {
         };
 
         // Asking again at once could repeat forever. The peer is not at fault if we rejected the log ourselves.
-        if request.received == 0 && more && !self.fetch.rejected_logs.contains_key(&log) {
+        let is_refused = request.newer.is_some() || self.fetch.rejected_logs.contains_key(&log);
+        if request.received == 0 && more && !is_refused {
             peer.requests.defer(now.mono);
         }
 
@@ -114,7 +115,7 @@ impl Fetcher<'_> {
 
         // Do not penalise empty responses that are expected. Repair requests also go to peers that never claimed to
         // have the entry.
-        let is_expected = may_be_empty || repairs;
+        let is_expected = may_be_empty || repairs || request.newer.is_some();
         if request.received > 0 || (is_of_use && !want.classes.is_prioritised()) {
             peer.requests.record_useful();
         } else if !is_expected {
@@ -129,13 +130,25 @@ impl Fetcher<'_> {
             }
             // Leave the peer's height unchanged: a peer that is missing this entry may still have all the others.
             self.fetch.repair.schedule_poll(now.mono);
-        } else {
+        } else if request.newer.is_none() {
             self.learn_from_response(&key, &request, more, may_be_empty);
         }
 
         self.clear_behind(&log);
 
-        let completion = if more {
+        let mut is_partial = more;
+        if more && let Some(newer) = request.newer {
+            // The next request must continue after the refused entries.
+            request.served = request.served.hull(newer);
+
+            // They prove nothing, so they count as an empty response for their part, which others must confirm.
+            if request.received == 0 && want.classes.is_newest_first() {
+                request.want.from = request.served.from;
+                is_partial = false;
+            }
+        }
+
+        let completion = if is_partial {
             Completion::Partial
         } else {
             Completion::Whole {
@@ -154,7 +167,9 @@ impl Fetcher<'_> {
             WantClasses::All => false,
             // The range may contain only other classes, whose entries are then stored or still to come.
             WantClasses::Rest | WantClasses::Bulk => {
-                is_range_complete(self.logs, want) || self.may_await_prioritised(key, want)
+                let is_complete = |peer| !lacks_readable(self.logs, peer, &want.log, want.range());
+                self.peers.get(key).is_some_and(is_complete)
+                    || self.may_await_prioritised(key, want)
             }
             WantClasses::Urgent
             | WantClasses::Flash
@@ -227,13 +242,5 @@ impl Fetcher<'_> {
         {
             state.clear_sweeps();
         }
-    }
-}
-
-/// Returns whether the requested range has no gaps locally.
-fn is_range_complete(logs: &Logs, want: &Want) -> bool {
-    match logs.get(&want.log) {
-        Some(state) => state.gaps(want.from, want.to).next().is_none(),
-        None => want.to <= want.from,
     }
 }

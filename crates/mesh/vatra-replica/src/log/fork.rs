@@ -288,7 +288,6 @@ mod tests {
             prev: EntryHash([1; 32]),
             hlc: Hlc(1),
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
 

@@ -51,7 +51,6 @@ fn chain(count: u64, label: &str) -> Vec<CheckedEntry> {
             prev,
             hlc: Hlc(seq + 1),
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
 
@@ -291,7 +290,6 @@ fn entries_beyond_gaps_are_bounded_per_member() {
             prev: EntryHash([7; 32]),
             hlc: Hlc(seq + 1),
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
         Entry::sign(&draft, vec![vec![7]], &secret()).expect("entry is within limits")

@@ -1,10 +1,14 @@
 //! The heights that a peer reports, and their credibility.
 
+mod newer;
+
 use std::collections::BTreeMap;
 
 use vatra_protocol::LogId;
 use vatra_protocol::limits::UNKNOWN_LOGS_MAX;
 use vatra_protocol::wire::Want;
+
+use self::newer::NewerRanges;
 
 /// Number of consecutive timed-out or deferred requests for a log after which the peer's height is no longer credible.
 const FAILURES_MAX: u8 = 8;
@@ -17,6 +21,8 @@ pub(crate) struct ReportedHeights {
     failures: BTreeMap<LogId, u8>,
     /// Number of logs that this node knows, which raises the capacity.
     known_logs: usize,
+    /// The entries that the peer has sent in a format of a later version.
+    pub(crate) newer: NewerRanges,
 }
 
 impl ReportedHeights {
@@ -105,8 +111,8 @@ impl ReportedHeights {
         }
     }
 
-    /// Returns the number of tracked heights and failure counters.
+    /// Returns the number of tracked heights, failure counters and ranges.
     pub(crate) fn len(&self) -> usize {
-        self.heights.len() + self.failures.len()
+        self.heights.len() + self.failures.len() + self.newer.len()
     }
 }

@@ -63,6 +63,8 @@ pub(crate) struct OpenRequest {
     pub(crate) has_bulk: bool,
     /// Whether the response has contained an entry that was not accepted.
     pub(crate) has_rejections: bool,
+    /// The shortest range that contains the requested entries that arrived in a format of a later version.
+    pub(crate) newer: Option<SeqRange>,
     /// Number of bytes received.
     pub(crate) bytes: u64,
 }
@@ -183,6 +185,7 @@ impl Requests {
             served: SeqRange::new(start, start),
             has_bulk: false,
             has_rejections: false,
+            newer: None,
             bytes: 0,
         };
         self.open.insert(want.request, request);
@@ -193,6 +196,21 @@ impl Requests {
         let request = self.open.get_mut(&request)?;
         request.has_delivered = true;
         Some(request.want)
+    }
+
+    /// Records that a response contained `range` of `log` in a format of a later version.
+    ///
+    /// This does not postpone the timeout, because a peer can invent such entries.
+    pub(crate) fn mark_newer(&mut self, request: u32, log: vatra_protocol::LogId, range: SeqRange) {
+        let Some(request) = self.open.get_mut(&request) else {
+            return;
+        };
+
+        let range = range.intersection(request.want.range());
+        if request.want.log == log && !range.is_empty() {
+            request.newer = Some(request.newer.map_or(range, |newer| newer.hull(range)));
+            self.fruitless_responses = 0;
+        }
     }
 
     /// Records one frame of a response.

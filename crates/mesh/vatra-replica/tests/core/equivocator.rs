@@ -42,7 +42,6 @@ pub(crate) fn sign_entry(
         prev,
         hlc,
         class,
-        expires_hours: 0,
         key: None,
     };
     Entry::sign(&draft, vec![payload.as_bytes().to_vec()], secret).expect("entry is within limits")

@@ -20,6 +20,7 @@ fn send_fake_incarnations(node: &mut Node, from: u8, of: u8, count: u64) -> Vec<
         request: None,
         logs,
         runs: vec![],
+        newer_runs: Vec::new(),
     };
     Message::Entries(frame.clone())
         .check()

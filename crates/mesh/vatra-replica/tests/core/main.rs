@@ -13,6 +13,7 @@ mod frontiers;
 mod many_logs;
 mod member_cutoffs;
 mod mesh;
+mod newer_entries;
 mod pair;
 mod publication;
 mod quotas;

@@ -17,7 +17,7 @@ fn new_directory_is_initialised_and_reopens() {
     let mut directory = StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
     assert_eq!(
         format_of(&dir),
-        "vatra store format 7\nengine redb\nstate creating\n"
+        "vatra store format 8\nengine redb\nstate creating\n"
     );
 
     fs::write(directory.data_path(), b"data").unwrap();
@@ -25,7 +25,7 @@ fn new_directory_is_initialised_and_reopens() {
     drop(directory);
     assert_eq!(
         format_of(&dir),
-        "vatra store format 7\nengine redb\nstate complete\n"
+        "vatra store format 8\nengine redb\nstate complete\n"
     );
 
     StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
@@ -66,15 +66,15 @@ fn unsupported_format_error_names_version_and_remedy() {
     let temp = tempfile::tempdir().unwrap();
     create_store(temp.path());
     for text in [
-        "vatra store format 8\nengine glacier\nmood fine\n",
-        "vatra store format 3\nengine redb\nstate complete\n",
+        "vatra store format 9\nengine glacier\nmood fine\n",
+        "vatra store format 7\nengine redb\nstate complete\n",
     ] {
         fs::write(temp.path().join("FORMAT"), text).unwrap();
         let error = StoreDirectory::acquire(temp.path(), EngineKind::Redb)
             .unwrap_err()
             .to_string();
         assert!(
-            error.contains("this version reads format 7")
+            error.contains("this version reads format 8")
                 && error.contains("move the directory away"),
             "{error}"
         );

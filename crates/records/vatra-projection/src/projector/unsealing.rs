@@ -611,7 +611,6 @@ mod tests {
             prev: EntryHash([7; 32]),
             hlc: Hlc(1_000 << 16),
             class: Class::Flash,
-            expires_hours: 0,
             key: Some(key.reference()),
         };
         let node = Public::new(&secret(UA).node_key().0).unwrap();

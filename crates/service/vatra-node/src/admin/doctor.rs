@@ -199,6 +199,11 @@ impl Admin {
             quota,
             records_near_limit: Vec::new(),
             has_newer_content: self.has_newer_content(),
+            newer_formats: replica
+                .newer_formats
+                .iter()
+                .map(|(format, peer)| (format.clone(), name_of(&trust, peer)))
+                .collect(),
             newer_records: Vec::new(),
             newer_statements: self.logs.origins.erasure_ledger().newer_types(),
             unread_charter: replica.unread_charter.clone().map(|unread| {

@@ -118,7 +118,9 @@ pub(crate) struct Facts {
     pub records_near_limit: Vec<RecordId>,
     /// Whether the store has content that only a later version can show, whatever its label and audience.
     pub has_newer_content: bool,
-    /// Some of the records with such content that the caller sees. Empty for a stopped node.
+    /// The formats in which entries are refused, each with the name of a peer that has sent it. Empty for a stopped node.
+    pub newer_formats: Vec<(vatra_protocol::wire::NewerFormat, String)>,
+    /// Some of the records with content of a later version that the caller sees. Empty for a stopped node.
     pub newer_records: Vec<RecordId>,
     /// The member and the type of each statement that only a later version can carry out.
     pub newer_statements: BTreeSet<(MemberCode, u8)>,

@@ -194,6 +194,7 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
         has_newer_content: stored.has_newer_content,
+        newer_formats: Vec::new(),
         newer_records: Vec::new(),
         newer_statements: stored.newer_statements,
         unread_charter: None,

@@ -128,6 +128,7 @@ fn healthy() -> Facts {
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
         has_newer_content: false,
+        newer_formats: Vec::new(),
         newer_records: Vec::new(),
         newer_statements: Default::default(),
         unread_charter: None,

@@ -354,7 +354,24 @@ impl Ingest {
             self.response_origins.insert((link, request), origin);
         }
 
-        let items = items_of(node, descriptors, received.request, received.entries);
+        let request = received.request;
+        let mut items = items_of(node, descriptors, request, received.entries);
+        if !received.newer.is_empty() {
+            // This uses the queue of the response's `Done`, which must not overtake it.
+            let origin = request.and_then(|request| self.response_origins.get(&(link, request)));
+            let weight = Weight {
+                changes: received.newer.len(),
+                ..Weight::small(Producer::of(origin.copied().unwrap_or(node)))
+            };
+
+            let input = Input::NewerEntries {
+                peer: node,
+                request,
+                runs: received.newer,
+            };
+            items.push((weight, input));
+        }
+
         if let Some(reject) = &received.skipped {
             self.report_rejection(node, reject);
         }

@@ -70,7 +70,6 @@ fn erase(fixture: &mut ProjectorFixture, record: RecordId) {
         prev: erased.hash,
         hlc: Hlc(2_000 << 16),
         class: Class::Routine,
-        expires_hours: 0,
         key: None,
     };
     let entry = Entry::sign(&draft, vec![statement.encode()], &secret(UA)).unwrap();

@@ -31,7 +31,6 @@ impl History {
             prev,
             hlc: Hlc((NOW.0 << 16) + seq),
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
 

@@ -62,6 +62,7 @@ fn entries() -> Vec<u8> {
         request: None,
         logs: Vec::new(),
         runs: Vec::new(),
+        newer_runs: Vec::new(),
     })))
 }
 
@@ -146,7 +147,6 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
         prev,
         hlc: Hlc(1),
         class,
-        expires_hours: 0,
         key: None,
     };
 
@@ -157,6 +157,46 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
         origin.node_key(),
         frame(&codec::encode(&Message::Entries(entries_frame))),
     )
+}
+
+#[test]
+fn entries_of_a_later_version_are_named_to_the_replica() {
+    let plain = Packer::new().unpack(&response_frame(7).1, FRAME_INFLATED_BYTES_MAX);
+    let message = Message::from_bytes(&plain.expect("frame is valid"));
+    let Ok(Message::Entries(valid)) = message else {
+        panic!("expected entries: {message:?}");
+    };
+
+    let mut header = valid.clone();
+    header.newer_runs.push(valid.runs[0].encode());
+    header.newer_runs[0].version += 1;
+
+    // An item after the signature needs a later version.
+    let mut bytes = [&valid.logs[0].certificate[..], &[0]].concat();
+    bytes[0] += 1;
+    let mut certificate = valid;
+    certificate.logs[0].certificate = bytes.into();
+
+    for (sent, readable, name) in [
+        (header, 1, "header version 4"),
+        (certificate, 0, "a certificate with"),
+    ] {
+        let bytes = frame(&codec::encode(&Message::Entries(sent)));
+        let opened = ingest().open_guarded(LinkId(1), Lane::Bulk, NODE, &bytes);
+        let Ok(
+            [
+                (first, Input::Entries { entries, .. }),
+                (second, Input::NewerEntries { runs, .. }),
+            ],
+        ) = opened.as_deref()
+        else {
+            panic!("the frame must not be rejected: {name}");
+        };
+
+        assert_eq!(entries.len(), readable);
+        assert!(runs[0].format.addition.contains(name), "{runs:?}");
+        assert_eq!(first.producer, second.producer);
+    }
 }
 
 #[test]
