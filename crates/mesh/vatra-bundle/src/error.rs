@@ -75,10 +75,10 @@ pub enum ReadError {
         #[source]
         source: VerifyError,
     },
-    /// The content differs from the hashes or counts in the signed manifest or trailer.
+    /// The content differs from the hashes in the signed manifest or trailer.
     #[error("the bundle does not match its signed manifest or trailer (mismatched {what})")]
     ContentMismatch {
-        /// Name of the mismatched item: `charter`, `bundle`, `sections` or `entries`.
+        /// Name of the mismatched item: `charter` or `sections`.
         what: &'static str,
     },
     /// The bundle was exported in another federation.
@@ -209,6 +209,9 @@ pub enum ReceiptError {
         version_remedy(*found)
     )]
     Version { found: u8 },
+    /// The certificate of the issuing node is of a later version.
+    #[error(transparent)]
+    Certificate(CertificateError),
     /// The file is corrupt or exceeds the size limit.
     #[error("the receipt is malformed: {what}")]
     Malformed { what: &'static str },
@@ -230,7 +233,13 @@ mod tests {
         let receipt = ReceiptError::Version { found: 9 };
 
         assert!(bundle.to_string().ends_with(&supported), "{bundle}");
-        assert!(receipt.to_string().ends_with(&supported), "{receipt}");
+        assert_eq!(bundle.remedy(), UPGRADE_REMEDY);
+
+        let advice = format!("{supported}; {UPGRADE_REMEDY}");
+        assert!(receipt.to_string().ends_with(&advice), "{receipt}");
+
+        let earlier = ReadError::Version { found: 2 };
+        assert!(earlier.remedy().contains("prerelease"));
     }
 
     #[test]

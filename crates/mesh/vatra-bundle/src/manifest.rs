@@ -6,7 +6,7 @@
 use std::fmt;
 
 use minicbor::{Decoder, Encoder};
-use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
+use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, CertificateError, SignedCertificate};
 use vatra_protocol::keys::LABEL_BUNDLE;
 use vatra_protocol::{
     ChangeError, EntryHash, LogId, MemberCode, Public, Secret, Sha256, SignatureBytes, VerifyError,
@@ -18,6 +18,9 @@ pub const SOFTWARE_BYTES_MAX: usize = 64;
 
 /// Maximum number of logs in [`Manifest::logs`].
 pub const MANIFEST_LOGS_MAX: usize = 4096;
+
+/// Maximum number of items in the body of a statement, including those that later versions append.
+const ITEMS_MAX: usize = 64;
 
 /// Type tag of a signed manifest. Both statements use the same signature label, so the tag keeps them distinct.
 const KIND_MANIFEST: u64 = 1;
@@ -62,8 +65,6 @@ pub struct Manifest {
     pub certificate: Vec<u8>,
     /// Export time according to the exporter's clock. Informational only.
     pub created: WallMs,
-    /// Current epoch number of the enclosed charter.
-    pub charter_epoch: u64,
     /// SHA-256 hash of the encoded charter.
     pub charter_hash: [u8; 32],
     /// Human-readable name of the exporting software.
@@ -87,7 +88,18 @@ pub(crate) struct SignedManifest {
 #[derive(Debug)]
 pub(crate) enum StatementError {
     Malformed(&'static str),
+    /// The signer's certificate is of a later version.
+    Newer(CertificateError),
     Signature(VerifyError),
+}
+
+impl From<CertificateError> for StatementError {
+    fn from(error: CertificateError) -> Self {
+        match error {
+            CertificateError::Newer { .. } => StatementError::Newer(error),
+            _ => StatementError::Malformed("certificate"),
+        }
+    }
 }
 
 impl From<ChangeError> for StatementError {
@@ -113,14 +125,12 @@ impl Manifest {
         let mut bytes = Vec::with_capacity(512 + self.logs.len() * 80);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            e.array(9)?
+            e.array(8)?
                 .u64(KIND_MANIFEST)?
                 .bytes(&self.founding)?
                 .bytes(&self.certificate)?
                 .u64(self.created.0)?;
-            e.u64(self.charter_epoch)?
-                .bytes(&self.charter_hash)?
-                .str(&self.software)?;
+            e.bytes(&self.charter_hash)?.str(&self.software)?;
             e.str(self.receiver.as_ref().map_or("", MemberCode::as_str))?;
             e.array(self.logs.len() as u64)?;
 
@@ -139,7 +149,7 @@ impl Manifest {
 
     fn decode(bytes: &[u8]) -> Result<Manifest, StatementError> {
         let mut d = Decoder::new(bytes);
-        cbor::tuple(&mut d, "manifest", 9)?;
+        let appended = begin_body(&mut d, "manifest", 8)?;
         if cbor::unsigned(&mut d, "kind")? != KIND_MANIFEST {
             return Err(StatementError::Malformed("kind"));
         }
@@ -147,7 +157,6 @@ impl Manifest {
         let founding = cbor::fixed(&mut d, "founding hash")?;
         let certificate = cbor::bytes(&mut d, "certificate", CERTIFICATE_BYTES_MAX)?.to_vec();
         let created = WallMs(cbor::unsigned(&mut d, "created")?);
-        let charter_epoch = cbor::unsigned(&mut d, "charter epoch")?;
         let charter_hash = cbor::fixed(&mut d, "charter hash")?;
         let software = cbor::line(&mut d, "software", SOFTWARE_BYTES_MAX)?.to_owned();
         let receiver = match cbor::line(&mut d, "receiver", 8)? {
@@ -169,7 +178,7 @@ impl Manifest {
             });
         }
 
-        cbor::end(&d, bytes.len())?;
+        end_body(&mut d, appended)?;
         if !logs.is_sorted_by(|a, b| a.log < b.log) {
             return Err(StatementError::Malformed("logs are not sorted"));
         }
@@ -178,7 +187,6 @@ impl Manifest {
             founding,
             certificate,
             created,
-            charter_epoch,
             charter_hash,
             software,
             receiver,
@@ -194,8 +202,7 @@ impl SignedManifest {
     pub(crate) fn open(bytes: &[u8]) -> Result<SignedManifest, StatementError> {
         let (body, signature) = split_statement(bytes)?;
         let manifest = Manifest::decode(body)?;
-        let certificate = SignedCertificate::decode(&manifest.certificate)
-            .map_err(|_| StatementError::Malformed("certificate"))?;
+        let certificate = SignedCertificate::decode(&manifest.certificate)?;
         let public =
             Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;
         public
@@ -214,25 +221,17 @@ impl SignedManifest {
 /// The exporter's signed statement after the last entry, which proves that the bundle is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trailer {
-    pub(crate) id: BundleId,
-    /// Chain hash over all preceding sections.
+    /// Chain hash over all preceding sections, which include the manifest.
     pub(crate) chain: [u8; 32],
-    /// Number of preceding sections.
-    pub(crate) sections: u64,
-    /// Number of entries in the bundle.
-    pub(crate) entries: u64,
 }
 
 impl Trailer {
     pub(crate) fn sign(&self, secret: &Secret) -> Vec<u8> {
         let mut body = Vec::with_capacity(128);
         let mut e = Encoder::new(&mut body);
-        e.array(5)
+        e.array(2)
             .and_then(|e| e.u64(KIND_TRAILER))
-            .and_then(|e| e.bytes(&self.id.0))
             .and_then(|e| e.bytes(&self.chain))
-            .and_then(|e| e.u64(self.sections))
-            .and_then(|e| e.u64(self.entries))
             .expect("writing to a Vec cannot fail");
         sign_statement(&body, LABEL_BUNDLE, secret)
     }
@@ -240,27 +239,39 @@ impl Trailer {
     pub(crate) fn open(bytes: &[u8], exporter: &Public) -> Result<Trailer, StatementError> {
         let (body, signature) = split_statement(bytes)?;
         let mut d = Decoder::new(body);
-        cbor::tuple(&mut d, "trailer", 5)?;
+        let appended = begin_body(&mut d, "trailer", 2)?;
         if cbor::unsigned(&mut d, "kind")? != KIND_TRAILER {
             return Err(StatementError::Malformed("kind"));
         }
 
-        let id = BundleId(cbor::fixed(&mut d, "bundle id")?);
         let chain = cbor::fixed(&mut d, "chain hash")?;
-        let sections = cbor::unsigned(&mut d, "number of sections")?;
-        let entries = cbor::unsigned(&mut d, "number of entries")?;
-        cbor::end(&d, body.len())?;
+        end_body(&mut d, appended)?;
         exporter
             .verify(LABEL_BUNDLE, body, &signature)
             .map_err(StatementError::Signature)?;
 
-        Ok(Trailer {
-            id,
-            chain,
-            sections,
-            entries,
-        })
+        Ok(Trailer { chain })
     }
+}
+
+/// Reads the start of a body of which this version knows `known` items, and returns the number of further items.
+pub(crate) fn begin_body(
+    d: &mut Decoder<'_>,
+    what: &'static str,
+    known: usize,
+) -> Result<usize, StatementError> {
+    let items = cbor::array(d, what, ITEMS_MAX)?;
+    items
+        .checked_sub(known)
+        .ok_or(StatementError::Malformed(what))
+}
+
+/// Skips the items that a later version has appended to a body, and checks that nothing follows them.
+pub(crate) fn end_body(d: &mut Decoder<'_>, appended: usize) -> Result<(), StatementError> {
+    for _ in 0..appended {
+        cbor::skip(d, "appended item")?;
+    }
+    Ok(cbor::end(d, d.input().len())?)
 }
 
 /// Signs `body` under `label` and encodes the statement as `[body bytes, signature]`.

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::{AdmitError, Charter, CharterError, LogEnd, Writer};
 use vatra_protocol::pack::Packer;
-use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Run};
-use vatra_protocol::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq, Sha256, codec};
+use vatra_protocol::wire::{EntriesFrame, LogDescriptor, NewerEntries, NewerFormat, Run};
+use vatra_protocol::{
+    CheckedEntry, EntryError, ForkProof, LogId, MemberCode, Public, Seq, Sha256, codec,
+};
 
 use crate::error::ReadError;
 use crate::manifest::{BundleId, Manifest, SignedManifest, StatementError, Trailer};
@@ -53,6 +55,8 @@ pub struct Chunk {
     pub logs: Vec<DescribedLog>,
     /// Entries in bundle order.
     pub entries: Vec<Arc<CheckedEntry>>,
+    /// Entries that were refused, because their header or their origin's certificate is of a later version.
+    pub newer: Vec<NewerEntries>,
     /// Size of the chunk after decompression, in bytes.
     pub inflated_bytes: usize,
 }
@@ -64,7 +68,7 @@ pub enum BundleItem {
     /// A chunk of verified entries.
     Entries(Chunk),
     /// Fork proofs, each verified against the key of its log's origin. If the exporter is revoked, those of revoked
-    /// keys are left out.
+    /// keys are left out. So are those of logs whose certificates are of a later version.
     Forks(Vec<ForkProof>),
     /// An optional section of an unknown kind, which the caller may skip.
     Optional { kind: u8, payload: Vec<u8> },
@@ -83,7 +87,10 @@ pub struct BundleReader<R> {
     unread_charter: Option<CharterError>,
     is_exporter_revoked: bool,
     ignored_fork_proofs: u64,
-    logs: BTreeMap<LogId, (LogDescriptor, Public)>,
+    enclosed_epoch: u64,
+    logs: BTreeMap<LogId, (MemberCode, Public)>,
+    /// The logs whose certificates are of a later version.
+    newer_logs: BTreeMap<LogId, NewerFormat>,
     inflated_bytes: u64,
     entries: u64,
     is_finished: bool,
@@ -129,6 +136,7 @@ impl<R: Read> BundleReader<R> {
             return Err(other(enclosed.founding_hash()));
         }
 
+        let enclosed_epoch = enclosed.current().epoch;
         let (effective, has_newer_charter) = match local {
             None => (enclosed, true),
             Some(local) => {
@@ -164,7 +172,9 @@ impl<R: Read> BundleReader<R> {
             unread_charter,
             is_exporter_revoked,
             ignored_fork_proofs: 0,
+            enclosed_epoch,
             logs: BTreeMap::new(),
+            newer_logs: BTreeMap::new(),
             inflated_bytes: 0,
             entries: 0,
             is_finished: false,
@@ -282,17 +292,10 @@ impl<R: Read> BundleReader<R> {
     fn verify_trailer(&mut self, section: &Section) -> Result<(), ReadError> {
         let end = Trailer::open(&section.payload, &self.manifest.public)
             .map_err(|error| statement_error(error, "trailer", section))?;
-        let mismatch = |what| Err(ReadError::ContentMismatch { what });
-        if end.id != self.manifest.id {
-            return mismatch("bundle");
-        }
 
         // The trailer has already been read as a section, but it signs only the sections before it.
-        if end.chain != self.sections.chain_before || end.sections != self.sections.count - 1 {
-            return mismatch("sections");
-        }
-        if end.entries != self.entries {
-            return mismatch("entries");
+        if end.chain != self.sections.chain_before {
+            return Err(ReadError::ContentMismatch { what: "sections" });
         }
 
         self.sections.finish()
@@ -311,10 +314,11 @@ impl<R: Read> BundleReader<R> {
             return Err(ReadError::DecompressedTooLarge { limit });
         }
 
-        let frame: EntriesFrame =
-            codec::decode(&plain, "a chunk").map_err(|error| malformed(error.to_string()))?;
+        // A later version may append bytes to the frame.
+        let frame: EntriesFrame = codec::decode_extensible(&plain, "a chunk")
+            .map_err(|error| malformed(error.to_string()))?;
         if frame.request.is_some()
-            || frame.runs.is_empty()
+            || (frame.runs.is_empty() && frame.newer_runs.is_empty())
             || frame.runs.iter().any(|run| run.entries.is_empty())
         {
             return Err(malformed(
@@ -331,25 +335,42 @@ impl<R: Read> BundleReader<R> {
         }
 
         for run in frame.runs {
-            self.open_run(offset, run, &mut chunk.entries)?;
+            match self.newer_logs.get(&run.log) {
+                Some(format) => chunk.newer.push(run.refuse(format.clone())),
+                None => self.open_run(offset, run, &mut chunk.entries)?,
+            }
         }
 
-        self.entries += chunk.entries.len() as u64;
+        for run in frame.newer_runs {
+            let log = run.log;
+            let member = match (self.logs.get(&log), self.newer_logs.get(&log)) {
+                (Some((member, _)), _) => *member,
+                (None, Some(format)) => format.member,
+                (None, None) => return Err(ReadError::UndescribedLog { offset, log }),
+            };
+            chunk.newer.push(run.refuse(member));
+        }
+
+        let refused: u64 = chunk.newer.iter().map(|run| run.range.len()).sum();
+        self.entries += chunk.entries.len() as u64 + refused;
         Ok(chunk)
     }
 
     fn open_proofs(&mut self, section: &Section) -> Result<Vec<ForkProof>, ReadError> {
         let offset = section.offset;
-        let proofs: Vec<ForkProof> =
-            codec::decode(&section.payload, "fork proofs").map_err(|error| {
-                ReadError::Malformed {
-                    offset,
-                    what: error.to_string(),
-                }
+        let proofs: Vec<ForkProof> = codec::decode_extensible(&section.payload, "fork proofs")
+            .map_err(|error| ReadError::Malformed {
+                offset,
+                what: error.to_string(),
             })?;
 
         let mut accepted = Vec::new();
         for proof in proofs {
+            // The entries of such a log are refused too, and that is reported.
+            if self.newer_format(&proof.log).is_some() {
+                continue;
+            }
+
             let (log, public) = self.admit_log(offset, &proof.log)?;
             proof
                 .check(log.id, &public)
@@ -374,12 +395,16 @@ impl<R: Read> BundleReader<R> {
         offset: u64,
         descriptor: &LogDescriptor,
     ) -> Result<Option<DescribedLog>, ReadError> {
-        let (log, public) = self.admit_log(offset, descriptor)?;
-        if self.logs.contains_key(&log.id) {
-            return Ok(None);
+        let mut described = None;
+        if let Some((id, format)) = self.newer_format(descriptor) {
+            self.newer_logs.insert(id, format);
+        } else {
+            let (log, public) = self.admit_log(offset, descriptor)?;
+            let earlier = self.logs.insert(log.id, (log.certificate.member, public));
+            described = earlier.is_none().then_some(log);
         }
 
-        if self.logs.len() >= crate::BUNDLE_LOGS_MAX {
+        if self.logs.len() + self.newer_logs.len() > crate::BUNDLE_LOGS_MAX {
             let what = format!(
                 "the bundle describes more than {} logs",
                 crate::BUNDLE_LOGS_MAX
@@ -478,6 +503,7 @@ fn statement_error(error: StatementError, what: &'static str, section: &Section)
             offset: section.offset,
             what: format!("{what}: {part}"),
         },
+        StatementError::Newer(source) => ReadError::Exporter(AdmitError::Certificate(source)),
         StatementError::Signature(source) => ReadError::Signature { what, source },
     }
 }

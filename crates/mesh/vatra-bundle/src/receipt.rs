@@ -9,7 +9,9 @@ use vatra_protocol::keys::LABEL_RECEIPT;
 use vatra_protocol::{EntryHash, Frontier, Head, LogId, Public, Secret, WallMs, cbor};
 
 use crate::error::ReceiptError;
-use crate::manifest::{BundleId, StatementError, sign_statement, split_statement};
+use crate::manifest::{
+    BundleId, StatementError, begin_body, end_body, sign_statement, split_statement,
+};
 use crate::section::FORMAT_VERSION;
 
 /// Magic number at the start of a receipt or frontier file.
@@ -116,7 +118,7 @@ impl Receipt {
 
     fn decode(bytes: &[u8]) -> Result<Receipt, StatementError> {
         let mut d = Decoder::new(bytes);
-        cbor::tuple(&mut d, "receipt", 5)?;
+        let appended = begin_body(&mut d, "receipt", 5)?;
 
         let founding = cbor::fixed(&mut d, "founding hash")?;
         let certificate = cbor::bytes(&mut d, "certificate", CERTIFICATE_BYTES_MAX)?.to_vec();
@@ -140,7 +142,7 @@ impl Receipt {
             Some(decode_import_counts(&mut d)?)
         };
 
-        cbor::end(&d, bytes.len())?;
+        end_body(&mut d, appended)?;
         Ok(Receipt {
             founding,
             certificate,
@@ -181,6 +183,7 @@ impl SignedReceipt {
 
         Self::open_statement(rest).map_err(|error| match error {
             StatementError::Malformed(what) => ReceiptError::Malformed { what },
+            StatementError::Newer(source) => ReceiptError::Certificate(source),
             StatementError::Signature(source) => ReceiptError::Signature(source),
         })
     }
@@ -188,8 +191,7 @@ impl SignedReceipt {
     fn open_statement(statement: &[u8]) -> Result<SignedReceipt, StatementError> {
         let (body, signature) = split_statement(statement)?;
         let receipt = Receipt::decode(body)?;
-        let certificate = SignedCertificate::decode(&receipt.certificate)
-            .map_err(|_| StatementError::Malformed("certificate"))?;
+        let certificate = SignedCertificate::decode(&receipt.certificate)?;
         let public =
             Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;
         public

@@ -15,7 +15,7 @@ use crate::error::ReadError;
 /// Magic number at the start of a bundle. It includes bytes that a text-mode transfer would alter.
 pub const BUNDLE_MAGIC: [u8; 8] = *b"\x89VTB\r\n\x1a\n";
 /// Format version that this crate reads and writes.
-pub const FORMAT_VERSION: u8 = 2;
+pub const FORMAT_VERSION: u8 = 3;
 
 /// Kind of the first section, the signed manifest.
 pub(crate) const SECTION_MANIFEST: u8 = 1;
@@ -138,7 +138,6 @@ pub(crate) struct SectionReader<R> {
     /// Chain hash before the most recently read section.
     pub(crate) chain_before: Chain,
     pub(crate) chain: Chain,
-    pub(crate) count: u64,
     pub(crate) offset: u64,
 }
 
@@ -149,7 +148,6 @@ impl<R: Read> SectionReader<R> {
             input,
             chain_before: chain,
             chain,
-            count: 0,
             offset: 0,
         };
 
@@ -201,7 +199,6 @@ impl<R: Read> SectionReader<R> {
         }
 
         self.chain_before = std::mem::replace(&mut self.chain, chain);
-        self.count += 1;
         Ok(Section {
             kind,
             offset,

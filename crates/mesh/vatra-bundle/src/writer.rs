@@ -166,10 +166,7 @@ impl<'s, W: Write> BundleWriter<'s, W> {
         let sections = self.sections.count;
         let entries = self.entries;
         let end = Trailer {
-            id,
             chain: self.sections.chain,
-            sections,
-            entries,
         };
         self.sections
             .write(SECTION_TRAILER, &end.sign(self.secret))?;
@@ -199,6 +196,7 @@ impl<'s, W: Write> BundleWriter<'s, W> {
             request: None,
             logs,
             runs: runs_of(&self.pending),
+            newer_runs: Vec::new(),
         };
 
         self.pending.clear();

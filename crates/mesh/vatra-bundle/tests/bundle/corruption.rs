@@ -121,10 +121,10 @@ fn wrong_magic_and_version_are_reported() {
     assert!(matches!(read_error(&text), ReadError::NotABundle));
 
     let mut newer = sample();
-    newer[8] = 3;
+    newer[8] = 4;
     assert!(matches!(
         read_error(&newer),
-        ReadError::Version { found: 3 }
+        ReadError::Version { found: 4 }
     ));
 }
 

@@ -9,13 +9,13 @@ use vatra_protocol::pack::Packer;
 use crate::support::*;
 
 /// Builder for arbitrary sections with a valid hash chain, which requires no key.
-struct Forger {
-    bytes: Vec<u8>,
-    chain: [u8; 32],
+pub(crate) struct Forger {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) chain: [u8; 32],
 }
 
 impl Forger {
-    fn new() -> Forger {
+    pub(crate) fn new() -> Forger {
         let mut bytes = BUNDLE_MAGIC.to_vec();
         bytes.push(FORMAT_VERSION);
         let mut hash = Sha256::new();
@@ -28,7 +28,7 @@ impl Forger {
     }
 
     /// Starts with the manifest and charter sections of a valid bundle.
-    fn with_valid_head() -> Forger {
+    pub(crate) fn with_valid_head() -> Forger {
         let (honest, _) = bundle(&charter(), &[]);
         let mut forger = Forger::new();
         let mut rest = &honest[forger.bytes.len()..];
@@ -45,7 +45,7 @@ impl Forger {
         forger
     }
 
-    fn section(&mut self, kind: u8, payload: &[u8]) {
+    pub(crate) fn section(&mut self, kind: u8, payload: &[u8]) {
         let mut head = vec![kind];
         head.extend(u32::try_from(payload.len()).unwrap().to_le_bytes());
         let mut hash = Sha256::new();
@@ -122,11 +122,12 @@ fn oversized_counts_and_empty_chunks_are_rejected() {
     let mut packer = Packer::new();
 
     // The frames have no request and no descriptors. They declare 2^40 runs, one run of 2^40 entries, and no runs.
-    let mut one_run = vec![0, 0, 1];
+    let mut one_run = vec![0, 0, 1, vatra_protocol::entry::ENTRY_VERSION];
     one_run.extend([3; 16]);
     one_run.push(0);
-    one_run.extend([0; 32]);
     one_run.extend([253, 0, 0, 0, 0, 0, 1, 0, 0]);
+    one_run.push(32);
+    one_run.extend([0; 32]);
 
     for plain in [
         vec![0, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0],
@@ -169,6 +170,7 @@ fn misplaced_and_unknown_sections_are_rejected() {
         newer.read(),
         ReadError::UnknownSection { kind: 9, .. }
     ));
+    assert!(newer.read().remedy().starts_with("upgrade this node"));
 }
 
 #[test]

@@ -6,7 +6,6 @@
 )]
 
 mod corruption;
-mod golden;
 mod hostile;
 mod later_versions;
 mod newer_charter;

@@ -132,7 +132,6 @@ pub(crate) fn log(member: u8, texts: &[Vec<u8>]) -> Vec<Entry> {
             prev,
             hlc: Hlc(1000 + seq),
             class: Class::ALL[text.len() % 4],
-            expires_hours: 0,
             key: None,
         };
         let entry = Entry::sign(&draft, vec![text.clone()], &node(member)).unwrap();
@@ -165,7 +164,6 @@ pub(crate) fn manifest(charter: &Charter, entries: &[Entry]) -> Manifest {
         founding: charter.founding_hash(),
         certificate: certificate(0).encode(),
         created: WallMs(1_764_000_000_000),
-        charter_epoch: charter.current().epoch,
         charter_hash: Sha256::digest(charter.encode()),
         software: "test".into(),
         receiver: None,

@@ -123,7 +123,6 @@ impl Bundles {
             founding: trust.charter().founding_hash(),
             certificate: self.certificate.encode(),
             created: wall(),
-            charter_epoch: trust.charter().current().epoch,
             charter_hash: Sha256::digest(&charter),
             software: concat!("vatra ", env!("CARGO_PKG_VERSION")).to_owned(),
             receiver: request.receiver,

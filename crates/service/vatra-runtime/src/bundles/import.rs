@@ -18,7 +18,7 @@ use vatra_core::metrics::reject_reason;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::charter::{Charter, CharterError};
 use vatra_protocol::{CheckedEntry, ForkProof, LogId, WallMs};
-use vatra_replica::{CheckedLog, Input, Trust};
+use vatra_replica::{CheckedLog, Input, Reject, Trust};
 use vatra_store::{Health, ReadOnlyReason};
 
 use super::screen::{STRIPPED, Screen, Verdict, find_chains};
@@ -46,6 +46,7 @@ struct VerifiedBundle {
     created: WallMs,
     /// The effective charter: the local charter, or the bundle's if it extends the local one.
     charter: Charter,
+    /// The bundle's charter, if it adds to the local one or has a part that needs a later version.
     newer_charter: Option<Vec<u8>>,
     is_charter_advanced: bool,
     /// The error for that part.
@@ -402,6 +403,13 @@ impl ImportPass<'_> {
                 log.id,
                 checked.map_err(|reject| (reject_reason(&reject), reject.to_string())),
             );
+        }
+
+        for run in chunk.newer {
+            let reject = Reject::Newer(run.format);
+            let example = format!("{reject}, then import the bundle again");
+            self.tally
+                .reject(reject_reason(&reject), run.range.len(), example);
         }
 
         let mut batch = ImportBatch::default();

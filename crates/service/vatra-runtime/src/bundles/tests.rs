@@ -287,7 +287,6 @@ fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescrip
             } else {
                 Class::Flash
             },
-            expires_hours: 0,
             key: None,
         };
 
@@ -315,7 +314,6 @@ fn bundle_of_lt(config: &NodeConfig, descriptor: &LogDescriptor, entries: &[&Ent
         founding: config.charter.founding_hash(),
         certificate: config.certificate.encode(),
         created: WallMs(0),
-        charter_epoch: 1,
         charter_hash: Sha256::digest(&charter),
         software: "test".into(),
         receiver: None,
@@ -331,6 +329,36 @@ fn bundle_of_lt(config: &NodeConfig, descriptor: &LogDescriptor, entries: &[&Ent
             .expect("entry is within limits");
     }
     writer.finish().expect("writing to memory succeeds").0
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn import_reports_entries_of_a_later_version_and_omits_them_from_the_receipt() {
+    let fixture = Fixture::new().await;
+    let (mut descriptor, entries) = log_of_lt(&fixture.lt, 3);
+
+    // An item after the signature needs a later version.
+    let mut certificate = [&descriptor.certificate[..], &[0]].concat();
+    certificate[0] += 1;
+    descriptor.certificate = certificate.into();
+
+    let file = bundle_of_lt(&fixture.lt, &descriptor, &Vec::from_iter(&entries));
+    let result = fixture.import(file).await.expect("bundle is valid");
+    assert_eq!((result.entries, result.new, result.rejected), (3, 0, 3));
+
+    let rejection = &result.reasons[0];
+    assert_eq!(rejection.reason, "version");
+    for part in [
+        "entries of LT",
+        "upgrade this node",
+        "import the bundle again",
+    ] {
+        assert!(rejection.example.contains(part), "{rejection:?}");
+    }
+
+    let receipt = SignedReceipt::open(&result.receipt).expect("receipt is valid");
+    let frontier = &receipt.receipt().frontier;
+    assert!(!frontier.0.contains_key(&entries[0].header.log));
+    fixture.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

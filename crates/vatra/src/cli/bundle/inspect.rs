@@ -70,6 +70,10 @@ fn print_bundle(summary: &Summary, against: &str, out: &mut Printer) -> anyhow::
         print_bundle_text(summary, &json, against, out)?;
     }
 
+    if let Some((count, format)) = &summary.newer {
+        print::warning(&format!("{count} not verified, for example: {format}"));
+    }
+
     match &summary.problem {
         None => Ok(Exit::Success),
         Some(problem) => {

@@ -7,6 +7,7 @@ use std::io::Read;
 use serde_json::{Value, json};
 use vatra_bundle::{BundleItem, BundleReader, ChainFinder, Chunk, ReadError, ReadLimits};
 use vatra_protocol::charter::Charter;
+use vatra_protocol::wire::NewerFormat;
 use vatra_protocol::{Class, LogId};
 
 /// Limit on the decompressed size of an inspected bundle, equal to the largest limit that an importing node allows.
@@ -27,6 +28,8 @@ pub(super) struct Summary {
     pub(super) forks: u64,
     pub(super) entries: u64,
     pub(super) bytes: u64,
+    /// The number of entries that need a later version, and the format of the first.
+    pub(super) newer: Option<(u64, NewerFormat)>,
     /// What the bundle does not yield, if its exporter is revoked.
     pub(super) excluded: Option<Excluded>,
     /// Error that stopped reading before the end of the bundle, if any.
@@ -65,6 +68,7 @@ impl Summary {
             forks: 0,
             entries: 0,
             bytes: 0,
+            newer: None,
             excluded: None,
             problem: None,
         };
@@ -125,6 +129,11 @@ impl Summary {
                     last: 0,
                 },
             );
+        }
+
+        for run in &chunk.newer {
+            let (count, _) = self.newer.get_or_insert_with(|| (0, run.format.clone()));
+            *count += run.range.len();
         }
 
         for entry in &chunk.entries {
@@ -232,7 +241,7 @@ fn header_json<R: Read>(reader: &BundleReader<R>) -> Value {
         "software": manifest.software,
         "receiver": manifest.receiver,
         "founding": hex::encode(manifest.founding),
-        "charter_epoch": manifest.charter_epoch,
+        "charter_epoch": reader.enclosed_epoch(),
         "known_logs": manifest.logs.len(),
         "ranges": manifest.logs.iter().map(|range| {
             json!({"log": range.log, "from": range.from, "height": range.height, "head": range.head})

@@ -86,7 +86,6 @@ async fn revoked_exporter_omits_only_changes_that_a_kept_statement_erases() {
             prev: last.hash(),
             hlc: Hlc(last.hlc.0 + 1),
             class: Class::Routine,
-            expires_hours: 0,
             key: None,
         };
         let statement = Statement::Erase {
