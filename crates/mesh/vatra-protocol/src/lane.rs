@@ -28,8 +28,11 @@ pub enum Lane {
 }
 
 impl Lane {
-    /// Number of lanes per link.
+    /// Number of lanes in this version.
     pub const COUNT: usize = 8;
+
+    /// Maximum number of lanes in any version, and so of the streams that a peer may open.
+    pub const COUNT_MAX: usize = 32;
 
     /// All lanes in numerical order, from most to least urgent.
     pub const ALL: [Lane; Lane::COUNT] = [

@@ -128,8 +128,10 @@ impl Introduction {
     }
 
     pub(crate) fn decode(text: &str) -> Option<Introduction> {
-        let (process, purpose) = text.strip_suffix(".invalid")?.split_once('.')?;
-        let process = ProcessId(u64::from_str_radix(process, 16).ok()?);
+        // A later version may add labels after the purpose.
+        let mut labels = text.strip_suffix(".invalid")?.split('.');
+        let process = ProcessId(u64::from_str_radix(labels.next()?, 16).ok()?);
+        let purpose = labels.next()?;
         Some(Introduction {
             process,
             is_migration: purpose == "m",
@@ -139,42 +141,59 @@ impl Introduction {
 
 /// Reason for closing a connection that is sent to the peer. It is displayed from the receiver's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[repr(u8)]
 pub(crate) enum CloseCode {
     #[error("the peer closed the link")]
-    Done = 0,
+    Done,
     #[error("the peer does not allow this node's key")]
-    NotAllowed = 1,
+    NotAllowed,
     #[error("the link was cut by a drill on the peer")]
-    Cut = 2,
+    Cut,
     #[error("the peer has reached its link limit")]
-    Full = 3,
-    #[error("the peer reported a link protocol violation or version mismatch")]
-    Protocol = 4,
+    Full,
+    #[error("the peer reported a link protocol violation")]
+    Protocol,
     #[error("the peer timed out waiting for this node")]
-    Silent = 5,
+    Silent,
     #[error("the peer has another connection with this node's key")]
-    Duplicate = 6,
+    Duplicate,
     #[error("the link made no progress; the path may drop large packets")]
-    Stalled = 7,
+    Stalled,
     #[error("the peer moved the link to a better route")]
-    Migrated = 8,
+    Migrated,
+    /// A code of a later version, which counts as a normal close.
+    #[error("the peer closed the link with code {0}, which this version does not know")]
+    Unknown(u64),
 }
 
 impl CloseCode {
-    /// Decodes a code received from the peer. Unknown codes are treated as a normal close.
+    /// Returns the number that is sent to the peer.
+    pub(crate) fn number(self) -> u8 {
+        match self {
+            CloseCode::Done | CloseCode::Unknown(_) => 0,
+            CloseCode::NotAllowed => 1,
+            CloseCode::Cut => 2,
+            CloseCode::Full => 3,
+            CloseCode::Protocol => 4,
+            CloseCode::Silent => 5,
+            CloseCode::Duplicate => 6,
+            CloseCode::Stalled => 7,
+            CloseCode::Migrated => 8,
+        }
+    }
+
+    /// Decodes a code received from the peer.
     pub(crate) fn decode(code: u64) -> CloseCode {
         use CloseCode::{
             Cut, Done, Duplicate, Full, Migrated, NotAllowed, Protocol, Silent, Stalled,
         };
 
         let known = [
-            NotAllowed, Cut, Full, Protocol, Silent, Duplicate, Stalled, Migrated,
+            Done, NotAllowed, Cut, Full, Protocol, Silent, Duplicate, Stalled, Migrated,
         ];
         known
             .into_iter()
-            .find(|known| *known as u64 == code)
-            .unwrap_or(Done)
+            .find(|known| u64::from(known.number()) == code)
+            .unwrap_or(CloseCode::Unknown(code))
     }
 }
 
@@ -240,5 +259,16 @@ mod tests {
             Some(introduction)
         );
         assert_eq!(Introduction::decode("node.example.org"), None);
+    }
+
+    #[test]
+    fn introduction_of_a_later_version_is_understood() {
+        for (text, is_migration) in [("ab.m.later.invalid", true), ("ab.x.invalid", false)] {
+            let expected = Introduction {
+                process: ProcessId(0xab),
+                is_migration,
+            };
+            assert_eq!(Introduction::decode(text), Some(expected));
+        }
     }
 }

@@ -12,12 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use vatra_protocol::wire::VERSION_REMEDY;
 use vatra_protocol::{Lane, NodeKey};
 
 use crate::config::MeshLimits;
 use crate::connection::Transport;
-use crate::frame::MESH_VERSION;
 use crate::link::Link;
 
 /// Capacity of the [`LinkEvents`] channel.
@@ -42,7 +40,7 @@ impl fmt::Display for LinkId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum LinkEvent {
-    /// A link is established and all of its lanes are usable.
+    /// A link is established, and frames can be queued on all of its lanes.
     Up {
         node: NodeKey,
         link: LinkId,
@@ -120,7 +118,7 @@ pub enum DownReason {
         length_bytes: usize,
         bytes_max: usize,
     },
-    /// The peer violated the lane protocol or uses a different version of it.
+    /// The peer violated the lane protocol.
     #[error("link protocol violation by the peer: {detail}")]
     Protocol { detail: String },
     /// This node is shutting down.
@@ -158,15 +156,6 @@ pub enum RejectReason {
     /// A connection limit has been reached.
     #[error("too many connections")]
     Limit,
-    /// The peer uses another version of the mesh framing.
-    #[error(
-        "incompatible framing versions: this node uses version {MESH_VERSION}, and the peer version {peer}; \
-         {VERSION_REMEDY}"
-    )]
-    Version {
-        /// The version of the peer.
-        peer: u16,
-    },
 }
 
 /// A frame received from a peer.

@@ -23,10 +23,10 @@ const READ_BYTES: usize = 16 << 10;
 const COALESCE_BYTES: usize = 32 << 10;
 
 /// Maximum size of a hello or its response, in bytes. Later versions may append fields up to this size.
-const HELLO_BYTES_MAX: usize = 64;
+pub(crate) const HELLO_BYTES_MAX: usize = 256;
 
-/// Version of the framing and hello protocol.
-pub(crate) const MESH_VERSION: u16 = 1;
+/// The first bytes of a hello or its response, which a receiver ignores. The transport has no version of its own.
+const HELLO_PREFIX: [u8; 2] = [1, 0];
 
 /// A fatal stream error. The link is closed and the dialer reconnects.
 #[derive(Debug, Error)]
@@ -85,6 +85,11 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         }
 
         Ok(Some(Bytes::from(payload)))
+    }
+
+    /// Sets the maximum size of the following frames, in bytes.
+    pub(crate) fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
     }
 
     pub(crate) fn get_mut(&mut self) -> &mut S {
@@ -168,49 +173,43 @@ pub(crate) async fn write_frames<S: AsyncWrite + Unpin>(
     Ok(())
 }
 
-/// Encodes the first frame of a stream: a hello, followed by `process u64 LE`.
-pub(crate) fn encode_hello_from(process: ProcessId, lane: Lane) -> Vec<u8> {
-    [&encode_hello(lane)[..], &process.0.to_le_bytes()].concat()
+/// The first frame of a stream: `prefix || lane u8 || lanes u8 || process u64 LE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StreamHello {
+    /// Number of the stream's lane, which this version may not know.
+    pub(crate) lane: u8,
+    /// Number of lanes that the sender has.
+    pub(crate) lanes: u8,
+    pub(crate) process: Option<ProcessId>,
 }
 
-/// Returns the process id that follows a hello, if there is one.
-pub(crate) fn decode_process(hello: &[u8]) -> Option<ProcessId> {
-    Some(ProcessId(u64::from_le_bytes(
-        *hello.get(4..)?.first_chunk()?,
-    )))
-}
-
-/// Encodes a hello: `version u16 LE | lane u8 | 0 u8`. As a response, it rejects the peer's hello.
-pub(crate) fn encode_hello(lane: Lane) -> [u8; 4] {
-    let [low, high] = MESH_VERSION.to_le_bytes();
-    [low, high, lane as u8, 0]
+/// Encodes the hello with which `process` opens the stream of `lane`.
+pub(crate) fn encode_hello(process: ProcessId, lane: Lane) -> Vec<u8> {
+    let lanes = [lane as u8, Lane::COUNT as u8];
+    [&HELLO_PREFIX[..], &lanes, &process.0.to_le_bytes()].concat()
 }
 
 /// Error in the hello handshake of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub(crate) enum HelloError {
-    #[error("hello must be 4 to {HELLO_BYTES_MAX} bytes, got {0}")]
+    #[error("hello must be at least 4 bytes, got {0}")]
     Length(usize),
-    #[error("the peer uses transport version {0}, but this node uses version {MESH_VERSION}")]
-    Version(u16),
-    #[error("unknown lane {0}")]
-    Lane(u8),
     #[error("the peer rejected the {0} stream")]
     Rejected(Lane),
 }
 
-/// Parses a hello and returns its lane.
-pub(crate) fn decode_hello(bytes: &[u8]) -> Result<Lane, HelloError> {
-    match *bytes {
-        [low, high, lane, _, ..] if bytes.len() <= HELLO_BYTES_MAX => {
-            let version = u16::from_le_bytes([low, high]);
-            if version != MESH_VERSION {
-                return Err(HelloError::Version(version));
-            }
-            Lane::from_number(lane).ok_or(HelloError::Lane(lane))
-        }
-        _ => Err(HelloError::Length(bytes.len())),
-    }
+/// Parses a hello. Fields that a later version has appended are ignored.
+pub(crate) fn decode_hello(bytes: &[u8]) -> Result<StreamHello, HelloError> {
+    let [_, _, lane, lanes, rest @ ..] = bytes else {
+        return Err(HelloError::Length(bytes.len()));
+    };
+
+    let process = rest.first_chunk().copied().map(u64::from_le_bytes);
+    Ok(StreamHello {
+        lane: *lane,
+        lanes: *lanes,
+        process: process.map(ProcessId),
+    })
 }
 
 /// Addresses that the peer reports in its response to the hello of the `control` lane.
@@ -222,14 +221,22 @@ pub(crate) struct HelloResponse {
     pub(crate) holders: Option<Holders>,
 }
 
-/// Encodes the response to a hello: the hello itself with its last byte set to 1 (accepted), followed by the addresses
-/// in `response`. Only the `control` lane sends addresses.
+/// Encodes the response that rejects the stream of an unknown lane: `prefix || lane u8 || 0`.
+pub(crate) fn encode_reject(lane: u8) -> Vec<u8> {
+    [HELLO_PREFIX, [lane, 0]].concat()
+}
+
+/// Encodes the response that accepts a stream: `prefix || lane u8 || 1`, followed by the addresses in `response`. Only
+/// the `control` lane sends addresses.
 pub(crate) fn encode_accept(lane: Lane, response: Option<HelloResponse>) -> Vec<u8> {
-    let mut bytes = encode_hello(lane).to_vec();
-    bytes[3] = 1;
+    let mut bytes = [HELLO_PREFIX, [lane as u8, 1]].concat();
     if let Some(HelloResponse { seen_at, holders }) = response {
-        for address in [seen_at].iter().chain(holders.iter().flatten()) {
-            encode_address(*address, &mut bytes);
+        encode_address(seen_at, &mut bytes);
+
+        // Without this flag, fields that a later version appends would be read as holders.
+        bytes.push(u8::from(holders.is_some()));
+        for address in holders.into_iter().flatten() {
+            encode_address(address, &mut bytes);
         }
     }
 
@@ -238,28 +245,32 @@ pub(crate) fn encode_accept(lane: Lane, response: Option<HelloResponse>) -> Vec<
 
 /// Checks that the response accepts the hello for `lane`, and returns the addresses in it, if any.
 pub(crate) fn check_accept(bytes: &[u8], lane: Lane) -> Result<Option<HelloResponse>, HelloError> {
-    let accepted_lane = decode_hello(bytes)?;
-    if accepted_lane != lane || bytes[3] != 1 {
+    let [_, _, accepted_lane, status, rest @ ..] = bytes else {
+        return Err(HelloError::Length(bytes.len()));
+    };
+    if *accepted_lane != lane as u8 || *status != 1 {
         return Err(HelloError::Rejected(lane));
     }
 
-    let mut addresses = bytes[4..]
-        .chunks_exact(ADDRESS_BYTES)
-        .map_while(decode_address);
-    let Some(seen_at) = addresses.next() else {
+    // On other lanes, any further bytes are fields of a later version.
+    if lane != Lane::Control {
+        return Ok(None);
+    }
+
+    let Some((seen_at, rest)) = decode_address(rest) else {
         return Ok(None);
     };
-
-    let holders = match (addresses.next(), addresses.next()) {
-        (Some(one), Some(other)) => Some([one, other]),
-        _ => None,
-    };
+    let holders = decode_holders(rest);
     Ok(Some(HelloResponse { seen_at, holders }))
 }
 
-/// Size of an encoded address: `ip (16 bytes, IPv4 as IPv4-mapped) || port u16 LE`.
-const ADDRESS_BYTES: usize = 18;
+fn decode_holders(bytes: &[u8]) -> Option<Holders> {
+    let (one, rest) = decode_address(bytes.strip_prefix(&[1])?)?;
+    let (other, _) = decode_address(rest)?;
+    Some([one, other])
+}
 
+/// Appends an address: `ip (16 bytes, IPv4 as IPv4-mapped) || port u16 LE`.
 fn encode_address(address: SocketAddr, bytes: &mut Vec<u8>) {
     let ip = match address.ip() {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
@@ -269,13 +280,12 @@ fn encode_address(address: SocketAddr, bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(&address.port().to_le_bytes());
 }
 
-fn decode_address(bytes: &[u8]) -> Option<SocketAddr> {
-    let (ip, port) = bytes.split_last_chunk::<2>()?;
-    let ip = Ipv6Addr::from(<[u8; 16]>::try_from(ip).ok()?);
-    Some(SocketAddr::new(
-        ip.to_canonical(),
-        u16::from_le_bytes(*port),
-    ))
+/// Returns the address at the start of `bytes`, and the bytes after it.
+fn decode_address(bytes: &[u8]) -> Option<(SocketAddr, &[u8])> {
+    let (ip, rest) = bytes.split_first_chunk::<16>()?;
+    let (port, rest) = rest.split_first_chunk()?;
+    let ip = Ipv6Addr::from(*ip).to_canonical();
+    Some((SocketAddr::new(ip, u16::from_le_bytes(*port)), rest))
 }
 
 #[cfg(test)]
@@ -328,18 +338,35 @@ mod tests {
         }
     }
 
+    /// Returns the frames of a vector in the frozen corpus.
+    fn corpus_frames(name: &str) -> Vec<Bytes> {
+        let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
+        let path = format!("{root}/corpus/1/framing/{name}.hex");
+        let text = std::fs::read_to_string(path).expect("the vector is readable");
+        let digits: String = text.lines().filter(|line| !line.starts_with('#')).collect();
+        let stream = hex::decode(digits).expect("the vector is hexadecimal");
+
+        let frames = read_all(&stream, 1 << 20).expect("frames should be complete");
+        assert_eq!(written(&frames), stream);
+        frames
+    }
+
     #[test]
-    fn wire_format_matches_golden_bytes() {
-        assert_eq!(
-            written(&[Bytes::from_static(b"ab"), Bytes::new()]),
-            b"\x02\0\0\0ab\0\0\0\0"
-        );
+    fn hello_and_responses_match_the_corpus() {
+        let hello = encode_hello(ProcessId(7), Lane::Control);
+        assert_eq!(corpus_frames("control-stream")[0], hello);
 
-        let hello = encode_hello_from(ProcessId(7), Lane::Bulk);
-        assert_eq!(&hello[..], &[1, 0, 7, 0, 7, 0, 0, 0, 0, 0, 0, 0][..]);
-        assert_eq!(decode_process(&hello), Some(ProcessId(7)));
-        assert_eq!(encode_accept(Lane::Control, None), [1, 0, 0, 1]);
+        let response = HelloResponse {
+            seen_at: SocketAddr::from(([192, 0, 2, 7], 4100)),
+            holders: None,
+        };
+        let accept = encode_accept(Lane::Control, Some(response));
+        assert_eq!(corpus_frames("control-reply"), [accept]);
+        assert_eq!(corpus_frames("unknown-lane-reply"), [encode_reject(8)]);
+    }
 
+    #[test]
+    fn response_carries_the_holders_of_a_shared_key() {
         let [seen_at, one, other] = ["10.0.0.3:258", "[2001:db8::7]:4100", "10.0.0.4:1"]
             .map(|text| text.parse().expect("valid address"));
         let response = HelloResponse {
@@ -353,18 +380,8 @@ mod tests {
                 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 0, 0, 3, 2, 1
             ]
         );
-        assert_eq!(bytes.len(), 58);
+        assert_eq!(bytes.len(), 59);
         assert_eq!(check_accept(&bytes, Lane::Control), Ok(Some(response)));
-
-        let without = Some(HelloResponse {
-            holders: None,
-            ..response
-        });
-        assert_eq!(
-            check_accept(&bytes[..57], Lane::Control),
-            Ok(without),
-            "trailing bytes from a later version must be ignored"
-        );
     }
 
     #[test]
@@ -391,20 +408,37 @@ mod tests {
     }
 
     #[test]
-    fn hello_validation_checks_length_version_and_lane() {
+    fn response_must_accept_the_lane() {
         for lane in Lane::ALL {
-            assert_eq!(decode_hello(&encode_hello(lane)), Ok(lane));
             assert_eq!(check_accept(&encode_accept(lane, None), lane), Ok(None));
             assert_eq!(
-                check_accept(&encode_hello(lane), lane),
+                check_accept(&encode_reject(lane as u8), lane),
                 Err(HelloError::Rejected(lane))
             );
         }
 
         assert_eq!(decode_hello(&[1, 0, 0]), Err(HelloError::Length(3)));
-        assert_eq!(decode_hello(&[1; 65]), Err(HelloError::Length(65)));
-        assert_eq!(decode_hello(&[2, 0, 0, 0]), Err(HelloError::Version(2)));
-        assert_eq!(decode_hello(&[1, 0, 9, 0]), Err(HelloError::Lane(9)));
-        assert_eq!(decode_hello(&[1, 0, 0, 0, 77]), Ok(Lane::Control));
+    }
+
+    #[test]
+    fn fields_appended_to_hello_and_response_are_ignored() {
+        let extended = |bytes: Vec<u8>| [bytes, vec![1; 100]].concat();
+
+        let hello = extended(encode_hello(ProcessId(7), Lane::Bulk));
+        let expected = StreamHello {
+            lane: 7,
+            lanes: 8,
+            process: Some(ProcessId(7)),
+        };
+        assert_eq!(decode_hello(&hello), Ok(expected));
+
+        let addresses = HelloResponse {
+            seen_at: SocketAddr::from(([10, 0, 0, 3], 258)),
+            holders: None,
+        };
+        for (lane, response) in [(Lane::Control, Some(addresses)), (Lane::Bulk, None)] {
+            let bytes = extended(encode_accept(lane, response));
+            assert_eq!(check_accept(&bytes, lane), Ok(response));
+        }
     }
 }

@@ -100,8 +100,6 @@ pub(crate) struct Link {
     pub(crate) local_end: Option<LocalEnd>,
     /// The peer's process, once it has identified itself.
     pub(crate) process: OnceLock<ProcessId>,
-    /// The peer's version of the framing, if a hello or a response has shown that it differs from this node's.
-    pub(crate) other_version: OnceLock<u16>,
     route_failure: Mutex<Option<String>>,
     frame_bytes_max: usize,
     queues: [LaneQueue; Lane::COUNT],
@@ -163,7 +161,6 @@ impl Link {
             transport,
             local_end,
             process: OnceLock::new(),
-            other_version: OnceLock::new(),
             route_failure: Mutex::new(None),
             frame_bytes_max: limits.frame_bytes_max,
             queues,

@@ -192,15 +192,14 @@ fn transport_config(rtt: Option<Duration>) -> Arc<TransportConfig> {
         transport.initial_rtt(rtt.max(INITIAL_RTT_MIN));
     }
 
-    // Allow one stream more than there are lanes, so that a peer that opens it gets a protocol error instead of
-    // blocking.
+    // Allow one stream more than the limit, so that a peer that opens it gets a protocol error instead of blocking.
     transport
         .max_idle_timeout(Some(
             IDLE_TIMEOUT
                 .try_into()
                 .expect("the idle timeout fits in a QUIC varint"),
         ))
-        .max_concurrent_bidi_streams(VarInt::from_u32(Lane::COUNT as u32 + 1))
+        .max_concurrent_bidi_streams(VarInt::from_u32(Lane::COUNT_MAX as u32 + 1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
         .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
@@ -265,7 +264,7 @@ impl Connection for QuicConnection {
     }
 
     fn close(&self, code: CloseCode) -> BoxFuture<'static, ()> {
-        congestion::close(&self.connection, VarInt::from(code as u8));
+        congestion::close(&self.connection, VarInt::from(code.number()));
         let endpoint = self.endpoint.clone();
         async move { endpoint.wait_idle().await }.boxed()
     }

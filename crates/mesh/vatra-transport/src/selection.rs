@@ -20,7 +20,7 @@ const DIAL_RACE_MAX: Duration = Duration::from_secs(4);
 /// An action for the driver to perform. Actions must be performed in the order returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Open the local lanes on the connection.
+    /// Start opening the local lanes on the connection.
     Open(LinkId),
     /// Report that the link is up.
     Up(LinkId),

@@ -357,3 +357,66 @@ impl libp2p_core::Transport for Established {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::connection::ProcessId;
+    use crate::frame::{FrameReader, write_frames};
+    use crate::{FallbackConfig, MeshConfig, MeshEvent, MeshLimits, start};
+
+    #[tokio::test]
+    async fn peer_with_more_lanes_links_over_the_fallback() {
+        let config = MeshConfig {
+            identity: Identity::from_seed(&mut [1; 32]),
+            listen: ([127, 0, 0, 1], 0).into(),
+            limits: MeshLimits::default(),
+            fallback: Some(FallbackConfig::default()),
+        };
+        let (mesh, mut events) = start(config).await.expect("a free port");
+        let later = Identity::from_seed(&mut [2; 32]);
+        mesh.set_allowed([later.node()].into());
+
+        let exchange = async {
+            let remote = mesh.local_address();
+            let socket = connect(remote, None, SEGMENT_BYTES).await.unwrap();
+            let introduction = Introduction {
+                process: ProcessId(1),
+                is_migration: false,
+            };
+            let peer = Upgrader::new(&later, Roots::empty())
+                .dial(Box::new(socket), remote, &remote.into(), None, introduction)
+                .await
+                .unwrap();
+
+            // The control lane comes last, so its frame shows that the link has survived the unknown lanes.
+            let mut streams = Vec::new();
+            for lane in (8..12).chain([0]) {
+                let mut stream = peer.connection.open().await.unwrap();
+                let frames = [vec![1, 0, lane, 12], vec![lane]].map(Bytes::from);
+                write_frames(&mut stream, &mut Vec::new(), &frames)
+                    .await
+                    .unwrap();
+
+                let mut reader = FrameReader::new(stream, 256);
+                let response = reader.next().await.unwrap().unwrap();
+                assert_eq!(response[..4], [1, 0, lane, u8::from(lane == 0)]);
+                streams.push(reader);
+            }
+
+            assert!(matches!(events.recv().await, Some(MeshEvent::Link(_))));
+            let Some(MeshEvent::Frame(frame)) = events.recv().await else {
+                panic!("the link should deliver a frame");
+            };
+            assert_eq!(frame.bytes[..], [0]);
+        };
+        timeout(Duration::from_secs(30), exchange)
+            .await
+            .expect("the link should come up in time");
+    }
+}

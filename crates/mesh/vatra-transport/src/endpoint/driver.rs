@@ -90,6 +90,7 @@ struct ConnectionState {
     since: Instant,
     setup_timeout: Duration,
     link: Arc<Link>,
+    /// The queues of the lanes that this node has not opened yet.
     outlets: LaneReceivers,
     /// The link's tasks, which are aborted on drop.
     tasks: JoinSet<()>,
@@ -111,6 +112,22 @@ struct ConnectionState {
     migrations: u32,
     /// Addresses at which those attempts reached another node.
     foreign_addresses: BTreeSet<DialAddress>,
+}
+
+impl ConnectionState {
+    /// Returns whether the link can come up. Only the control lane is required of the peer, so that nodes with different
+    /// lanes still exchange their versions.
+    fn is_ready(&self) -> bool {
+        let control = Lane::Control.index();
+
+        // A hello that is written after the first frames could time out behind the frames of more urgent lanes.
+        let is_opening = |lane: &Lane| {
+            self.outlets[lane.index()].is_none() && !self.outbound_ready[lane.index()]
+        };
+        self.inbound_ready[control]
+            && self.outbound_ready[control]
+            && !Lane::ALL.iter().any(is_opening)
+    }
 }
 
 impl Driver {
@@ -420,7 +437,7 @@ impl Driver {
         match event {
             TaskEvent::Opened(stream) => return self.on_stream(id, stream),
             TaskEvent::OutboundReady(lane) => state.outbound_ready[lane.index()] = true,
-            TaskEvent::InboundReady(lane) if state.inbound_ready[lane.index()] => {
+            TaskEvent::InboundReady { lane, .. } if state.inbound_ready[lane.index()] => {
                 return self.end(
                     id,
                     DownReason::Protocol {
@@ -428,14 +445,21 @@ impl Driver {
                     },
                 );
             }
-            TaskEvent::InboundReady(lane) => state.inbound_ready[lane.index()] = true,
+            TaskEvent::InboundReady { lane, peer_lanes } => {
+                state.inbound_ready[lane.index()] = true;
+
+                // Open only the lanes that the peer is known to have.
+                let announced = Lane::ALL.into_iter().take(peer_lanes.into());
+                for lane in announced.chain([lane]) {
+                    self.open_lane(id, lane);
+                }
+            }
             TaskEvent::KeyShared(holders) => return self.on_own_key_shared(id, holders),
             TaskEvent::Failed(DownReason::Lost { detail }) => return self.on_lost(id, detail),
             TaskEvent::Failed(reason) => return self.end(id, reason),
         }
 
-        if state.outbound_ready == [true; Lane::COUNT] && state.inbound_ready == [true; Lane::COUNT]
-        {
+        if self.state.get(&id).is_some_and(ConnectionState::is_ready) {
             let actions = self.selector.ready(Instant::now(), id);
             self.perform(actions);
         }
@@ -447,8 +471,8 @@ impl Driver {
             return;
         };
         state.streams += 1;
-        if state.streams > Lane::COUNT {
-            let detail = format!("the peer opened more than {} streams", Lane::COUNT);
+        if state.streams > Lane::COUNT_MAX {
+            let detail = format!("the peer opened more than {} streams", Lane::COUNT_MAX);
             return self.end(id, DownReason::Protocol { detail });
         }
 
@@ -510,7 +534,7 @@ impl Driver {
     fn perform(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
-                Action::Open(id) => self.open_streams(id),
+                Action::Open(id) => self.open_lane(id, Lane::Control),
                 Action::Up(id) => self.up(id),
                 Action::Down(id, reason) => self.down(id, reason),
                 Action::Close(id, reason) => {
@@ -528,25 +552,23 @@ impl Driver {
         }
     }
 
-    fn open_streams(&mut self, id: LinkId) {
+    /// Opens the outbound stream of `lane`, unless it has been opened.
+    fn open_lane(&mut self, id: LinkId, lane: Lane) {
         let Some(state) = self.state.get_mut(&id) else {
             return;
         };
+        let Some(outlet) = state.outlets[lane.index()].take() else {
+            return;
+        };
 
-        for (lane, outlet) in Lane::ALL
-            .into_iter()
-            .zip(std::mem::take(&mut state.outlets))
-        {
-            let Some(outlet) = outlet else { continue };
-            let connection = state.connection.clone();
-            let link = state.link.clone();
-            let reports = self.report_sender.clone();
-            let process = self.network.process;
-            let timeout = state.setup_timeout;
-            state.tasks.spawn(run_outbound(
-                connection, link, lane, outlet, process, timeout, reports,
-            ));
-        }
+        let connection = state.connection.clone();
+        let link = state.link.clone();
+        let reports = self.report_sender.clone();
+        let process = self.network.process;
+        let timeout = state.setup_timeout;
+        state.tasks.spawn(run_outbound(
+            connection, link, lane, outlet, process, timeout, reports,
+        ));
     }
 
     fn up(&mut self, id: LinkId) {
@@ -618,7 +640,6 @@ impl Driver {
         let state = self.state.remove(&id)?;
         state.link.mark_ended();
         drop(state.connection.close(code));
-        self.report_other_version(&state.link);
 
         // Keys are free to generate, so a history for provisional ones would be unbounded.
         if self.admitted.contains(&state.link.node) {

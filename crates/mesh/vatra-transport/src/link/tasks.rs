@@ -9,15 +9,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use vatra_protocol::Lane;
 
 use super::Link;
 use crate::connection::{Connection, ProcessId, Stream};
 use crate::events::{DownReason, Frame, FrameSender, LinkId};
 use crate::frame::{
-    FRAME_HEADER_BYTES, FrameError, FrameReader, HelloError, HelloResponse, check_accept,
-    decode_hello, decode_process, encode_accept, encode_hello, encode_hello_from, write_frames,
+    FRAME_HEADER_BYTES, FrameError, FrameReader, HELLO_BYTES_MAX, HelloResponse, StreamHello,
+    check_accept, decode_hello, encode_accept, encode_hello, encode_reject, write_frames,
 };
 use crate::takeovers::Holders;
 
@@ -30,12 +30,6 @@ const LANE_RECEIVED_BYTES_MAX: usize = 1 << 20;
 
 /// Minimum cost of a received frame against the byte budgets, to account for per-frame memory overhead.
 const FRAME_COST_MIN: usize = 1 << 10;
-
-/// Maximum size of a hello response, in bytes.
-const HELLO_RESPONSE_BYTES_MAX: usize = 256;
-
-/// Time for which a connection stays open after a hello of another version, so that the response can reach the peer.
-const VERSION_LINGER: Duration = Duration::from_secs(1);
 
 /// A stream opened by the peer. This node writes only the hello response to it.
 pub(crate) type PeerStream = Box<dyn Stream>;
@@ -51,8 +45,8 @@ pub(crate) enum TaskEvent {
     Opened(PeerStream),
     /// This node opened this lane's outbound stream.
     OutboundReady(Lane),
-    /// This node accepted this lane's inbound stream.
-    InboundReady(Lane),
+    /// This node accepted this lane's inbound stream, whose hello announced that the peer has `peer_lanes` lanes.
+    InboundReady { lane: Lane, peer_lanes: u8 },
     /// The peer reported the addresses of two processes that use this node's key.
     KeyShared(Holders),
     /// The link has failed.
@@ -93,11 +87,11 @@ pub(crate) async fn run_outbound(
     };
     report(&reports, link.id, TaskEvent::OutboundReady(lane)).await;
 
-    // Waiting for the response would delay the first frame by a round trip. The peer's own hello shows that it is
-    // compatible, and the link is not up before that has arrived.
+    // Waiting for the response would delay the first frame by a round trip. The peer's own hello shows that it has
+    // the lane, and the link is not up before that has arrived.
     let (reader, writer) = tokio::io::split(stream);
     let response = async {
-        if let Some(response) = read_hello_response(&link, lane, reader, hello_timeout).await? {
+        if let Some(response) = read_hello_response(lane, reader, hello_timeout).await? {
             link.set_seen_at(response.seen_at);
             if let Some(holders) = response.holders {
                 report(&reports, link.id, TaskEvent::KeyShared(holders)).await;
@@ -122,14 +116,26 @@ pub(crate) async fn run_inbound(
     hello_timeout: Duration,
     reports: ReportSender,
 ) {
-    let failure = match accept_hello(&link, stream, frame_bytes_max, hello_timeout).await {
-        Ok((lane, mut stream)) => {
-            stream.get_mut().set_lane(lane);
-            report(&reports, link.id, TaskEvent::InboundReady(lane)).await;
-            read_lane(&link, lane, sender_for(lane), frame_bytes_max, stream).await
-        }
-        Err(failure) => failure,
+    let mut stream = FrameReader::new(stream, HELLO_BYTES_MAX);
+    let hello = match answer_hello(&link, &mut stream, hello_timeout).await {
+        Ok(hello) => hello,
+        Err(failure) => return report(&reports, link.id, TaskEvent::Failed(failure)).await,
     };
+
+    // The response has rejected this stream alone. It is never read, so flow control bounds what the peer sends on it.
+    let Some(lane) = Lane::from_number(hello.lane) else {
+        return tracing::debug!(node = %link.node, lane = hello.lane, "rejected unknown lane");
+    };
+
+    stream.set_bytes_max(frame_bytes_max);
+    stream.get_mut().set_lane(lane);
+    let ready = TaskEvent::InboundReady {
+        lane,
+        peer_lanes: hello.lanes,
+    };
+    report(&reports, link.id, ready).await;
+
+    let failure = read_lane(&link, lane, sender_for(lane), frame_bytes_max, stream).await;
     report(&reports, link.id, TaskEvent::Failed(failure)).await;
 }
 
@@ -162,15 +168,6 @@ fn down_reason(lane: Lane, error: FrameError) -> DownReason {
     }
 }
 
-/// Returns the reason to close `link` for an invalid hello or response, and notes the peer's version if it differs.
-fn hello_failure(link: &Link, error: &HelloError) -> DownReason {
-    if let HelloError::Version(version) = error {
-        link.other_version.get_or_init(|| *version);
-    }
-
-    protocol(error.to_string())
-}
-
 /// Opens the outbound stream of a lane, and writes the hello to it.
 async fn send_hello(
     connection: &dyn Connection,
@@ -184,7 +181,7 @@ async fn send_hello(
         .map_err(|error| lost(&error.to_string()))?;
     stream.set_lane(lane);
 
-    let hello = [Bytes::from(encode_hello_from(process, lane))];
+    let hello = [Bytes::from(encode_hello(process, lane))];
     write_frames(&mut stream, &mut Vec::new(), &hello)
         .await
         .map_err(|error| down_reason(lane, error))?;
@@ -194,12 +191,11 @@ async fn send_hello(
 
 /// Waits for the peer to accept the hello.
 async fn read_hello_response(
-    link: &Link,
     lane: Lane,
     stream: impl AsyncRead + Unpin,
     hello_timeout: Duration,
 ) -> Result<Option<HelloResponse>, DownReason> {
-    let mut reader = FrameReader::new(stream, HELLO_RESPONSE_BYTES_MAX);
+    let mut reader = FrameReader::new(stream, HELLO_BYTES_MAX);
     let reply = match timeout(hello_timeout, reader.next()).await {
         Ok(Ok(Some(reply))) => reply,
         Ok(Ok(None)) => return Err(lost(&format!("{lane}: the peer dropped the stream"))),
@@ -212,27 +208,31 @@ async fn read_hello_response(
         }
     };
 
-    check_accept(&reply, lane).map_err(|error| hello_failure(link, &error))
+    check_accept(&reply, lane).map_err(|error| protocol(error.to_string()))
 }
 
-/// Reads the peer's hello and accepts it.
-async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
+/// Reads the peer's hello, and accepts the stream if this version knows its lane.
+async fn answer_hello<S: AsyncRead + AsyncWrite + Unpin>(
     link: &Link,
-    stream: S,
-    frame_bytes_max: usize,
+    reader: &mut FrameReader<S>,
     hello_timeout: Duration,
-) -> Result<(Lane, FrameReader<S>), DownReason> {
-    let mut reader = FrameReader::new(stream, frame_bytes_max);
+) -> Result<StreamHello, DownReason> {
     let exchange = async {
-        let hello = reader.next().await?.ok_or(FrameError::Truncated)?;
-        let lane = match decode_hello(&hello) {
-            Ok(lane) => lane,
+        let bytes = reader.next().await?.ok_or(FrameError::Truncated)?;
+        let hello = match decode_hello(&bytes) {
+            Ok(hello) => hello,
             Err(error) => return Ok(Err(error)),
         };
 
-        if let Some(process) = decode_process(&hello) {
+        if let Some(process) = hello.process {
             link.process.get_or_init(|| process);
         }
+
+        let Some(lane) = Lane::from_number(hello.lane) else {
+            // The peer may have abandoned the stream already, which must not end the link.
+            let _ = reader.reply(&encode_reject(hello.lane)).await;
+            return Ok(Ok(hello));
+        };
 
         // Report the addresses on the control lane only.
         let response = (lane == Lane::Control).then_some(HelloResponse {
@@ -240,22 +240,12 @@ async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
             holders: link.key_holders,
         });
         reader.reply(&encode_accept(lane, response)).await?;
-        Ok(Ok(lane))
+        Ok(Ok(hello))
     };
 
     match timeout(hello_timeout, exchange).await {
-        Ok(Ok(Ok(lane))) => Ok((lane, reader)),
-        Ok(Ok(Err(error))) => {
-            let failure = hello_failure(link, &error);
-            if matches!(error, HelloError::Version(_)) {
-                // The peer may never see a hello of this node, and a close code has no room for a version. It closes the
-                // connection when it has read the response, which ends this task.
-                let rejection = encode_hello(Lane::Control);
-                let _ = timeout(VERSION_LINGER, reader.reply(&rejection)).await;
-                sleep(VERSION_LINGER).await;
-            }
-            Err(failure)
-        }
+        Ok(Ok(Ok(hello))) => Ok(hello),
+        Ok(Ok(Err(error))) => Err(protocol(error.to_string())),
         Ok(Err(error @ FrameError::TooLarge { .. })) => Err(protocol(format!("hello: {error}"))),
         Ok(Err(error)) => Err(lost(&format!("hello: {error}"))),
         Err(_) => Err(lost(&format!(

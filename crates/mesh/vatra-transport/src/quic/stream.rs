@@ -32,6 +32,8 @@ const COPY_DELAY: Duration = Duration::from_millis(10);
 const DATAGRAM_BYTES_MIN: usize = 512;
 /// Size of the offset that starts a copy, in bytes.
 const OFFSET_BYTES: usize = size_of::<u64>();
+/// First offset that a QUIC stream cannot reach. Later versions use such offsets to mark other kinds of datagram.
+const OFFSET_RESERVED: u64 = 1 << 62;
 /// Maximum number of copies that wait for the bytes before them.
 const WAITING_COPIES_MAX: usize = 32;
 
@@ -113,8 +115,10 @@ impl QuicStream {
 impl Stream for QuicStream {
     fn set_lane(&mut self, lane: Lane) {
         // Streams with higher values are sent first. This fails only if the stream has ended, which the next write
-        // reports.
-        let _ = self.send.set_priority(-i32::from(lane as u8));
+        // reports. The peer's streams carry only the response to its hello, which must not wait for any lane.
+        if self.opener == Opener::Local {
+            let _ = self.send.set_priority(-i32::from(lane as u8));
+        }
 
         match (lane, self.opener) {
             (Lane::Flash, Opener::Local) => self.sends_copies = true,
@@ -215,6 +219,10 @@ impl Reassembly {
         };
 
         let offset = u64::from_le_bytes(*offset);
+        if offset >= OFFSET_RESERVED {
+            return false;
+        }
+
         let is_new = offset.saturating_add(bytes.len() as u64) > self.delivered
             && !self.copies.contains_key(&offset);
         if !is_new || bytes.len() > COPIED_BYTES_MAX || self.copies.len() >= WAITING_COPIES_MAX {
@@ -308,10 +316,11 @@ mod tests {
         let mut reassembly = Reassembly::default();
         reassembly.advance_stream(5);
         assert!(!reassembly.add_copy(b"short"));
+        assert!(!reassembly.add_copy(&encode_copy(OFFSET_RESERVED, b"later")));
         assert!(!reassembly.add_copy(&encode_copy(0, b"known")));
         assert!(!reassembly.add_copy(&encode_copy(5, &[0; COPIED_BYTES_MAX + 1])));
 
-        let distant = (0..1_000).map(|back| encode_copy(u64::MAX - back, b"distant"));
+        let distant = (1..1_000).map(|back| encode_copy(OFFSET_RESERVED - back, b"distant"));
         let kept = distant.filter(|copy| reassembly.add_copy(copy)).count();
         assert_eq!(kept, WAITING_COPIES_MAX);
         assert_eq!(reassembly.take_copied(99), None);

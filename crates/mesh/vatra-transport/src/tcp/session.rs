@@ -42,9 +42,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a closed connection waits for the peer to receive the close code and disconnect.
 const LINGER: Duration = Duration::from_secs(2);
-/// Maximum number of streams that the peer may open in addition to the session stream. It is one more than there are
-/// lanes, so that the driver reports the protocol violation.
-const STREAMS_MAX: usize = Lane::COUNT + 1;
+/// Maximum number of streams that the peer may open in addition to the session stream. It is one more than the
+/// limit, so that the driver reports the protocol violation.
+const STREAMS_MAX: usize = Lane::COUNT_MAX + 1;
 
 /// State shared by a connection's handle, task and streams.
 pub(super) struct Session {
@@ -146,11 +146,12 @@ impl State {
         messages.extend(
             self.close_code
                 .take()
-                .map(|code| Bytes::from(vec![CLOSE, code as u8])),
+                .map(|code| Bytes::from(vec![CLOSE, code.number()])),
         );
         messages
     }
 
+    /// Handles an acknowledgement, which lists as many lanes as the peer has.
     fn on_ack(&mut self, payload: &[u8]) {
         let mut totals = LaneTotals::default();
         for (total, bytes) in totals.iter_mut().zip(payload.as_chunks().0) {
@@ -288,9 +289,7 @@ impl Session {
                         let _ = sender.send(decoded);
                     }
                 }
-                [ACK, totals @ ..] if totals.len() >= size_of::<LaneTotals>() => {
-                    self.state().on_ack(totals)
-                }
+                [ACK, totals @ ..] => self.state().on_ack(totals),
                 [PING, ..] => self.update(|state| state.is_pong_due = true),
                 [PONG, ..] => self.state().on_pong(),
                 [CLOSE, code, ..] => return CloseCause::ByPeer(CloseCode::decode((*code).into())),

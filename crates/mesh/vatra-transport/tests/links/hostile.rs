@@ -1,10 +1,11 @@
-//! Tests that an allowed peer that violates the protocol is disconnected without affecting other links.
+//! Tests that an allowed peer that violates the protocol is disconnected without affecting other links, and that a peer
+//! with other lanes is not.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{ClientConfig, Connection, Endpoint, RecvStream, SendStream};
+use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring;
@@ -13,7 +14,6 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use tokio::time::timeout;
 use vatra_protocol::{Lane, NodeKey};
-use vatra_transport::LinkEvent;
 
 use crate::harness::{Node, TEST_TIMEOUT, ephemeral_address, identity, ordered, pair, text_from};
 
@@ -129,8 +129,27 @@ impl ServerCertVerifier for AcceptAnyServer {
     }
 }
 
-fn hello(version: u16, lane: u8) -> Vec<u8> {
-    [&4_u32.to_le_bytes()[..], &version.to_le_bytes(), &[lane, 0]].concat()
+/// Returns the frame that opens `lane`, from a peer that has `lanes` lanes.
+fn hello(lane: u8, lanes: u8) -> Vec<u8> {
+    vec![4, 0, 0, 0, 1, 0, lane, lanes]
+}
+
+fn frame(text: &str) -> Vec<u8> {
+    [&(text.len() as u32).to_le_bytes()[..], text.as_bytes()].concat()
+}
+
+/// Reads the frame that starts a stream or responds to its hello.
+async fn first_frame(stream: &mut RecvStream) -> Vec<u8> {
+    let read = async {
+        let mut length = [0; 4];
+        stream.read_exact(&mut length).await?;
+        let mut bytes = vec![0; u32::from_le_bytes(length) as usize];
+        stream.read_exact(&mut bytes).await.map(|()| bytes)
+    };
+    timeout(TEST_TIMEOUT, read)
+        .await
+        .expect("the frame should arrive in time")
+        .expect("the stream should be open")
 }
 
 /// Runs `misbehave` against a node that also has an honest link, with the node in each connection selection role.
@@ -162,50 +181,63 @@ async fn check(seed: u8, misbehave: impl AsyncFn(&mut Hostile) -> Vec<Stream>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn version_mismatch_closes_connection_and_tells_both_sides() {
+async fn peer_with_more_lanes_links_and_only_the_unknown_lane_is_rejected() {
     let (smaller, larger) = ordered(140, 141);
     for (own, later_seed) in [(smaller, larger), (larger, smaller)] {
-        let (mut node, mut honest) = pair(own, 142).await;
-        node.allow(&[honest.key(), identity(later_seed).node()]);
+        let mut node = Node::new(own).await;
+        let later_key = identity(later_seed).node();
+        node.allow(&[later_key]);
         let mut later = Hostile::dial(later_seed, &node).await;
-        let (_send, mut receive) = later.open(&hello(2, 0)).await.expect("open connection");
 
-        let mut response = [0; 8];
-        timeout(TEST_TIMEOUT, receive.read_exact(&mut response))
-            .await
-            .expect("the response should arrive in time")
-            .expect("the response should precede the close");
-        assert_eq!(response[..], hello(1, 0)[..]);
-        later.until_closed().await;
+        let mut streams = Vec::new();
+        for lane in 0..12 {
+            let bytes = [hello(lane, 12), frame("first")].concat();
+            let (send, mut receive) = later.open(&bytes).await.expect("open connection");
+            let response = first_frame(&mut receive).await;
+            assert_eq!(response[..4], [1, 0, lane, u8::from(lane < 8)]);
+            streams.push((send, receive));
+        }
+        node.up(later_key).await;
 
-        let LinkEvent::Rejected { reason, .. } = node.link_event().await else {
-            panic!("the mismatch should be reported");
-        };
-        assert_eq!(
-            reason.to_string(),
-            "incompatible framing versions: this node uses version 1, and the peer version 2; upgrade the older node"
-        );
+        let (control, _) = &mut streams[0];
+        control.write_all(&frame("second")).await.expect("linked");
+        assert_eq!(text_from(&mut node.events.control).await.1, "first");
+        assert_eq!(text_from(&mut node.events.control).await.1, "second");
 
-        assert_eq!(node.mesh.totals().links_up, 1);
-        node.send(honest.key(), Lane::Flash, "still")
-            .expect("linked");
-        assert_eq!(text_from(&mut honest.events.urgent).await.1, "still");
+        later.connection.close(77_u8.into(), &[]);
+        let reason = node.down(later_key).await;
+        assert!(reason.contains("with code 77"), "{reason}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unknown_lane_closes_connection() {
-    check(143, async |hostile| {
-        hostile.open(&hello(1, 99)).await.into_iter().collect()
-    })
-    .await;
+async fn peer_with_only_the_control_lane_exchanges_frames() {
+    let (smaller, larger) = ordered(143, 144);
+    for (own, other_seed) in [(smaller, larger), (larger, smaller)] {
+        let mut node = Node::new(own).await;
+        let other_key = identity(other_seed).node();
+        node.allow(&[other_key]);
+        let mut other = Hostile::dial(other_seed, &node).await;
+
+        let _control = other.open(&[hello(0, 1), frame("yours")].concat()).await;
+        node.up(other_key).await;
+        assert_eq!(text_from(&mut node.events.control).await.1, "yours");
+
+        node.send(other_key, Lane::Control, "mine").expect("linked");
+        let (_send, mut receive) = other.connection.accept_bi().await.expect("linked");
+        assert_eq!(first_frame(&mut receive).await[..4], [1, 0, 0, 8]);
+        assert_eq!(first_frame(&mut receive).await, b"mine");
+
+        let lanes = node.mesh.links()[0].lanes;
+        assert!(lanes[1..].iter().all(|lane| lane.sent_frames == 0));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicate_lane_closes_connection() {
     check(146, async |hostile| {
-        let first = hostile.open(&hello(1, 0)).await;
-        let second = hostile.open(&hello(1, 0)).await;
+        let first = hostile.open(&hello(1, 8)).await;
+        let second = hostile.open(&hello(1, 8)).await;
         first.into_iter().chain(second).collect()
     })
     .await;
@@ -215,10 +247,17 @@ async fn duplicate_lane_closes_connection() {
 async fn excess_streams_close_connection() {
     check(149, async |hostile| {
         let mut streams = Vec::new();
-        for lane in 0..7 {
-            // The connection may already be closed when the last stream is opened.
-            streams.extend(hostile.open(&hello(1, lane % 6)).await);
+        for lane in 0..=Lane::COUNT_MAX as u8 {
+            streams.extend(hostile.open(&hello(100 + lane, 8)).await);
         }
+
+        // The setup timeout would also close the connection, but with another code.
+        let closed = hostile.connection.closed().await;
+        let is_violation = matches!(
+            &closed,
+            ConnectionError::ApplicationClosed(close) if close.error_code == 4_u8.into()
+        );
+        assert!(is_violation, "{closed}");
         streams
     })
     .await;
@@ -244,9 +283,9 @@ async fn connection_without_streams_times_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_before_link_is_up_are_not_delivered() {
     check(158, async |hostile| {
-        let frame = [&hello(1, 1)[..], &3_u32.to_le_bytes(), b"bad"].concat();
-        let mut streams: Vec<Stream> = hostile.open(&frame).await.into_iter().collect();
-        // Only one lane is opened, so the link never comes up.
+        let bytes = [hello(1, 8), frame("bad")].concat();
+        let mut streams: Vec<Stream> = hostile.open(&bytes).await.into_iter().collect();
+        // The control lane is not opened, so the link never comes up.
         if let Some((_, receive)) = streams.first_mut() {
             let mut response = [0; 8];
             let _ = timeout(Duration::from_secs(1), receive.read_exact(&mut response)).await;

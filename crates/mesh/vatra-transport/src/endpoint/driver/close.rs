@@ -19,7 +19,6 @@ impl From<RejectReason> for CloseCode {
             RejectReason::NotAllowed | RejectReason::WrongKey { .. } => CloseCode::NotAllowed,
             RejectReason::Cut => CloseCode::Cut,
             RejectReason::Limit => CloseCode::Full,
-            RejectReason::Version { .. } => CloseCode::Protocol,
         }
     }
 }
@@ -135,22 +134,7 @@ impl Driver {
         }
     }
 
-    /// Reports a connection that has ended, if its peer uses another version of the framing.
-    pub(super) fn report_other_version(&mut self, link: &Link) {
-        let Some(&peer) = link.other_version.get() else {
-            return;
-        };
-
-        let reason = RejectReason::Version { peer };
-        self.reject(link.node, link.remote, reason);
-
-        let to = Destination::Node(link.node);
-        if self.dialer.is_target(&to) {
-            self.shared.failed_dials().insert(to, reason.to_string());
-        }
-    }
-
-    /// Records the peer's close reason for a connection that never became a link, unless the versions explain it better.
+    /// Records the peer's close reason for a connection that never became a link.
     pub(super) fn record_setup_failure(&mut self, link: &Link, ended: Option<&CloseCause>) {
         let to = Destination::Node(link.node);
 
@@ -158,7 +142,6 @@ impl Driver {
         let is_linked = link.has_been_up() || self.selector.connected().contains_key(&link.node);
         if let Some(CloseCause::ByPeer(code)) = ended
             && !is_linked
-            && link.other_version.get().is_none()
             && self.dialer.is_target(&to)
         {
             self.shared.failed_dials().insert(
