@@ -23,7 +23,7 @@ const HEAD: usize = 54;
 pub fn packed_bytes(message: &Message) -> usize {
     FRAME
         + match message {
-            Message::Hello(hello) => 140 + hello.certificate.len() + hello.software.len(),
+            Message::Hello(hello) => 140 + hello.certificate.len(),
             Message::Charter { bytes } => bytes.len(),
             Message::Frontier(digest) => digest.heads.len() * HEAD,
             Message::Beacon(signed) => signed.body.len() * 9 / 10 + 64,

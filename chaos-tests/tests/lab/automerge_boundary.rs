@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use chaos_tests::lab::usage;
 use sha2::{Digest, Sha256};
+use vatra_protocol::Entry;
 use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::Message;
-use vatra_protocol::{Entry, codec};
 use vatra_record::Record;
 use vatra_schema::change::{Change, Initiator, Op, Seen, Value};
 
@@ -176,7 +176,10 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
             .is_err()
         );
         assert!(
-            codec::decode::<Message>(&chunk, "a message").is_err(),
+            matches!(
+                Message::from_bytes(&chunk),
+                Err(_) | Ok(Message::Unknown { .. })
+            ),
             "as a message"
         );
         assert!(

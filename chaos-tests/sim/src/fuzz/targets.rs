@@ -241,12 +241,12 @@ fn frame(bytes: &[u8]) {
     };
     assert!(plain.len() <= FRAME_INFLATED_BYTES_MAX);
 
-    let Ok(message) = codec::decode::<Message>(&plain, "a message") else {
+    let Ok(message) = Message::from_bytes(&plain) else {
         return;
     };
 
     assert_eq!(
-        codec::decode::<Message>(&codec::encode(&message), "a message").as_ref(),
+        Message::from_bytes(&codec::encode(&message)).as_ref(),
         Ok(&message)
     );
 
@@ -374,7 +374,7 @@ fn certificate(bytes: &[u8]) {
 }
 
 fn beacon(bytes: &[u8]) {
-    let Ok(beacon) = codec::decode::<Beacon>(bytes, "a beacon") else {
+    let Ok(beacon) = codec::decode_extensible::<Beacon>(bytes, "a beacon") else {
         return;
     };
 

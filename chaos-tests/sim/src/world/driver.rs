@@ -524,7 +524,7 @@ impl World {
 /// Returns the name of the message's kind, as used in counters and the history hash.
 pub(crate) fn kind(message: &Message) -> &'static str {
     match message {
-        Message::Hello(_) => "hello",
+        Message::Hello(_) | Message::IncompatibleHello { .. } => "hello",
         Message::CharterPart(_) => "charter part",
         Message::WantCharter { .. } | Message::WantCharterPart { .. } => "want charter",
         Message::Charter { .. } => "charter",
@@ -544,5 +544,6 @@ pub(crate) fn kind(message: &Message) -> &'static str {
         Message::Pulses { .. } => "pulses",
         Message::Rejected { .. } => "refused",
         Message::Site { .. } => "site",
+        Message::Unknown { .. } => "unknown",
     }
 }

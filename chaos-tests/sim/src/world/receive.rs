@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_protocol::wire::{EntriesFrame, Message};
-use vatra_protocol::{Class, Lane, codec};
+use vatra_protocol::{Class, Lane};
 use vatra_replica::{Input, Reject, UNSOLICITED};
 
 use crate::checks::o4_no_panic;
@@ -124,7 +124,7 @@ impl World {
             .packer
             .unpack(bytes, FRAME_INFLATED_BYTES_MAX)
             .map_err(|e| malformed(e.to_string()))?;
-        codec::decode(&plain, "a message").map_err(|e| malformed(e.to_string()))
+        Message::from_bytes(&plain).map_err(|e| malformed(e.to_string()))
     }
 
     /// Decodes a corrupted copy of a frame, and checks that the decoder neither panics nor yields an entry that was

@@ -151,13 +151,11 @@ fn forged_hello(world: &World, node: usize) -> Message {
         version: PROTOCOL_VERSION,
         version_min: PROTOCOL_VERSION,
         certificate: site.certificate.encode(),
-        incarnation: vatra_protocol::Incarnation(7),
         founding: site.charter.founding_hash(),
         charter_epoch: site.charter.current().epoch,
         charter_hash: site.charter.hash(),
         frontier_hash: [9; 32],
         clock: world.nodes[0].now(world.now_ms() * 1000).wall,
-        software: "liar".into(),
     })
 }
 

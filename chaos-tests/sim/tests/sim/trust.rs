@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{MemberRole, Revocation};
 use vatra_protocol::wire::{Hello, Message, PROTOCOL_VERSION, Want};
-use vatra_protocol::{Class, Incarnation, LogId, Seq, WallMs};
+use vatra_protocol::{Class, LogId, Seq, WallMs};
 use vatra_replica::{Event, Input, Reject};
 use vatra_sim::federation::Site;
 use vatra_sim::{Federation, Setup, Topology, World, seeds};
@@ -336,13 +336,11 @@ fn node_survives_protocol_violations() {
             version,
             version_min: version,
             certificate: certificate.encode(),
-            incarnation: Incarnation(1),
             founding: world.federation.charter().founding_hash(),
             charter_epoch: u64::MAX,
             charter_hash: [1; 32],
             frontier_hash: [2; 32],
             clock: WallMs(u64::MAX),
-            software: "x".repeat(1000),
         };
 
         let own = &world.nodes[1].site.certificate;
@@ -438,17 +436,9 @@ fn incompatible_protocol_version_closes_link() {
     let mut world = World::new(Setup::new(450, 2));
     world.run_for(2_000);
     let peer = world.nodes[1].key();
-    let hello = Hello {
+    let hello = Message::IncompatibleHello {
         version: PROTOCOL_VERSION + 5,
         version_min: PROTOCOL_VERSION + 3,
-        certificate: world.nodes[1].site.certificate.encode(),
-        incarnation: Incarnation(1),
-        founding: world.federation.charter().founding_hash(),
-        charter_epoch: 1,
-        charter_hash: world.federation.charter().hash(),
-        frontier_hash: [0; 32],
-        clock: WallMs(0),
-        software: String::new(),
     };
 
     world.feed(
@@ -462,7 +452,7 @@ fn incompatible_protocol_version_closes_link() {
         0,
         Input::Message {
             peer,
-            message: Box::new(Message::Hello(hello)),
+            message: Box::new(hello),
         },
     );
     assert!(!world.is_up(0, 1), "the connection is still up");

@@ -1,7 +1,7 @@
 //! Size-limited bincode encoding for all wire messages and stored values.
 //!
 //! Without a limit, bincode 2 lets ten bytes of malicious input request a terabyte allocation. The format is
-//! little-endian with variable-length integers, and trailing bytes are rejected. Golden files pin the encoding.
+//! little-endian with variable-length integers, and trailing bytes are rejected unless the value is extensible.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::{Decode, Encode};

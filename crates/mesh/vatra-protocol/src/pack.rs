@@ -25,10 +25,12 @@ const LEVEL_TIGHT: i32 = 3;
 /// Failure to decompress a packed value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum UnpackError {
-    /// The input is empty or has an unknown tag.
-    #[error("unknown compression format")]
-    Tag,
-    /// The input is corrupt or decompresses to more than the limit.
+    /// The input has an unknown tag.
+    #[error(
+        "unknown compression format {0}: the data is corrupt, or needs a later version of Vatra"
+    )]
+    Tag(u8),
+    /// The input is empty, is corrupt or decompresses to more than the limit.
     #[error("the compressed data is corrupt or expands to more than {limit} bytes")]
     Corrupt {
         /// Maximum decompressed size in bytes.
@@ -109,8 +111,8 @@ impl Packer {
     /// # Errors
     /// Returns an [`UnpackError`] if the input is corrupt, exceeds `limit`, or uses an unknown format.
     pub fn unpack(&mut self, packed: &[u8], limit: usize) -> Result<Vec<u8>, UnpackError> {
-        let (&tag, rest) = packed.split_first().ok_or(UnpackError::Tag)?;
         let corrupt = UnpackError::Corrupt { limit };
+        let (&tag, rest) = packed.split_first().ok_or(corrupt)?;
         match tag {
             PLAIN if rest.len() <= limit => Ok(rest.to_vec()),
             PLAIN => Err(corrupt),
@@ -137,7 +139,7 @@ impl Packer {
                     Err(corrupt)
                 }
             }
-            _ => Err(UnpackError::Tag),
+            _ => Err(UnpackError::Tag(tag)),
         }
     }
 }
@@ -225,8 +227,11 @@ mod tests {
 
     #[test]
     fn unknown_tags_are_rejected() {
-        assert_eq!(Packer::new().unpack(&[], 10), Err(UnpackError::Tag));
-        assert_eq!(Packer::new().unpack(&[9, 1, 2], 10), Err(UnpackError::Tag));
+        assert!(Packer::new().unpack(&[], 10).is_err());
+        assert_eq!(
+            Packer::new().unpack(&[9, 1, 2], 10),
+            Err(UnpackError::Tag(9))
+        );
     }
 
     proptest! {

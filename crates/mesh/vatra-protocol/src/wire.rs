@@ -6,6 +6,7 @@
 
 mod beacon;
 mod bounds;
+mod encoding;
 mod pulse;
 mod run;
 
@@ -13,7 +14,7 @@ use bincode::{Decode, Encode};
 
 use crate::class::Class;
 use crate::fork::{ForkProof, SignedHeader};
-use crate::ids::{EntryHash, Incarnation, LogId};
+use crate::ids::{EntryHash, LogId};
 use crate::limits::{ENTRY_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::range::SeqRange;
 use crate::time::WallMs;
@@ -26,7 +27,7 @@ pub use run::{
 };
 
 /// Protocol version. This is the only version that the crate supports.
-pub const PROTOCOL_VERSION: u16 = 5;
+pub const PROTOCOL_VERSION: u16 = 6;
 
 /// The end of every reason for a link that fails over versions. Diagnostics recognise such a failure by it.
 pub const VERSION_REMEDY: &str = "upgrade the older node";
@@ -47,12 +48,14 @@ pub const PULSE_AHEAD_MAX: usize = 32;
 /// Maximum size of a pulse without its signature, in bytes. Fits all lists at their maximum length.
 pub const PULSE_BYTES_MAX: usize = 8 * 1024;
 
-/// A message on a link between two nodes.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+/// A message on a link between two nodes. Decode a received one with [`Message::from_bytes`].
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "undocumented fields are self-explanatory")]
 pub enum Message {
     /// The first message on a link, sent by both sides.
     Hello(Hello),
+    /// A received hello whose range of versions excludes [`PROTOCOL_VERSION`]. Its other fields were not decoded.
+    IncompatibleHello { version: u16, version_min: u16 },
     /// Requests the charter epochs after `after`, the sender's current epoch.
     WantCharter { after: u64 },
     /// A complete charter of at most [`CHARTER_PART_BYTES_MAX`], as encoded by [`crate::charter::Charter::encode`].
@@ -124,6 +127,8 @@ pub enum Message {
     CharterPart(CharterPart),
     /// Requests the part of the receiver's charter that starts at `offset`, in bytes.
     WantCharterPart { offset: u64 },
+    /// A received message of a later version, which is ignored.
+    Unknown { number: u32 },
 }
 
 /// A part of an encoded charter.
@@ -164,7 +169,7 @@ pub struct StrayList {
 }
 
 /// Handshake message that introduces a node on a link.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct Hello {
     /// Newest protocol version that the sender supports.
     pub version: u16,
@@ -172,20 +177,16 @@ pub struct Hello {
     pub version_min: u16,
     /// The sender's encoded certificate.
     pub certificate: Vec<u8>,
-    /// Incarnation of the sender's store.
-    pub incarnation: Incarnation,
     /// Hash of the first charter epoch, which identifies the federation.
     pub founding: [u8; 32],
     /// Number of the sender's current charter epoch.
     pub charter_epoch: u64,
-    /// Hash of that epoch.
+    /// State hash of the sender's charter.
     pub charter_hash: [u8; 32],
     /// Hash of the sender's frontier.
     pub frontier_hash: [u8; 32],
     /// The sender's wall-clock time, used to detect clock skew.
     pub clock: WallMs,
-    /// Human-readable software version.
-    pub software: String,
 }
 
 /// A frontier, or a delta of one, in wire format.
@@ -226,26 +227,27 @@ impl Want {
 /// Class filter of a [`Want`].
 ///
 /// A node requests urgent entries first and then the remaining classes, so that no entry is transferred twice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
 pub enum WantClasses {
     /// All classes.
-    All,
+    All = 0,
     /// All classes, ahead of any backlog. This is for the few entries that urgent ones depend on.
-    Expedited,
+    Expedited = 1,
     /// Routine and bulk entries.
-    Rest,
+    Rest = 2,
     /// Flash entries only.
-    Flash,
+    Flash = 3,
     /// Priority entries only.
-    Priority,
+    Priority = 4,
     /// Routine entries only.
-    Routine,
+    Routine = 5,
     /// Flash and follow-up entries.
-    Urgent,
+    Urgent = 6,
     /// Follow-up entries only.
-    FollowUp,
+    FollowUp = 7,
     /// Bulk entries only.
-    Bulk,
+    Bulk = 8,
 }
 
 impl WantClasses {
@@ -327,19 +329,16 @@ mod tests {
     }
 
     #[test]
-    fn oversized_length_and_trailing_bytes_are_rejected() {
+    fn oversized_length_is_rejected() {
         // An `Entries` message with no request id that declares 2^40 descriptors.
         let hostile = [7, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0];
-        assert!(codec::decode::<Message>(&hostile, "a message").is_err());
-        let mut trailing = codec::encode(&Message::Have { heights: vec![] });
-        trailing.push(0);
-        assert!(codec::decode::<Message>(&trailing, "a message").is_err());
+        assert!(Message::from_bytes(&hostile).is_err());
     }
 
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            let _ = codec::decode::<Message>(&bytes, "a message");
+            let _ = Message::from_bytes(&bytes);
         }
     }
 }

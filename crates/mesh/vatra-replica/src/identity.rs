@@ -129,13 +129,11 @@ impl Identity {
             version: PROTOCOL_VERSION,
             version_min: PROTOCOL_VERSION,
             certificate: self.certificate.encode(),
-            incarnation: self.incarnation,
             founding: charter.founding_hash(),
             charter_epoch: charter.current().epoch,
             charter_hash: charter.state_hash(),
             frontier_hash,
             clock: now.wall,
-            software: self.software.clone(),
         }
     }
 

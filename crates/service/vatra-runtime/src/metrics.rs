@@ -46,6 +46,7 @@ pub struct Metrics {
     /// Pushed entries that were dropped because their origin exceeded its rate limit.
     pub throttled: Counter,
     pub(crate) slow_frames: Counter,
+    pub(crate) unknown_messages: Counter,
     pub(crate) commits: Counter,
     /// Commits that have failed.
     pub commits_failed: Counter,
@@ -160,6 +161,11 @@ impl Metrics {
                 registry,
                 "vatra_frames_slow",
                 "Received frames that were slow to verify",
+            ),
+            unknown_messages: register_metric(
+                registry,
+                "vatra_messages_unknown",
+                "Received messages of a later version, which were ignored",
             ),
             commits: register_metric(registry, "vatra_commits", "Successful durable commits"),
             commits_failed: register_metric(registry, "vatra_commits_failed", "Failed commits"),

@@ -64,14 +64,14 @@ pub struct Neighbour {
     pub node: NodeKey,
     /// Round-trip time in milliseconds.
     pub rtt_ms: u32,
-    /// Cost class: 0 for LAN, 1 for WAN, 2 for metered.
+    /// Cost class: 0 for LAN, 1 for WAN, 2 for metered. Any other value counts as metered.
     pub cost: u8,
 }
 
 /// An encoded beacon with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SignedBeacon {
-    /// Encoded [`Beacon`].
+    /// Encoded [`Beacon`], including any fields that a later version has appended.
     pub body: Vec<u8>,
     /// The node's signature over [`LABEL_BEACON`] and the body.
     pub signature: SignatureBytes,
@@ -91,7 +91,7 @@ impl SignedBeacon {
     /// # Errors
     /// Returns a [`DecodeError`] if the body is malformed.
     pub fn beacon(&self) -> Result<Beacon, DecodeError> {
-        codec::decode(&self.body, "a beacon")
+        codec::decode_extensible(&self.body, "a beacon")
     }
 
     /// Verifies the node's signature.

@@ -8,8 +8,7 @@ use super::{
 };
 use crate::certificate::CERTIFICATE_BYTES_MAX;
 use crate::limits::{
-    BEACON_BYTES_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, MESSAGE_STRAYS_MAX, SOFTWARE_BYTES_MAX,
-    WANT_STRAYS_MAX,
+    BEACON_BYTES_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, MESSAGE_STRAYS_MAX, WANT_STRAYS_MAX,
 };
 use crate::wire::{CHARTER_PART_BYTES_MAX, CharterPart};
 
@@ -32,18 +31,11 @@ impl Message {
     /// Returns [`MessageTooLarge`] for the first limit that is exceeded.
     pub fn check(&self) -> Result<(), MessageTooLarge> {
         match self {
-            Message::Hello(hello) => {
-                check_limit(
-                    "certificate bytes",
-                    CERTIFICATE_BYTES_MAX,
-                    hello.certificate.len(),
-                )?;
-                check_limit(
-                    "software version bytes",
-                    SOFTWARE_BYTES_MAX,
-                    hello.software.len(),
-                )
-            }
+            Message::Hello(hello) => check_limit(
+                "certificate bytes",
+                CERTIFICATE_BYTES_MAX,
+                hello.certificate.len(),
+            ),
             Message::Charter { bytes } | Message::CharterPart(CharterPart { bytes, .. }) => {
                 check_limit("charter bytes", CHARTER_PART_BYTES_MAX, bytes.len())
             }
@@ -82,7 +74,9 @@ impl Message {
             Message::Site { bytes } => {
                 check_limit("site message bytes", SITE_BYTES_MAX, bytes.len())
             }
-            Message::WantCharter { .. }
+            Message::IncompatibleHello { .. }
+            | Message::Unknown { .. }
+            | Message::WantCharter { .. }
             | Message::WantCharterPart { .. }
             | Message::Resume { .. }
             | Message::Want(_)
@@ -140,18 +134,16 @@ mod tests {
     use crate::ids::{EntryHash, Incarnation, LogId};
     use crate::time::WallMs;
 
-    fn hello(certificate: usize, software: usize) -> Message {
+    fn hello(certificate: usize) -> Message {
         Message::Hello(Hello {
             version: 2,
             version_min: 2,
             certificate: vec![0; certificate],
-            incarnation: Incarnation(1),
             founding: [0; 32],
             charter_epoch: 1,
             charter_hash: [0; 32],
             frontier_hash: [0; 32],
             clock: WallMs(0),
-            software: "x".repeat(software),
         })
     }
 
@@ -254,16 +246,7 @@ mod tests {
         type Case = (&'static str, usize, Box<dyn Fn(usize) -> Message>);
 
         let cases: Vec<Case> = vec![
-            (
-                "certificate bytes",
-                CERTIFICATE_BYTES_MAX,
-                Box::new(|n| hello(n, 0)),
-            ),
-            (
-                "software version bytes",
-                SOFTWARE_BYTES_MAX,
-                Box::new(|n| hello(0, n)),
-            ),
+            ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(hello)),
             ("charter bytes", CHARTER_PART_BYTES_MAX, Box::new(charter)),
             ("frontier logs", MESSAGE_LOGS_MAX, Box::new(frontier)),
             ("beacon bytes", BEACON_BYTES_MAX, Box::new(beacon)),

@@ -54,7 +54,7 @@ pub struct StateDigest {
 /// An encoded pulse with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SignedPulse {
-    /// Encoded [`Pulse`].
+    /// Encoded [`Pulse`], including any fields that a later version has appended.
     pub body: Vec<u8>,
     /// The node's signature over [`LABEL_PULSE`] and the body.
     pub signature: SignatureBytes,
@@ -74,7 +74,7 @@ impl SignedPulse {
     /// # Errors
     /// Returns a [`DecodeError`] if the body is malformed.
     pub fn pulse(&self) -> Result<Pulse, DecodeError> {
-        codec::decode(&self.body, "a pulse")
+        codec::decode_extensible(&self.body, "a pulse")
     }
 
     /// Returns the claimed sender, reading only the key at the start of the body.

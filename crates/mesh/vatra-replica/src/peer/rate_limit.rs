@@ -14,8 +14,8 @@ use crate::rejection::Reject;
 const MESSAGES_BURST: u64 = 200_000;
 /// Refill rate of the message bucket, in tokens per second: twice the traffic that 60 honest nodes cause.
 const MESSAGES_PER_S: u64 = 12_000;
-/// Maximum usage that relayed beacons and pulses may cause, so that a peer which relays a flood can still send its own
-/// messages.
+/// Maximum usage that relayed beacons and pulses, and unknown messages, may cause, so that a peer which relays a flood
+/// can still send its own messages.
 const RELAYED_MAX: u64 = MESSAGES_BURST / 2;
 /// Maximum usage that small messages may cause. The rest is reserved for frontiers and charters, because a charter may
 /// revoke the flooding node.
@@ -74,9 +74,10 @@ impl RateLimiter {
                 SMALL_MAX,
             ),
             Message::Frontier(_) | Message::Resume { .. } => (FRONTIER, MESSAGES_BURST),
-            Message::Charter { .. } | Message::WantCharter { .. } | Message::Rejected { .. } => {
-                (CHARTER, MESSAGES_BURST)
-            }
+            Message::Charter { .. }
+            | Message::WantCharter { .. }
+            | Message::Rejected { .. }
+            | Message::IncompatibleHello { .. } => (CHARTER, MESSAGES_BURST),
             // The burst covers all parts of the largest charter.
             Message::CharterPart(_) | Message::WantCharterPart { .. } => (CHARTER, MESSAGES_BURST),
             Message::Pulses { pulses } => (SMALL * pulses.len().max(1) as u64, RELAYED_MAX),
@@ -87,7 +88,7 @@ impl RateLimiter {
             | Message::StrayList(_)
             | Message::WantStrays { .. }
             | Message::Site { .. } => (SMALL, SMALL_MAX),
-            Message::Beacon(_) => (SMALL, RELAYED_MAX),
+            Message::Beacon(_) | Message::Unknown { .. } => (SMALL, RELAYED_MAX),
             // These are bounded elsewhere: one hello is accepted per link, responses follow our own requests, and
             // `admit_response` limits range requests, which need a reply even when rejected.
             Message::Hello(_) | Message::Entries(_) | Message::Done { .. } | Message::Want(_) => {
@@ -163,6 +164,19 @@ mod tests {
             limiter.admit(now.plus(1_000 + REFILL_MS), &charter).is_ok(),
             "a charter must still pass, because it may revoke the flooding node"
         );
+    }
+
+    #[test]
+    fn unknown_messages_cost_tokens_but_cannot_displace_known_ones() {
+        let mut limiter = RateLimiter::default();
+        let now = MonoMs(1_000_000);
+        let unknown = Message::Unknown { number: 99 };
+
+        let admitted = (0..10_000).filter(|_| limiter.admit(now, &unknown).is_ok());
+        assert_eq!(admitted.count() as u64, RELAYED_MAX / SMALL);
+
+        let have = Message::Have { heights: vec![] };
+        assert_eq!(limiter.admit(now, &have), Ok(()));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{AdmitError, CHARTER_BYTES_MAX, Charter, CharterError, MergeOutcome};
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
-use vatra_protocol::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message, PROTOCOL_VERSION};
+use vatra_protocol::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message};
 use vatra_protocol::{MemberCode, MonoMs, NodeKey, WallMs};
 
 use super::{AHEAD_OF_REQUEST, Peer};
@@ -125,13 +125,31 @@ impl Replica {
             return Ok(());
         };
         let limiter = self.peers.cache.rate_limiter(peer, now.mono);
-        limiter.admit(now.mono, &message)?;
+        let admitted = limiter.admit(now.mono, &message);
+
+        // An unknown message has no effect either way, so exceeding the limit with it needs no report.
+        if !matches!(message, Message::Unknown { .. }) {
+            admitted?;
+        }
 
         // A peer that only a newer charter admits must be able to send that charter before it is greeted.
         let is_awaited = matches!(message, Message::Charter { .. } | Message::CharterPart(_))
             && state.pending_hello.is_some();
         match message {
-            Message::Hello(_) if state.greeted => return Err(Reject::Unexpected("second hello")),
+            Message::Unknown { .. } => {}
+            Message::Hello(_) | Message::IncompatibleHello { .. } if state.greeted => {
+                return Err(Reject::Unexpected("second hello"));
+            }
+            Message::IncompatibleHello {
+                version,
+                version_min,
+            } => {
+                let reason = Reject::Version {
+                    min: version_min,
+                    max: version,
+                };
+                effects.push(Effect::Close { peer, reason });
+            }
             Message::Hello(hello) => {
                 if let Err(reason) = self.handle_hello(now, peer, hello, effects) {
                     effects.push(Effect::Close { peer, reason });
@@ -273,15 +291,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Checks that `hello` is compatible with this node and belongs to `peer`. Returns its unverified certificate.
+    /// Checks that `hello` is from this federation and belongs to `peer`. Returns its unverified certificate.
     fn check_hello(&self, peer: NodeKey, hello: &Hello) -> Result<SignedCertificate, Reject> {
-        if !(hello.version_min..=hello.version).contains(&PROTOCOL_VERSION) {
-            return Err(Reject::Version {
-                min: hello.version_min,
-                max: hello.version,
-            });
-        }
-
         if hello.founding != self.trust.charter().founding_hash() {
             return Err(Reject::OtherFederation);
         }
@@ -497,10 +508,6 @@ impl Replica {
                 peer,
                 reject: Reject::Charter(detail),
             })
-        };
-        let merged = match ours.merged(bytes) {
-            Ok(merged) => merged,
-            Err(error) => return effects.push(rejected(error.to_string())),
         };
         if let Some(epoch) = merged.diverged {
             self.peers.with_other_charter.extend(peer);

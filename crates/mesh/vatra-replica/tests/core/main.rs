@@ -10,6 +10,7 @@ mod exhaustion;
 mod fork_sync;
 mod forking;
 mod frontiers;
+mod later_links;
 mod many_logs;
 mod member_cutoffs;
 mod mesh;

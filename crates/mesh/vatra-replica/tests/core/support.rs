@@ -54,13 +54,11 @@ pub(crate) fn hello(of: &Charter, certificate: &SignedCertificate, frontier: &Fr
         version: PROTOCOL_VERSION,
         version_min: PROTOCOL_VERSION,
         certificate: certificate.encode(),
-        incarnation: Incarnation(1),
         founding: of.founding_hash(),
         charter_epoch: of.current().epoch,
         charter_hash: of.hash(),
         frontier_hash: frontier.hash(),
         clock: WallMs(0),
-        software: "test".into(),
     }
 }
 

@@ -17,7 +17,7 @@ use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::{EntriesFrame, Message, SignedBeacon};
-use vatra_protocol::{CheckedEntry, Lane, NodeKey, codec};
+use vatra_protocol::{CheckedEntry, Lane, NodeKey};
 use vatra_replica::{CheckedBeacon, Input, ReceivedDescriptors, Reject, Trust, UNSOLICITED};
 use vatra_schema::Change;
 use vatra_site::Site;
@@ -209,9 +209,13 @@ impl Ingest {
         #[cfg(test)]
         assert_ne!(plain, b"panic, please", "deliberate test panic");
 
-        let message: Message =
-            codec::decode(&plain, "message").map_err(|e| malformed(e.to_string()))?;
+        let message = Message::from_bytes(&plain).map_err(|e| malformed(e.to_string()))?;
         message.check().map_err(|e| malformed(e.to_string()))?;
+
+        // The replica still receives it, to charge the peer's rate limit.
+        if let Message::Unknown { number } = message {
+            self.report_unknown_message(node, number);
+        }
 
         let trust = self.trust.read().clone();
         self.release_site_messages(&trust);
@@ -404,6 +408,15 @@ impl Ingest {
         }
 
         Ok(checked)
+    }
+
+    /// Counts a message of a later version, and logs it whenever the count has doubled. It is no fault of the peer.
+    fn report_unknown_message(&self, node: NodeKey, number: u32) {
+        let count = self.metrics.unknown_messages.inc() + 1;
+        if count.is_power_of_two() {
+            let peer = current_name_of(&self.trust, &node);
+            tracing::info!(%peer, number, count, "ignored a message of a later version");
+        }
     }
 
     fn report_rejection(&mut self, node: NodeKey, reject: &Reject) {

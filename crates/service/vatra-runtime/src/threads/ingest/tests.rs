@@ -5,7 +5,7 @@ use vatra_protocol::charter::{
 };
 use vatra_protocol::wire::{EntriesFrame, LogDescriptor};
 use vatra_protocol::{
-    Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, MemberCode, Secret, Seq, WallMs,
+    Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, MemberCode, Secret, Seq, WallMs, codec,
 };
 use vatra_replica::SentDescriptors;
 
@@ -113,6 +113,17 @@ fn malformed_frames_are_rejected_without_panic() {
     }
 
     assert_eq!(ingest.metrics.core.projector.panics.get(), 0);
+}
+
+#[test]
+fn unknown_message_is_counted_and_charged_but_not_rejected() {
+    let mut ingest = ingest();
+    let opened = ingest.open_guarded(LinkId(1), Lane::Control, NODE, &frame(&[99, 1, 2]));
+    assert!(matches!(
+        opened.as_deref(),
+        Ok([(_, Input::Message { .. })])
+    ));
+    assert_eq!(ingest.metrics.unknown_messages.get(), 1);
 }
 
 /// Builds a response frame with one entry whose origin is a UA node other than the peer.
