@@ -9,7 +9,6 @@ use serde_json::json;
 use vatra_protocol::Sha256;
 use vatra_store::{Commit, MetaKey, OpenOptions, Store};
 
-use crate::backups::start_golden_backup;
 use crate::quarantine::wait_replicated;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, put_sink};
 
@@ -24,28 +23,64 @@ fn unreadable(lab: &Lab) -> Result<Vec<String>> {
     Ok(subjects)
 }
 
-/// Rewrites the ledger, the Raft log and the certificates of the stopped first node as a later release might.
-fn write_next_format(site: &SiteLab) -> Result<()> {
+/// Applies `edit` to the ledger of the stopped first node, and corrects its checksum.
+fn edit_ledger(site: &SiteLab, edit: fn(&mut [u8])) -> Result<()> {
     let path = site.path(0, "site-state");
     let mut ledger = fs::read(&path)?.split_off(32);
-    ledger[1] += 1;
-    fs::write(path, [&Sha256::digest(&ledger)[..], &ledger].concat())?;
+    edit(&mut ledger);
 
+    let file = [&Sha256::digest(&ledger)[..], &ledger].concat();
+    Ok(fs::write(path, file)?)
+}
+
+/// Applies `edit` to each Raft row of the stopped first node, and commits them together with `commit`.
+fn edit_raft_log(site: &SiteLab, edit: fn(&mut [u8]), mut commit: Commit) -> Result<()> {
     let mut store = Store::open(&site.path(0, "store"), OpenOptions::default())?;
-    let mut commit = Commit::default();
-    commit.meta.push((MetaKey::CERTIFICATES, vec![0xff]));
     for (key, mut row) in store.reader().site_rows()?.rows {
-        row[1] += 1;
+        edit(&mut row);
         commit.site.push((key, Some(row)));
     }
+
     store.commit(&commit)?;
     Ok(())
 }
 
+fn raise_site_format(value: &mut [u8]) {
+    value[1] += 1;
+}
+
+/// Replaces a field in the settings of every subscription with one that this release does not know.
+fn rename_setting(value: &mut [u8]) {
+    let known = br#""filter":"#;
+    while let Some(at) = value.windows(known.len()).position(|it| it == known) {
+        value[at..][..known.len()].copy_from_slice(br#""future":"#);
+    }
+}
+
+/// Rewrites the ledger, the Raft log and the certificates of the stopped first node as a later release might.
+fn write_next_format(site: &SiteLab) -> Result<()> {
+    edit_ledger(site, raise_site_format)?;
+
+    let mut commit = Commit::default();
+    commit.meta.push((MetaKey::CERTIFICATES, vec![0xff]));
+    edit_raft_log(site, raise_site_format, commit)
+}
+
 #[test]
-fn sink_of_an_earlier_backup_is_reported_until_it_is_replaced() -> Result<()> {
-    let lab = start_golden_backup("node-prerelease")?;
-    assert_eq!(unreadable(&lab)?, ["soar"]);
+fn restored_sink_with_unreadable_settings_is_reported_until_it_is_replaced() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    site.add_sink(site.client(0), "soar", &Receiver::start()?, "green")?;
+    site.while_stopped(0, |site| {
+        edit_ledger(site, rename_setting)?;
+        edit_raft_log(site, rename_setting, Commit::default())?;
+
+        let restore = site.back_up(0, "backup")?;
+        site.replace_disk(0)?;
+        site.run(0, &restore).map(drop)
+    })?;
+
+    let lab = &site.lab;
+    assert_eq!(unreadable(lab)?, ["soar"]);
     ensure!(lab.client(0).status()?["healthy"] == false);
 
     let listed = lab.cli(0).run(["sink", "list"])?.stdout;
@@ -59,7 +94,7 @@ fn sink_of_an_earlier_backup_is_reported_until_it_is_replaced() -> Result<()> {
         let response = put_sink(lab.client(0), "soar", &receiver, "green")?;
         Ok(response.expect_status(200).is_ok())
     })?;
-    ensure!(unreadable(&lab)?.is_empty());
+    ensure!(unreadable(lab)?.is_empty());
     Ok(())
 }
 
@@ -112,24 +147,69 @@ fn node_with_unreadable_state_replicates_reports_and_keeps_it() -> Result<()> {
     let versions = "has site format 2, but this node supports site format 1";
     ensure!(refused.contains(versions), "{refused}");
 
-    // While the ledger is unreadable, a rebuild keeps the Raft log.
+    // A rebuild keeps the unreadable rows, whether or not there is a ledger.
+    ensure!(contents() == before, "a file was replaced");
+    paths.iter().try_for_each(fs::remove_file)?;
     site.run(0, "node rebuild")?;
+    site.run(0, &restore)?;
     site.lab.start(0)?;
-    assert_eq!(
-        unreadable(&site.lab)?,
-        [accepted, senders, "raft-log", served, ledger]
-    );
+    assert_eq!(unreadable(&site.lab)?, ["raft-log", "store"]);
 
     site.while_stopped(0, |site| {
-        ensure!(contents() == before, "a file was replaced");
-        paths.iter().try_for_each(fs::remove_file)?;
-        site.run(0, &restore).map(drop)
+        let moved = site.lab.dir().join("moved-store");
+        fs::rename(site.path(0, "store"), &moved)?;
+
+        let printed = site.run(0, &format!("node restore --from {}", moved.display()))?;
+        ensure!(printed.matches("left out").count() == 2, "{printed}");
+        Ok(())
     })?;
     site.wait_for_group()?;
     ensure!(unreadable(&site.lab)?.is_empty());
 
+    // The backup is older than the quarantine, and does not make up for the lost ledger.
+    ensure!(site.reports(0, "site-state-lost")?);
+    ensure!(!site.client(0).has_alert(&withheld)?);
+    site.run(0, "quarantine release LT")?;
+
     site.run(0, "sink resume siem")?;
     site.deliver(&receiver, "After the remedy", "red").map(drop)
+}
+
+#[test]
+fn only_node_delivers_while_its_files_are_unreadable_and_reports_their_loss() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let receiver = Receiver::start()?;
+    site.add_sink(site.client(0), "siem", &receiver, "red")?;
+    let restore = site.back_up(0, "backup")?;
+
+    let files = ["erasures", "site-state"];
+    let paths = files.map(|name| site.path(0, name));
+    let contents = || paths.each_ref().map(|path| fs::read(path).ok());
+
+    site.lab.node_mut(0).stop()?;
+    fs::write(&paths[0], "corrupt")?;
+    let refused = site.lab.cli(0).run(restore.split(' '))?.stderr;
+    ensure!(refused.contains("move the file erasures"), "{refused}");
+
+    edit_ledger(&site, raise_site_format)?;
+    let before = contents();
+    site.run(0, "node rebuild")?;
+    site.lab.start(0)?;
+    assert_eq!(unreadable(&site.lab)?, files);
+    site.deliver(&receiver, "After the rebuild", "red")?;
+
+    site.while_stopped(0, |_| {
+        ensure!(contents() == before, "a file was replaced");
+        Ok(paths.iter().try_for_each(fs::remove_file)?)
+    })?;
+    site.wait_for_group()?;
+    site.deliver(&receiver, "After the remedy", "red")?;
+    ensure!(contents().iter().all(Option::is_some));
+
+    site.while_stopped(0, |_| Ok(()))?;
+    ensure!(unreadable(&site.lab)?.is_empty());
+    ensure!(site.reports(0, "site-state-lost")?);
+    Ok(())
 }
 
 #[test]

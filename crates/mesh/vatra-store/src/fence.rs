@@ -62,6 +62,12 @@ impl FenceError {
     pub fn reason(&self) -> ReadOnlyReason {
         ReadOnlyReason::from_io(&self.source)
     }
+
+    /// Returns whether the erasure list has a wrong checksum. Unlike a disk failure, this lasts until it is moved away.
+    #[must_use]
+    pub fn is_corrupt(&self) -> bool {
+        self.source.kind() == io::ErrorKind::InvalidData
+    }
 }
 
 /// The fence of one node.
@@ -180,31 +186,34 @@ impl Fence {
         })
     }
 
-    /// Returns the list last passed to [`Fence::save_erasures`].
+    /// Returns the list last passed to [`Fence::save_erasures`], which is empty if there is none.
     ///
-    /// The result is empty if the list is missing or corrupt. The store has its own copy.
-    #[must_use]
-    pub fn erasures(&self) -> Vec<u8> {
-        let bytes = match &self.storage {
-            FenceStorage::File(path) => {
-                std::fs::read(path.with_file_name(ERASURES_FILE)).unwrap_or_default()
-            }
-            FenceStorage::Memory(fence) => fence.1.lock().clone(),
+    /// # Errors
+    /// Returns [`FenceError`] if the file cannot be read, or if it [is corrupt](FenceError::is_corrupt).
+    pub fn erasures(&self) -> Result<Vec<u8>, FenceError> {
+        let path = match &self.storage {
+            FenceStorage::File(path) => path.with_file_name(ERASURES_FILE),
+            FenceStorage::Memory(fence) => return Ok(fence.1.lock().clone()),
         };
-        let verified = bytes
-            .split_last_chunk()
-            .filter(|(body, sum)| xxh3_64(body).to_be_bytes() == **sum);
-        verified.map(|(body, _)| body.to_vec()).unwrap_or_default()
+
+        read_erasures(&path).map_err(|source| FenceError {
+            path,
+            action: "read",
+            source,
+        })
     }
 
     /// Durably saves the erasure list outside the store, so that it also applies to a restored backup.
     ///
     /// # Errors
-    /// Returns [`FenceError`] if the write fails. The saved list is unchanged.
+    /// Returns [`FenceError`] if the saved list cannot be read, or if the write fails. The saved list is unchanged.
     pub fn save_erasures(&mut self, list: &[u8]) -> Result<(), FenceError> {
-        let bytes = [list, &xxh3_64(list).to_be_bytes()].concat();
         match &self.storage {
             FenceStorage::File(path) => {
+                // A list that cannot be read may have erasures that the store lacks.
+                self.erasures()?;
+
+                let bytes = [list, &xxh3_64(list).to_be_bytes()].concat();
                 let path = path.with_file_name(ERASURES_FILE);
                 durable_file::replace(&path, &bytes).map_err(|source| FenceError {
                     path,
@@ -212,7 +221,7 @@ impl Fence {
                     source,
                 })?;
             }
-            FenceStorage::Memory(fence) => *fence.1.lock() = bytes,
+            FenceStorage::Memory(fence) => *fence.1.lock() = list.to_vec(),
         }
 
         Ok(())
@@ -244,6 +253,21 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
         .take(FILE_BYTES_MAX)
         .read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+fn read_erasures(path: &Path) -> io::Result<Vec<u8>> {
+    let bytes = match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        bytes => bytes?,
+    };
+
+    match bytes.split_last_chunk() {
+        Some((list, checksum)) if xxh3_64(list).to_be_bytes() == *checksum => Ok(list.to_vec()),
+        _ => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "its checksum does not match",
+        )),
+    }
 }
 
 fn render(mark: FenceMark) -> String {
@@ -413,6 +437,24 @@ mod tests {
             "the cause must be available as the error source"
         );
         assert!(!fence.covers(Incarnation(1), Seq(0)));
+    }
+
+    #[test]
+    fn corrupt_erasure_list_is_never_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(ERASURES_FILE);
+        let mut fence = Fence::load(&dir.path().join("fence")).unwrap();
+        assert_eq!(fence.erasures().unwrap(), b"");
+        fence.save_erasures(b"list").unwrap();
+        assert_eq!(fence.erasures().unwrap(), b"list");
+
+        let intact = std::fs::read(&path).unwrap();
+        for corrupt in [&intact[1..], &intact[..3], &[]] {
+            std::fs::write(&path, corrupt).unwrap();
+            assert!(fence.erasures().unwrap_err().is_corrupt());
+            assert!(fence.save_erasures(b"other").unwrap_err().is_corrupt());
+            assert_eq!(std::fs::read(&path).unwrap(), corrupt);
+        }
     }
 
     #[test]

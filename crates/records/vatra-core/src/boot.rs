@@ -199,7 +199,11 @@ fn select_recovery(
             ..stored
         },
         // The rebuild has recorded whether it lost anything.
-        Some(IncarnationRequest::Restored | IncarnationRequest::Repaired) => stored,
+        Some(
+            IncarnationRequest::Restored
+            | IncarnationRequest::Repaired
+            | IncarnationRequest::Salvaged,
+        ) => stored,
         None if is_new_incarnation => Recovery::begin(charter),
         None if current_incarnation(reader)?.is_some() => stored,
         None => match first_start {

@@ -165,8 +165,7 @@ impl NodeCore {
     /// restored.
     pub(crate) fn restore_erasures(&mut self, now: Now) -> Result<(), StartError> {
         let stored = self.views().origins.erasure_ledger();
-        self.backlog.erasure.retained =
-            Retained::load(&self.disk.fence).map_err(CoreError::from)?;
+        self.backlog.erasure.retained = Retained::load(&self.disk.fence)?;
         let mut all = self.backlog.erasure.retained.ledger.clone();
         all.merge(&stored);
         all.apply_charter(self.replica.trust().charter());

@@ -171,6 +171,7 @@ pub fn rebuild(
     let unchanged = sources
         .unchanged_recovery(owner.certificate)
         .filter(|_| loss.is_empty());
+    sources.request(unchanged.is_some()).save(&mut commit);
     unchanged
         .unwrap_or_else(|| Recovery::begin(&charter))
         .save(&mut commit);
@@ -253,14 +254,21 @@ impl<'a> Sources<'a> {
                 .extend(site.rows.into_iter().map(|(key, row)| (key, Some(row))));
         }
 
-        let request = match self.backup {
-            Some(_) => IncarnationRequest::Restored,
-            None => self
-                .pending_request()
-                .unwrap_or(IncarnationRequest::Repaired),
-        };
-        request.save(&mut commit);
         commit
+    }
+
+    /// Returns the reason for the next incarnation. `is_unchanged` states whether the present store was current and has
+    /// lost nothing.
+    fn request(self, is_unchanged: bool) -> IncarnationRequest {
+        if self.backup.is_some() {
+            return IncarnationRequest::Restored;
+        }
+
+        match self.pending_request() {
+            Some(pending) if pending != IncarnationRequest::Repaired => pending,
+            _ if is_unchanged => IncarnationRequest::Repaired,
+            _ => IncarnationRequest::Salvaged,
+        }
     }
 
     fn pending_request(self) -> Option<IncarnationRequest> {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use vatra_projection::entry_codec::{unpack_entry, unpack_header};
 use vatra_projection::strays::stray_bytes;
 use vatra_protocol::EntryHash;
-use vatra_protocol::codec::{self, DecodeError};
+use vatra_protocol::codec;
 use vatra_protocol::entry::SIGNED_HEADER_LEN;
 use vatra_protocol::erasure::ErasureLedger;
 use vatra_protocol::pack::{Packer, unpacked_len};
@@ -36,8 +36,13 @@ pub(crate) struct Retained {
 }
 
 impl Retained {
-    pub(crate) fn load(fence: &Fence) -> Result<Retained, DecodeError> {
-        let bytes = fence.erasures();
+    /// Reads the file. A corrupt one yields nothing: the store has its own copy, and the doctor reports the file.
+    pub(crate) fn load(fence: &Fence) -> Result<Retained, CoreError> {
+        let bytes = match fence.erasures() {
+            Err(error) if error.is_corrupt() => Vec::new(),
+            bytes => bytes?,
+        };
+
         let mut rest = &bytes[..];
         let mut items = std::iter::from_fn(|| {
             let (len, tail) = rest.split_first_chunk()?;
@@ -111,7 +116,11 @@ impl NodeCore {
             entries,
         };
         if current != *saved {
-            self.disk.save_erasures(&current.encode())?;
+            match self.disk.save_erasures(&current.encode()) {
+                // The file stays as it is until the operator moves it away, so a retry would be futile.
+                Err(error) if error.is_corrupt() => {}
+                result => result?,
+            }
             self.backlog.erasure.retained = current;
         }
 

@@ -1,8 +1,8 @@
 //! Incarnation history of a store, and requests to open a new incarnation.
 //!
-//! An incarnation is a period during which a store's history is unbroken. The history is informational: replication
-//! never reads it. A request is written to an offline store when it is restored or rebuilt, or its key is rotated. It
-//! is stored inside that store so that the two cannot be separated.
+//! An incarnation is a period during which a store's history is unbroken. Replication never reads the
+//! history. A request is written to an offline store when it is restored or rebuilt, or its key is rotated. It is
+//! stored inside that store so that the two cannot be separated.
 
 use vatra_protocol::{Incarnation, WallMs, codec};
 use vatra_replica::IncarnationReason;
@@ -63,12 +63,14 @@ pub enum IncarnationRequest {
     Restored,
     /// The node's key was rotated.
     Rekeyed,
-    /// The store was rebuilt from its readable entries.
+    /// The store that the node last ran was rebuilt, and has lost nothing.
     Repaired,
+    /// The store was rebuilt from one that had lost entries, or that may be an older copy.
+    Salvaged,
 }
 
 impl IncarnationRequest {
-    /// Returns the reason to record in the incarnation history.
+    /// Returns the reason to record in the incarnation history. It is compared later, so it must not change.
     pub fn reason(self) -> &'static str {
         match self {
             IncarnationRequest::Restored => {
@@ -76,6 +78,7 @@ impl IncarnationRequest {
             }
             IncarnationRequest::Rekeyed => "the node key was rotated by `vatra node rotate-key`",
             IncarnationRequest::Repaired => "the store was rebuilt from its entries",
+            IncarnationRequest::Salvaged => "the store was rebuilt from a damaged or outdated one",
         }
     }
 
@@ -84,6 +87,7 @@ impl IncarnationRequest {
             IncarnationRequest::Restored => 1,
             IncarnationRequest::Rekeyed => 3,
             IncarnationRequest::Repaired => 4,
+            IncarnationRequest::Salvaged => 5,
         }
     }
 
@@ -97,6 +101,7 @@ impl IncarnationRequest {
             Some([1]) => Ok(Some(IncarnationRequest::Restored)),
             Some([3]) => Ok(Some(IncarnationRequest::Rekeyed)),
             Some([4]) => Ok(Some(IncarnationRequest::Repaired)),
+            Some([5]) => Ok(Some(IncarnationRequest::Salvaged)),
             Some(other) => {
                 let message = format!(
                     "the store contains an incarnation request ({} bytes) that this version does not support",
@@ -125,6 +130,18 @@ pub fn read(reader: &Reader) -> Result<Vec<IncarnationInfo>> {
         Some(bytes) => codec::decode(&bytes, "the incarnation history")
             .context("incarnation history is corrupt; run `vatra fsck`"),
     }
+}
+
+/// Returns the earlier incarnations in `history` that the latest one continues, because only lossless rebuilds lie
+/// between them.
+pub fn rebuilt_from(history: &[IncarnationInfo]) -> Vec<Incarnation> {
+    let repaired = Some(IncarnationRequest::Repaired.reason());
+    history
+        .windows(2)
+        .rev()
+        .take_while(|pair| pair[1].reason.as_deref() == repaired)
+        .map(|pair| pair[0].number)
+        .collect()
 }
 
 /// Appends `incarnation` to the history and adds the result to `commit`, which must be the commit that opens it.
@@ -184,6 +201,21 @@ mod tests {
             .map(|number| incarnation(number, Some("first")))
             .collect();
         assert_eq!(incarnations, expected);
+    }
+
+    #[test]
+    fn only_lossless_rebuilds_continue_an_incarnation() {
+        let repaired = Some(IncarnationRequest::Repaired.reason());
+        let history = [
+            incarnation(1, None),
+            incarnation(2, repaired),
+            incarnation(3, Some(IncarnationRequest::Salvaged.reason())),
+            incarnation(4, repaired),
+            incarnation(5, repaired),
+        ];
+
+        assert_eq!(rebuilt_from(&history), [4, 3].map(Incarnation));
+        assert!(rebuilt_from(&history[..3]).is_empty());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 use anyhow::anyhow;
-use vatra_protocol::Sha256;
+use vatra_protocol::{Sha256, WallMs};
 use vatra_site::{LedgerContent, SavedLedger};
 use vatra_store::replace_file;
 
@@ -55,8 +55,11 @@ pub fn mark_new_member(dir: &Path) -> io::Result<()> {
 pub fn load(dir: &Path, has_fence: bool) -> SavedLedger {
     let file = match read_file(&dir.join(SITE_STATE_FILE), BYTES_MAX) {
         Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return SavedLedger::Lost,
-        Err(error) => return SavedLedger::Unreadable(error.to_string()),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return SavedLedger::Unreadable(error.to_string());
+        }
+        Err(_) if has_fence => return SavedLedger::Missing,
+        Err(_) => return SavedLedger::Lost,
     };
 
     match file
@@ -110,14 +113,15 @@ pub fn content(dir: &Path) -> anyhow::Result<Option<LedgerContent>> {
 /// # Errors
 ///
 /// Fails if either ledger is unreadable, or if the node directory is not writable.
-pub fn restore(dir: &Path, archived: &Path) -> anyhow::Result<()> {
+pub fn restore(dir: &Path, archived: &Path, now: WallMs) -> anyhow::Result<()> {
     let Some(backup) = content(archived)? else {
         return Ok(());
     };
 
     let mut own = match content(dir)? {
         Some(own) => own,
-        // The operator has moved an unreadable ledger away, or it was lost.
+        // The backup lacks whatever was revoked after it, so the loss must still be reported.
+        None if is_missing(dir)? => LedgerContent::after_loss(now),
         None if dir.join(FENCE_FILE).try_exists()? => LedgerContent::default(),
         // On a disk where the node has not run, the backup's file is installed with the others.
         None => return Ok(()),
@@ -131,8 +135,15 @@ pub fn restore(dir: &Path, archived: &Path) -> anyhow::Result<()> {
 pub fn keep_policy(dir: &Path) -> anyhow::Result<()> {
     match content(dir)? {
         Some(own) => Ok(save(dir, &own.into_policy().encode())?),
+        // A marker would hide the loss from the next start.
+        None if is_missing(dir)? => Ok(()),
         None => Ok(mark_new_node(dir)?),
     }
+}
+
+fn is_missing(dir: &Path) -> io::Result<bool> {
+    let has_fence = dir.join(FENCE_FILE).try_exists()?;
+    Ok(load(dir, has_fence) == SavedLedger::Missing)
 }
 
 /// Replaces the ledger in `dir` atomically with the encoded state `bytes`.

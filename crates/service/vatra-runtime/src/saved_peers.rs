@@ -1,7 +1,7 @@
 //! The rows of the store in which a node keeps the addresses and certificates of other nodes.
 //!
 //! An unreadable row must not prevent startup, because the charter has addresses too, and running nodes present their
-//! certificates again. It is reported instead, and kept until the store is rebuilt.
+//! certificates again. It is reported instead, and kept unchanged, also by a rebuild.
 
 use std::net::SocketAddr;
 

@@ -10,8 +10,6 @@ use vatra_protocol::codec::{self, DecodeError};
 
 /// The version that this release reads and writes.
 const SITE_FORMAT: u8 = 1;
-/// The version of values without a header, which builds before the first release wrote. Their layout is that of version 1.
-const UNMARKED: u8 = 0;
 /// The first byte of the header. No bincode integer, option or enum starts with it.
 const MARKER: u8 = 0xff;
 
@@ -35,35 +33,18 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     [&[MARKER, SITE_FORMAT][..], &codec::encode_serde(value)].concat()
 }
 
-/// Decodes a message from a sibling.
-pub(crate) fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
-    let what = "a site message";
-    match split(bytes) {
-        (SITE_FORMAT, body) => Ok(codec::decode_serde(body, what)?),
-        (found, _) => Err(FormatError::Version { what, found }),
-    }
-}
-
-/// Decodes a value that this or an earlier release has stored. `what` describes it in errors.
-pub(crate) fn decode_stored<T: DeserializeOwned>(
+/// Decodes a message or a stored value. `what` describes it in errors.
+pub(crate) fn decode<T: DeserializeOwned>(
     bytes: &[u8],
     what: &'static str,
 ) -> Result<T, FormatError> {
-    match split(bytes) {
-        (UNMARKED | SITE_FORMAT, body) => Ok(codec::decode_serde(body, what)?),
-        (found, _) => Err(FormatError::Version { what, found }),
-    }
-}
-
-/// Returns whether `bytes` was stored without a header.
-pub(crate) fn is_unmarked(bytes: &[u8]) -> bool {
-    split(bytes).0 == UNMARKED
-}
-
-fn split(bytes: &[u8]) -> (u8, &[u8]) {
-    match bytes {
-        [MARKER, version, body @ ..] => (*version, body),
-        body => (UNMARKED, body),
+    match *bytes {
+        [MARKER, SITE_FORMAT, ref body @ ..] => Ok(codec::decode_serde(body, what)?),
+        [MARKER, found, ..] => Err(FormatError::Version { what, found }),
+        _ => Err(FormatError::Malformed(DecodeError {
+            what,
+            reason: "it does not start with a site format".to_owned(),
+        })),
     }
 }
 
@@ -74,20 +55,16 @@ mod tests {
     #[test]
     fn version_decides_before_the_layout() {
         assert_eq!(encode(&7_u64), [0xff, 1, 7]);
-        assert_eq!(decode_message(&[0xff, 1, 7]), Ok(7_u64));
-        assert_eq!(decode_stored(&[7], "a row"), Ok(7_u64));
+        assert_eq!(decode(&[0xff, 1, 7], "a row"), Ok(7_u64));
 
-        let newer = decode_stored::<u64>(&[0xff, 2, 7], "a row").unwrap_err();
+        let newer = decode::<u64>(&[0xff, 2, 7], "a row").unwrap_err();
         assert_eq!(
             newer.to_string(),
             "a row has site format 2, but this node supports site format 1"
         );
 
-        // The sender could not read a response.
-        let unmarked = decode_message::<u64>(&[7]);
-        assert!(matches!(
-            unmarked,
-            Err(FormatError::Version { found: 0, .. })
-        ));
+        for unversioned in [&[7][..], &[0xff, 0, 7], &[0xff], &[]] {
+            assert!(decode::<u64>(unversioned, "a row").is_err());
+        }
     }
 }

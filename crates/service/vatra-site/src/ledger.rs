@@ -41,8 +41,10 @@ pub enum SavedLedger {
     Current(Vec<u8>),
     /// Bytes from an earlier call to [`Host::save_ledger`], restored from a backup of unknown age.
     Restored(Vec<u8>),
-    /// The ledger is missing.
+    /// The disk has no ledger, and the node has not run on it.
     Lost,
+    /// The node has run on this disk, but its ledger was deleted or moved away.
+    Missing,
     /// The ledger exists, but is corrupt or inaccessible for this reason.
     Unreadable(String),
 }
@@ -61,7 +63,7 @@ impl SavedLedger {
                 content = decode(&bytes)?;
                 content.state = content.state.into_unconfirmed();
             }
-            SavedLedger::Lost => return Ok(None),
+            SavedLedger::Lost | SavedLedger::Missing => return Ok(None),
             SavedLedger::Unreadable(reason) => return Err(reason),
         }
 
@@ -74,6 +76,7 @@ impl SavedLedger {
 pub struct LedgerContent {
     state: SiteState,
     shares: Shares,
+    lost_at: Option<WallMs>,
 }
 
 impl LedgerContent {
@@ -83,22 +86,33 @@ impl LedgerContent {
     ///
     /// Returns an error if `bytes` is not a ledger of this version.
     pub fn decode(bytes: &[u8]) -> Result<LedgerContent, FormatError> {
-        let what = "the site's state";
-        let (state, shares) = match format::decode_stored(bytes, what) {
-            // Before the site format had a version, empty shares were omitted.
-            Err(_) if format::is_unmarked(bytes) => {
-                (format::decode_stored(bytes, what)?, Shares::default())
-            }
-            decoded => decoded?,
-        };
-
-        Ok(LedgerContent { state, shares })
+        let (state, shares, lost_at) = format::decode(bytes, "the site's state")?;
+        Ok(LedgerContent {
+            state,
+            shares,
+            lost_at,
+        })
     }
 
-    /// Encodes the site's state, followed by the shares of revocations.
+    /// Returns the replacement for a ledger that is found to be [missing](SavedLedger::Missing) at `now`.
+    #[must_use]
+    pub fn after_loss(now: WallMs) -> LedgerContent {
+        LedgerContent {
+            lost_at: Some(now),
+            ..LedgerContent::default()
+        }
+    }
+
+    /// Encodes the site's state, the shares of revocations and the time of the last loss.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        format::encode(&(&self.state, &self.shares))
+        format::encode(&(&self.state, &self.shares, self.lost_at))
+    }
+
+    /// Returns the time at which this node last found its ledger missing, if it ever has.
+    #[must_use]
+    pub fn lost_at(&self) -> Option<WallMs> {
+        self.lost_at
     }
 
     /// Returns all revocations.
@@ -150,6 +164,9 @@ pub(crate) struct Ledger {
     acknowledged: Notify,
     /// The reason why the saved ledger cannot be read. Such a ledger is never replaced.
     pub(crate) unreadable: Option<String>,
+    /// The time at which the saved ledger was last found missing. It is not merged, because no sibling knows what was
+    /// only in that ledger.
+    pub(crate) lost_at: Option<WallMs>,
 }
 
 impl Ledger {
@@ -162,11 +179,15 @@ impl Ledger {
         is_store_current: bool,
         now: WallMs,
     ) -> Ledger {
-        let mut ledger = Ledger::default();
+        let mut ledger = Ledger {
+            lost_at: (saved == SavedLedger::Missing).then_some(now),
+            ..Ledger::default()
+        };
         let mut known = None;
         match saved.into_content() {
             Ok(Some(content)) => {
                 ledger.shares = RwLock::new(content.shares);
+                ledger.lost_at = content.lost_at;
                 known = Some(content.state);
             }
             Ok(None) => {}
@@ -351,7 +372,12 @@ impl Ledger {
         let host = host.clone();
         let state = self.read(SiteState::clone);
         let shares = self.shares().clone();
-        let bytes = LedgerContent { state, shares }.encode();
+        let content = LedgerContent {
+            state,
+            shares,
+            lost_at: self.lost_at,
+        };
+        let bytes = content.encode();
         tokio::task::spawn_blocking(move || host.save_ledger(&bytes))
             .await
             .map_err(|error| error.to_string())?

@@ -61,23 +61,16 @@ impl PersistentState {
         for (key, value) in rows {
             match &key[..] {
                 SELF => {
-                    stored.identity = Some(format::decode_stored(
-                        &value,
-                        "the Raft identity of this node",
-                    )?)
+                    stored.identity =
+                        Some(format::decode(&value, "the Raft identity of this node")?)
                 }
-                VOTE => stored.vote = Some(format::decode_stored(&value, "the Raft vote")?),
+                VOTE => stored.vote = Some(format::decode(&value, "the Raft vote")?),
                 PURGED => {
-                    stored.purged = Some(format::decode_stored(
-                        &value,
-                        "the last purged Raft log ID",
-                    )?)
+                    stored.purged = Some(format::decode(&value, "the last purged Raft log ID")?)
                 }
-                SNAPSHOT => {
-                    stored.snapshot = Some(format::decode_stored(&value, "the Raft snapshot")?)
-                }
+                SNAPSHOT => stored.snapshot = Some(format::decode(&value, "the Raft snapshot")?),
                 key if key.starts_with(LOG) => {
-                    let entry: Entry = format::decode_stored(&value, "a Raft log entry")?;
+                    let entry: Entry = format::decode(&value, "a Raft log entry")?;
                     stored.entries.insert(entry.log_id.index, entry);
                 }
                 _ => {
@@ -96,7 +89,7 @@ impl PersistentState {
     /// entries.
     pub(crate) fn state(&self) -> Result<SiteState, FormatError> {
         let mut state = match &self.snapshot {
-            Some(stored) => format::decode_stored(&stored.state, "the site state")?,
+            Some(stored) => format::decode(&stored.state, "the site state")?,
             None => SiteState::default(),
         };
 

@@ -11,6 +11,7 @@ use thiserror::Error;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use vatra_protocol::quarantine::QuarantineRules;
 use vatra_protocol::{Incarnation, NodeKey, WallMs};
 
 use crate::confirmations::{self, Confirmation};
@@ -112,6 +113,10 @@ pub struct StoreHistory {
     pub incarnation: Incarnation,
     /// Whether that incarnation began with the restore of a backup.
     pub is_restored: bool,
+    /// The earlier incarnations that the store continues without a loss, because it has only been rebuilt since.
+    pub rebuilt_from: Vec<Incarnation>,
+    /// The quarantine rules that the store applies.
+    pub quarantine: QuarantineRules,
     /// The ledger.
     pub ledger: SavedLedger,
 }
@@ -387,7 +392,7 @@ impl Shared {
                     Received::Partial => Response::Chunk,
                     Received::Complete(vote, snapshot) => {
                         // Raft would discard its log for the snapshot, and stop when it then fails to install it.
-                        let state = format::decode_stored(&snapshot.snapshot, "a Raft snapshot");
+                        let state = format::decode(&snapshot.snapshot, "a Raft snapshot");
                         self.note_unreadable::<SiteState>(from, state).ok()?;
 
                         Response::Install(raft.install_full_snapshot(vote, snapshot).await.ok()?)
@@ -425,6 +430,8 @@ impl Site {
         let StoreHistory {
             incarnation,
             is_restored,
+            rebuilt_from,
+            quarantine,
             ledger: saved,
         } = history;
 
@@ -435,7 +442,9 @@ impl Site {
         if let Ok(rows) = host.rows() {
             match PersistentState::read(rows).and_then(|it| Ok((it.identity, it.state()?))) {
                 Ok((identity, state)) => {
-                    is_current = identity.is_some_and(|it| it.incarnation == incarnation);
+                    is_current = identity.is_some_and(|it| {
+                        it.incarnation == incarnation || rebuilt_from.contains(&it.incarnation)
+                    });
                     stored_state = state;
                 }
                 Err(error) => unreadable_rows = Some(error),
@@ -443,6 +452,12 @@ impl Site {
         }
 
         let ledger = Arc::new(Ledger::open(saved, stored_state, is_current, host.now()));
+
+        // Only a release may end a quarantine, not the loss of its rule. The rule of a release is newer, and wins.
+        let mut applied_rules = SiteState::default();
+        applied_rules.quarantine = quarantine;
+        ledger.merge(&applied_rules);
+
         let shared = Arc::new(Shared {
             rpc: Arc::new(RpcClient::new(host.clone())),
             host: host.clone(),
@@ -487,7 +502,7 @@ impl Site {
     pub fn receive(&self, from: NodeKey, bytes: &[u8]) -> Result<(), FormatError> {
         match self
             .shared
-            .note_unreadable(from, format::decode_message(bytes))?
+            .note_unreadable(from, format::decode(bytes, "a site message"))?
         {
             Packet::Response { number, response } => {
                 self.shared.rpc.handle_response(from, number, response)
@@ -529,7 +544,7 @@ impl Site {
         // A relay must not store claims or sinks, whatever the sender has included.
         match self
             .shared
-            .note_unreadable(from, format::decode_message(bytes))?
+            .note_unreadable(from, format::decode(bytes, "a site message"))?
         {
             Packet::Policy(state) => {
                 self.shared.ledger.merge(&state.policy());
@@ -835,6 +850,12 @@ impl Site {
             rows: self.shared.unreadable_rows.lock().clone(),
             messages: recent.collect(),
         }
+    }
+
+    /// Returns the time at which this node last found its ledger [missing](SavedLedger::Missing), if it ever has.
+    #[must_use]
+    pub fn ledger_lost_at(&self) -> Option<WallMs> {
+        self.shared.ledger.lost_at
     }
 
     /// Returns the siblings to which this node has no link.

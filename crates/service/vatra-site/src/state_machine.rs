@@ -104,7 +104,7 @@ impl StateMachine {
     ) -> Result<StateMachine, FormatError> {
         let state = stored
             .as_ref()
-            .map(|stored| format::decode_stored(&stored.state, "the site state"))
+            .map(|stored| format::decode(&stored.state, "the site state"))
             .transpose()?;
         applied_state.replace(state.unwrap_or_default());
 
@@ -195,7 +195,7 @@ impl RaftStateMachine<Types> for StateMachine {
             meta: meta.clone(),
             state: snapshot,
         };
-        let state = format::decode_stored(&stored.state, "the site state")
+        let state = format::decode(&stored.state, "the site state")
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
 
         save(&*self.host, &self.saved, stored).await?;

@@ -75,6 +75,8 @@ impl World {
         let history = StoreHistory {
             incarnation: Incarnation(incarnation),
             is_restored: incarnation > 1,
+            rebuilt_from: Vec::new(),
+            quarantine: BTreeMap::new(),
             ledger: saved,
         };
         let site = Arc::new(Site::start(host, me, history));

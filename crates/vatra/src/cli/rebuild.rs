@@ -48,6 +48,7 @@ pub(super) fn print_outcome(outcome: &RebuildOutcome, out: &mut Printer) -> anyh
         entries,
         loss,
         kept,
+        left_out,
     } = outcome;
     out.line(&format!("rebuilt the store from {entries} entries"))?;
 
@@ -72,6 +73,9 @@ pub(super) fn print_outcome(outcome: &RebuildOutcome, out: &mut Printer) -> anyh
         out.line(
             "the newest entries may have been lost without a trace; check your latest alerts",
         )?;
+    }
+    for reason in left_out {
+        out.line(&format!("left out what this version cannot read: {reason}"))?;
     }
     if let Some(kept) = kept {
         out.line(&format!(

@@ -179,6 +179,7 @@ impl Admin {
                 .map(|certificate| certificate.node.clone())
                 .collect(),
             site_state_lost_at: self.site_state_lost_at(),
+            ledger_lost_at: self.context.site().ledger_lost_at(),
             unreadable: self.unreadable_state(&config, &trust),
             cuts: self.active_drills(),
             warnings: [config.warnings.clone(), self.catalog.blocklists.warnings()].concat(),

@@ -162,16 +162,7 @@ impl Admin {
     }
 
     fn rules_in_force(&self) -> BTreeMap<QuarantinedOrigin, QuarantineRule> {
-        let site = self.context.site();
-
-        // The driver still applies the rules that the site's state has lost with its ledger.
-        if site.unreadable().ledger.is_some()
-            && let Some(applied) = self.context.origins().quarantine()
-        {
-            return applied.0.clone();
-        }
-
-        site.read(|state| state.quarantined())
+        self.context.site().read(|state| state.quarantined())
     }
 
     /// Returns the name of a quarantined origin. The certificate of a revoked node remains only in its logs.

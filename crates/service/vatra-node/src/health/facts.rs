@@ -79,6 +79,8 @@ pub(crate) struct Facts {
     pub quarantined_origins: Vec<QuarantinedOrigin>,
     /// The time at which the site lost its state, unless a subscription has been created or changed since.
     pub site_state_lost_at: Option<WallMs>,
+    /// The time at which this node found that its file `site-state` had been deleted or moved away.
+    pub ledger_lost_at: Option<WallMs>,
     /// The stored state and the site messages that this version cannot read.
     pub unreadable: super::UnreadableState,
     /// State of the sealing keys. Collected only from a running node, because a stopped node's keys may be supplied by

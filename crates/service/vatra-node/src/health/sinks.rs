@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{Failure, Finding, Issue, NamedSubscription, SinkStatus};
+use vatra_config::layout::SITE_STATE_FILE;
+use vatra_protocol::WallMs;
 
 use super::{Code, Facts, FindingExt, Findings, finding};
 use crate::sink_trust::UNREADABLE;
@@ -68,15 +70,24 @@ pub(crate) fn conceal_late_consumers(issues: &mut [Issue]) {
 }
 
 pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
-    if let Some(at) = facts
-        .site_state_lost_at
-        .filter(|at| facts.at.0.saturating_sub(at.0) < LOSS_NOTE_MS)
-    {
-        let is_recent = facts.at.0.saturating_sub(at.0) < LOSS_WARNING_MS;
+    let loss = |at: Option<WallMs>, message: &str, remedy: &str| {
+        let age_ms = facts.at.0.saturating_sub(at?.0);
+        let is_recent = age_ms < LOSS_WARNING_MS;
         let severity = if is_recent { Warning } else { Note };
-        let message = "this site started on an empty disk; unless it is new, any sinks, subscriptions and claims that are no longer listed are gone, and revoked tokens may be valid again";
-        let remedy = "compare `vatra sink list` with your records, and add the missing sinks with `vatra sink add`; review `vatra token list`";
-        findings.add(finding(severity, Code::SiteStateLost, message, remedy).since(Some(at)));
+        (age_ms < LOSS_NOTE_MS)
+            .then(|| finding(severity, Code::SiteStateLost, message, remedy).since(at))
+    };
+
+    let message = "this site started on an empty disk; unless it is new, any sinks, subscriptions and claims that are no longer listed are gone, and revoked tokens may be valid again";
+    let remedy = "compare `vatra sink list` with your records, and add the missing sinks with `vatra sink add`; review `vatra token list`";
+    if let Some(lost) = loss(facts.site_state_lost_at, message, remedy) {
+        findings.add(lost);
+    }
+
+    let message = "the file site-state of this node was deleted or moved away; token revocations, quarantines and changes to sinks that were only in it have ended";
+    let remedy = "compare `vatra token list`, `vatra quarantine list` and `vatra sink list` with the audit log, and repeat what is missing";
+    if let Some(lost) = loss(facts.ledger_lost_at, message, remedy) {
+        findings.add(lost.about(SITE_STATE_FILE));
     }
 }
 

@@ -132,8 +132,13 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         ..Default::default()
     };
     let mut unconfirmed = Vec::new();
+    let mut ledger_lost_at = None;
     match vatra_config::ledger_file::read(&config.dir) {
-        Ok(ledger) => unconfirmed.extend(ledger.iter().flat_map(|it| it.unconfirmed())),
+        Ok(Some(ledger)) => {
+            unconfirmed = ledger.unconfirmed();
+            ledger_lost_at = ledger.lost_at();
+        }
+        Ok(None) => {}
         Err(reason) => unreadable.ledger = Some(reason),
     }
     match vatra_config::revocations::saved(&config.dir) {
@@ -205,6 +210,7 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
             dir: config.dir,
         },
         site_state_lost_at: None,
+        ledger_lost_at,
         unreadable,
         limits: Vec::new(),
         quota: Default::default(),

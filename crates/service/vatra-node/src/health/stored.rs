@@ -5,12 +5,14 @@ use std::path::Path;
 
 use vatra_api_types::IssueSeverity::{Critical, Warning};
 use vatra_config::layout::{
-    ACCEPTED_SINKS_FILE, ALARM_SENDERS_FILE, AUDIT_CURSORS_DIR, SERVED_FILE, SITE_STATE_FILE,
+    ACCEPTED_SINKS_FILE, ALARM_SENDERS_FILE, AUDIT_CURSORS_DIR, ERASURES_FILE, FENCE_FILE,
+    SERVED_FILE, SITE_STATE_FILE,
 };
 use vatra_config::state_file::StateFile;
 use vatra_protocol::wire::SITE_BYTES_MAX;
 use vatra_runtime::audit::SavedCursor;
 use vatra_runtime::threads::served::ServedTime;
+use vatra_store::Fence;
 
 use super::{AlarmSenders, Code, FindingExt, Findings, finding};
 use crate::sink_trust::{AcceptedSinks, UNREADABLE};
@@ -50,6 +52,7 @@ pub(crate) fn unreadable_files(dir: &Path) -> Vec<(String, String)> {
     check(ACCEPTED_SINKS_FILE, AcceptedSinks::problem);
     check(ALARM_SENDERS_FILE, AlarmSenders::problem);
     check(SERVED_FILE, ServedTime::problem);
+    check(ERASURES_FILE, erasures_problem);
 
     let cursors = fs::read_dir(dir.join(AUDIT_CURSORS_DIR))
         .into_iter()
@@ -65,6 +68,16 @@ pub(crate) fn unreadable_files(dir: &Path) -> Vec<(String, String)> {
     unreadable
 }
 
+fn erasures_problem(path: &Path) -> Option<String> {
+    let fence = Fence::load(&path.with_file_name(FENCE_FILE)).ok()?;
+    let reason = "it is corrupt, so a store that is replaced by an older copy would show erased records until a peer repeats the erasures";
+    fence
+        .erasures()
+        .err()?
+        .is_corrupt()
+        .then(|| reason.to_owned())
+}
+
 pub(super) fn check(state: &UnreadableState, findings: &mut Findings) {
     let mut report = |severity, subject: &str, message: String, remedy: String| {
         let remedy = format!("install the release that wrote it; otherwise {remedy}");
@@ -72,14 +85,16 @@ pub(super) fn check(state: &UnreadableState, findings: &mut Findings) {
     };
     let move_away =
         |name: &str| format!("stop the node, move {name} out of its directory, and start it");
-    let rebuild = || "stop the node, run `vatra node rebuild`, and start it".to_owned();
+    let leave_out = || {
+        "stop the node, move its store out of the node directory, run `vatra node restore --from` on that store, and start the node".to_owned()
+    };
 
     if let Some(reason) = &state.ledger {
         let message = format!(
             "cannot read the file {SITE_STATE_FILE}: {reason}; alerts are replicated, but sinks and pagers may be missing, and revoked tokens may be valid"
         );
         let remedy = format!(
-            "note the output of `vatra quarantine list`, {}; then repeat any missing quarantines and token revocations, and resume any paused sinks",
+            "{}; then repeat any missing token revocations",
             move_away(SITE_STATE_FILE)
         );
         report(Critical, SITE_STATE_FILE, message, remedy);
@@ -89,16 +104,12 @@ pub(super) fn check(state: &UnreadableState, findings: &mut Findings) {
         let message = format!(
             "cannot read the site's Raft log: {reason}; alerts are replicated, but this node has left its site's group"
         );
-        let mut remedy = rebuild();
-        if state.ledger.is_some() {
-            remedy = format!("move {SITE_STATE_FILE} away first; then {remedy}");
-        }
-        report(Critical, "raft-log", message, remedy);
+        report(Critical, "raft-log", message, leave_out());
     }
 
     if !state.rows.is_empty() {
         let message = format!("cannot read a row of the store: {}", state.rows.join("; "));
-        report(Warning, "store", message, rebuild());
+        report(Warning, "store", message, leave_out());
     }
 
     for (name, reason) in &state.files {

@@ -134,6 +134,7 @@ fn healthy() -> Facts {
         unread_charter: None,
         search_problem: None,
         site_state_lost_at: None,
+        ledger_lost_at: None,
         unreadable: Default::default(),
         limits: Vec::new(),
         quota: Default::default(),

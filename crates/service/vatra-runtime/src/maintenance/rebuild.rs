@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
-use vatra_config::{NodeConfig, ledger_file};
+use vatra_config::NodeConfig;
 use vatra_core::StartError;
 use vatra_core::rebuild::{Loss, Rebuilt, Sources, StoreOwner};
 use vatra_formats::Formats;
@@ -48,6 +48,8 @@ pub struct RebuildOutcome {
     pub loss: Loss,
     /// Location of the previous store. It is kept only after a loss, for the grace period of erasures.
     pub kept: Option<PathBuf>,
+    /// The rows of a backup that were not restored because this version cannot read them.
+    pub left_out: Vec<String>,
 }
 
 /// Rebuilds a stopped node's store with the configured engine. `progress` receives the steps done and their total.
@@ -130,7 +132,7 @@ fn clean_up(store: &Path, now: WallMs) -> anyhow::Result<Option<PathBuf>> {
 /// A complete store that has not replaced the present one yet. The caller holds the lock of the present one.
 pub(super) struct StagedStore {
     store: PathBuf,
-    rebuilt: Rebuilt,
+    outcome: RebuildOutcome,
 }
 
 impl StagedStore {
@@ -153,6 +155,13 @@ impl StagedStore {
         };
         let backup = backup.map(Salvage::open).transpose()?;
         let fence = Fence::load(&startup::fence_path(&config.dir))?;
+        if backup.is_some() {
+            fence.erasures().context(
+                "the backup may have records that were erased since; move the file erasures out of the node directory \
+                 to restore it anyway",
+            )?;
+        }
+
         let sources = Sources {
             present: present.as_ref(),
             backup: backup.as_ref(),
@@ -160,24 +169,21 @@ impl StagedStore {
         };
 
         let staged = sibling_path(&store, STAGED);
-        let rebuilt = write(config, sources, &staged, now, progress).inspect_err(|_| {
+        let outcome = write(config, sources, &staged, now, progress).inspect_err(|_| {
             let _removed_at_next_start = fs::remove_dir_all(&staged);
         })?;
-        Ok(StagedStore { store, rebuilt })
+        Ok(StagedStore { store, outcome })
     }
 
     /// Moves the store into place.
     pub(super) fn install(self, now: WallMs) -> anyhow::Result<RebuildOutcome> {
-        let StagedStore {
-            store,
-            rebuilt: Rebuilt { entries, loss },
-        } = self;
+        let StagedStore { store, outcome } = self;
         let staged = sibling_path(&store, STAGED);
         let _lock = StoreLock::acquire(&staged)?;
 
         // The report travels with the damaged store, and protects it from being deleted as a leftover.
-        if !loss.is_empty() {
-            damaged::write_report(&store, &loss)?;
+        if !outcome.loss.is_empty() {
+            damaged::write_report(&store, &outcome.loss)?;
         }
 
         if renameat_with(CWD, &staged, CWD, &store, RenameFlags::EXCHANGE).is_err() {
@@ -190,11 +196,7 @@ impl StagedStore {
         sync_parent(&store)?;
 
         let kept = clean_up(&store, now)?;
-        Ok(RebuildOutcome {
-            entries,
-            loss,
-            kept,
-        })
+        Ok(RebuildOutcome { kept, ..outcome })
     }
 }
 
@@ -204,7 +206,7 @@ fn write(
     path: &Path,
     now: WallMs,
     progress: &mut dyn FnMut(u64, u64),
-) -> anyhow::Result<Rebuilt> {
+) -> anyhow::Result<RebuildOutcome> {
     let owner = StoreOwner {
         formats: &Formats,
         certificate: &config.certificate,
@@ -216,22 +218,36 @@ fn write(
     };
 
     let mut store = startup::open_store_at(config, path)?;
-    let rebuilt = vatra_core::rebuild::rebuild(sources, &mut store, owner, now, progress)?;
-    discard_unreadable_rows(config, &mut store)?;
+    let Rebuilt { entries, loss } =
+        vatra_core::rebuild::rebuild(sources, &mut store, owner, now, progress)?;
+
+    // The present store is about to be deleted, and the release that wrote its unreadable rows may still need them.
+    let left_out = match sources.present {
+        Some(_) => Vec::new(),
+        None => leave_out_unreadable_rows(&mut store)?,
+    };
     drop(store);
 
     finalize_store(path)?;
-    Ok(rebuilt)
+    Ok(RebuildOutcome {
+        entries,
+        loss,
+        kept: None,
+        left_out,
+    })
 }
 
-/// Removes from a rebuilt `store` the local rows that this version cannot read. Peers and the ledger have their content.
-fn discard_unreadable_rows(config: &NodeConfig, store: &mut Store) -> anyhow::Result<()> {
+/// Removes the local rows that this version cannot read from a `store` that was built from a backup alone. Returns the
+/// reason for each. The backup still has them, and peers and the ledger have their content.
+fn leave_out_unreadable_rows(store: &mut Store) -> anyhow::Result<Vec<String>> {
     let mut commit = Commit::default();
-    SavedPeers::read(&store.reader())?.clear_unreadable(&mut commit);
+    let peers = SavedPeers::read(&store.reader())?;
+    peers.clear_unreadable(&mut commit);
+    let mut reasons = Vec::from_iter(peers.unreadable.iter().map(|(_, error)| error.to_string()));
 
-    // While the ledger is unreadable too, the release that wrote both may still need them.
     let rows = store.reader().site_rows()?.rows;
-    if vatra_site::check_rows(rows.clone()).is_err() && ledger_file::read(&config.dir).is_ok() {
+    if let Err(error) = vatra_site::check_rows(rows.clone()) {
+        reasons.push(format!("the site's Raft log: {error}"));
         commit
             .site
             .extend(rows.into_iter().map(|(key, _)| (key, None)));
@@ -240,5 +256,5 @@ fn discard_unreadable_rows(config: &NodeConfig, store: &mut Store) -> anyhow::Re
     if !commit.is_empty() {
         store.commit(&commit)?;
     }
-    Ok(())
+    Ok(reasons)
 }

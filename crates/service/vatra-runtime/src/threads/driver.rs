@@ -520,17 +520,7 @@ impl Driver {
         }
 
         self.quarantine_changes.mark_unchanged();
-        let mut rules = self.shared.site.read(|state| state.quarantined());
-
-        // A rule that is missing may be in the unreadable ledger, so its absence is no release.
-        if self.shared.site.unreadable().ledger.is_some()
-            && let Some(applied) = self.shared.origins.quarantine()
-        {
-            for (origin, rule) in &applied.0 {
-                rules.entry(*origin).or_insert_with(|| rule.clone());
-            }
-        }
-
+        let rules = self.shared.site.read(|state| state.quarantined());
         self.core.set_quarantine(rules);
     }
 

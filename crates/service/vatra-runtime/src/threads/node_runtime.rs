@@ -183,13 +183,14 @@ impl NodeRuntime {
             packer: Mutex::default(),
         };
 
-        let reason = incarnations::read(reader)?
-            .pop()
-            .and_then(|current| current.reason);
-        let is_restored = reason.as_deref() == Some(IncarnationRequest::Restored.reason());
+        let opened = incarnations::read(reader)?;
+        let reason = opened.last().and_then(|current| current.reason.as_deref());
+        let applied = core.views().origins.quarantine();
         let history = StoreHistory {
             incarnation: core.incarnation().number,
-            is_restored,
+            is_restored: reason == Some(IncarnationRequest::Restored.reason()),
+            rebuilt_from: incarnations::rebuilt_from(&opened),
+            quarantine: applied.map(|rules| rules.0.clone()).unwrap_or_default(),
             ledger,
         };
         let site = Arc::new(Site::start(Arc::new(host), me.key, history));

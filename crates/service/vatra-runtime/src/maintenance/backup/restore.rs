@@ -178,7 +178,7 @@ pub fn restore_archive(
     revocations::saved(&archived.dir)
         .and_then(|revoked| revocations::record(dir, &revoked, now))
         .context("failed to restore the token revocations")?;
-    ledger_file::restore(dir, &archived.dir).context("failed to restore the site's state")?;
+    ledger_file::restore(dir, &archived.dir, now).context("failed to restore the site's state")?;
     let mut installed = install_missing(dir, &file, &archived.dir, &manifest, is_new)?;
 
     let missing_keys = missing_sealing_keys(dir, &file, &archived.dir)?;
