@@ -86,7 +86,7 @@ sim-years: ## Simulate three years of 13 members: audiences, rekeys, exercises a
 sim-builds: ## Check that an optimised build produces identical histories, then run 2,000 more seeds (pre-release).
 	@$(SCRIPTS)/sim-builds.sh 500 2500
 
-chaos: ## Run the scenario library on real processes; reports go to chaos-out/. PREVIOUS=BINARY tests upgrades.
+chaos: ## Run the scenario library on real processes; reports go to chaos-out/. PREVIOUS=BINARY mixes versions.
 	@$(SCRIPTS)/install-tools.sh chaos
 	$(BUILD_RELEASE)
 	@$(SCRIPTS)/chaos.sh $(PREVIOUS:%=--previous %)

@@ -213,6 +213,25 @@ fn netns_backend_accepts_library_scenarios_that_list_it() {
 }
 
 #[test]
+fn mixed_scenario_is_never_skipped_once_a_previous_version_is_named() {
+    let arguments = ["run", "mixed-site", "--skip-unable", "--previous"];
+
+    // The simulator cannot run the scenario, so any file will do.
+    for (previous, expected) in [
+        ("/no/such/vatra", "no such file"),
+        (env!("CARGO_BIN_EXE_vatra-chaos"), "does not include"),
+    ] {
+        let refused = chaos(&[&arguments[..], &[previous]].concat());
+        let message = stderr(&refused);
+        assert_eq!(refused.status.code(), Some(4));
+        assert!(
+            message.contains(expected) && !message.contains("not tested"),
+            "{message}"
+        );
+    }
+}
+
+#[test]
 fn unlisted_backend_rejects_scenario() {
     let dir = dir();
     let path = dir.path().join("other.toml");

@@ -34,7 +34,7 @@ pub struct RunArgs {
     /// Override the seed of the scenario.
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Binary of the previous version, for upgrade scenarios. The current binary is taken from VATRA_BIN or from the
+    /// Binary of the previous version, for scenarios with several versions. The current binary is taken from VATRA_BIN or from the
     /// directory of this executable.
     #[arg(long, value_name = "BINARY")]
     previous: Option<PathBuf>,
@@ -121,17 +121,30 @@ pub(super) fn check(history: &Path, output: &OutputArgs) -> anyhow::Result<u8> {
 impl RunArgs {
     /// Loads the scenarios, leaving out those that `--skip-unable` skips.
     fn requests(&self) -> anyhow::Result<Vec<RunRequest>> {
+        if let Some(previous) = &self.previous {
+            ensure!(
+                previous.is_file(),
+                "--previous {}: no such file",
+                previous.display()
+            );
+        }
+
         let mut requests = Vec::new();
         for file in &self.files {
             let loaded = library::load(file)?;
             let seed = self.seed.unwrap_or(loaded.scenario.seed);
+
+            // Whoever passes a previous version must not be told that all went well without it having run.
+            let is_required = self.previous.is_some() && uses_previous(&loaded.scenario);
             match self.check_support(&loaded, seed) {
                 Ok(()) => requests.push(RunRequest {
                     scenario: Some(loaded.scenario),
                     file: Some(loaded.name),
                     seed,
                 }),
-                Err(reason) if self.skip_unable => out::note(format_args!("not tested: {reason}")),
+                Err(reason) if self.skip_unable && !is_required => {
+                    out::note(format_args!("not tested: {reason}"));
+                }
                 Err(reason) => return Err(reason),
             }
         }
@@ -154,17 +167,11 @@ impl RunArgs {
             }
         }
 
-        let has_upgrade_step = scenario
-            .steps
-            .iter()
-            .any(|step| step.action.row().name == "upgrade");
-        if has_upgrade_step || !scenario.mesh.version.is_empty() {
-            ensure!(
-                self.previous.as_deref().is_some_and(Path::is_file),
-                "{}: this scenario needs the previous version; pass its binary with --previous",
-                loaded.name
-            );
-        }
+        ensure!(
+            self.previous.is_some() || !uses_previous(scenario),
+            "{}: this scenario needs the previous version; pass its binary with --previous",
+            loaded.name
+        );
         Ok(())
     }
 
@@ -272,12 +279,10 @@ impl Runner<'_> {
     ) -> anyhow::Result<Outcome> {
         let scratch = tempfile::tempdir()?;
         let dir = dir.unwrap_or(scratch.path());
-        let previous = self
-            .args
-            .previous
-            .as_ref()
-            .map(std::path::absolute)
-            .transpose()?;
+        let previous = match &self.args.previous {
+            Some(binary) if uses_previous(&request.scenario()) => Some(binary.canonicalize()?),
+            _ => None,
+        };
 
         let style =
             ProgressStyle::with_template("{prefix:20} {bar:20} {pos:>3}/{len} s  {wide_msg}")?;
@@ -313,6 +318,12 @@ impl Runner<'_> {
         };
         self.bars.suspend(|| out::line(text))
     }
+}
+
+/// Returns whether any node of `scenario` may run the previous version.
+fn uses_previous(scenario: &Scenario) -> bool {
+    let mut verbs = scenario.steps.iter().map(|step| step.action.row().name);
+    !scenario.mesh.version.is_empty() || verbs.any(|verb| verb == "upgrade")
 }
 
 /// Evaluates the history in `path`, which is the file or its report directory.

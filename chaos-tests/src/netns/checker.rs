@@ -65,7 +65,7 @@ const COUNTED: &str = "cuts kills restarts pauses power_losses clock_changes hos
     left revoked replaced_roots clones restored_disks wiped_disks flips index_flips index_repairs imports duplicate_imports checks \
     writes acknowledged refused_writes full_disks sealed replayed polls lost_sectors lost_batches torn_writes write_errors \
     slow_syncs dropped_by_cut dropped_by_filter dropped_by_queue black_holes lost_packets burst_losses corrupt_packets \
-    reordered duplicates flips_found flips_repaired erasures rotated_keys";
+    reordered duplicates flips_found flips_repaired erasures rotated_keys previous_nodes";
 const LIMITATIONS: [&str; 3] = [
     "determinism: the seed fixes the steps and the network's random choices, but not thread timing",
     "separate hosts: all nodes share one kernel and its CPUs with the clients and the network emulator",
@@ -418,6 +418,11 @@ impl<'h> Checker<'h> {
             } => self.require("L4", at, *latency_us <= 5 * SECOND, || {
                 format!("node {node} took {} ms to start", latency_us / 1_000)
             }),
+            Event::Ran { node, binary } => {
+                let name = self.outcome.nodes[*node].clone();
+                let names = self.outcome.binaries.entry(binary.clone()).or_default();
+                names.insert(name);
+            }
             Event::Down { node } => self.nodes[*node].downs.push(at),
             Event::Died { node, how } => {
                 self.require("O4", at, false, || format!("node {node}: {how}"))

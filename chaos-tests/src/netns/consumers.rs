@@ -178,17 +178,14 @@ impl Machine {
 
     /// Creates a token on this node, and installs its hash on the other nodes of the site.
     fn add_token(&self, run: &Run, tlp: &str) -> anyhow::Result<Client> {
-        let Machine { name, index, .. } = self;
+        let index = self.index;
         let add = format!("token add --name {tlp}-{index} --role subscriber --tlp {tlp} --json");
-        let created = run
-            .federation
-            .output_of(&format!("{add} --dir nodes/{name}"))?;
+        let created = self.vatra(run, &add)?;
         let created: Value = serde_json::from_str(&created)?;
 
         let sha256 = text(&created, "sha256");
         for sibling in run.siblings(self) {
-            let install = format!("{add} --sha256 {sha256} --dir nodes/{}", sibling.name);
-            run.federation.output_of(&install)?;
+            sibling.vatra(run, &format!("{add} --sha256 {sha256}"))?;
         }
         Ok(self.client.with_token(&text(&created, "token")))
     }

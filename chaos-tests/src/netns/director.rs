@@ -128,7 +128,16 @@ impl Director {
                 .filter(|(_, name)| !joiners.contains(*name))
                 .map(|(node, _)| node),
         );
-        let federation = Federation::create(&args.work, &scenario, &founders)?;
+
+        // The previous version need not read the files of the current one, so it creates them if any node starts with it.
+        let current = crate::lab::binary::find()?.canonicalize()?;
+        let previous = args.previous.clone();
+        let founding_binary = match &previous {
+            Some(previous) if !scenario.mesh.version.is_empty() => previous,
+            _ => &current,
+        };
+        let federation = Federation::create(&args.work, founding_binary, &scenario, &founders)?;
+
         let fuse_namespace = Arc::new(Namespace::new("mount")?);
         let copies = all_nodes()
             .filter(|(_, name)| cloned.contains(*name))
@@ -174,11 +183,11 @@ impl Director {
 
         let history_file = File::create(args.report.join(history::FILE))?;
         let history = Mutex::new(BufWriter::new(history_file));
-        let previous = args.previous.clone();
         let run = Arc::new(Run {
             scenario,
             federation,
             machines,
+            current,
             previous,
             began: Default::default(),
             history,
@@ -275,7 +284,8 @@ impl Director {
         };
         ensure!(
             poll_until(CONVERGE_TIMEOUT, || run.members().all(is_linked)),
-            "the nodes failed to link before any fault was injected; see their logs"
+            "the nodes failed to link before any fault was injected; see their logs{}",
+            String::from_iter(run.members().map(|machine| describe_start(&run, machine)))
         );
 
         let work = &run.scenario.workload;
@@ -652,6 +662,13 @@ impl Director {
         }
         counts.push(("index_repairs", repairs as u64));
 
+        // Ask the kernel, so that a run that has only one binary cannot pass as a mixed one.
+        let binaries = machines.iter().filter_map(Machine::running_binary);
+        let previous_nodes = binaries.filter(|binary| {
+            Some(binary) == self.run.previous.as_ref() && *binary != self.run.current
+        });
+        counts.push(("previous_nodes", previous_nodes.count() as u64));
+
         let mut sums = BTreeMap::new();
         for (name, count) in counts {
             *sums.entry(name.to_owned()).or_default() += count;
@@ -756,6 +773,23 @@ impl Director {
     }
 }
 
+/// Returns lines with the binary of a node and its problems, for a run whose nodes do not link.
+fn describe_start(run: &Run, machine: &Machine) -> String {
+    let binary = machine.installed_binary(run).display();
+    let mut lines = format!("\n  {} has {binary}", machine.name);
+
+    let Ok(status) = machine.client.status() else {
+        let log = machine.node.lock().log_tail();
+        let last_line = log.lines().last().unwrap_or_default();
+        return format!("{lines}, and does not respond: {last_line}");
+    };
+
+    for issue in status["issues"].as_array().into_iter().flatten() {
+        lines.push_str(&format!("\n    {}", text(issue, "message")));
+    }
+    lines
+}
+
 /// Returns both directions of each link, as pairs of machine indices. A clone has the links of its original.
 fn linked_directions(
     scenario: &Scenario,
@@ -852,8 +886,7 @@ fn run_fsck(run: &Run, machine: &Machine) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let fsck = format!("fsck --dir nodes/{}", machine.name);
-    if let Err(error) = run.federation.vatra(&fsck) {
+    if let Err(error) = machine.vatra(run, "fsck") {
         run.record(Event::Died {
             node: machine.index,
             how: format!("fsck found corruption at the end of the run: {error:#}"),

@@ -28,7 +28,8 @@ pub(super) fn public_address(node: usize) -> SocketAddr {
 pub(super) struct Federation {
     /// Working directory of all commands and their files.
     pub work: PathBuf,
-    pub binary: PathBuf,
+    /// The binary that creates and amends the federation.
+    binary: PathBuf,
     /// The member code of each node, in scenario order.
     pub codes: Vec<String>,
     site_size: usize,
@@ -40,6 +41,7 @@ impl Federation {
     /// Creates keys and nodes for all members, and a founding charter that lists `founders`.
     pub(super) fn create(
         work: &Path,
+        binary: &Path,
         scenario: &Scenario,
         founders: &[usize],
     ) -> anyhow::Result<Federation> {
@@ -69,7 +71,7 @@ impl Federation {
         );
         let this = Federation {
             work: work.to_owned(),
-            binary: crate::lab::binary::find()?.canonicalize()?,
+            binary: binary.to_owned(),
             codes,
             site_size,
             signers: Mutex::new(signers),
@@ -89,12 +91,12 @@ impl Federation {
     }
 
     pub(super) fn vatra(&self, arguments: &str) -> anyhow::Result<()> {
-        self.output_of(arguments).map(drop)
+        self.output_of(&self.binary, arguments).map(drop)
     }
 
-    pub(super) fn output_of(&self, arguments: &str) -> anyhow::Result<String> {
+    pub(super) fn output_of(&self, binary: &Path, arguments: &str) -> anyhow::Result<String> {
         execute(
-            Command::new(&self.binary)
+            Command::new(binary)
                 .args(arguments.split(' '))
                 .current_dir(&self.work),
         )

@@ -58,6 +58,8 @@ pub enum Event {
     },
     /// A restarted node became ready after `took` microseconds.
     Started { node: usize, took: u64 },
+    /// A node started with `binary`, in a scenario that uses the previous version.
+    Ran { node: usize, binary: String },
     /// The harness stopped or killed a node.
     Down { node: usize },
     /// A process exited unexpectedly or failed to start.
@@ -116,6 +118,7 @@ impl Event {
             | Event::Holds { node, .. }
             | Event::Compared { node, .. }
             | Event::Started { node, .. }
+            | Event::Ran { node, .. }
             | Event::Died { node, .. } => vec![*node],
             Event::Began { .. }
             | Event::Note { .. }

@@ -306,7 +306,7 @@ impl Machine {
         let has_settled = poll_until(timeout, || serves() || node.reap().unwrap_or(true));
         if has_settled && node.is_running() {
             self.record_start(run, &node, began);
-            return Ok(());
+            return self.record_binary(run);
         }
 
         node.kill()?;
@@ -352,12 +352,44 @@ impl Machine {
 
         launch.env_remove("HTTPS_PROXY").env_remove("https_proxy");
 
-        let binary = match &run.previous {
-            Some(previous) if self.state().runs_previous => previous,
-            _ => &run.federation.binary,
-        };
-        launch.arg(binary);
+        launch.arg(self.installed_binary(run));
         launch
+    }
+
+    /// Returns the binary with which the node is started and administered.
+    pub(super) fn installed_binary<'r>(&self, run: &'r Run) -> &'r Path {
+        match &run.previous {
+            Some(previous) if self.state().runs_previous => previous,
+            _ => &run.current,
+        }
+    }
+
+    /// Returns the binary that the node's process executes according to the kernel, if it is running.
+    pub(super) fn running_binary(&self) -> Option<PathBuf> {
+        let pid = self.state().pid?.as_raw_nonzero();
+        fs::read_link(format!("/proc/{pid}/exe")).ok()
+    }
+
+    /// Runs a `vatra` command on this machine's node directory, and returns its output.
+    pub(super) fn vatra(&self, run: &Run, arguments: &str) -> anyhow::Result<String> {
+        let arguments = format!("{arguments} --dir nodes/{}", self.name);
+        run.federation
+            .output_of(self.installed_binary(run), &arguments)
+    }
+
+    /// Records which binary the node runs, if the scenario has several.
+    fn record_binary(&self, run: &Run) -> anyhow::Result<()> {
+        if run.previous.is_some()
+            && let Some(path) = self.running_binary()
+        {
+            let version = run.federation.output_of(&path, "--version")?;
+            run.record(Event::Ran {
+                node: self.index,
+                binary: format!("{} at {}", version.trim(), path.display()),
+            });
+        }
+
+        Ok(())
     }
 
     /// Marks the node as serving, and records how long it took since `began` if this was an undisturbed restart.

@@ -21,7 +21,9 @@ pub(super) struct Run {
     pub federation: Federation,
     /// Machines in scenario order, followed by one for each clone.
     pub machines: Vec<Machine>,
-    /// Binary of the previous version.
+    /// Binary of the current version.
+    pub current: PathBuf,
+    /// Binary of the previous version, if the scenario uses it.
     pub previous: Option<PathBuf>,
     /// Start of the timeline: the time at which all nodes were first linked.
     pub began: OnceLock<Instant>,

@@ -128,11 +128,7 @@ impl Machine {
     }
 
     fn perform_on_files(&self, run: &Run, action: &Action) -> anyhow::Result<()> {
-        let vatra = |arguments: String| {
-            run.federation
-                .vatra(&format!("{arguments} --dir nodes/{}", self.name))
-        };
-
+        let vatra = |arguments: String| self.vatra(run, &arguments).map(drop);
         let artifact = |kind: &str, name| format!("{kind}-{}-{}", self.name, label(name));
         let work = &run.federation.work;
         let store = self.dir.join("store");

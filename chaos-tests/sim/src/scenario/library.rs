@@ -55,6 +55,8 @@ library!(
     "key-changes",
     "quarantine",
     "rolling-upgrade",
+    "mixed-federation",
+    "mixed-site",
     "root-key-lost",
     "bad-readers",
     "stale-consumers",

@@ -46,17 +46,29 @@ pub fn headline(verdict: Verdict) -> &'static str {
     }
 }
 
-/// Formats a run as one line.
+/// Formats a run as one line, followed by its binaries if it has several.
 #[must_use]
 pub fn brief(outcome: &Outcome) -> String {
     let color = style(outcome.verdict);
     format!(
-        "{color}{:<5}{color:#} {:<20} seed {:<6} {}",
+        "{color}{:<5}{color:#} {:<20} seed {:<6} {}{}",
         headline(outcome.verdict),
         outcome.scenario,
         outcome.seed,
-        duration_summary(outcome)
+        duration_summary(outcome),
+        binaries(outcome)
     )
+}
+
+/// Lists the nodes that ran each binary. Every line starts with a line break.
+fn binaries(outcome: &Outcome) -> String {
+    let mut out = String::new();
+    for (binary, nodes) in &outcome.binaries {
+        let nodes = Vec::from_iter(nodes.iter().map(String::as_str));
+        let _ = write!(out, "\n  {} ran {binary}", nodes.join(", "));
+    }
+
+    out
 }
 
 fn duration_summary(outcome: &Outcome) -> String {
@@ -84,12 +96,13 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
 
     let _ = writeln!(
         out,
-        "{FAINT}{}; history {}{FAINT:#}",
+        "{FAINT}{}; history {}{FAINT:#}{}",
         duration_summary(outcome),
         &outcome
             .history_hash
             .get(..16)
-            .unwrap_or(&outcome.history_hash)
+            .unwrap_or(&outcome.history_hash),
+        binaries(outcome)
     );
 
     if verbose {
@@ -405,6 +418,7 @@ pub fn json_report(outcome: &Outcome, scenario: &str) -> Value {
         "required_effects": outcome.effects,
         "counters": outcome.counters,
         "nodes": outcome.nodes,
+        "binaries": outcome.binaries,
         "core": outcome.core,
         "kept_broken": outcome.kept_broken,
         "outside": outcome.outside,

@@ -1,6 +1,6 @@
 //! The outcome of a run: invariants, violations and the verdict.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -135,6 +135,8 @@ pub struct Outcome {
     pub counters: BTreeMap<String, u64>,
     /// Node names, by the indices that violations use.
     pub nodes: Vec<String>,
+    /// Each binary with the nodes that ran it, if the scenario uses the previous version.
+    pub binaries: BTreeMap<String, BTreeSet<String>>,
     /// Nodes in the core of the liveness phase.
     pub core: Vec<String>,
     /// Nodes that stayed faulty in the liveness phase.

@@ -198,6 +198,10 @@ pub const COUNTERS: &[Counter] = &[
         "nodes that changed their software version (netns)"
     ),
     own!(
+        "previous_nodes",
+        "running nodes whose binary is the previous one and not the current one (netns)"
+    ),
+    own!(
         "limited",
         "processes whose CPU, memory or open files were limited (netns)"
     ),
