@@ -41,6 +41,7 @@ mod failing_disk;
 mod flood;
 mod forks;
 mod founding;
+mod frozen_history;
 mod full_disk;
 mod health;
 mod imports;

@@ -1,5 +1,6 @@
 //! Checks of the repository itself: documentation, dependency policy and the rules between crates.
 
+mod corpus;
 mod docs;
 mod findings;
 mod policy;
