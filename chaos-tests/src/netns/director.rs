@@ -43,6 +43,8 @@ use crate::lab::{Wan, text};
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of writes queued for an unresponsive node. Further writes are dropped.
 const WRITES_QUEUED_MAX: usize = 64;
+/// Maximum number of log lines shown for each node if the nodes do not link.
+const PROBLEMS_SHOWN_MAX: usize = 4;
 
 type Job = Box<dyn FnOnce(&Run, &Machine) -> anyhow::Result<()> + Send>;
 
@@ -773,20 +775,19 @@ impl Director {
     }
 }
 
-/// Returns lines with the binary of a node and its problems, for a run whose nodes do not link.
+/// Returns lines with the binary of a node and the first problems in its log, for a run whose nodes do not link.
 fn describe_start(run: &Run, machine: &Machine) -> String {
     let binary = machine.installed_binary(run).display();
     let mut lines = format!("\n  {} has {binary}", machine.name);
 
-    let Ok(status) = machine.client.status() else {
-        let log = machine.node.lock().log_tail();
-        let last_line = log.lines().last().unwrap_or_default();
-        return format!("{lines}, and does not respond: {last_line}");
-    };
-
-    for issue in status["issues"].as_array().into_iter().flatten() {
-        lines.push_str(&format!("\n    {}", text(issue, "message")));
+    // Later lines tend to repeat the consequences instead of the cause.
+    let log = machine.node.lock().log().unwrap_or_default();
+    let problems = log.lines().filter(|line| !line.contains(" INFO "));
+    for problem in problems.take(PROBLEMS_SHOWN_MAX) {
+        lines.push_str("\n    ");
+        lines.push_str(problem);
     }
+
     lines
 }
 
