@@ -171,6 +171,7 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
         effects,
         counters: counted.filter(|(_, value)| *value > 0).collect(),
         nodes: simulation.names.clone(),
+        binaries: Default::default(),
         core: convergence.core.clone(),
         kept_broken: convergence.broken.clone(),
         outside: convergence.outside.clone(),
