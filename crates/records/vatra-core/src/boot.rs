@@ -77,6 +77,9 @@ impl NodeCore {
         now: Now,
     ) -> Result<(NodeCore, StoreId), StartError> {
         let reader = store.reader();
+
+        // A later version usually has another schema too, but a rebuild would not make its logs readable.
+        check_logs(&reader)?;
         check_schema(&reader)?;
 
         let me = config.certificate.certificate().clone();
@@ -181,6 +184,22 @@ fn check_schema(reader: &Reader) -> Result<(), StartError> {
         Some(stored) if stored != vatra_schema::fingerprint() => Err(StartError::OtherSchema),
         _ => Ok(()),
     }
+}
+
+/// Fails if the store has a log that only a later version can admit.
+///
+/// Its certificate may restrict access, so its records must not be served. A rebuild would drop them, although no other
+/// node may have them.
+pub fn check_logs(reader: &Reader) -> Result<(), CoreError> {
+    for (_, bytes) in reader.log_rows()?.rows {
+        if let Ok(row) = codec::decode::<LogRow>(&bytes, "log row")
+            && let Some((_, format)) = row.descriptor.newer_format()
+        {
+            return Err(CoreError::NewerLog(format));
+        }
+    }
+
+    Ok(())
 }
 
 /// Returns what the store may lack after this start.
@@ -406,6 +425,8 @@ impl StoredLogs {
 
 /// Loads the state of all logs from the store, including entries beyond gaps, fork proofs and strays.
 pub fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
+    check_logs(reader)?;
+
     let page = reader.log_rows()?;
     for corruption in &page.corrupt {
         tracing::error!(%corruption, "log row is corrupt; run `vatra fsck`");

@@ -6,6 +6,7 @@ use thiserror::Error;
 use vatra_projection::ProjectionError;
 use vatra_protocol::charter::CharterError;
 use vatra_protocol::codec::DecodeError;
+use vatra_protocol::wire::NewerFormat;
 use vatra_protocol::{EntryError, VerifyError};
 use vatra_store::{CommitError, FenceError, ReadError};
 
@@ -35,6 +36,11 @@ pub enum CoreError {
     /// A stored public key is invalid.
     #[error(transparent)]
     Key(#[from] VerifyError),
+    /// A later version has stored a log whose certificate this version must refuse.
+    #[error(
+        "a later version has written this store: {0}; install that version, or restore a backup from before the upgrade"
+    )]
+    NewerLog(NewerFormat),
     /// The rows of the store contradict each other.
     #[error("{0}")]
     Inconsistent(&'static str),

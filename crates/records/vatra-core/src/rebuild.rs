@@ -82,7 +82,8 @@ pub struct Rebuilt {
 /// The node then starts in a new incarnation, so that it reuses no sequence number.
 ///
 /// # Errors
-/// Fails if the backup is damaged, or if the new store cannot be written. Damage to the present store is not an error.
+/// Fails if the backup is damaged, if a log needs a later version, or if the new store cannot be written. Damage to the
+/// present store is not an error.
 pub fn rebuild(
     sources: Sources<'_>,
     store: &mut Store,
@@ -90,6 +91,11 @@ pub fn rebuild(
     now: WallMs,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Rebuilt, CoreError> {
+    // A restore is the way back from a later version, so it reports such logs of the present store as a loss instead.
+    if let Some(source) = sources.backup.or(sources.present) {
+        boot::check_logs(source.reader())?;
+    }
+
     let retained = Retained::load(sources.fence).unwrap_or_default();
     let charter = sources.newest_charter(owner.charter, &retained);
     let trust = Trust::new(charter.clone()).with_scheme(owner.scheme);

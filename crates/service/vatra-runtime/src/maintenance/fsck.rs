@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use vatra_config::NodeConfig;
+use vatra_core::{CoreError, boot};
 use vatra_formats::Formats;
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::origins::Origins;
@@ -43,6 +44,12 @@ pub struct FsckOutcome {
 pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Result<FsckOutcome> {
     let store = startup::open_store(config)?;
     let reader = store.reader();
+
+    // Such a store is not corrupt. `verify` reports the other failures below.
+    if let Err(error @ CoreError::NewerLog(_)) = boot::check_logs(&reader) {
+        return Err(error.into());
+    }
+
     let charter = match reader.meta(MetaKey::CHARTER) {
         Ok(Some(bytes)) => Charter::decode(&bytes).context("invalid charter in the store")?,
         // `verify` reports the corrupt row below.

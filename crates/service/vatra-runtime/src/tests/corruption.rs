@@ -521,3 +521,62 @@ async fn corrupt_newest_entry_does_not_cause_fork() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_with_a_log_of_a_later_version_is_refused_by_name_and_kept() {
+    use vatra_protocol::{Head, Incarnation, codec};
+
+    use crate::maintenance::{Reading, inspect, is_damaged, is_other_schema, rebuild};
+
+    let dir = lab_directory();
+    let ua = dir.path().join("lab/ua-1");
+    start(&ua).await.stop().await;
+    let config = NodeConfig::load(&ua).expect("lab node configuration loads");
+
+    // Appends the critical extension 7 to the body. It is refused before the signature is checked.
+    let mut certificate = config.certificate.encode();
+    let body_end = 3 + usize::from(certificate[2]);
+    certificate[2] += 4;
+    certificate[3] += 2;
+    certificate.splice(body_end..body_end, [0xf4, 0xa1, 7, 0]);
+
+    let descriptor = vatra_protocol::wire::LogDescriptor {
+        certificate: certificate.into(),
+        incarnation: Incarnation(1),
+    };
+    let (log, _) = descriptor.newer_format().expect("extension is critical");
+    let row = vatra_replica::LogRow {
+        descriptor,
+        head: Head::EMPTY,
+    };
+    let commit = vatra_store::Commit {
+        logs: vec![(log, codec::encode(&row))],
+        meta: vec![(vatra_projection::rows::SCHEMA, b"later".to_vec())],
+        ..Default::default()
+    };
+    let mut store = startup::open_store(&config).expect("store opens");
+    store.commit(&commit).expect("store is writable");
+    drop(store);
+
+    wait_until("the port is free", || {
+        std::net::UdpSocket::bind(config.mesh.listen).is_ok()
+    })
+    .await;
+    let (mesh, events) = start_mesh(&config).await.expect("transport starts");
+    let started = NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default());
+
+    let now = crate::clock::wall();
+    for error in [
+        started.err(),
+        rebuild(&config, Reading::Engine, now, &mut |_, _| ()).err(),
+        fsck(&config, |_, _| ()).err(),
+        inspect(&config).err(),
+    ] {
+        let error = error.expect("store is refused");
+        let message = format!("{error:#}");
+        assert!(message.contains("with extension 7"), "{message}");
+        assert!(message.contains("install that version"), "{message}");
+        assert!(!is_other_schema(&error));
+    }
+    assert!(!is_damaged(&config));
+}
