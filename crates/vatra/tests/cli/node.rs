@@ -338,6 +338,42 @@ fn sigabrt_leaves_crash_marker_and_sigkill_does_not() {
 }
 
 #[test]
+fn duty_report_lists_an_unreadable_alert_with_the_others() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    lab(home);
+    let node = RunningNode::start(home);
+    succeed(home, PUBLISH);
+    succeed(home, &PUBLISH.replace("one", "intact"));
+    node.stop();
+
+    // Entry 0 opens the log. The entry may be compressed, so its title cannot be searched for.
+    let store = home.join("lab/ua-1/store");
+    let entry = {
+        let salvage = vatra_store::Salvage::open(&store).unwrap();
+        let (log, _) = salvage.reader().log_rows().unwrap().rows.remove(0);
+        let entry = salvage.reader().entry(log, vatra_protocol::Seq(1));
+        entry.unwrap().unwrap()
+    };
+
+    let data = store.join("store.redb");
+    let mut bytes = fs::read(&data).unwrap();
+    for at in 0..bytes.len() {
+        if bytes[at] == entry[0] && bytes[at..].starts_with(&entry) {
+            bytes[at + entry.len() / 2] ^= 1;
+        }
+    }
+    fs::write(&data, bytes).unwrap();
+
+    let _node = RunningNode::start(home);
+    let report = succeed(home, "duty --json --dir lab/ua-1");
+    let report: Value = serde_json::from_str(&report).unwrap();
+    let incidents = report["incidents"].to_string();
+    assert!(incidents.contains("intact"), "{incidents}");
+    assert!(incidents.contains("unreadable on this node"), "{incidents}");
+}
+
+#[test]
 fn corrupt_store_fails_backup_and_restore() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();

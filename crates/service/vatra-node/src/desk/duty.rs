@@ -10,6 +10,7 @@ use vatra_protocol::WallMs;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
+use vatra_schema::view::Summary;
 
 use super::Desk;
 use super::attention::{Selection, Situation, add_phones};
@@ -19,6 +20,8 @@ use crate::read::{Disclosed, VisibleRecords};
 
 /// Default length of a shift: 12 hours.
 const SHIFT_MS: u64 = 12 * 3_600_000;
+/// Stands in for the title of an alert whose stored data is corrupt.
+const UNREADABLE_TITLE: &str = "(unreadable on this node; ask its owner, and run `vatra doctor`)";
 
 impl Desk {
     /// Builds the report for the shift that began at `since`, which defaults to 12 hours ago.
@@ -153,16 +156,19 @@ impl Desk {
         situation: &Situation,
         row: &ListRow,
     ) -> anyhow::Result<Option<DutyAlert>> {
-        let Some(item) = records.list_item(row)? else {
-            return Ok(None);
+        let item = match records.list_item(row) {
+            Ok(Some(item)) => item,
+            Ok(None) => return Ok(None),
+            Err(error) if error.is_io() => return Err(error.into()),
+            Err(error) => {
+                tracing::error!(record = %row.record, error = format!("{error:#}"), "failed to read record for duty report");
+                return Ok(Some(self.unreadable_incident(row)));
+            }
         };
 
         let summary = item.summary;
         let response = item.responses.get(&self.context.member);
         let is_acknowledged = response.is_some_and(|it| it.is_acknowledged && !it.is_outdated);
-        let expects_response = summary.owner != self.context.member
-            && !summary.is_feed_item()
-            && !summary.status.is_terminal();
         let missing = if situation.frontiers.may_be_missing(row) {
             situation.frontiers.lacking(&item)
         } else {
@@ -173,7 +179,7 @@ impl Desk {
             id: row.record,
             code: row.record.code(),
             owner: summary.owner,
-            unacknowledged: expects_response && !is_acknowledged,
+            unacknowledged: self.expects_response(&summary) && !is_acknowledged,
             assessment: response.and_then(|it| it.assessment),
             status: summary.status,
             severity: summary.severity,
@@ -183,5 +189,29 @@ impl Desk {
             missing,
             claim: self.claim_of(row.record),
         }))
+    }
+
+    /// Describes an alert from its row alone, so that the next shift still learns of it.
+    fn unreadable_incident(&self, row: &ListRow) -> DutyAlert {
+        DutyAlert {
+            id: row.record,
+            code: row.record.code(),
+            owner: row.summary.owner,
+            unacknowledged: self.expects_response(&row.summary),
+            assessment: None,
+            status: row.summary.status,
+            severity: row.summary.severity,
+            tlp: row.summary.tlp,
+            title: UNREADABLE_TITLE.to_owned(),
+            received_at: row.latest_at,
+            missing: Vec::new(),
+            claim: self.claim_of(row.record),
+        }
+    }
+
+    fn expects_response(&self, summary: &Summary) -> bool {
+        summary.owner != self.context.member
+            && !summary.is_feed_item()
+            && !summary.status.is_terminal()
     }
 }

@@ -386,8 +386,12 @@ impl Evaluation<'_> {
         if row.summary.is_expired || !frontiers.may_be_missing(row) {
             derived.deliveries.clear();
         }
+        // If the alert has become unreadable, its deliveries stay open, and it must not hide the other items.
         if !derived.deliveries.is_empty()
-            && let Some(alert) = self.records.list_item(row)?
+            && let Some(alert) = self
+                .records
+                .list_item(row)
+                .or_else(|error| if error.is_io() { Err(error) } else { Ok(None) })?
         {
             let lacking = frontiers.lacking(&alert);
             derived
