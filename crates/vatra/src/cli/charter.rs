@@ -34,6 +34,7 @@ use vatra_protocol::{Audience, MemberCode};
 use self::heads::{extended_cutoff, record_heads};
 pub(super) use self::holder::CharterHolder;
 use self::holder::{Installed, selected_charter};
+pub(super) use self::impact::IF_OUTDATED;
 use self::review::{Review, Witness};
 pub(super) use self::revoke::{RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::{Exit, usage};

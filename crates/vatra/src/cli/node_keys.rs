@@ -16,7 +16,7 @@ use vatra_protocol::charter::{Charter, OwnRevocation, Revocation};
 use vatra_runtime::maintenance;
 use vatra_runtime::maintenance::replace_key;
 
-use super::charter::{CharterHolder, RevocationPlan, RevokedNode, plan_revocation};
+use super::charter::{CharterHolder, IF_OUTDATED, RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
@@ -264,14 +264,14 @@ pub(super) fn revoke(
 fn check_caught_up(plan: &RevocationPlan) -> anyhow::Result<()> {
     anyhow::ensure!(
         plan.member.is_some(),
-        "the queried node has no entries of this key, so none would remain valid; query another node, or use \
-             --force"
+        "the queried node has no entries of this key, so none would remain valid; {IF_OUTDATED}; otherwise query \
+         another node, or use --force"
     );
 
     anyhow::ensure!(
         plan.unconfirmed.is_caught_up(),
         "nothing was signed: the queried node has not caught up, and the entries that it is missing would be \
-         retracted on all nodes; wait, query another node, or use --force"
+         retracted on all nodes; {IF_OUTDATED}; otherwise wait, query another node, or use --force"
     );
     Ok(())
 }

@@ -22,6 +22,10 @@ pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between queries while the node catches up.
 const CATCH_UP_POLL: Duration = Duration::from_millis(200);
 
+/// Advice for a node that is behind. One that refuses entries of a later version would be awaited for ever.
+pub(in crate::cli) const IF_OUTDATED: &str =
+    "if its doctor reports `node-outdated`, upgrade it or query an upgraded node";
+
 /// The stored changes that lose their effect.
 #[derive(Clone, Default, Serialize)]
 pub(in crate::cli) struct Voided(LogContents);
@@ -146,14 +150,14 @@ pub(super) fn unconfirmed_warnings(members: &UnconfirmedMembers, subject: &str) 
     if members.recovering {
         warnings.push(format!(
             "the selected node is recovering and may be missing entries of {subject}, which the cut would retract; \
-             wait until it has caught up"
+             wait until it has caught up or, {IF_OUTDATED}"
         ));
     }
     if !members.ahead.is_empty() {
         let ahead = codes(&members.ahead);
         warnings.push(format!(
             "the selected node may be missing entries of {subject} that are stored at {ahead}, which the cut would \
-             retract; wait until it has caught up"
+             retract; wait until it has caught up or, {IF_OUTDATED}"
         ));
     }
     if !members.silent.is_empty() {
@@ -161,4 +165,22 @@ pub(super) fn unconfirmed_warnings(members: &UnconfirmedMembers, subject: &str) 
     }
 
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_that_is_behind_may_need_an_upgrade() {
+        let members = UnconfirmedMembers {
+            ahead: vec!["PL".parse().unwrap()],
+            silent: Vec::new(),
+            recovering: true,
+        };
+
+        let warnings = unconfirmed_warnings(&members, "this key");
+        assert_eq!(warnings.len(), 2);
+        assert!(warnings.iter().all(|it| it.contains("an upgraded node")));
+    }
 }

@@ -117,6 +117,8 @@ impl Node {
         for issue in status.issues {
             if issue.code == FindingCode::Diverged {
                 observation.diverged.push(issue.message);
+            } else if issue.code == FindingCode::NodeOutdated {
+                observation.outdated.push(issue.message);
             }
         }
 

@@ -93,6 +93,8 @@ pub(super) struct Observation {
     pub(super) heights: Heights,
     /// The messages of its own `diverged` findings.
     pub(super) diverged: Vec<String>,
+    /// The messages of its own `node-outdated` findings.
+    pub(super) outdated: Vec<String>,
 }
 
 /// Whether one node accepted and served a probe of its own. A node that publishes no probes only has to respond.
@@ -156,6 +158,8 @@ pub(super) struct Findings {
     pub(super) lost_probes: Vec<LostProbe>,
     /// The nodes that have not reached the version vector of the probes, each with the number of missing entries.
     pub(super) behind: BTreeMap<String, u64>,
+    /// The `node-outdated` findings of the nodes that lack entries or probes. They are no failure, but may explain one.
+    pub(super) outdated: BTreeMap<String, Vec<String>>,
     /// Descriptions of the digests that differ at equal version vectors, and the nodes' own `diverged` findings.
     pub(super) divergence: Vec<String>,
     /// The pairs of nodes of which some or all digests were not compared. This is no failure.
@@ -197,6 +201,12 @@ impl Findings {
             }
         }
 
+        for Observation { node, outdated, .. } in observations {
+            if !outdated.is_empty() && findings.is_incomplete(node) {
+                findings.outdated.insert(node.clone(), outdated.clone());
+            }
+        }
+
         if let Some(partition) = partition {
             findings.check_links(observations, partition);
         }
@@ -211,6 +221,31 @@ impl Findings {
     /// Returns whether, in addition, no node is known to derive different records.
     pub(super) fn has_converged(&self) -> bool {
         self.has_delivered() && self.divergence.is_empty()
+    }
+
+    /// Returns whether the named node lacks an entry or a probe.
+    fn is_incomplete(&self, node: &str) -> bool {
+        let mut missing_at = self.lost_probes.iter().flat_map(|it| &it.missing_at);
+        self.behind.contains_key(node) || missing_at.any(|name| name == node)
+    }
+
+    /// Describes the nodes that are behind. An older version comes first, because waiting may not help that node.
+    fn shortfalls(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (node, messages) in &self.outdated {
+            lines.push(format!(
+                "{node} runs an older version and may be unable to catch up; upgrade it and repeat the check. It \
+                 reports node-outdated: {}",
+                messages.join("; ")
+            ));
+        }
+
+        for (node, entries) in &self.behind {
+            lines.push(format!(
+                "{node} has not reached the version vector of the probes; missing entries: {entries}"
+            ));
+        }
+        lines
     }
 
     fn check_probe(
@@ -505,11 +540,7 @@ impl Phase {
 
     fn convergence(&self) -> Check {
         let mut problems = self.findings.divergence.clone();
-        for (node, entries) in &self.findings.behind {
-            problems.push(format!(
-                "{node} has not reached the version vector of the probes; missing entries: {entries}"
-            ));
-        }
+        problems.extend(self.findings.shortfalls());
         for (node, error) in &self.findings.unreachable {
             problems.push(format!("the state of {node} is unknown: {error}"));
         }
@@ -610,6 +641,32 @@ mod tests {
 
         nodes[2].heights = heights(&[5, 4]);
         assert!(Findings::judge(&nodes, &[], &writers, None).has_converged());
+    }
+
+    #[test]
+    fn older_version_explains_missing_entries_and_is_no_divergence() {
+        let writers = [writer("ua", &[5])];
+        let mut nodes = observations();
+        nodes[0].heights = heights(&[5]);
+        nodes[1].heights = heights(&[2]);
+        nodes[2].heights = heights(&[5]);
+        for node in &mut nodes[1..] {
+            node.outdated.push("header version 4".to_owned());
+        }
+
+        let findings = Findings::judge(&nodes, &[], &writers, None);
+        assert!(findings.divergence.is_empty() && !findings.has_converged());
+        let [cause, behind] = findings.shortfalls().try_into().unwrap();
+        assert!(cause.starts_with("lt runs an older version"), "{cause}");
+        assert!(cause.contains("upgrade it") && cause.ends_with("header version 4"));
+        assert!(behind.ends_with("missing entries: 3"), "{behind}");
+
+        nodes[1].heights = heights(&[5]);
+        let findings = Findings::judge(&nodes, &[], &writers, None);
+        assert!(findings.has_converged() && findings.shortfalls().is_empty());
+
+        let findings = Findings::judge(&nodes, &[Probe::example("ua", 0)], &writers, None);
+        assert_eq!(Vec::from_iter(findings.outdated.keys()), ["lt", "pl"]);
     }
 
     #[test]
