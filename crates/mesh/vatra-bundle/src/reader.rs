@@ -130,7 +130,7 @@ impl<R: Read> BundleReader<R> {
             return Err(ReadError::ContentMismatch { what: "charter" });
         }
 
-        let (enclosed, unread_charter) =
+        let (enclosed, mut unread_charter) =
             Charter::decode_readable(&second.payload).map_err(ReadError::Charter)?;
         if enclosed.founding_hash() != founding {
             return Err(other(enclosed.founding_hash()));
@@ -159,6 +159,14 @@ impl<R: Read> BundleReader<R> {
             effective
                 .admit_log(&manifest.certificate)
                 .map_err(refusal)?;
+
+            // A thief of the key can append anything, so only an epoch that a majority has signed is believed.
+            let is_signed = || {
+                effective
+                    .merged(&second.payload)
+                    .is_ok_and(|merged| merged.unread_epoch.is_some())
+            };
+            unread_charter = unread_charter.filter(|_| is_signed());
         }
 
         Ok(BundleReader {
@@ -235,6 +243,8 @@ impl<R: Read> BundleReader<R> {
     }
 
     /// Returns the error for a part of the bundle's charter that needs a later version, and is therefore not in effect.
+    ///
+    /// If the exporter is revoked, that can only be an epoch that a majority has signed.
     #[must_use]
     pub fn unread_charter(&self) -> Option<&CharterError> {
         self.unread_charter.as_ref()
@@ -424,10 +434,7 @@ impl<R: Read> BundleReader<R> {
             self.charter.admit_log(&signed).err()?;
 
             let certificate = signed.certificate();
-            let format = NewerFormat {
-                member: certificate.member,
-                addition: "an origin from the unreadable part of the charter".to_owned(),
-            };
+            let format = NewerFormat::unread_origin(certificate.member);
             Some((certificate.log(descriptor.incarnation), format))
         })
     }

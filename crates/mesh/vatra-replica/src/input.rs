@@ -71,6 +71,12 @@ pub enum Input {
         request: Option<u32>,
         runs: Vec<NewerEntries>,
     },
+    /// A bundle of an admitted node had entries that need a later version.
+    NewerInBundle {
+        /// The member and the key of the node that exported it.
+        exporter: (vatra_protocol::MemberCode, NodeKey),
+        runs: Vec<NewerEntries>,
+    },
     /// A local client publishes changes.
     Publish {
         /// Correlation ID, returned in [`Effect::Published`] or [`Effect::PublishRejected`].

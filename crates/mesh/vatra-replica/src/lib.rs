@@ -133,6 +133,7 @@ mod peer;
 
 mod link;
 mod memory_usage;
+mod refusals;
 mod rng;
 mod status;
 mod workers;
@@ -147,11 +148,11 @@ pub use log::{AheadRow, CheckedFork, LogRow, OriginUsage, QuotaExceeded};
 pub use publish::{
     BATCH_ENTRY_BYTES_MAX, FLASH_ENTRY_BYTES_MAX, FLASH_ENTRY_CHANGES_MAX, is_full_batch,
 };
+pub use refusals::{Refusals, UnreadCharter};
 pub use replica::{Replica, ReplicaConfig, Restored};
 pub use rng::SeededRng;
 pub use status::{
     AnnouncedFrontier, LinkStatus, LogStatus, MemberLag, NodeStatus, Reach, ReplicaStatus,
-    UnreadCharter,
 };
 pub use trust::{CheckedBeacon, CheckedLog, Trust};
 pub use workers::Workers;

@@ -157,6 +157,14 @@ impl ReceivedDescriptors {
                 self.add_descriptor(trust, unverified, &mut received)?;
             }
             if self.unverified.contains_key(&run.log) {
+                // No charter that this version can read will admit the log, so the peer must not be asked again.
+                if trust.has_unread_epoch()
+                    && let Some(member) = self.member(&run.log)
+                {
+                    received
+                        .newer
+                        .push(run.refuse(NewerFormat::unread_origin(member)));
+                }
                 continue;
             }
 
@@ -244,7 +252,9 @@ impl ReceivedDescriptors {
                 reject @ Reject::Admit(AdmitError::UnknownMember(_) | AdmitError::Certificate(_)),
             ) => {
                 self.unverified.insert(id, descriptor);
-                received.skipped.get_or_insert(reject);
+                if !trust.has_unread_epoch() {
+                    received.skipped.get_or_insert(reject);
+                }
             }
             Err(reject) => return Err(reject),
         }

@@ -139,7 +139,7 @@ pub(crate) struct Peers {
     pub(crate) unlinked: BTreeMap<NodeKey, MonoMs>,
     /// Nodes that sent a charter which diverges from ours.
     pub(crate) with_other_charter: BTreeSet<NodeKey>,
-    /// The latest charter since the start that this version could not read in full.
+    /// The latest unreadable part of a charter that nothing authenticates. It is kept only while its sender is linked.
     pub(crate) unread_charter: Option<crate::UnreadCharter>,
     /// The next request ID. IDs are shared by all links, so that a late response from a closed link cannot match a
     /// newer request.

@@ -18,6 +18,7 @@ use crate::identity::Identity;
 use crate::input::{Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
 use crate::log::{Fork, Logs};
 use crate::peer::Peers;
+use crate::refusals::Refusals;
 use crate::trust::Trust;
 use crate::writes::Writes;
 
@@ -75,6 +76,7 @@ pub struct Replica {
     pub(crate) second_route_budget: SecondRouteBudget,
     pub(crate) divergence: Divergence,
     pub(crate) clocks: ClockWatch,
+    pub(crate) refusals: Refusals,
     /// The time of the next full anti-entropy pass.
     backstop: MonoMs,
     /// The reasons why stored logs were skipped at startup.
@@ -112,6 +114,7 @@ impl Replica {
             second_route_budget: SecondRouteBudget::default(),
             divergence: Divergence::default(),
             clocks: ClockWatch::new(now),
+            refusals: Refusals::default(),
             backstop: now.mono,
             skipped_logs: Vec::new(),
         };
@@ -155,6 +158,18 @@ impl Replica {
     #[must_use]
     pub fn skipped_logs(&self) -> &[Reject] {
         &self.skipped_logs
+    }
+
+    /// Returns what this version has refused because it needs a later one.
+    #[must_use]
+    pub fn refusals(&self) -> &Refusals {
+        &self.refusals
+    }
+
+    /// Restores the saved [`Replica::refusals`]. Call it before the first input.
+    pub fn restore_refusals(&mut self, refusals: Refusals) {
+        self.trust.set_unread_epoch(refusals.epoch());
+        self.refusals = refusals;
     }
 
     /// Verifies a stored log against the charter and loads its state.
@@ -211,7 +226,19 @@ impl Replica {
                 peer,
                 request,
                 runs,
-            } => self.fetcher().record_newer(peer, request, runs),
+            } => {
+                if let Some(member) = self.trust.member(&peer) {
+                    let charter = self.trust.charter();
+                    self.refusals
+                        .add_entries(now.wall, (member, peer), &runs, &self.logs, charter);
+                }
+                self.fetcher().record_newer(peer, request, runs);
+            }
+            Input::NewerInBundle { exporter, runs } => {
+                let charter = self.trust.charter();
+                self.refusals
+                    .add_entries(now.wall, exporter, &runs, &self.logs, charter);
+            }
             Input::Publish {
                 token,
                 readers,

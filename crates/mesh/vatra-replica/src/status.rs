@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_protocol::charter::CharterError;
 use vatra_protocol::limits::SOFTWARE_BYTES_MAX;
 use vatra_protocol::{
     Head, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Seq, SeqRange, WallMs,
@@ -10,7 +9,13 @@ use vatra_protocol::{
 
 use crate::gossip::Cost;
 use crate::input::Now;
+use crate::refusals::UnreadCharter;
 use crate::replica::Replica;
+
+/// Time for a charter epoch to arrive after another node has advertised it, in milliseconds.
+const EPOCH_GRACE_MS: u64 = 60_000;
+/// The same time for a node that has a metered link, over which a large charter takes minutes.
+const EPOCH_GRACE_METERED_MS: u64 = 600_000;
 
 /// A snapshot of the replica's state for status pages and health checks.
 #[derive(Clone, Debug)]
@@ -27,8 +32,10 @@ pub struct ReplicaStatus {
     pub charter_epoch: u64,
     /// The hash of that epoch.
     pub charter_hash: [u8; 32],
-    /// The latest charter since the start that this version could not read in full.
+    /// The signed epoch that this version cannot read, or else another unreadable part from a linked peer.
     pub unread_charter: Option<UnreadCharter>,
+    /// A charter epoch that should have arrived by now, and a reachable node that advertises it.
+    pub overdue_epoch: Option<(u64, NodeKey)>,
     /// The hash of the durable frontier.
     pub frontier_hash: [u8; 32],
     /// The live links, sorted by node key.
@@ -43,8 +50,8 @@ pub struct ReplicaStatus {
     pub dormant_logs: Vec<LogStatus>,
     /// Number of peers' logs that this node rejected, because they exceed a quota or cannot contain valid entries.
     pub rejected_logs: usize,
-    /// The formats of a later version in which missing entries have arrived, one per member, each with a linked peer
-    /// that has sent it.
+    /// The formats of a later version in which missing entries have arrived, one per member, each with a node
+    /// that has sent or exported it.
     pub newer_formats: Vec<(vatra_protocol::wire::NewerFormat, NodeKey)>,
     /// The storage that each node key uses, sorted by member and key.
     pub usage: Vec<crate::OriginUsage>,
@@ -121,15 +128,6 @@ pub struct MemberLag {
     pub last_seen: Option<MonoMs>,
 }
 
-/// A charter of which a part needs a later version, and is therefore not in force at this node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnreadCharter {
-    /// The peer that sent it, or `None` if it came in a bundle.
-    pub peer: Option<NodeKey>,
-    /// The error that names the part.
-    pub error: CharterError,
-}
-
 /// The status of one log.
 #[derive(Clone, Debug)]
 pub struct LogStatus {
@@ -172,6 +170,11 @@ impl Replica {
     /// Returns a snapshot of this replica's state and of its knowledge about other nodes.
     #[must_use]
     pub fn status(&self, now: Now) -> ReplicaStatus {
+        let nodes = self.nodes();
+        let charter = self.trust.charter();
+        let refused_epoch = self.refusals.unread_charter(charter);
+        let refused_formats = self.refusals.formats(now.wall, &self.logs, charter);
+
         ReplicaStatus {
             node: self.identity.key(),
             member: self.identity.member(),
@@ -179,19 +182,48 @@ impl Replica {
             opened: self.identity.opened(),
             charter_epoch: self.trust.charter().current().epoch,
             charter_hash: self.trust.charter().hash(),
-            unread_charter: self.peers.unread_charter.clone(),
+            unread_charter: refused_epoch.or_else(|| self.peers.unread_charter.clone()),
+            overdue_epoch: self.overdue_epoch(now, &nodes),
             frontier_hash: self.frontier().hash(),
             links: self.links(now),
-            nodes: self.nodes(),
+            nodes,
             behind: self.behind(now),
             logs: Self::log_statuses(self.logs.iter()),
             dormant_logs: Self::log_statuses(self.logs.dormant()),
             rejected_logs: self.fetch.rejected_count(),
-            newer_formats: crate::fetch::newer_formats(&self.logs, &self.peers),
+            newer_formats: crate::fetch::newer_formats(&self.logs, &self.peers, refused_formats),
             usage: self.quota_usage().collect(),
             corrupt: self.fetch.repair.len(),
             software: self.identity.software.clone(),
         }
+    }
+
+    /// Returns the highest epoch beyond ours that a reachable node has advertised for some time, and that node.
+    ///
+    /// An older node does not forward an epoch that it cannot read, so the nodes behind it have no other evidence.
+    fn overdue_epoch(&self, now: Now, nodes: &[NodeStatus]) -> Option<(u64, NodeKey)> {
+        let is_metered = self
+            .peers
+            .iter()
+            .any(|(_, peer)| peer.path.cost() == Cost::Metered);
+        let grace_ms = if is_metered {
+            EPOCH_GRACE_METERED_MS
+        } else {
+            EPOCH_GRACE_MS
+        };
+
+        let overdue = |status: &NodeStatus| {
+            let latest = self.gossip.beacons().get(&status.node)?;
+            let epoch = latest.beacon.charter_epoch;
+            let is_overdue = epoch > self.trust.charter().current().epoch
+                && now.mono.since(latest.epoch_since) >= grace_ms;
+            is_overdue.then_some((epoch, status.node))
+        };
+
+        let witnesses = nodes
+            .iter()
+            .filter(|node| node.reachable && !node.has_other_charter);
+        witnesses.filter_map(overdue).max()
     }
 
     fn links(&self, now: Now) -> Vec<LinkStatus> {

@@ -28,6 +28,8 @@ pub struct Trust {
     /// The certificates supplied at startup. They are kept because a newer charter may admit those that the current one
     /// does not.
     configured: Vec<SignedCertificate>,
+    /// The number of a validly signed epoch that needs a later version, or 0.
+    unread_epoch: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -91,6 +93,7 @@ impl Trust {
             scheme: None,
             nodes: BTreeMap::new(),
             configured: Vec::new(),
+            unread_epoch: 0,
         }
     }
 
@@ -108,6 +111,15 @@ impl Trust {
     #[must_use]
     pub fn charter(&self) -> &Charter {
         &self.charter
+    }
+
+    pub(crate) fn set_unread_epoch(&mut self, epoch: u64) {
+        self.unread_epoch = epoch;
+    }
+
+    /// Returns whether the next epoch is known to need a later version. It may admit nodes that this charter does not.
+    pub(crate) fn has_unread_epoch(&self) -> bool {
+        self.unread_epoch > self.charter.current().epoch
     }
 
     /// Adds a certificate supplied by a third party, such as an operator. Returns `true` if the node is new or the

@@ -13,7 +13,9 @@ use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::Charter;
 use vatra_protocol::limits::STRAYS_MAX;
 use vatra_protocol::{Head, Incarnation, LogId, Secret, Seq, Sha256, codec};
-use vatra_replica::{AheadRow, LogRow, Now, Replica, ReplicaConfig, Restored, RestoredLog};
+use vatra_replica::{
+    AheadRow, LogRow, Now, Refusals, Replica, ReplicaConfig, Restored, RestoredLog,
+};
 use vatra_schema::foreign::ForeignFormats;
 use vatra_store::{Commit, Fence, FenceState, MetaKey, PAGE_ROWS_MAX, PageLimits, Reader, Store};
 use vatra_stream::StoreId;
@@ -21,6 +23,16 @@ use vatra_stream::StoreId;
 use crate::metrics::CoreMetrics;
 use crate::recovery::Recovery;
 use crate::{CoreError, DiskObserver, NodeCore, NodeDisk, SealingConfig, StartError, error_chain};
+
+/// The key of the row with the encoded [`Refusals`].
+pub const REFUSALS: MetaKey = MetaKey::new("refusals");
+
+/// Returns what this version has refused in earlier runs. The store itself reports a row that it cannot read.
+#[must_use]
+pub fn stored_refusals(reader: &Reader) -> Refusals {
+    let row = reader.meta(REFUSALS).unwrap_or_default();
+    row.map(|row| Refusals::decode(&row)).unwrap_or_default()
+}
 
 /// Identity and startup parameters of a [`NodeCore`].
 pub struct CoreConfig {
@@ -143,7 +155,9 @@ impl NodeCore {
             hlc: state.hlc,
             logs: stored.logs,
         };
-        let replica = Replica::new(replica_config, restored, now).map_err(StartError::Replica)?;
+        let mut replica =
+            Replica::new(replica_config, restored, now).map_err(StartError::Replica)?;
+        replica.restore_refusals(stored_refusals(&reader));
         for reject in replica.skipped_logs() {
             tracing::error!(
                 %reject,

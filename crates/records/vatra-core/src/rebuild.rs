@@ -245,6 +245,7 @@ impl<'a> Sources<'a> {
             MetaKey::ADDRESS_BOOK,
             MetaKey::CERTIFICATES,
             MetaKey::RESOLVED_NAMES,
+            crate::boot::REFUSALS,
         ] {
             commit
                 .meta

@@ -755,20 +755,27 @@ impl SignedEpoch {
     /// # Errors
     /// Returns [`CharterError::Signature`] if any signature is invalid.
     pub fn votes(&self, voters: &CharterEpoch) -> Result<(usize, usize), CharterError> {
-        for (root, signature) in &self.signatures {
-            let verified = Public::new(&root.0)
-                .and_then(|key| key.verify(LABEL_CHARTER, &self.body, signature));
-            verified.map_err(|_| CharterError::Signature {
-                epoch: self.epoch.epoch,
-                root: root.short(),
-            })?;
+        count_votes(self.epoch.epoch, &self.body, &self.signatures, voters)
+    }
+
+    /// Returns whether the encoded epoch `next`, which may need a later version, follows this one with enough votes.
+    pub(super) fn is_followed_by(&self, next: &[u8]) -> Result<bool, CharterError> {
+        let mut d = Decoder::new(next);
+        open_array(&mut d, "signed epoch", 2, CHARTER_BYTES_MAX)?;
+        let body = cbor::bytes(&mut d, "body", CHARTER_BYTES_MAX)?;
+        let signatures = decode_signatures(&mut d)?;
+
+        // Without these two items, anybody could present an earlier epoch as a later one.
+        let mut d = Decoder::new(body);
+        open_array(&mut d, "epoch", 2, CHARTER_BYTES_MAX)?;
+        let number = cbor::unsigned(&mut d, "epoch number")?;
+        let previous: [u8; 32] = cbor::fixed(&mut d, "previous epoch")?;
+        if self.epoch.epoch.checked_add(1) != Some(number) || previous != self.hash {
+            return Ok(false);
         }
 
-        let have = voters
-            .full_members()
-            .filter(|member| self.signatures.contains_key(&member.root))
-            .count();
-        Ok((have, voters.full_members().count() / 2 + 1))
+        let (have, need) = count_votes(number, body, &signatures, &self.epoch)?;
+        Ok(have >= need)
     }
 
     /// Encodes the epoch and its signatures as CBOR: `[body, [[root, signature], ..]]`.
@@ -802,15 +809,7 @@ impl SignedEpoch {
             .map_err(|_| CharterError::Malformed { what: "body" })?
             .to_vec();
 
-        let mut signatures = BTreeMap::new();
-        for _ in 0..cbor::array(&mut d, "signatures", MEMBERS_MAX)? {
-            expect_array(&mut d, "signature", 2)?;
-            signatures.insert(
-                RootKey(cbor::fixed(&mut d, "root key")?),
-                cbor::fixed(&mut d, "signature")?,
-            );
-        }
-
+        let signatures = decode_signatures(&mut d)?;
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed {
                 what: "trailing bytes",
@@ -824,6 +823,44 @@ impl SignedEpoch {
             signatures,
         })
     }
+}
+
+fn decode_signatures(
+    d: &mut Decoder<'_>,
+) -> Result<BTreeMap<RootKey, SignatureBytes>, CharterError> {
+    let mut signatures = BTreeMap::new();
+    for _ in 0..cbor::array(d, "signatures", MEMBERS_MAX)? {
+        expect_array(d, "signature", 2)?;
+        signatures.insert(
+            RootKey(cbor::fixed(d, "root key")?),
+            cbor::fixed(d, "signature")?,
+        );
+    }
+
+    Ok(signatures)
+}
+
+/// Implements [`SignedEpoch::votes`] for the `body` of the epoch with the number `epoch`.
+fn count_votes(
+    epoch: u64,
+    body: &[u8],
+    signatures: &BTreeMap<RootKey, SignatureBytes>,
+    voters: &CharterEpoch,
+) -> Result<(usize, usize), CharterError> {
+    for (root, signature) in signatures {
+        let verified =
+            Public::new(&root.0).and_then(|key| key.verify(LABEL_CHARTER, body, signature));
+        verified.map_err(|_| CharterError::Signature {
+            epoch,
+            root: root.short(),
+        })?;
+    }
+
+    let have = voters
+        .full_members()
+        .filter(|member| signatures.contains_key(&member.root))
+        .count();
+    Ok((have, voters.full_members().count() / 2 + 1))
 }
 
 fn is_valid_name(name: &str) -> bool {

@@ -33,6 +33,9 @@ pub struct MergeOutcome {
     pub diverged: Option<u64>,
     /// The [`CharterError::Newer`] for a part of the other copy that was left out because it needs a later version.
     pub unread: Option<CharterError>,
+    /// The number of that part, if it is the next epoch and a majority has signed it. Any other unread part is only a
+    /// claim of its sender.
+    pub unread_epoch: Option<u64>,
 }
 
 /// The items of an encoded charter, before verification.
@@ -153,12 +156,22 @@ impl Charter {
             .any(|rekey| !theirs.rekeys.contains(rekey))
             || theirs.epochs.len() < charter.epochs.len()
             || charter.own.iter().any(|own| !their_own.contains(&own.hash));
+
+        // Only an epoch of a later version is left over without an error or a divergence.
+        let left_over = theirs.epochs.get(charter.epochs.len());
+        let is_signed = |next: &&&[u8]| charter.last().is_followed_by(next) == Ok(true);
+        let unread_epoch = left_over
+            .filter(|_| theirs.unread.is_some() && diverged.is_none())
+            .filter(is_signed)
+            .map(|_| charter.current().epoch + 1);
+
         let charter = Some(charter).filter(|charter| charter.state_hash() != self.state_hash());
         Ok(MergeOutcome {
             charter,
             peer_is_behind,
             diverged,
             unread: theirs.unread,
+            unread_epoch,
         })
     }
 

@@ -1,8 +1,8 @@
 //! Catch-up around entries that need a later version.
 //!
 //! Such entries cannot be verified, so any peer can invent them. They are therefore remembered per link: that peer is
-//! neither blamed for them nor asked again, but other peers still are. Nothing is stored, so a restart or an upgrade
-//! requests them again.
+//! neither blamed for them nor asked again, but other peers still are. A restart or an upgrade requests them again.
+//! Only the finding outlives the link, in [`crate::Refusals`].
 
 use std::collections::BTreeMap;
 
@@ -38,9 +38,19 @@ impl Fetcher<'_> {
     }
 }
 
-/// Returns one format per member whose missing entries need a later version, with a peer that has sent it.
-pub(crate) fn newer_formats(logs: &Logs, peers: &Peers) -> Vec<(NewerFormat, NodeKey)> {
+/// Returns one format per member whose missing entries need a later version, with a node that has sent it.
+///
+/// `recorded` has the formats from bundles and from earlier links.
+pub(crate) fn newer_formats(
+    logs: &Logs,
+    peers: &Peers,
+    recorded: Vec<(NewerFormat, NodeKey)>,
+) -> Vec<(NewerFormat, NodeKey)> {
     let mut members = BTreeMap::new();
+    for (format, sender) in recorded {
+        members.insert(format.member, (format, sender));
+    }
+
     for (key, peer) in peers.iter() {
         for (log, format) in peer.heights.newer.formats() {
             // If another peer has supplied the entries, they were not of a later version.

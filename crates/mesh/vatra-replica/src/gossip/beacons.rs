@@ -41,6 +41,8 @@ pub(crate) struct KnownBeacon {
     /// The hash of the local frontier that `heights` was last copied from, if no height has been added since.
     adopted: Option<[u8; 32]>,
     pub(crate) last_seen: MonoMs,
+    /// The time at which the first beacon with this charter epoch arrived.
+    pub(crate) epoch_since: MonoMs,
 }
 
 impl KnownBeacon {
@@ -70,11 +72,17 @@ impl KnownBeacon {
         self.report.as_ref().map_or(&[], |report| &report.ahead)
     }
 
-    /// Returns a non-cryptographic hash of the node's incarnation, boot count, addresses, neighbours and link costs.
+    /// Returns a non-cryptographic hash of the node's incarnation, boot count, charter epoch, addresses,
+    /// neighbours and link costs.
     pub(crate) fn links_digest(&self) -> u64 {
         let mut digest =
             (self.beacon.incarnation.0 ^ self.beacon.boot).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut add = |byte: u8| digest = (digest ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+
+        // A node behind a metered link may learn only from a beacon that it lacks an epoch.
+        for byte in self.beacon.charter_epoch.to_be_bytes() {
+            add(byte);
+        }
 
         // Round-trip times are left out, so that a change in them alone is not relayed over metered links.
         for link in &self.beacon.neighbours {
@@ -192,6 +200,10 @@ impl Beacons {
         let report = previous.and_then(|known| known.report.clone());
         let ranges = previous.map_or_else(Vec::new, |known| known.ranges.clone());
 
+        let epoch_since = known
+            .filter(|known| known.beacon.charter_epoch == beacon.charter_epoch)
+            .map_or(now, |known| known.epoch_since);
+
         // A new incarnation may have started from an older store, so its predecessor's heights do not carry over.
         let earlier = self
             .nodes
@@ -211,6 +223,7 @@ impl Beacons {
             report,
             ranges,
             last_seen: now,
+            epoch_since,
         };
 
         latest.add_heights(&advertised, self.local_logs);

@@ -9,8 +9,8 @@ use vatra_protocol::{MemberCode, MonoMs, NodeKey, WallMs};
 use super::{AHEAD_OF_REQUEST, Peer};
 use crate::gossip::Cost;
 use crate::input::{Effect, Event, Now, Reject};
+use crate::refusals::UnreadCharter;
 use crate::replica::Replica;
-use crate::status::UnreadCharter;
 
 /// Number of mismatches after which a charter that was already sent is sent again.
 const CHARTER_RESEND_AFTER: u32 = 4;
@@ -66,6 +66,9 @@ impl Replica {
             return;
         };
 
+        self.peers
+            .unread_charter
+            .take_if(|unread| unread.peer == Some(peer));
         if closed.greeted && self.trust.node(&peer).is_some() {
             self.peers.unlinked.insert(peer, now.mono);
         }
@@ -463,9 +466,22 @@ impl Replica {
         };
 
         let unread = merged.unread.take();
+        let unread_epoch = merged.unread_epoch;
         self.adopt_charter(now, peer, merged, effects);
-        if let Some(error) = unread {
-            self.report_unread_charter(now, UnreadCharter { peer, error }, effects);
+
+        let Some(error) = unread else {
+            return;
+        };
+        let unread = UnreadCharter { peer, error };
+        self.report_unread_charter(now, &unread, effects);
+
+        if let Some(epoch) = unread_epoch {
+            if self.refusals.add_epoch(epoch, unread) {
+                self.trust.set_unread_epoch(epoch);
+                effects.push(Effect::TrustChanged);
+            }
+        } else if peer.is_some_and(|peer| self.peers.is_greeted(&peer)) {
+            self.peers.unread_charter = Some(unread);
         }
     }
 
@@ -473,7 +489,7 @@ impl Replica {
     fn report_unread_charter(
         &mut self,
         now: Now,
-        unread: UnreadCharter,
+        unread: &UnreadCharter,
         effects: &mut Vec<Effect>,
     ) {
         let peer = unread.peer;
@@ -491,7 +507,6 @@ impl Replica {
             }
         }
 
-        self.peers.unread_charter = Some(unread);
         effects.push(Effect::Event(Event::Rejected { peer, reject }));
     }
 

@@ -1,9 +1,9 @@
 //! Entries that need a later version are refused by name, and do not disturb the rest of the catch-up.
 
 use vatra_protocol::entry::ENTRY_VERSION;
-use vatra_protocol::wire::{Message, Run, Want};
-use vatra_protocol::{Class, Frontier};
-use vatra_replica::{Effect, Input, ReceivedDescriptors, Reject, SentDescriptors};
+use vatra_protocol::wire::{Message, NewerEntries, NewerFormat, Run, Want};
+use vatra_protocol::{Class, Frontier, SeqRange};
+use vatra_replica::{Effect, Input, ReceivedDescriptors, Refusals, Reject, SentDescriptors};
 
 use crate::support::*;
 
@@ -141,6 +141,12 @@ fn newer_entries_are_named_and_skipped_without_lag_or_endless_requests() {
 
         assert_eq!(status.behind[&code(1)].entries, 0);
         assert!(node.replica.is_caught_up());
+
+        node.act([Input::LinkDown { peer: key(1) }]);
+        assert_eq!(
+            node.replica.status(node.now).newer_formats,
+            status.newer_formats
+        );
     }
 }
 
@@ -152,5 +158,34 @@ fn false_claim_of_a_later_version_does_not_hide_entries_of_other_peers() {
     catch_up(&origin, &mut node, 1, |_| false);
 
     assert_eq!(node.height(origin.replica.own_log()), COUNT);
+    assert_eq!(node.replica.status(node.now).newer_formats, []);
+}
+
+#[test]
+fn refusal_from_a_bundle_survives_a_restart_until_it_lapses_or_the_entries_arrive() {
+    let origin = origin();
+    let run = NewerEntries {
+        log: origin.replica.own_log(),
+        range: SeqRange::new(3, 5),
+        format: NewerFormat::unread_origin(code(1)),
+    };
+    let expected = [(run.format.clone(), key(2))];
+
+    let mut before = Node::with_config(0, bare(0, charter(MEMBERS)));
+    before.act([Input::NewerInBundle {
+        exporter: (code(2), key(2)),
+        runs: vec![run],
+    }]);
+    let saved = before.replica.refusals().encode();
+
+    let mut node = Node::with_config(0, bare(0, charter(MEMBERS)));
+    node.replica.restore_refusals(Refusals::decode(&saved));
+    assert_eq!(node.replica.status(node.now).newer_formats, expected);
+
+    let mut later = node.now;
+    later.wall = later.wall.plus(14 * 24 * 3_600_000);
+    assert_eq!(node.replica.status(later).newer_formats, []);
+
+    catch_up(&origin, &mut node, 1, |_| false);
     assert_eq!(node.replica.status(node.now).newer_formats, []);
 }

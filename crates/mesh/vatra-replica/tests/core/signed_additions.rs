@@ -2,9 +2,11 @@
 
 use vatra_protocol::charter::Charter;
 use vatra_protocol::erasure::Statement;
-use vatra_protocol::wire::{Beacon, Hello, Message, Run, SignedBeacon, VERSION_REMEDY};
+use vatra_protocol::wire::{Beacon, Hello, Message, Neighbour, Run, SignedBeacon, VERSION_REMEDY};
 use vatra_protocol::{Class, Frontier, Public};
-use vatra_replica::{Cost, Effect, Event, Input, Reject};
+use vatra_replica::{
+    Cost, Effect, Event, Input, ReceivedDescriptors, Refusals, Reject, SentDescriptors,
+};
 
 use crate::support::*;
 
@@ -118,6 +120,102 @@ fn link_stays_up_if_the_readable_epochs_admit_the_peer() {
         assert!(!effects.iter().any(is_request));
         assert!(!node.run_for(10_000).iter().any(is_request));
     }
+}
+
+/// Returns `charter` with its newest epoch in an envelope of a later version.
+fn with_unreadable_epoch(earlier: &Charter, charter: &Charter) -> Vec<u8> {
+    let mut epoch = charter.epochs()[earlier.epochs().len()].encode();
+    epoch[0] += 1;
+    epoch.push(0);
+
+    let mut bytes = earlier.encode();
+    bytes[0] += 1;
+    bytes.push(0x59);
+    bytes.extend((epoch.len() as u16).to_be_bytes());
+    bytes.extend(epoch);
+    bytes
+}
+
+#[test]
+fn unsigned_part_is_reported_only_while_its_sender_is_linked() {
+    let mut node = Node::with_charter(0, charter(3));
+    link_with_newer_charter(&mut node, 1, &charter(3));
+    assert!(node.replica.status(node.now).unread_charter.is_some());
+
+    let Message::Charter { bytes } = newer_charter(&charter(3)) else {
+        panic!("the message is a charter");
+    };
+    node.act([Input::LinkDown { peer: key(1) }, Input::Charter { bytes }]);
+    assert_eq!(node.replica.status(node.now).unread_charter, None);
+    assert_eq!(node.replica.refusals(), &Refusals::default());
+}
+
+#[test]
+fn signed_epoch_is_remembered_and_explains_the_logs_that_it_admits() {
+    let joined = next_epoch(&charter(3), 3, |epoch| {
+        epoch.members.push(charter_member(3, epoch.members[0].role));
+    });
+    let bytes = with_unreadable_epoch(&charter(3), &joined);
+    let mut before = Node::with_charter(0, charter(3));
+    before.act([Input::Charter { bytes }]);
+
+    let mut saved = before.replica.refusals().encode();
+    let mut node = Node::with_charter(0, charter(3));
+    node.replica.restore_refusals(Refusals::decode(&saved));
+    assert!(node.replica.status(node.now).unread_charter.is_some());
+
+    // The record starts with the version of the program.
+    saved[1] ^= 1;
+    assert_eq!(Refusals::decode(&saved), Refusals::default());
+
+    let mut newcomer = Node::with_config(3, bare(3, joined.clone()));
+    newcomer.publish(Class::Routine, 1);
+    let entries = newcomer.entries.values().map(|entry| entry.entry());
+    let descriptor = |log: &_| newcomer.replica.descriptor(log).cloned();
+    let frame = SentDescriptors::default().frame(None, entries, descriptor);
+    let received = ReceivedDescriptors::default().verify(node.replica.trust(), frame);
+    let received = received.expect("the frame is valid");
+    assert_eq!(received.newer[0].format.member, code(3));
+    assert!(matches!(received.skipped, Some(Reject::Newer(_))));
+
+    let bytes = joined.encode();
+    node.act([Input::Charter { bytes }]);
+    assert_eq!(node.replica.status(node.now).unread_charter, None);
+}
+
+#[test]
+fn epoch_that_is_advertised_but_does_not_arrive_is_overdue() {
+    let mut node = Node::with_charter(0, charter(3));
+    node.greet(1, &Frontier::default());
+
+    for (counter, overdue) in [(1, None), (2, Some((2, key(1))))] {
+        let link = Neighbour {
+            node: key(0),
+            rtt_ms: 20,
+            cost: 1,
+        };
+        let beacon = Beacon {
+            counter,
+            charter_epoch: 2,
+            neighbours: vec![link],
+            ..bare_beacon(node.now.wall, 1)
+        };
+        let checked = node
+            .replica
+            .trust()
+            .check_beacon(SignedBeacon::sign(&beacon, &secret(1)));
+        let beacon = Box::new(checked.expect("beacon is valid").expect("node is known"));
+        node.act([Input::Beacon {
+            peer: key(1),
+            beacon,
+        }]);
+
+        node.run_for(31_000);
+        assert_eq!(node.replica.status(node.now).overdue_epoch, overdue);
+    }
+
+    node.act([Input::LinkDown { peer: key(1) }]);
+    assert_eq!(node.replica.status(node.now).overdue_epoch, None);
 }
 
 #[test]

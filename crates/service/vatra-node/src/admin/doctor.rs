@@ -211,6 +211,9 @@ impl Admin {
                 let peer = unread.peer.map(|peer| name_of(&trust, &peer));
                 (peer.unwrap_or_else(|| "a bundle".to_owned()), unread.error)
             }),
+            overdue_epoch: replica
+                .overdue_epoch
+                .map(|(epoch, node)| (epoch, name_of(&trust, &node))),
             search_problem: self.catalog.search_problem(),
             subscriptions: self.subscriptions.list(),
             delays: self.subscriptions.delays(),

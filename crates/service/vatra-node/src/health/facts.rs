@@ -126,8 +126,10 @@ pub(crate) struct Facts {
     pub newer_records: Vec<RecordId>,
     /// The member and the type of each statement that only a later version can carry out.
     pub newer_statements: BTreeSet<(MemberCode, u8)>,
-    /// The sender of a charter that this version could not read in full, and the error. `None` for a stopped node.
+    /// The sender of a charter that this version could not read in full, and the error.
     pub unread_charter: Option<(String, CharterError)>,
+    /// A charter epoch that should have arrived by now, and the name of a node that has it. `None` for a stopped node.
+    pub overdue_epoch: Option<(u64, String)>,
     /// The reason why the search index is incomplete and is not catching up.
     pub search_problem: Option<String>,
 }

@@ -156,7 +156,12 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
                 "{} entries from {} have not reached this node, some for {} s; {eta}",
                 behind.entries, member.member, behind.seconds
             );
-            let remedy = "check the links with `vatra status`; the node keeps requesting missing entries until they arrive";
+            let mut refused = facts.newer_formats.iter();
+            let remedy = if refused.any(|(format, _)| format.member == member.member) {
+                "upgrade this node, because it has refused entries of that member that need a later version"
+            } else {
+                "check the links with `vatra status`; the node keeps requesting missing entries until they arrive"
+            };
             findings.add(finding(Warning, Code::Behind, message, remedy).about(member.member));
         }
     }

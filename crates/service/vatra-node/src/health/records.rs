@@ -52,7 +52,7 @@ fn check_newer_statements(facts: &Facts, findings: &mut Findings) {
 
 fn check_unread_charter(facts: &Facts, findings: &mut Findings) {
     let Some((sender, error)) = &facts.unread_charter else {
-        return;
+        return check_overdue_epoch(facts, findings);
     };
 
     let (epoch, _) = facts.charter_epochs;
@@ -65,13 +65,32 @@ fn check_unread_charter(facts: &Facts, findings: &mut Findings) {
     findings.add(finding(Warning, Code::NodeOutdated, message, remedy).about("charter"));
 }
 
+/// Reports an epoch that has not arrived. The node is named, because the epoch is only its claim.
+fn check_overdue_epoch(facts: &Facts, findings: &mut Findings) {
+    let Some((theirs, node)) = &facts.overdue_epoch else {
+        return;
+    };
+
+    let (ours, _) = facts.charter_epochs;
+    let message = format!(
+        "{node} reports charter epoch {theirs}, which has not reached this node, so it is at epoch {ours} and may \
+         still trust members and keys that have been removed; an older node does not forward an epoch that needs a \
+         later version"
+    );
+    let remedy = format!(
+        "upgrade this node and those through which it reaches {node}; until then, ask another member what has \
+         changed before you publish restricted records"
+    );
+    findings.add(finding(Warning, Code::NodeOutdated, message, remedy).about("charter"));
+}
+
 /// Reports entries that are refused. The peer is named, because this node cannot verify what it has sent.
 fn check_newer_entries(facts: &Facts, findings: &mut Findings) {
     for (format, peer) in &facts.newer_formats {
         let message =
             format!("{format}; {peer} has sent them, but this node neither stores nor shows them");
-        let remedy = "upgrade this node, which then fetches them; until then, ask that member to pass on urgent alerts \
-                      by telephone";
+        let remedy = "upgrade this node, which then fetches them from a peer or the next bundle; until then, ask that \
+                      member to pass on urgent alerts by telephone";
         findings.add(finding(Warning, Code::NodeOutdated, message, remedy).about(format.member));
     }
 }

@@ -202,7 +202,11 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         newer_formats: Vec::new(),
         newer_records: Vec::new(),
         newer_statements: stored.newer_statements,
-        unread_charter: None,
+        unread_charter: stored.unread_charter.map(|unread| {
+            let peer = unread.peer.map(|peer| peer.short());
+            (peer.unwrap_or_else(|| "a bundle".to_owned()), unread.error)
+        }),
+        overdue_epoch: None,
         search_problem: None,
         paths: NodePaths {
             store: config.store.path.clone(),

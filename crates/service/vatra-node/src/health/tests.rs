@@ -132,6 +132,7 @@ fn healthy() -> Facts {
         newer_records: Vec::new(),
         newer_statements: Default::default(),
         unread_charter: None,
+        overdue_epoch: None,
         search_problem: None,
         site_state_lost_at: None,
         ledger_lost_at: None,
@@ -896,6 +897,14 @@ fn newer_statements_and_charters_are_named_and_ask_for_an_upgrade() {
         let found = findings.iter().find(|it| is_named(&it.message));
         assert!(found.unwrap().remedy.starts_with("upgrade"), "{found:?}");
     }
+}
+
+#[test]
+fn overdue_charter_epoch_asks_for_an_upgrade() {
+    check(
+        |facts| facts.overdue_epoch = Some((2, "PL/pl-1".to_owned())),
+        &[(Warning, Code::NodeOutdated)],
+    );
 }
 
 #[test]

@@ -351,6 +351,7 @@ impl Bundles {
         let mut pass = ImportPass {
             bundles: self,
             producer: Producer::of(verified.exporter.key),
+            exporter: &verified.exporter,
             trust: Trust::new(verified.charter.clone()),
             screen,
             logs: BTreeMap::new(),
@@ -386,6 +387,7 @@ struct ImportPass<'b> {
     bundles: &'b Bundles,
     /// Mailbox producer of the exporting node, which is scheduled fairly with peers and local clients.
     producer: Producer,
+    exporter: &'b NodeCertificate,
     trust: Trust,
     /// The additional checks that apply if the exporter is revoked.
     screen: Option<Screen<'b>>,
@@ -405,11 +407,24 @@ impl ImportPass<'_> {
             );
         }
 
-        for run in chunk.newer {
-            let reject = Reject::Newer(run.format);
+        for run in &chunk.newer {
+            let reject = Reject::Newer(run.format.clone());
             let example = format!("{reject}, then import the bundle again");
             self.tally
                 .reject(reject_reason(&reject), run.range.len(), example);
+        }
+
+        // Nothing authenticates such entries, so a revoked key must not be able to raise a finding with them.
+        if !chunk.newer.is_empty() && self.screen.is_none() {
+            let weight = Weight {
+                changes: chunk.newer.len(),
+                ..Weight::small(self.producer)
+            };
+            let item = DriverInput::Replica(Input::NewerInBundle {
+                exporter: (self.exporter.member, self.exporter.key),
+                runs: chunk.newer,
+            });
+            self.bundles.post(Urgency::Control, weight, item)?;
         }
 
         let mut batch = ImportBatch::default();

@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use vatra_api_types::ForkStatus;
 use vatra_config::{EngineKind, NodeConfig, NotAdmitted};
-use vatra_core::boot::{StoredLogs, new_incarnation_reason, newest_charter, restore_logs};
+use vatra_core::boot::{
+    StoredLogs, new_incarnation_reason, newest_charter, restore_logs, stored_refusals,
+};
 use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
 use vatra_projection::newer;
 use vatra_projection::rows::{SCHEMA, current_incarnation, stored_erasure_ledger, stored_state};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
-use vatra_replica::RestoredLog;
+use vatra_replica::{RestoredLog, UnreadCharter};
 use vatra_store::{Fence, FenceState, Health, OpenError, ReadOnlyReason, Reader, StoreLock};
 
 use crate::maintenance::revoked;
@@ -38,6 +40,8 @@ pub struct StoppedStore {
     pub newer_statements: BTreeSet<(MemberCode, u8)>,
     /// Epoch of the latest charter, from the store or the node directory.
     pub charter_epoch: u64,
+    /// The next epoch, if it has arrived but needs a later version.
+    pub unread_charter: Option<UnreadCharter>,
     /// Reason why the current charter does not admit the node, if it does not.
     pub not_admitted: Option<NotAdmitted>,
     /// Wall-clock component of the highest HLC timestamp in the store.
@@ -85,6 +89,7 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
         forks: forks(&stored.logs),
         hlc_time: stored_state(&reader)?.hlc.wall(),
         charter_epoch: current.current().epoch,
+        unread_charter: stored_refusals(&reader).unread_charter(&current),
         certificates: stored
             .logs
             .iter()

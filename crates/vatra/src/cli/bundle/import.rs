@@ -90,7 +90,8 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     }
 
     match result.rejected {
-        0 => Ok(Exit::Success),
+        0 if result.reasons.is_empty() => Ok(Exit::Success),
+        0 => Ok(Exit::Partial),
         rejected if rejected == result.entries => Ok(Exit::Failure),
         _ => Ok(Exit::Partial),
     }
@@ -185,9 +186,10 @@ fn print_result(
         creator.name, creator.member
     ))?;
 
+    // A member's own revocation or new sealing key updates the charter without a new epoch.
     if result.charter_advanced {
         out.line(&format!(
-            "charter updated to epoch {}",
+            "charter updated; the current epoch is {}",
             result.charter_epoch
         ))?;
     }

@@ -113,6 +113,7 @@ fn readable_epochs_and_revocations_take_effect() {
         let merged = first.merged(&bytes).expect("the rest is valid");
         assert_eq!(merged.charter.as_ref(), Some(&readable));
         assert_eq!(merged.unread.as_ref(), Some(&error));
+        assert_eq!(merged.unread_epoch, has_newer_epoch.then_some(3));
         assert!(!merged.peer_is_behind);
         assert_eq!(
             Charter::decode_readable(&bytes),
@@ -137,4 +138,35 @@ fn unreadable_rival_does_not_replace_the_newest_epoch() {
     let merged = ours.merged(&bytes).expect("same federation");
     assert_eq!((merged.charter, merged.diverged), (None, Some(2)));
     assert!(merged.unread.is_some());
+    assert_eq!(merged.unread_epoch, None);
+}
+
+#[test]
+fn unreadable_epoch_is_believed_only_with_a_majority_and_in_its_place() {
+    let first = first_charter();
+    let unread_epoch = |epoch: CharterEpoch, signers: &[u8], is_forged: bool| {
+        let mut epoch = signed(epoch, &[]);
+        epoch.body[0] += 1;
+        for signer in signers {
+            epoch.sign(&root(*signer));
+        }
+        epoch.body.extend(is_forged.then_some(0));
+
+        let bytes = encoded(|e| {
+            e.array(2)?.bytes(&first.epochs()[0].encode())?;
+            e.bytes(&epoch.encode()).map(|_| ())
+        });
+        let merged = first.merged(&bytes).expect("the rest is valid");
+        assert!(merged.unread.is_some());
+        merged.unread_epoch
+    };
+
+    let second = second_epoch(&first);
+    assert_eq!(unread_epoch(second.clone(), &[1, 2], false), Some(2));
+    assert_eq!(unread_epoch(second.clone(), &[1, 2], true), None);
+    assert_eq!(unread_epoch(second.clone(), &[1, 60], false), None);
+
+    let previous = [7; 32];
+    let misplaced = CharterEpoch { previous, ..second };
+    assert_eq!(unread_epoch(misplaced, &[1, 2], false), None);
 }

@@ -20,6 +20,15 @@ pub struct NewerFormat {
     pub addition: String,
 }
 
+impl NewerFormat {
+    /// Returns the reason for refusing a log of `member` that only an unreadable part of the charter could admit.
+    #[must_use]
+    pub fn unread_origin(member: MemberCode) -> NewerFormat {
+        let addition = "an origin from the unreadable part of the charter".to_owned();
+        NewerFormat { member, addition }
+    }
+}
+
 /// Consecutive entries of one log that this version cannot read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewerEntries {

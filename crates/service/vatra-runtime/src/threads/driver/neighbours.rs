@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use vatra_core::boot::REFUSALS;
 use vatra_protocol::NodeKey;
-use vatra_replica::Trust;
+use vatra_replica::{Refusals, Trust};
+use vatra_store::Commit;
 use vatra_transport::LinkId;
 
 use super::{Driver, HOUSEKEEPING_INTERVAL};
@@ -24,6 +26,8 @@ pub(super) struct Neighbours {
     pub(super) policy: PeerPolicy,
     pub(super) bans: Bans,
     pub(super) address_book: AddressBook,
+    /// The refusals that were last written, and the time before which a failed write is not repeated.
+    saved_refusals: (Refusals, Instant),
     /// Time of the last reachability check, and the nodes that were reachable when peers were last selected.
     reachable: (Instant, BTreeSet<NodeKey>),
     /// Start time of the process.
@@ -43,6 +47,7 @@ impl Neighbours {
             policy,
             bans,
             address_book,
+            saved_refusals: (Refusals::default(), started_at),
             reachable,
             started_at,
             selected_during_startup: true,
@@ -55,6 +60,7 @@ impl Driver {
     /// through neighbours are dialled directly.
     pub(super) fn update_neighbours(&mut self) {
         let now = Instant::now();
+        self.save_refusals(now);
         if self.neighbours.bans.update(now) {
             self.trust_changed();
         }
@@ -121,6 +127,26 @@ impl Driver {
             is_starting,
         ));
         neighbours.reachable = (Instant::now(), reachable);
+    }
+
+    /// Writes what the replica has refused as being of a later version, if that has changed.
+    fn save_refusals(&mut self, now: Instant) {
+        let (saved, retry) = &mut self.neighbours.saved_refusals;
+        let refusals = self.core.replica().refusals();
+        if *refusals == *saved || now < *retry || !self.core.is_writable() {
+            return;
+        }
+
+        let refusals = refusals.clone();
+        let mut commit = Commit::default();
+        commit.meta.push((REFUSALS, refusals.encode()));
+        match self.core.commit_rows(&commit) {
+            Ok(()) => *saved = refusals,
+            Err(error) => {
+                *retry = now + HOUSEKEEPING_INTERVAL;
+                tracing::warn!(%error, "failed to save what needs a later version");
+            }
+        }
     }
 
     pub(super) fn save_address_book(&mut self, now: Instant) {
