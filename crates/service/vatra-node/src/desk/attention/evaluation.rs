@@ -462,8 +462,12 @@ impl Evaluation<'_> {
             return Ok(true);
         }
 
-        let item = self.records.list_item(row)?;
-        Ok(item.is_some_and(|item| filter.matches_view(&item.at(self.now).1)))
+        match self.records.list_item(row) {
+            Ok(item) => Ok(item.is_some_and(|item| filter.matches_view(&item.at(self.now).1))),
+            Err(error) if error.is_io() => Err(error.into()),
+            // A corrupt alert may match, and it must not keep the other alerts from being paged.
+            Err(_) => Ok(true),
+        }
     }
 }
 
