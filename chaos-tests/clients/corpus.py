@@ -119,6 +119,7 @@ def write_bundles(history, out):
 
     shutil.copy("history.bundle", out)
     shutil.copy("sealed.bundle", out)
+    shutil.copy("revoked.bundle", out)
     shutil.copy(exporter.dir / "charter.vatra", out)
 
 

@@ -243,8 +243,17 @@ fn frozen_bundle_gives_expected_records_and_matches_its_receipt() -> Result<()> 
 }
 
 #[test]
-fn frozen_sealed_bundle_gives_expected_records() -> Result<()> {
+fn frozen_sealed_bundle_gives_expected_records_and_revoked_one_changes_none() -> Result<()> {
     let (lab, _) = import_at_new_node("sealed.bundle")?;
+    check_records(&lab)?;
+
+    let bundle = frozen("revoked.bundle");
+    let receipt = lab.dir().join("revoked.receipt").display().to_string();
+    let import = ["bundle", "import", &bundle, "--receipt", &receipt, "--json"];
+    let imported = lab.cli(0).run(import)?.json()?;
+
+    assert_eq!(imported["new"], 0, "{imported}");
+    assert_ne!(imported["rejected"], 0, "{imported}");
     check_records(&lab)
 }
 

@@ -4,6 +4,7 @@ mod corpus;
 mod docs;
 mod findings;
 mod policy;
+mod vectors;
 mod workspace;
 
 use std::fs;
