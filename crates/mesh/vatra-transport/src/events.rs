@@ -98,7 +98,7 @@ pub enum DownReason {
     #[error("connection closed: {detail}")]
     Lost { detail: String },
     /// The peer's key was removed from the allowed set.
-    #[error("the peer's key is no longer allowed")]
+    #[error("the peer's key is no longer allowed, or its hello was rejected")]
     Revoked,
     /// The link was provisional, and expired or was evicted before its key was allowed.
     #[error("the peer's key was not admitted in time")]
@@ -142,7 +142,7 @@ impl DownReason {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RejectReason {
     /// The key is not in the allowed set.
-    #[error("the key is not allowed")]
+    #[error("the key is not allowed, or its last hello was rejected")]
     NotAllowed,
     /// A drill has cut the link to the peer.
     #[error("the link was cut by a drill")]

@@ -167,7 +167,10 @@ async fn revoked_key_loses_link_immediately() {
     a.allow(&[]);
 
     let (ours, theirs) = tokio::join!(a.down(b_key), b.down(a_key));
-    assert_eq!(ours, "the peer's key is no longer allowed");
+    assert_eq!(
+        ours,
+        "the peer's key is no longer allowed, or its hello was rejected"
+    );
     assert!(
         revoked.elapsed() < Duration::from_secs(1),
         "{:?}: {theirs}",
@@ -282,7 +285,10 @@ async fn unknown_key_links_provisionally_until_allowed_or_denied() {
         denied: BTreeSet::from([a_key]),
         ..open.clone()
     });
-    assert_eq!(b.down(a_key).await, "the peer's key is no longer allowed");
+    assert_eq!(
+        b.down(a_key).await,
+        "the peer's key is no longer allowed, or its hello was rejected"
+    );
 
     a.down(b_key).await;
     eventually("reconnects are rejected", || b.mesh.totals().rejected >= 2).await;

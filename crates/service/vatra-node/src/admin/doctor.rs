@@ -329,6 +329,7 @@ impl Admin {
         TrafficCounters {
             queued: u64::try_from(metrics.queued.get()).unwrap_or(0),
             rejected: metrics.core.rejection_counts(),
+            version_refusal: self.context.links().version_refusal(),
             audit: self.context.audit().health(),
             shed: metrics.shed.get(),
             throttled: metrics.throttled.get(),

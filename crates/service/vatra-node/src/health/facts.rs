@@ -237,6 +237,8 @@ pub(crate) struct TrafficCounters {
     pub queued: u64,
     /// Number of rejected items from peers, by reason.
     pub rejected: Vec<(&'static str, u64)>,
+    /// Why a hello was last rejected over versions.
+    pub version_refusal: Option<String>,
     /// Pushes dropped because a queue was full. Catch-up delivers them later.
     pub shed: u64,
     /// Pushed entries dropped because their origin exceeded its rate limit. Catch-up delivers them later.

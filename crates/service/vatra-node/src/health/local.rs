@@ -357,13 +357,19 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
         .rejected
         .iter()
         .filter(|(_, count)| *count > 0)
-        .map(|(reason, count)| format!("{reason} {count}"))
+        .map(|(reason, count)| format!("{count} for `{reason}`"))
         .collect();
     if !rejected.is_empty() {
-        let message = format!(
+        let mut message = format!(
             "data from peers has been rejected since the node started: {}",
             rejected.join(", ")
         );
+
+        // No other finding covers a peer that has never been linked. It may be a stranger, so this stays a note.
+        if let Some(reason) = &traffic.version_refusal {
+            message = format!("{message}; when a peer last offered another version, {reason}");
+        }
+
         let remedy = "search the node's log for `rejected` to see the peer and the reason";
         findings.add(finding(Note, Code::Refusals, message, remedy));
     }

@@ -74,12 +74,12 @@ fn check_overdue_epoch(facts: &Facts, findings: &mut Findings) {
     let (ours, _) = facts.charter_epochs;
     let message = format!(
         "{node} reports charter epoch {theirs}, which has not reached this node, so it is at epoch {ours} and may \
-         still trust members and keys that have been removed; an older node does not forward an epoch that needs a \
-         later version"
+         still trust members and keys that have been removed; either the epoch needs a later version, which an \
+         older node does not forward, or the charter has split"
     );
     let remedy = format!(
-        "upgrade this node and those through which it reaches {node}; until then, ask another member what has \
-         changed before you publish restricted records"
+        "ask whether the nodes through which this one reaches {node} report `charter-split`; if not, upgrade them and \
+         this node; until then, ask another member what has changed before you publish restricted records"
     );
     findings.add(finding(Warning, Code::NodeOutdated, message, remedy).about("charter"));
 }

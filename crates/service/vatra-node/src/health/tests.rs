@@ -900,6 +900,21 @@ fn newer_statements_and_charters_are_named_and_ask_for_an_upgrade() {
 }
 
 #[test]
+fn refusal_of_an_unknown_peer_names_both_versions() {
+    let reason = vatra_replica::Reject::Version { min: 4, max: 5 }.to_string();
+    let mut facts = healthy();
+    facts.traffic.rejected = vec![("version", 3)];
+    facts.traffic.version_refusal = Some(reason.clone());
+
+    let findings = diagnose(&facts).findings;
+    let [found] = &findings[..] else {
+        panic!("expected one finding: {findings:?}");
+    };
+    assert_eq!(found.severity, Note);
+    assert!(found.message.ends_with(&reason), "{found:?}");
+}
+
+#[test]
 fn overdue_charter_epoch_asks_for_an_upgrade() {
     check(
         |facts| facts.overdue_epoch = Some((2, "PL/pl-1".to_owned())),

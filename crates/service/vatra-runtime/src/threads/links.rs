@@ -27,6 +27,8 @@ pub struct Links {
     /// Reasons why a hello was refused: any that another node gave, or this node's own if the versions are incompatible.
     /// An entry is removed when a link to that node comes up.
     refusals: Mutex<BTreeMap<NodeKey, Disconnect>>,
+    /// Why this node last rejected a hello over versions. Unlike `refusals`, it never holds a peer's own text.
+    version_refusal: Mutex<Option<String>>,
 }
 
 /// The time and reason of a link's closure or rejection.
@@ -119,6 +121,17 @@ impl Links {
         if all.len() < DISCONNECTS_MAX || all.contains_key(&node) {
             all.insert(node, rejection);
         }
+    }
+
+    /// Records that this node has rejected the hello of `node` over versions.
+    pub(crate) fn record_version_refusal(&self, node: NodeKey, rejection: Disconnect) {
+        *self.version_refusal.lock() = Some(rejection.reason.clone());
+        self.record_refusal(node, rejection);
+    }
+
+    /// Returns why this node last rejected a hello over versions, even that of a key that it does not know.
+    pub fn version_refusal(&self) -> Option<String> {
+        self.version_refusal.lock().clone()
     }
 
     /// Returns why the hello of the last link to `node` was refused.

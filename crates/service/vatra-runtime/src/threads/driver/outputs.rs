@@ -104,7 +104,7 @@ impl Driver {
                 if reason.needs_upgrade() {
                     let reason = format!("this node rejected it: {reason}");
                     let refusal = Disconnect { at: wall(), reason };
-                    self.shared.links.record_refusal(peer, refusal);
+                    self.shared.links.record_version_refusal(peer, refusal);
                 }
 
                 let truncated = reason
