@@ -150,9 +150,10 @@ async fn send_own(shared: &Shared, node: NodeKey) -> bool {
     };
 
     for chunk in chunks {
-        let response = shared
-            .rpc
-            .call(node, Request::Revoke(chunk), REVOCATION_TIMEOUT);
+        let response =
+            shared
+                .rpc
+                .call_with_retries(node, Request::Revoke(chunk), REVOCATION_TIMEOUT);
         if !matches!(response.await, Some(Response::Revoked)) {
             return false;
         }
@@ -166,7 +167,11 @@ async fn send_own(shared: &Shared, node: NodeKey) -> bool {
 
 async fn has_token(shared: &Shared, node: NodeKey, name: &str) -> Option<bool> {
     let request = Request::HasToken(name.to_owned());
-    match shared.rpc.call(node, request, REVOCATION_TIMEOUT).await? {
+    match shared
+        .rpc
+        .call_with_retries(node, request, REVOCATION_TIMEOUT)
+        .await?
+    {
         Response::HasToken(has_token) => Some(has_token),
         _ => None,
     }

@@ -13,6 +13,7 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use vatra_protocol::NodeKey;
 
 use crate::format;
@@ -26,6 +27,9 @@ const RETRY: Duration = Duration::from_millis(100);
 /// the later responses of busy members loses its lease and rejects commands.
 const RESPONSE_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 
+/// Interval at which [`RpcClient::call_with_retries`] repeats a request.
+const RESEND_INTERVAL: Duration = Duration::from_millis(250);
+
 /// An RPC client that matches responses to pending requests.
 pub(crate) struct RpcClient {
     host: Arc<dyn Host>,
@@ -37,6 +41,13 @@ pub(crate) struct RpcClient {
 struct PendingRequest<'a> {
     rpc: &'a RpcClient,
     number: u64,
+}
+
+impl PendingRequest<'_> {
+    fn encode(&self, request: Request) -> Vec<u8> {
+        let number = self.number;
+        format::encode(&Packet::Request { number, request })
+    }
 }
 
 impl Drop for PendingRequest<'_> {
@@ -58,26 +69,53 @@ impl RpcClient {
         self.waiting.lock()
     }
 
-    /// Sends a request and waits for the response. Returns `None` if there is no link or the request times out.
+    /// Sends a request once and waits for the response. Returns `None` if there is no link or the request times out.
     pub(crate) async fn call(
         &self,
         node: NodeKey,
         request: Request,
         within: Duration,
     ) -> Option<Response> {
+        let (pending, response) = self.register(node);
+        if !self.host.send(node, pending.encode(request)) {
+            return None;
+        }
+
+        timeout(within, response).await.ok()?.ok()
+    }
+
+    /// Repeats an idempotent request until it has a response. Returns `None` if there is none `within` that time.
+    ///
+    /// A link that is replaced, as when it moves from TCP to QUIC, loses the messages in transit, and is briefly absent.
+    /// A caller that reports a missing response to an operator must therefore not rely on one attempt.
+    pub(crate) async fn call_with_retries(
+        &self,
+        node: NodeKey,
+        request: Request,
+        within: Duration,
+    ) -> Option<Response> {
+        let (pending, mut response) = self.register(node);
+        let packet = pending.encode(request);
+
+        // Every attempt has the same number, so that a slow response to an earlier one still counts.
+        let attempts = async {
+            loop {
+                self.host.send(node, packet.clone());
+                if let Ok(response) = timeout(RESEND_INTERVAL, &mut response).await {
+                    return response.ok();
+                }
+            }
+        };
+        timeout(within, attempts).await.ok()?
+    }
+
+    /// Numbers a request to `node`, and returns it with the receiver of its response.
+    fn register(&self, node: NodeKey) -> (PendingRequest<'_>, oneshot::Receiver<Response>) {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (reply, response) = oneshot::channel();
         self.waiting().insert(number, (node, reply));
 
-        let _pending = PendingRequest { rpc: self, number };
-        if !self
-            .host
-            .send(node, format::encode(&Packet::Request { number, request }))
-        {
-            return None;
-        }
-
-        tokio::time::timeout(within, response).await.ok()?.ok()
+        (PendingRequest { rpc: self, number }, response)
     }
 
     /// Delivers a response to its pending request, provided that it comes from the node that the request was sent to.

@@ -761,7 +761,10 @@ impl Site {
             let rpc = self.shared.rpc.clone();
             let request = Request::HasSealingKey(id);
             calls.spawn(async move {
-                match rpc.call(key, request, SEALING_KEY_TIMEOUT).await {
+                match rpc
+                    .call_with_retries(key, request, SEALING_KEY_TIMEOUT)
+                    .await
+                {
                     Some(Response::HasSealingKey(has_key)) => (key, Some(has_key)),
                     _ => (key, None),
                 }

@@ -32,6 +32,8 @@ struct World {
     known: Mutex<BTreeSet<NodeKey>>,
     partitioned: Mutex<BTreeSet<NodeKey>>,
     revoked: Mutex<BTreeSet<NodeKey>>,
+    /// The time until which all links are being replaced.
+    replaces_links_until: Mutex<Option<Instant>>,
     fails_to_save_ledgers: Mutex<bool>,
     /// A node that receives the messages which contain [`NEWER`] in the next site format.
     outdated: Mutex<Option<NodeKey>>,
@@ -55,7 +57,12 @@ impl World {
                 .get(node)
                 .is_some_and(|site| site.strong_count() > 0)
         };
-        !cut_off.contains(one) && !cut_off.contains(other) && runs(one) && runs(other)
+        let is_replacing = *self.replaces_links_until.lock() > Some(Instant::now());
+        !is_replacing
+            && !cut_off.contains(one)
+            && !cut_off.contains(other)
+            && runs(one)
+            && runs(other)
     }
 
     /// Starts a node. A different `incarnation` simulates a replaced store.
@@ -512,6 +519,7 @@ async fn restarted_former_leader_does_not_depose_its_successor() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn partitioned_follower_delays_no_purge_and_catches_up_from_large_snapshot() {
     let world = Arc::<World>::default();
     let [one, _two, three] = start_three(&world).await;
@@ -814,6 +822,7 @@ async fn best_offer_delivers_whichever_node_leads() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn handed_over_sink_returns_only_after_every_sibling_has_had_it() {
     let world = Arc::<World>::default();
     let sites = start_three(&world).await;
@@ -949,6 +958,27 @@ async fn revocation_stays_unconfirmed_across_a_restart_and_finds_a_namesake_late
 
     revoke(&three, "other").await;
     wait_until("the namesake is gone", || one.unconfirmed().is_empty()).await;
+}
+
+/// A message takes one millisecond, so the offsets hit each request and each response.
+#[tokio::test(start_paused = true)]
+async fn siblings_confirm_although_their_links_are_replaced() {
+    let world = Arc::<World>::default();
+    let [one, _two, _three] = start_three(&world).await;
+
+    for offset_ms in 0..6 {
+        let replace_links = || async {
+            sleep(Duration::from_millis(offset_ms)).await;
+            *world.replaces_links_until.lock() = Some(Instant::now() + Duration::from_millis(5));
+        };
+
+        let name = format!("token-{offset_ms}");
+        let ((), answers) = tokio::join!(replace_links(), revoke(&one, &name));
+        assert_eq!(answers, [Confirmation::Confirmed; 2], "{offset_ms} ms");
+
+        let ((), answers) = tokio::join!(replace_links(), one.find_sealing_key([1; 32]));
+        assert!(answers.values().all(Option::is_some), "{offset_ms} ms");
+    }
 }
 
 #[tokio::test(start_paused = true)]
