@@ -7,6 +7,7 @@
 mod reference;
 
 use std::fmt::Write as _;
+use std::sync::LazyLock;
 
 use clap::Command;
 use clap::builder::StyledStr;
@@ -36,7 +37,37 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Shell", &["completions", "man"]),
 ];
 
-const EXAMPLES: &str = include_str!("help/examples.txt");
+/// The examples. Every start of the program searches them once for each command, so they are parsed only once.
+static EXAMPLES: LazyLock<Vec<Example>> = LazyLock::new(|| {
+    let paragraphs = include_str!("help/examples.txt").trim_end().split("\n\n");
+    paragraphs.map(Example::parse).collect()
+});
+
+/// One paragraph of `help/examples.txt`.
+struct Example {
+    text: &'static str,
+    /// The words of the command line after `vatra`.
+    words: Vec<&'static str>,
+}
+
+impl Example {
+    fn parse(text: &'static str) -> Example {
+        let words = command_line(text)
+            .split_ascii_whitespace()
+            .skip(1)
+            .collect();
+        Example { text, words }
+    }
+
+    /// Returns whether the example invokes `command`, which is at `path`, rather than one of its subcommands.
+    fn invokes(&self, command: &Command, path: &[&str]) -> bool {
+        match self.words.strip_prefix(path) {
+            Some([next, ..]) => command.find_subcommand(next).is_none(),
+            Some([]) => true,
+            None => false,
+        }
+    }
+}
 
 /// Adds the headings and the examples to the command tree.
 pub(super) fn apply(root: Command) -> Command {
@@ -104,13 +135,10 @@ fn examples_of<'a>(
     command: &'a Command,
     path: &'a [&str],
 ) -> impl Iterator<Item = &'static str> + 'a {
-    EXAMPLES.trim_end().split("\n\n").filter(move |example| {
-        let mut words = command_line(example).split_whitespace().skip(1);
-        path.iter().all(|name| words.next() == Some(name))
-            && words
-                .next()
-                .is_none_or(|word| command.find_subcommand(word).is_none())
-    })
+    EXAMPLES
+        .iter()
+        .filter(move |example| example.invokes(command, path))
+        .map(|example| example.text)
 }
 
 /// Returns an example without its comment.
@@ -200,7 +228,7 @@ mod tests {
             .into_iter()
             .map(|(_, help)| help)
             .collect();
-        for line in EXAMPLES.lines() {
+        for line in EXAMPLES.iter().flat_map(|example| example.text.lines()) {
             assert!(
                 line.len() + 2 <= COLUMNS_MAX && help.contains(line),
                 "not shown as written: {line}"
