@@ -33,16 +33,16 @@ help: ## Show this help.
 
 build: ## Build target/debug/vatra, without optimisation.
 	@$(SCRIPTS)/setup.sh
-	@$(ENVIRONMENT) build_like_tests --bin vatra
+	@$(CARGO) build --locked --bin vatra
 
 demo: build ## Play an attack, a partition and the recovery. KEEP=1 keeps the consoles running.
 	@$(OUT)/debug/vatra lab demo $(if $(filter-out 0 no,$(KEEP)),--keep)
 
-test: ## Run the tests that need neither root nor another program.
+test: ## Run the quick tests, which need neither root nor another program.
 	@$(SCRIPTS)/setup.sh
 	@$(SCRIPTS)/test.sh quick
 
-test-all: test ## Also run the long sweeps and the tests that need root, a browser or another program, which it installs.
+test-all: test ## Also run the simulator, the slow tests and those that need root or another program, which it installs.
 	@$(SCRIPTS)/install-tools.sh tests
 	@$(SCRIPTS)/test.sh rest
 
@@ -54,7 +54,7 @@ fix: ## Apply clippy's automatic fixes and format the code.
 	@$(SCRIPTS)/check.sh fix
 
 reference: ## Regenerate the CLI and configuration reference and the Python client's types.
-	@$(ENVIRONMENT) VATRA_UPDATE_REFERENCE=1 $(CARGO) test "$${workspace[@]}" --tests --quiet generated_reference_is_up_to_date
+	@VATRA_UPDATE_REFERENCE=1 $(CARGO) test --locked --tests --quiet generated_reference_is_up_to_date
 	python3 clients/python/generate_types.py
 
 book: ## Build the documentation with mdBook, into target/book.
@@ -76,12 +76,12 @@ fuzz: ## Fuzz the decoders with cargo-fuzz (coverage-guided). SECONDS_EACH=60, T
 
 sim: ## Run the simulator: regression seeds, the scenario library and SIM_SEEDS=500 random seeds.
 	@$(SCRIPTS)/setup.sh
-	@$(ENVIRONMENT) build_like_tests --profile test --bin vatra-chaos
+	@$(ENVIRONMENT) $(CARGO) build --locked "$${simulator[@]}" --bin vatra-chaos
 	@$(OUT)/debug/vatra-chaos run --skip-unable --jobs $$(nproc) chaos-tests/scenarios/*.toml
 	@$(OUT)/debug/vatra-chaos sim seeds 0..$(SIM_SEEDS) --kept chaos-tests/seeds
 
 sim-years: ## Simulate three years of 13 members: audiences, rekeys, exercises and 1,000 isolated restarts.
-	@$(ENVIRONMENT) SIM_YEARS_FULL=1 $(CARGO) test "$${workspace[@]}" --test sim years:: -- --nocapture
+	@$(ENVIRONMENT) SIM_YEARS_FULL=1 $(CARGO) test --locked "$${simulator[@]}" --test sim years:: -- --nocapture
 
 sim-builds: ## Check that an optimised build produces identical histories, then run 2,000 more seeds (pre-release).
 	@$(SCRIPTS)/sim-builds.sh 500 2500

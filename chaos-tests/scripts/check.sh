@@ -9,10 +9,11 @@ console_bin=$tools/console/node_modules/.bin
 console_sources=(../console/js tests types.d.ts client.ts)
 python_bin=$tools/python/bin
 
-# Runs clippy on every target. `--all-targets` omits the process tests, and overrides `--test`, so they take a second run.
+# Runs clippy on every target. `--all-targets` omits those with `test = false` and overrides `--test`, so they take
+# a second run.
 clippy() {
-  "${cargo[@]}" clippy "${workspace[@]}" --all-targets "$@"
-  "${cargo[@]}" clippy "${workspace[@]}" --test lab "$@"
+  "${cargo[@]}" clippy --locked --all-targets "$@"
+  "${cargo[@]}" clippy --locked --test lab --test scenarios --test sim "$@"
 }
 
 # Formats all Python code, except the file that generate_types.py writes.
@@ -28,9 +29,8 @@ check_lints() {
   clippy -- -D warnings
 }
 
-# Including the examples makes Cargo resolve dependencies as clippy did, so that none is checked again.
 check_docs() {
-  RUSTDOCFLAGS="-D warnings" "${cargo[@]}" doc "${workspace[@]}" --no-deps --lib --bins --examples
+  RUSTDOCFLAGS="-D warnings" "${cargo[@]}" doc --locked --no-deps --lib --bins --examples
 }
 
 check_console() (

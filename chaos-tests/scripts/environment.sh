@@ -8,9 +8,8 @@ read -ra cargo <<<"${CARGO:-cargo}"
 out=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 rust_min=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 
-# Every test and check uses these options, so that Cargo compiles each dependency only once. The feature lets tests
-# inject bugs into simulated nodes.
-workspace=(--locked --workspace --features chaos-tests/injected-bugs)
+# Options that optimise the simulator and the crates that it runs.
+simulator=(--config chaos-tests/simulator.toml)
 
 # Tools that Debian does not package. They are outside the tree so that `make clean` keeps them.
 tools=${VATRA_TOOLS:-${XDG_CACHE_HOME:-${HOME:-/tmp}/.cache}/vatra-tools}
@@ -24,10 +23,4 @@ install_crate() {
     echo "installing $1 $2 into $tools"
     "${cargo[@]}" install "$1" --version "$2" --locked --quiet --debug --root "$tools"
   fi
-}
-
-# Builds the programs named by the options in the arguments. The example makes Cargo resolve dependencies as it does for
-# the tests.
-build_like_tests() {
-  "${cargo[@]}" build "${workspace[@]}" --example publish "$@"
 }

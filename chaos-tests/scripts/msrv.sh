@@ -9,5 +9,5 @@ if [[ "$(rustc --version)" != "rustc $rust_min."* ]]; then
 fi
 
 "${toolchain[@]}" rustc --version
-"${toolchain[@]}" cargo check "${workspace[@]}" --all-targets --target-dir "$out/msrv"
-"${toolchain[@]}" cargo check "${workspace[@]}" --test lab --target-dir "$out/msrv"
+"${toolchain[@]}" cargo check --locked --all-targets --target-dir "$out/msrv"
+"${toolchain[@]}" cargo check --locked --test lab --test scenarios --test sim --target-dir "$out/msrv"

@@ -14,9 +14,9 @@ histories() {
 }
 
 mkdir -p "$directory"
-build_like_tests --profile test --bin vatra-chaos
+"${cargo[@]}" build --locked "${simulator[@]}" --bin vatra-chaos
 cp "$out/debug/vatra-chaos" "$directory/vatra-chaos"
-build_like_tests --profile test --bin vatra-chaos --config chaos-tests/optimised.toml
+"${cargo[@]}" build --locked "${simulator[@]}" --bin vatra-chaos --config chaos-tests/optimised.toml
 mv "$out/debug/vatra-chaos" "$directory/vatra-chaos-optimised"
 
 histories "$directory/vatra-chaos" >"$directory/debug"

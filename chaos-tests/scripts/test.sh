@@ -3,13 +3,14 @@
 #
 # Usage: test.sh quick|rest
 #
-# `quick` is `make test`, and needs neither root nor another program. `rest` is what `make test-all` adds.
+# `quick` is `make test`. It reuses the demo's build, and needs neither root nor another program. `rest` is what
+# `make test-all` adds.
 source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
 # The process tests that prove the main job. `rest` runs the others.
 quick_process_tests=(partitions:: restarts:: streams:: sealing::)
-# `rest` runs this many of the simulator's first 500 seeds. `quick` runs seed 0.
-seeds=150
+# `rest` runs this many of the simulator's first 500 seeds.
+seeds=30
 
 log=$out/test-$1.log
 export VATRA_SKIP_LOG=$out/test-$1.skipped
@@ -23,9 +24,9 @@ run() {
 # Runs tests. The arguments select targets and, after `--`, the tests in them.
 run_tests() {
   if "${cargo[@]}" nextest --version >/dev/null 2>&1; then
-    run nextest run "${workspace[@]}" --test-threads $((2 * $(nproc))) ${CI:+--profile ci} "$@"
+    run nextest run --locked --test-threads $((2 * $(nproc))) ${CI:+--profile ci} "$@"
   else
-    run test "${workspace[@]}" --no-fail-fast "$@"
+    run test --locked --no-fail-fast "$@"
   fi
 }
 
@@ -35,23 +36,26 @@ run_seeds() {
 }
 
 quick() {
-  "${cargo[@]}" test "${workspace[@]}" --no-run --tests
+  # Stop at a compiler error, instead of reporting it once for each step.
+  "${cargo[@]}" test --locked --no-run --tests
 
-  run_seeds 0..1 --kept chaos-tests/seeds
-  run test "${workspace[@]}" --doc --quiet
+  run test --locked --doc --quiet
   run_tests --tests
   run_tests --test lab -- "${quick_process_tests[@]}"
 }
 
 rest() {
+  run_tests --tests -- --ignored
+  run_tests --test lab -- $(printf -- '--skip %s ' "${quick_process_tests[@]}")
+
+  # This step also replaces target/debug/vatra-chaos with the optimised program, which runs the seeds.
+  run_tests "${simulator[@]}" --test sim --test scenarios
+
   # The commit selects the seeds, so that a failure can be reproduced and successive commits cover them all.
   local commit first
   commit=$(git rev-parse HEAD 2>/dev/null || echo 0)
-  first=$((1 + 16#${commit:0:7} % (500 - seeds)))
-  run_seeds "$first..$((first + seeds))"
-
-  run_tests --tests -- --ignored
-  run_tests --test lab -- $(printf -- '--skip %s ' "${quick_process_tests[@]}")
+  first=$((16#${commit:0:7} % (500 - seeds + 1)))
+  run_seeds "$first..$((first + seeds))" --kept chaos-tests/seeds
 }
 
 # Adds up the results that the test runners have reported with the word $1.

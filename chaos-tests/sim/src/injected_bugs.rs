@@ -1,7 +1,7 @@
 //! Injected bugs, which prove that the invariant checkers can fail.
 //!
-//! A bug takes effect only in builds with the `injected-bugs` feature, and only if a test selects it. The `injected_bugs` test
-//! binary runs each bug until its checker reports a violation.
+//! A bug takes effect only if a test selects it; no scenario or option can. The `injected_bugs` tests run each bug until
+//! its checker reports a violation.
 
 use std::sync::Arc;
 
@@ -84,7 +84,6 @@ pub enum Bug {
 
 impl Setup {
     /// Returns this setup with `bug` injected.
-    #[cfg(feature = "injected-bugs")]
     #[must_use]
     pub fn with_bug(self, bug: Bug) -> Setup {
         Setup {
@@ -93,10 +92,10 @@ impl Setup {
         }
     }
 
-    /// Returns whether `bug` is injected. Always `false` without the `injected-bugs` feature.
+    /// Returns whether `bug` is injected.
     #[must_use]
     pub fn has_bug(&self, bug: Bug) -> bool {
-        cfg!(feature = "injected-bugs") && self.bug == Some(bug)
+        self.bug == Some(bug)
     }
 
     /// Returns the signature scheme that nodes use.
@@ -178,7 +177,7 @@ impl World {
         rest
     }
 
-    /// Returns whether `bug` is injected. Always `false` without the `injected-bugs` feature.
+    /// Returns whether `bug` is injected.
     #[must_use]
     pub fn has_bug(&self, bug: Bug) -> bool {
         self.setup.has_bug(bug)

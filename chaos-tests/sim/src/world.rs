@@ -69,7 +69,7 @@ pub struct Setup {
     pub views: bool,
     /// Whether signatures and frame encoding are real or approximated.
     pub fidelity: Fidelity,
-    /// The injected bug, if any. It takes effect only with the `injected-bugs` feature.
+    /// The injected bug, if any.
     pub bug: Option<Bug>,
 }
 

@@ -79,6 +79,7 @@ fn specification_gives_every_field_the_rule_of_the_schema() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pages_cited_by_path_exist() {
     let mut missing = Vec::new();
     for path in files(

@@ -74,6 +74,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
          node founding timeline skip",
     ),
     ("vatra-skip", ""),
+    ("vatra-features", "projection config"),
     (
         "vatra-sim",
         "protocol schema record seal replica bundle formats store stream projection core timeline",

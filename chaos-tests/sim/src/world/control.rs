@@ -363,7 +363,7 @@ impl World {
             .map(String::as_str)
             .collect();
         panic!(
-            "seed {}: {} violations\n{}\nreplay: VATRA_SIM_SEED={} cargo nextest run -p vatra-sim -E 'test(<this test>)'",
+            "seed {}: {} violations\n{}\nreplay: VATRA_SIM_SEED={} cargo test --config chaos-tests/simulator.toml --test sim TEST_NAME",
             self.setup.seed,
             self.violations.len(),
             first.join("\n"),

@@ -475,25 +475,21 @@ impl Harness {
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn erasure_pruning_cut_restore_and_clone_converge_in_orders_0_to_29() -> Result<()> {
     run_permutations(0..30)
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn erasure_pruning_cut_restore_and_clone_converge_in_orders_30_to_59() -> Result<()> {
     run_permutations(30..60)
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn erasure_pruning_cut_restore_and_clone_converge_in_orders_60_to_89() -> Result<()> {
     run_permutations(60..90)
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn erasure_pruning_cut_restore_and_clone_converge_in_orders_90_to_119() -> Result<()> {
     run_permutations(90..120)
 }
@@ -530,7 +526,6 @@ fn run_permutations(orders: std::ops::Range<usize>) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn random_erasure_sequences_converge() -> Result<()> {
     use Step::{
         Age, Backup, Clone, Cut, End, Erase, Heal, NewHost, Publish, Respond, Restart, Restore,

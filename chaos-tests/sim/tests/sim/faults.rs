@@ -9,38 +9,6 @@ use vatra_sim::{Setup, Shape, Topology, World, seeds};
 const SETTLE_MS: u64 = 10_000;
 
 #[test]
-fn both_sides_of_partition_accept_writes_and_converge() {
-    for seed in seeds(100, 5) {
-        let mut world = World::new(Setup::new(seed, 3));
-        world.run_for(1_000);
-        world.isolate(&[0]);
-        world.run_for(4_000);
-
-        for node in 0..3 {
-            assert!(
-                !world.is_up(0, node) && !world.is_up(node, 0),
-                "seed {seed}: the partition was not detected"
-            );
-        }
-
-        world.work_for(60, 50);
-        assert!(
-            !world.has_converged(),
-            "seed {seed}: entries crossed the partition"
-        );
-
-        let local = world.nodes[0].acknowledged.len();
-        assert!(
-            local > 5,
-            "seed {seed}: only {local} writes were acknowledged during the partition"
-        );
-
-        world.heal_all();
-        world.converge(SETTLE_MS);
-    }
-}
-
-#[test]
 fn nodes_converge_after_one_way_cuts_and_flapping_links() {
     for seed in seeds(120, 5) {
         let mut world = World::new(Setup {

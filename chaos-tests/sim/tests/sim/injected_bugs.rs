@@ -1,7 +1,5 @@
 //! Tests of the invariant checkers. Each injected bug must be reported by its checker within a few seeds, and the same
 //! scenarios must pass without a bug.
-//!
-//! They need the feature `injected-bugs`.
 
 use vatra_protocol::charter::Revocation;
 use vatra_protocol::{Class, Seq};

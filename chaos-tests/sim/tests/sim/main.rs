@@ -9,7 +9,6 @@ mod faults;
 mod forks;
 mod fuzz;
 mod hostile;
-#[cfg(feature = "injected-bugs")]
 mod injected_bugs;
 mod key_announcements;
 mod library;

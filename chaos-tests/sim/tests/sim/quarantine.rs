@@ -26,7 +26,6 @@ fn raise_label(world: &mut World, node: usize, between: impl FnOnce(&mut World))
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn views_follow_the_quarantine_and_converge_after_release() {
     for seed in seeds(1, 12) {
         let mut world = World::new(Setup::new(seed, NODES));

@@ -206,7 +206,6 @@ fn only_audience_reads_sealed_records_under_random_faults() {
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn entries_charter_and_key_apply_in_any_order() {
     let mut original = line(1, 3);
     let new_key = original.federation.rekey(2);

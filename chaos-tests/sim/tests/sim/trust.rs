@@ -126,7 +126,6 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
 /// T15: three isolated nodes receive a revocation, the last valid entry and a later entry, in every combination of
 /// orders, and then connect. The key is revoked either by the federation or by its own member.
 #[test]
-#[ignore = "long sweep"]
 fn revocation_converges_in_every_arrival_order() {
     let orders = [
         [0, 1, 2],

@@ -130,6 +130,7 @@ impl Drop for RunningNode {
 const PUBLISH: &str = "alert publish --kind outage --severity minor --sector energy --tlp clear --title one --dir lab/ua-1";
 
 #[test]
+#[ignore = "slow"]
 fn bundle_status_and_doctor_report_consistent_results() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
@@ -603,6 +604,7 @@ fn lost_store_is_distinguished_from_new_node() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revoked_node_reports_revocation_and_remedy() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();

@@ -90,25 +90,21 @@ fn pushed_flash_overtakes_raised_labels() {
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn fetched_flash_overtakes_older_raised_labels() {
     assert_flash_overtakes(AUTHOR, Step::RaiseLabel, Order::FetchedAfter);
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn fetched_flash_overtakes_newer_raised_labels() {
     assert_flash_overtakes(AUTHOR, Step::RaiseLabel, Order::FetchedBefore);
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn pushed_flash_overtakes_responses() {
     assert_flash_overtakes(1, ACKNOWLEDGE, Order::PushedAfter);
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn fetched_flash_overtakes_older_responses() {
     assert_flash_overtakes(1, ACKNOWLEDGE, Order::FetchedAfter);
 }

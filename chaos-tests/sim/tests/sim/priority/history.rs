@@ -217,7 +217,6 @@ fn rosters_and_minor_alerts_arrive_before_a_feed() {
 }
 
 #[test]
-#[ignore = "long sweep"]
 fn history_with_more_urgent_entries_than_fit_beyond_a_gap_converges() {
     for seed in seeds(925, 1) {
         let mut mesh = before_joining(seed, 2);

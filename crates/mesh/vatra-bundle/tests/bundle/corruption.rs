@@ -129,6 +129,7 @@ fn wrong_magic_and_version_are_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bit_flip_in_any_byte_is_rejected() {
     let bytes = sample();
     for offset in 0..bytes.len() {
@@ -143,6 +144,7 @@ fn bit_flip_in_any_byte_is_rejected() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn truncation_is_reported_with_offset() {
     let bytes = sample();
     for len in 9..bytes.len() {

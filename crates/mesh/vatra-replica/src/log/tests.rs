@@ -273,6 +273,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow"]
 fn entries_beyond_gaps_are_bounded_per_member() {
     let mut logs = Logs::default();
     let me = (checked_log().certificate.member, NodeKey([9; 32]));

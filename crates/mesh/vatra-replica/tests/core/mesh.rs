@@ -201,6 +201,7 @@ fn flash_entries_take_one_more_route_within_a_budget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_node_receives_one_copy_in_every_topology() {
     for count in [3, 5, 8, 12] {
         for (name, links) in shapes(count) {

@@ -146,6 +146,7 @@ fn frontier_at(entry: &CheckedEntry) -> Frontier {
 }
 
 #[test]
+#[ignore = "slow"]
 fn revoked_log_ends_at_last_valid_entry_in_any_order() {
     let entries = chain(0, EntryHash::ZERO, &["open", "before", "last", "after"]);
     assert_eq!(
@@ -167,6 +168,7 @@ fn revoked_log_ends_at_last_valid_entry_in_any_order() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fork_below_revocation_keeps_valid_entries_of_both_branches() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
     let a = chain(1, root[0].hash(), &["a1", "a2"]);
@@ -193,6 +195,7 @@ fn fork_below_revocation_keeps_valid_entries_of_both_branches() {
 /// Nodes that know of the revocation reject the conflicting entry. A node that stored it earlier proves the fork to the
 /// others.
 #[test]
+#[ignore = "slow"]
 fn named_entry_wins_conflict_at_last_valid_seq() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
     let a = chain(1, root[0].hash(), &["a1", "a2"]);
@@ -253,6 +256,7 @@ fn named_entry_does_not_overwrite_conflicting_entry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fork_past_revocation_is_ignored() {
     let trunk = chain(0, EntryHash::ZERO, &["t0", "t1"]);
     let a = chain(2, trunk[1].hash(), &["a2"]);
@@ -585,6 +589,7 @@ mod trees {
 
         /// Delivers three branches and one or two revocations in random rounds, with failed writes and restarts.
         #[test]
+        #[ignore = "slow"]
         fn random_delivery_with_revocations_converges(
             steps in prop::collection::vec(prop::collection::vec(step(), 1..10), 2..4),
             ends in prop::collection::vec(prop::option::weighted(0.9, 0..10_usize), 1..3),

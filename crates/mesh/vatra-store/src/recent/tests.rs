@@ -55,6 +55,7 @@ fn scattered(number: u64) -> RecordId {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sweep_bounds_memory_and_disk_and_replay_matches() {
     let disk = MemoryDisk::new();
     let mut recent = RecentIds::new();

@@ -285,6 +285,7 @@ fn check_power_loss(
 }
 
 #[test]
+#[ignore = "slow"]
 fn power_failure_preserves_acknowledged_commits() {
     const LOSSES: usize = 80;
 
@@ -320,6 +321,7 @@ fn power_failure_preserves_acknowledged_commits() {
 
 /// Shows that the test above can fail: a disk that ignores fsync loses acknowledged commits.
 #[test]
+#[ignore = "slow"]
 fn ignored_fsync_is_detected() {
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();

@@ -150,6 +150,7 @@ impl WriterProcess {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sigkill_preserves_acknowledged_commits() {
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();

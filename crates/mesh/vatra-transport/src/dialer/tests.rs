@@ -217,6 +217,7 @@ fn concurrency_limit_adapts_to_outcomes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silent_peers_share_byte_budget_fairly() {
     for peers in [11, 59] {
         let mut world = World::new(peers, 64);
@@ -257,6 +258,7 @@ fn silent_peers_share_byte_budget_fairly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_link_is_redialled_on_all_routes_although_budget_is_spent() {
     let mut world = World::new(59, 64);
     world.dialer.connected(key(1));

@@ -125,6 +125,7 @@ async fn restarted_peer_replaces_its_stale_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn link_survives_ten_percent_packet_loss() {
     let (mut a, mut b, relay) = pair_over_relay(66, 67).await;
     relay.lose_one_in(10, 11);

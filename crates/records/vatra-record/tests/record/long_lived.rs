@@ -18,6 +18,7 @@ fn text(n: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn body_can_be_updated_5000_times() {
     let mut record = built(&[create(1, 0, alert_ops())]);
     for n in 1..=5000 {

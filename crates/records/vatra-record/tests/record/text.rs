@@ -369,6 +369,7 @@ fn lines(view: &AlertView) -> Vec<String> {
 proptest! {
     /// Writers change any paragraph, and leave conflicts alone. A merge has exactly the lines that nobody replaced.
     #[test]
+    #[ignore = "slow"]
     fn partial_heals_neither_lose_nor_restore_nor_double_a_line(
         steps in steps(),
         order in Just(Vec::from_iter(0..41_usize)).prop_shuffle(),

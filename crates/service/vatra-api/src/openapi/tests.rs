@@ -120,6 +120,7 @@ fn all_references_resolve() {
 
 /// Every string that a schema accepts must also pass the validation function that the schema describes.
 #[test]
+#[ignore = "slow"]
 fn string_schemas_agree_with_validation() {
     use proptest::prelude::*;
     use schemars::JsonSchema;

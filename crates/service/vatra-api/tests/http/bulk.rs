@@ -35,6 +35,7 @@ fn results_of(response: &Response) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn client_that_reads_after_sending_gets_all_results_in_order() {
     let server = Server::start(&TestConfig::default());
     let count = 100_000;
@@ -150,6 +151,7 @@ fn results_are_streamed_while_request_is_open() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn line_limit_is_enforced_and_reported() {
     let server = Server::start(&TestConfig::default());
 

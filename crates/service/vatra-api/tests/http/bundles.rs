@@ -78,6 +78,7 @@ fn export_is_streamed_with_entry_count() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn failed_export_omits_final_chunk() {
     // The bundle is larger than the socket buffers, so the export is still reading when the store fails.
     let server = exporter(&Federation::new(), 300);

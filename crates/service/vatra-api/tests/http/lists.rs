@@ -188,6 +188,7 @@ fn alert_view_history_and_reach_are_served() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_has_expected_fields() {
     let (server, _peers) = Server::start_lagging();
     wait_for_quota_issue(&server);
@@ -240,6 +241,7 @@ fn status_has_expected_fields() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn diagnosis_lists_most_severe_finding_first() {
     let (server, _peers) = Server::start_lagging();
     wait_for_quota_issue(&server);

@@ -92,6 +92,7 @@ fn ambiguous_body_length_is_rejected_and_closes_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stalled_client_is_disconnected() {
     let server = Server::start(&with_server_config(ServerConfig {
         stall_timeout: Duration::from_millis(300),

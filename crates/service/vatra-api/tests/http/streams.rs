@@ -232,6 +232,7 @@ fn records_above_clearance_are_not_streamed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_subscriber_receives_lagged_event_and_resumes() {
     let hub = HubConfig {
         lag_after: Duration::from_millis(1_500),

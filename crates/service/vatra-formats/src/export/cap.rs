@@ -481,6 +481,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn relayed_warning_keeps_its_meaning(
             text in "[A-Za-zА-яąčž][A-Za-zА-я&<']{0,20}",
             categories in subsequence(CATEGORIES.to_vec(), 1..4),

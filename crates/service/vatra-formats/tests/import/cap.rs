@@ -202,6 +202,7 @@ fn only_actual_messages_within_their_scope_are_imported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn irregular_geometry_is_repaired_or_reported() {
     let geometry = "</area><polygon>1,1\n 2,2  3,1</polygon><circle>north 5</circle><mood/>";
     let file = message(1, "Alert", &[]).replace("</area>", geometry);

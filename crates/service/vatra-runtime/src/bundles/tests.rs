@@ -362,6 +362,7 @@ async fn import_reports_entries_of_a_later_version_and_omits_them_from_the_recei
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn import_retries_entries_over_gap_limit_after_gap_closes() {
     let fixture = Fixture::new().await;
     let count = AHEAD_ENTRIES_MAX + 40;

@@ -186,6 +186,7 @@ fn packed(dir: &Path, log: LogId, seqs: &[u64]) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn corrupt_entries_are_refetched_from_peer() {
     let dir = lab_directory();
     let [ua_dir, lt_dir] = ["ua-1", "lt-1"].map(|name| dir.path().join("lab").join(name));
@@ -291,6 +292,7 @@ fn read_events(node: &NodeRuntime, mut after: Position) -> (Vec<ChangeId>, Posit
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn skipped_events_are_reemitted_after_repair() {
     let dir = lab_directory();
     let [ua_dir, lt_dir] = ["ua-1", "lt-1"].map(|name| dir.path().join("lab").join(name));

@@ -54,6 +54,7 @@ impl Authority {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remote_client_uses_mutual_tls_across_certificate_renewals() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();

@@ -157,6 +157,7 @@ fn two_senders_share_bottleneck() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fast_links_are_saturated() {
     for (megabytes, milliseconds) in [(1.25, 600), (12.5, 40), (125.0, 1)] {
         let bottleneck = Bottleneck {

@@ -67,6 +67,7 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn firing_alarm_has_exactly_one_active_alert_unless_a_person_has_ended_it() {
     let site = Site::start();
     let cases = Cell::new(0);
