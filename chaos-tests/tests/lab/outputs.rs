@@ -62,6 +62,11 @@ fn third_party_tools_read_feeds() -> anyhow::Result<()> {
 }
 
 #[test]
+fn stix_from_misp_withholds_what_its_own_format_withholds() -> anyhow::Result<()> {
+    run_script("misp_stix.py")
+}
+
+#[test]
 fn taxii_clients_receive_all_objects() -> anyhow::Result<()> {
     run_script("taxii.py")
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use vatra_schema::enums::Tlp;
 
-use crate::import::json::{Fields, scalar};
+use crate::import::json::{Fields, elements, scalar};
 use crate::import::text::excerpt;
 use crate::import::{ImportDefaults, ImportProblem, ProblemCause};
 
@@ -65,7 +65,16 @@ impl Label {
             .iter()
             .filter(|(name, value)| is_tlp_field(name) && value.get() != "null")
         {
-            label.merge(Label::from_tlp_field(scalar(value).as_deref()));
+            // misp-stix writes an attribute that can be repeated as a list.
+            let (listed, _) = elements(Some(value).filter(|it| it.get().starts_with('[')));
+            let values = if listed.is_empty() {
+                vec![value]
+            } else {
+                listed
+            };
+            for value in values {
+                label.merge(Label::from_tlp_field(scalar(value).as_deref()));
+            }
         }
         label
     }

@@ -18,12 +18,14 @@
 //! object is used.
 //!
 //! The TLP label is the most restrictive one among TLP 1 and TLP 2.0 marking IDs, marking definitions in the bundle,
-//! granular markings and `tlp:<colour>` labels. An unrecognised marking is treated as TLP:AMBER+STRICT.
+//! granular markings and `tlp:<colour>` labels. An unrecognised marking is treated as TLP:AMBER+STRICT. An object
+//! also takes the labels of others that describe its values; see `inheritance`.
 //!
 //! A truncated bundle is rejected as a whole, because its references cannot be resolved reliably.
 
 mod bundle;
 mod contents;
+mod inheritance;
 mod loose;
 mod marking;
 mod observables;
@@ -185,7 +187,7 @@ impl Reader<'_> {
         let builder = self.bundle.read(members[0]).and_then(|first| {
             let decision = self
                 .bundle
-                .label(&first)
+                .label(members[0], &first)
                 .decide("object_marking_refs", self.defaults)?;
             let mut builder =
                 DraftBuilder::new(&id, AlertKind::Threat, Severity::Unknown, decision.tlp);
@@ -200,7 +202,7 @@ impl Reader<'_> {
                 builder.add_note(note);
             }
 
-            builder.handling = self.bundle.handling(&first);
+            builder.handling = self.bundle.handling(members[0], &first);
             let mut contents = PartCollector::new(&self.bundle, self.defaults, &mut builder);
             contents.collect_group(members)?;
             self.consumed.extend(contents.consumed);
@@ -232,7 +234,7 @@ impl Reader<'_> {
         let kind = &*self.bundle.objects[index].kind;
         let decision = self
             .bundle
-            .label(&object)
+            .label(index, &object)
             .decide("object_marking_refs", self.defaults)?;
         let mut builder = DraftBuilder::new(
             id,
@@ -245,10 +247,18 @@ impl Reader<'_> {
             builder.add_note(note);
         }
 
-        builder.handling = self.bundle.handling(&object);
+        builder.handling = self.bundle.handling(index, &object);
+
+        let inherited = self.bundle.inherited(index);
+        if let Some(minimum) = inherited.minimum {
+            builder.raise_tlp(minimum);
+        }
+
         add_common_properties(&mut builder, &object);
         match kind {
-            "indicator" => contents::add_indicator(&mut builder, &object, id),
+            "indicator" => {
+                contents::add_indicator(&mut builder, &object, id, inherited.last_observed)
+            }
             "vulnerability" => contents::add_vulnerability(&mut builder, &object),
             _ => {}
         }

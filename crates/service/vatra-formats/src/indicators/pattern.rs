@@ -85,6 +85,11 @@ pub(crate) fn parse(text: &str) -> Pattern<'_> {
     pattern
 }
 
+/// Returns the string literals of a pattern, with any operator.
+pub(crate) fn literals(text: &str) -> impl Iterator<Item = String> {
+    tokens(text).filter_map(crate::import::patterns::unquote)
+}
+
 /// Returns whether a conjunction over `paths` only describes one file, endpoint or URL, as MISP writes its attributes.
 fn describe_one_object(paths: &[&str]) -> bool {
     if paths.iter().all(|path| path.starts_with("file:")) {

@@ -790,3 +790,166 @@ fn excessive_references_exhaust_parsing_budget() {
                 .all(|(_, problem)| problem.contains("would take too long"))
     );
 }
+
+/// Returns an object without a marking, as misp-stix writes most.
+fn unmarked(kind: &str, number: u32, mut fields: Value) -> Value {
+    fields["type"] = json!(kind);
+    fields["id"] = json!(id(kind, number));
+    fields
+}
+
+fn domain(number: u32, name: &str) -> Value {
+    unmarked("domain-name", number, json!({"value": name}))
+}
+
+fn rule(number: u32, language: &str, pattern: &str) -> Value {
+    unmarked(
+        "indicator",
+        number,
+        json!({"pattern": pattern, "pattern_type": language}),
+    )
+}
+
+fn observation(number: u32, part: &Value, mut fields: Value) -> Value {
+    fields["object_refs"] = json!([part["id"]]);
+    fields["last_observed"] = json!("2023-01-01T00:00:00Z");
+    unmarked("observed-data", number, fields)
+}
+
+fn based_on(indicator: &Value, observed: &Value) -> Value {
+    let ends = json!({"relationship_type": "based-on", "source_ref": indicator["id"], "target_ref": observed["id"]});
+    unmarked("relationship", 1, ends)
+}
+
+/// Returns the draft of a TLP:CLEAR report that references `parts` and the IDs in `absent`.
+fn report_of(parts: &[Value], absent: &[String]) -> AlertDraft {
+    let mut ids = Vec::from_iter(parts.iter().map(|part| part["id"].clone()));
+    ids.extend(absent.iter().map(|id| json!(id)));
+
+    let mut objects = vec![object("report", 1, json!({"object_refs": ids}))];
+    objects.extend_from_slice(parts);
+    read(json!(objects)).remove(0)
+}
+
+#[test]
+fn restricted_value_is_withheld_from_every_object_that_has_it() {
+    let secret = domain(1, "secret.example");
+    let observed = observation(2, &secret, json!({"object_marking_refs": [AMBER_STRICT]}));
+    let derived = rule(3, "stix", "[mutex:name = 'derived-secret']");
+
+    let others = [
+        vec![],
+        vec![based_on(&derived, &observed), derived],
+        vec![rule(2, "stix", "[mutex:name = 'secret of the twin']")],
+        vec![domain(4, "SECRET.example")],
+        vec![rule(4, "stix", "[domain-name:value = 'secret.example']")],
+        vec![rule(
+            4,
+            "stix",
+            "[url:value = 'http://a.example/'] OR [domain-name:value != 'secret.example']",
+        )],
+        vec![rule(
+            4,
+            "snort",
+            "alert dns any any -> any any (content:\"secret.example\";)",
+        )],
+        vec![unmarked(
+            "network-traffic",
+            4,
+            json!({"dst_ref": secret["id"], "dst_port": 443}),
+        )],
+        vec![unmarked(
+            "note",
+            4,
+            json!({"content": "About the secret", "object_refs": [secret["id"]]}),
+        )],
+        vec![unmarked(
+            "observed-data",
+            4,
+            json!({"objects": {"0": {"type": "domain-name", "value": "secret.example"}}}),
+        )],
+    ];
+    for other in others {
+        let parts = [
+            vec![secret.clone(), observed.clone(), domain(9, "open.example")],
+            other,
+        ]
+        .concat();
+        let draft = json!(report_of(&parts, &[])).to_string().to_lowercase();
+
+        assert!(
+            draft.contains("open.example") && !draft.contains("secret"),
+            "{draft}"
+        );
+        assert!(draft.contains("stricter label were left out"), "{draft}");
+    }
+}
+
+#[test]
+fn restricted_pattern_withholds_its_values_but_not_its_other_operands() {
+    let flow = |address: &str| {
+        format!(
+            "[network-traffic:dst_ref.type = 'ipv4-addr' AND network-traffic:dst_ref.value = '{address}']"
+        )
+    };
+    let mut restricted = rule(1, "stix", &flow("198.51.100.1"));
+    restricted["description"] = json!("TLP:RED");
+
+    let parts = [
+        restricted,
+        unmarked("ipv4-addr", 2, json!({"value": "198.51.100.1"})),
+        rule(3, "stix", &flow("198.51.100.2")),
+    ];
+    let draft = json!(report_of(&parts, &[])).to_string();
+    assert!(
+        draft.contains("198.51.100.2") && !draft.contains("198.51.100.1"),
+        "{draft}"
+    );
+}
+
+#[test]
+fn observed_data_passes_on_its_open_label_its_handling_and_its_date() {
+    let value = domain(1, "old.example");
+    let observed = observation(2, &value, json!({"labels": ["tlp:green", "PAP:RED"]}));
+    let derived = rule(3, "stix", "[domain-name:value = 'other.example']");
+
+    let parts = [value, based_on(&derived, &observed), observed, derived];
+    let draft = report_of(&parts, &[]);
+
+    assert_eq!((draft.tlp, draft.indicators.len()), (Tlp::Green, 2));
+    for indicator in &draft.indicators {
+        assert_eq!(json!(indicator.last_seen), "2023-01-01T00:00:00.000Z");
+    }
+    assert_eq!(json!(draft.handling), json!(["pap:red"]));
+}
+
+#[test]
+fn open_label_of_a_value_elsewhere_raises_an_alert_but_releases_none() {
+    let unlabelled = rule(1, "stix", "[domain-name:value = '2.example']");
+    let labelled = indicator(2, json!({"object_marking_refs": [GREEN_TLP1]}));
+    let bytes = bundle(json!([unlabelled, labelled]));
+
+    let items = all(&bytes, Format::Stix, &ImportDefaults::default());
+    assert_eq!(items.iter().filter(|item| item.result.is_err()).count(), 1);
+
+    let drafts = drafts(&bytes, Format::Stix, &unlabelled_is_clear());
+    assert_eq!([drafts[0].tlp, drafts[1].tlp], [Tlp::Green; 2]);
+}
+
+#[test]
+fn unlabelled_value_is_withheld_while_its_observed_data_is_missing() {
+    let open = domain(1, "open.example");
+    let parts = [
+        observation(1, &open, json!({})),
+        open,
+        domain(2, "secret.example"),
+        rule(3, "stix", "[domain-name:value = 'secret.example']"),
+    ];
+
+    let draft = json!(report_of(&parts, &[id("observed-data", 3)])).to_string();
+    assert!(
+        draft.contains("open.example") && !draft.contains("secret"),
+        "{draft}"
+    );
+    assert!(draft.contains("2 objects were left out"), "{draft}");
+}

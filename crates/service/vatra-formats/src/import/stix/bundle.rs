@@ -11,6 +11,7 @@ use vatra_schema::enums::Handling;
 
 use crate::import::json::{Fields, ITEMS_MAX, elements_up_to, texts};
 use crate::import::label::Label;
+use crate::import::stix::inheritance::{self, Inherited};
 use crate::import::stix::marking::{self, Meaning};
 use crate::import::stix::observables;
 use crate::import::timestamps;
@@ -71,7 +72,12 @@ pub(super) struct Bundle<'a> {
     /// Annotations (notes, opinions, sightings and similar), keyed by the object that they annotate.
     annotations: BTreeMap<usize, Vec<usize>>,
     /// Embedded references of observables and malware, pending until all objects have been indexed.
-    embedded: Vec<(usize, Cow<'a, str>)>,
+    embedded_ids: Vec<(usize, Cow<'a, str>)>,
+    /// The resolved embedded references, keyed by the object that has them.
+    embedded: BTreeMap<usize, Vec<usize>>,
+    /// Indicators, keyed by the object that they are `based-on`.
+    based_on: BTreeMap<usize, Vec<usize>>,
+    inherited: BTreeMap<usize, Inherited>,
     /// Subjects that cannot become alerts because of their label.
     rejected: BTreeSet<usize>,
     defaults: &'a ImportDefaults,
@@ -118,7 +124,10 @@ impl<'a> Bundle<'a> {
             markings: BTreeMap::new(),
             related: BTreeMap::new(),
             annotations: BTreeMap::new(),
-            embedded: Vec::new(),
+            embedded_ids: Vec::new(),
+            embedded: BTreeMap::new(),
+            based_on: BTreeMap::new(),
+            inherited: BTreeMap::new(),
             rejected: BTreeSet::new(),
             defaults,
             bytes_left: Cell::new(bytes.saturating_mul(READ_BUDGET_FACTOR)),
@@ -134,11 +143,14 @@ impl<'a> Bundle<'a> {
             bundle.link(index);
         }
 
-        for (index, id) in std::mem::take(&mut bundle.embedded) {
+        for (index, id) in std::mem::take(&mut bundle.embedded_ids) {
             if let Some(other) = bundle.find(&id).filter(|other| bundle.is_evidence(*other)) {
                 bundle.join(index, other, false);
+                bundle.embedded.entry(index).or_default().push(other);
             }
         }
+
+        bundle.inherited = inheritance::resolve(&bundle);
 
         let subjects = bundle
             .newest
@@ -243,7 +255,7 @@ impl<'a> Bundle<'a> {
             let is_ref = REF_SUFFIXES.iter().any(|suffix| key.ends_with(suffix));
             if is_ref && !NOT_EMBEDDED.contains(&key) {
                 for id in texts(value) {
-                    self.embedded.push((index, id));
+                    self.embedded_ids.push((index, id));
                 }
             }
         }
@@ -274,13 +286,7 @@ impl<'a> Bundle<'a> {
             return;
         };
 
-        let ends = |key: &str| {
-            fields
-                .texts(key)
-                .iter()
-                .filter_map(|id| self.find(id))
-                .collect::<Vec<_>>()
-        };
+        let ends = |key: &str| self.find_all(&fields, key);
         if object.is_container {
             // Custom containers may reference each other. Only a report or grouping absorbs a container, and only a
             // custom one.
@@ -293,16 +299,28 @@ impl<'a> Bundle<'a> {
             return;
         }
 
+        let sources = ends("source_ref");
+        let targets = ends("target_ref");
+        let observed = ends("observed_data_refs");
+        let sighted = ends("sighting_of_ref");
+        let mut about = [ends("object_refs"), ends("object_ref"), sighted.clone()].concat();
+        let kind = fields.text("relationship_type").unwrap_or_default();
+
+        // An indicator inherits restrictions even through a relationship that is itself restricted.
+        if let ([source], [target]) = (&sources[..], &targets[..])
+            && kind == "based-on"
+            && self.objects[*source].kind == "indicator"
+        {
+            self.based_on.entry(*target).or_default().push(*source);
+        }
+
         // Ignore a restricted relationship or annotation: placing its endpoints in one alert would disclose the link
         // between them.
-        if !self.label(&fields).allows_inclusion(self.defaults) {
+        if !self.own_label(&fields).allows_inclusion(self.defaults) {
             return;
         }
 
         if is_annotation {
-            let observed = ends("observed_data_refs");
-            let sighted = ends("sighting_of_ref");
-            let mut about = [ends("object_refs"), ends("object_ref"), sighted.clone()].concat();
             about.sort_unstable();
             about.dedup();
             for at in about {
@@ -314,11 +332,8 @@ impl<'a> Bundle<'a> {
                     self.join(at, data, false);
                 }
             }
-        } else if let ([source], [target]) = (&ends("source_ref")[..], &ends("target_ref")[..]) {
-            let targets = fields
-                .text("relationship_type")
-                .is_some_and(|kind| kind == "targets");
-            self.join(*source, *target, targets);
+        } else if let ([source], [target]) = (&sources[..], &targets[..]) {
+            self.join(*source, *target, kind == "targets");
         }
     }
 
@@ -388,7 +403,8 @@ impl<'a> Bundle<'a> {
 
     /// Returns whether an uncontained object is rejected because of its label or because it is unreadable.
     fn is_rejected(&self, index: usize) -> bool {
-        let is_open = |object: Fields<'_>| self.label(&object).decide("", self.defaults).is_ok();
+        let is_open =
+            |object: Fields<'_>| self.label(index, &object).decide("", self.defaults).is_ok();
         self.is_uncontained(index) && !Fields::read(self.objects[index].raw).is_ok_and(is_open)
     }
 
@@ -423,6 +439,37 @@ impl<'a> Bundle<'a> {
         self.newest.get(id).copied()
     }
 
+    /// Returns the objects that the property `key` of `object` refers to, as far as they are in the file.
+    pub(super) fn find_all(&self, object: &Fields<'_>, key: &str) -> Vec<usize> {
+        let ids = object.texts(key);
+        ids.iter().filter_map(|id| self.find(id)).collect()
+    }
+
+    /// Returns the object of type `kind` whose ID has the same UUID as that of the object at `index`.
+    pub(super) fn twin(&self, index: usize, kind: &str) -> Option<usize> {
+        self.find(&twin_id(&self.objects[index].id, kind)?)
+    }
+
+    /// Returns the observables that an object refers to in its own properties.
+    pub(super) fn embedded(&self, index: usize) -> &[usize] {
+        self.embedded.get(&index).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the indicators that are `based-on` an object.
+    pub(super) fn based_on(&self, index: usize) -> &[usize] {
+        self.based_on.get(&index).map_or(&[], Vec::as_slice)
+    }
+
+    /// Parses the newest version of each object that `is_wanted` selects. One pass reads no object twice, so it is not
+    /// charged to the parsing budget.
+    pub(super) fn scan(
+        &self,
+        is_wanted: impl Fn(usize) -> bool,
+    ) -> impl Iterator<Item = (usize, Fields<'a>)> {
+        let wanted = self.current().filter(move |index| is_wanted(*index));
+        wanted.filter_map(|index| Some((index, Fields::read(self.objects[index].raw).ok()?)))
+    }
+
     /// Iterates over the indexes of the newest version of every object.
     pub(super) fn current(&self) -> impl Iterator<Item = usize> {
         self.newest.values().copied()
@@ -451,8 +498,27 @@ impl<'a> Bundle<'a> {
         Fields::read(raw)
     }
 
+    /// Returns what the object at `index` takes from other objects.
+    pub(super) fn inherited(&self, index: usize) -> Inherited {
+        self.inherited.get(&index).cloned().unwrap_or_default()
+    }
+
+    /// Returns all sharing restrictions of `object`, which is at `index`.
+    pub(super) fn label(&self, index: usize, object: &Fields<'_>) -> Label {
+        let mut label = self.own_label(object);
+        label.merge(self.inherited(index).label);
+        label
+    }
+
+    /// Returns all handling restrictions of `object`, which is at `index`.
+    pub(super) fn handling(&self, index: usize, object: &Fields<'_>) -> BTreeSet<Handling> {
+        let mut rules = self.own_handling(object);
+        rules.extend(self.inherited(index).handling);
+        rules
+    }
+
     /// Returns the combined sharing restrictions of an object's markings, labels and extensions.
-    pub(super) fn label(&self, object: &Fields<'_>) -> Label {
+    pub(super) fn own_label(&self, object: &Fields<'_>) -> Label {
         let mut label = marking::inline_label(object);
         for id in marking::ids(object) {
             for meaning in self.meanings(&id) {
@@ -469,7 +535,7 @@ impl<'a> Bundle<'a> {
     }
 
     /// Returns the handling restrictions in an object's markings, labels and properties.
-    pub(super) fn handling(&self, object: &Fields<'_>) -> BTreeSet<Handling> {
+    pub(super) fn own_handling(&self, object: &Fields<'_>) -> BTreeSet<Handling> {
         let mut rules = marking::inline_handling(object);
         for id in marking::ids(object) {
             for meaning in self.meanings(&id) {
@@ -490,6 +556,12 @@ impl<'a> Bundle<'a> {
             (None, None) => vec![Meaning::Unknown],
         }
     }
+}
+
+/// Returns the ID that an object of type `kind` has if its UUID is that of `id`.
+pub(super) fn twin_id(id: &str, kind: &str) -> Option<String> {
+    let (_, uuid) = id.split_once("--")?;
+    Some(format!("{kind}--{uuid}"))
 }
 
 /// Returns whether an object of type `kind` groups other objects, as a report does.

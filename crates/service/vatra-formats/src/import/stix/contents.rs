@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use vatra_protocol::WallMs;
 use vatra_schema::alert_elements::{Indicator, Reference};
 use vatra_schema::alert_text::AlertText;
 
@@ -10,7 +11,9 @@ use crate::export::stix::indicators::WITHDRAWN_SUFFIX;
 use crate::import::builder::{DraftBuilder, comment};
 use crate::import::headings::{DESCRIPTIONS, RELATED_OBJECTS};
 use crate::import::json::{Fields, parse_object};
-use crate::import::stix::bundle::{ANNOTATION_TYPES, Bundle, Object};
+use crate::import::label::Label;
+use crate::import::stix::bundle::{ANNOTATION_TYPES, Bundle, Object, twin_id};
+use crate::import::stix::inheritance::embedded_observables;
 use crate::import::stix::observables;
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{ImportDefaults, ImportProblem, patterns, sectors, timestamps};
@@ -44,9 +47,12 @@ pub(super) struct PartCollector<'c, 'a> {
     root: Option<&'c Object<'a>>,
     /// ID of the identity that created the root object.
     author: Option<String>,
+    /// IDs of the `observed-data` objects that the root object references, but the file lacks.
+    missing_observations: BTreeSet<String>,
     named: BTreeMap<String, BTreeSet<String>>,
     described: BTreeSet<String>,
     restricted: usize,
+    unverified: usize,
     relabelled: usize,
     missing: usize,
     revoked: usize,
@@ -68,9 +74,11 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             queue: VecDeque::new(),
             root: None,
             author: None,
+            missing_observations: BTreeSet::new(),
             named: BTreeMap::new(),
             described: BTreeSet::new(),
             restricted: 0,
+            unverified: 0,
             relabelled: 0,
             missing: 0,
             revoked: 0,
@@ -95,9 +103,14 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             .into_iter()
             .collect::<BTreeSet<_>>()
         {
-            match self.bundle.find(&id) {
-                Some(part) => self.queue.push_back(part),
-                None => self.missing += 1,
+            if let Some(part) = self.bundle.find(&id) {
+                self.queue.push_back(part);
+                continue;
+            }
+
+            self.missing += 1;
+            if id.starts_with("observed-data--") {
+                self.missing_observations.insert(id.into_owned());
             }
         }
 
@@ -180,7 +193,12 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
 
         let part = self.bundle.read(index)?;
-        let label = self.bundle.label(&part);
+        let label = self.bundle.label(index, &part);
+        if label == Label::default() && self.may_lack_its_label(index) {
+            self.unverified += 1;
+            return Ok(());
+        }
+
         let is_covered = label.is_covered_by(self.builder.tlp());
         if !label.allows_inclusion(self.defaults) && !is_covered {
             self.restricted += 1;
@@ -196,7 +214,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         let first = self.builder.indicator_count();
         self.add_part(index, &part);
 
-        let rules = self.bundle.handling(&part);
+        let rules = self.bundle.handling(index, &part);
         if self.bundle.is_evidence(index) {
             self.builder.restrict_indicators(first, &rules);
         } else if object.kind != "relationship" {
@@ -213,10 +231,30 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         Ok(())
     }
 
-    fn add_part(&mut self, index: usize, part: &Fields<'a>) {
+    /// Returns whether the label of an object may be on an `observed-data` that the file lacks.
+    fn may_lack_its_label(&self, index: usize) -> bool {
         let object = &self.bundle.objects[index];
+        if object.kind == "indicator" {
+            let twin = twin_id(&object.id, "observed-data");
+            return twin.is_some_and(|id| self.missing_observations.contains(&id));
+        }
+
+        let is_observed = self.bundle.inherited(index).last_observed.is_some();
+        observables::is_observable(&object.kind)
+            && !is_observed
+            && !self.missing_observations.is_empty()
+    }
+
+    fn add_part(&mut self, index: usize, part: &Fields<'a>) {
+        let inherited = self.bundle.inherited(index);
+        if let Some(minimum) = inherited.minimum {
+            self.builder.raise_tlp(minimum);
+        }
+
+        let object = &self.bundle.objects[index];
+        let last_observed = inherited.last_observed;
         match &*object.kind {
-            "indicator" => add_indicator(self.builder, part, &object.id),
+            "indicator" => add_indicator(self.builder, part, &object.id, last_observed),
             "vulnerability" => add_vulnerability(self.builder, part),
             "course-of-action" => {
                 let text = part
@@ -239,7 +277,9 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             // A relationship has no name and adds nothing beyond its endpoints.
             "relationship" => {}
             kind if ANNOTATION_TYPES.contains(&kind) => self.annotation(kind, part),
-            kind if observables::is_observable(kind) => self.add_observable(part, &object.id),
+            kind if observables::is_observable(kind) => {
+                self.add_observable(part, &object.id, last_observed)
+            }
             kind => self.list_in_body(kind, part),
         }
     }
@@ -293,27 +333,27 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             }
         }
 
-        // STIX 2.0 embeds the observables in the `objects` property.
-        let objects = observed.object("objects");
-        let inside: BTreeMap<&str, Fields<'a>> = objects
-            .iter()
-            .filter_map(|(key, object)| Some((key, parse_object(object)?)))
-            .collect();
+        let inside = embedded_observables(observed);
         for (key, observable) in &inside {
             let extracted = observables::indicators(observable, &format!("{id}/{key}"), |key| {
                 inside.get(key).cloned()
             });
-            self.add_observed_values(extracted, observable);
+            self.add_observed_values(extracted, observable, observed.time("last_observed"));
         }
     }
 
-    fn add_observable(&mut self, observable: &Fields<'a>, id: &str) {
+    fn add_observable(&mut self, observable: &Fields<'a>, id: &str, last_seen: Option<WallMs>) {
         let find = |id: &str| self.bundle.read(self.bundle.find(id)?).ok();
         let extracted = observables::indicators(observable, id, find);
-        self.add_observed_values(extracted, observable);
+        self.add_observed_values(extracted, observable, last_seen);
     }
 
-    fn add_observed_values(&mut self, extracted: Vec<Indicator>, observable: &Fields<'a>) {
+    fn add_observed_values(
+        &mut self,
+        extracted: Vec<Indicator>,
+        observable: &Fields<'a>,
+        last_seen: Option<WallMs>,
+    ) {
         if extracted.is_empty() {
             return self.list_in_body(
                 &observable
@@ -323,7 +363,10 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             );
         }
         for indicator in extracted {
-            self.builder.add_observable(indicator);
+            self.builder.add_observable(Indicator {
+                last_seen,
+                ..indicator
+            });
         }
     }
 
@@ -366,8 +409,13 @@ impl<'c, 'a> PartCollector<'c, 'a> {
 
     /// Returns the name of an identity, unless its label prevents its inclusion in the alert.
     fn name_of(&self, id: &str) -> Option<std::borrow::Cow<'a, str>> {
-        let identity = self.bundle.read(self.bundle.find(id)?).ok()?;
-        if self.bundle.label(&identity).allows_inclusion(self.defaults) {
+        let index = self.bundle.find(id)?;
+        let identity = self.bundle.read(index).ok()?;
+        if self
+            .bundle
+            .label(index, &identity)
+            .allows_inclusion(self.defaults)
+        {
             identity.text("name")
         } else {
             None
@@ -447,6 +495,10 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 "objects with a stricter label were left out.",
             ),
             (
+                self.unverified,
+                "objects were left out, because their label may be on observed data that is not in the bundle.",
+            ),
+            (
                 self.relabelled,
                 "objects had a stricter label at the source.",
             ),
@@ -500,7 +552,14 @@ fn annotation_text(kind: &str, remark: &Fields<'_>) -> String {
 }
 
 /// Adds an indicator object to the draft, with its name and description as a remark.
-pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id: &str) {
+///
+/// `last_observed` is that of the observed data on which it is based.
+pub(super) fn add_indicator(
+    builder: &mut DraftBuilder,
+    object: &Fields<'_>,
+    id: &str,
+    last_observed: Option<WallMs>,
+) {
     let pattern = object.text("pattern").unwrap_or_default().into_owned();
     let language = object.text("pattern_type").unwrap_or_else(|| "stix".into());
     let (kind, value, pattern) = match (&*language, patterns::parse_simple_pattern(&pattern)) {
@@ -548,7 +607,7 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
         valid_from: object.time("valid_from"),
         valid_until: object.time("valid_until"),
         first_seen: seen("first_seen"),
-        last_seen: seen("last_seen"),
+        last_seen: seen("last_seen").max(last_observed),
         modified: object.time("modified"),
         comment: comment(&remark),
         to_ids,

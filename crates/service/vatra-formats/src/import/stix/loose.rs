@@ -87,12 +87,12 @@ fn group_markings(bundle: &Bundle<'_>, index: usize) -> Option<String> {
         return None;
     }
 
-    let label = bundle.label(&fields);
+    let label = bundle.label(index, &fields);
     let markings = serde_json::json!([
         label.tlp,
         label.is_restricted,
         label.unknown,
-        bundle.handling(&fields)
+        bundle.handling(index, &fields)
     ]);
     Some(markings.to_string())
 }

@@ -300,7 +300,7 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
 }
 
 /// Returns the restrictions that an object expresses without markings: labels such as `tlp:amber`, custom properties
-/// such as `x_tlp`, and OpenCTI's `granted_refs`.
+/// such as `x_tlp`, a description that is only a label, and OpenCTI's `granted_refs`.
 pub(super) fn inline_label(object: &Fields<'_>) -> Label {
     let tlp = object
         .texts("labels")
@@ -324,6 +324,14 @@ pub(super) fn inline_label(object: &Fields<'_>) -> Label {
         ..Label::default()
     };
     label.merge(Label::from_tlp_properties(object));
+
+    // misp-stix writes the comment of an attribute as the description. It can restrict an object, but not release it.
+    let description = object.text("description").unwrap_or_default();
+    let described = Label::from_tlp(label::parse_tlp_text(&description));
+    if !described.is_open() {
+        label.merge(described);
+    }
+
     label
 }
 
