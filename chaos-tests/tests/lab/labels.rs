@@ -822,8 +822,8 @@ fn original_that_cannot_rise_is_reported_with_its_remedy() -> anyhow::Result<()>
 
     let request = json!({"audience": ["LT"], "tlp": "red"});
     let result = bound.post(&path(&narrow, "/readdress"), &request)?;
-    assert_eq!(result.expect_status(201)?["still_readable"], json!([wide]));
-    assert_eq!(ua.alert(&wide)?["tlp"], "green");
+    assert!(result.expect_status(201)?["still_readable"].is_null());
+    assert_eq!(ua.alert(&wide)?["tlp"], "red");
     Ok(())
 }
 
@@ -862,6 +862,32 @@ fn edit_raises_originals_and_copies_or_names_them() -> anyhow::Result<()> {
     let released = readdress(&original, json!({"audience": ["LT"], "tlp": "green"}))?;
     assert!(raise(&original)?.contains(&format!("vatra erase {released}")));
     assert_eq!(ua.alert(&released)?["tlp"], "green");
+    Ok(())
+}
+
+#[test]
+fn upsert_raises_copies_or_names_them() -> anyhow::Result<()> {
+    let lab = lone_node()?;
+    let ua = lab.client(UA);
+
+    for (released, label) in [("amber", "red"), ("green", "green")] {
+        let put = |tlp: &str| {
+            let draft = alert(json!({"tlp": tlp, "audience": ["LT"]}));
+            ua.json(
+                Method::PUT,
+                &format!("/api/v1/alerts/by-external-id/{released}"),
+                &draft,
+            )
+        };
+        let original = text(&put("amber")?.expect_status(201)?, "id");
+        let request = json!({"audience": ["PL"], "tlp": released});
+        let copy = ua.post(&path(&original, "/readdress"), &request)?;
+        let copy = text(&copy.expect_status(201)?, "id");
+
+        let result = put("red")?.expect_status(200)?;
+        assert_eq!(ua.alert(&copy)?["tlp"], label);
+        assert_eq!(result["still_readable"][0] == copy, label == "green");
+    }
     Ok(())
 }
 

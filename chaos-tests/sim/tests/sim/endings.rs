@@ -9,7 +9,7 @@ use vatra_protocol::{Audience, Class, Position, RecordId};
 use vatra_replica::Input;
 use vatra_schema::change::{Initiator, Tombstone};
 use vatra_schema::draft::AlertPatch;
-use vatra_schema::enums::AlertStatus;
+use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::{AlertView, Summary};
 use vatra_schema::{Change, Op};
 use vatra_sim::{Federation, Setup, World};
@@ -85,6 +85,15 @@ fn end(world: &mut World, node: usize, record: RecordId, status: AlertStatus) {
 }
 
 fn readdress(world: &mut World, record: RecordId, readers: &[usize]) -> RecordId {
+    readdress_as(world, record, readers, None)
+}
+
+fn readdress_as(
+    world: &mut World,
+    record: RecordId,
+    readers: &[usize],
+    tlp: Option<Tlp>,
+) -> RecordId {
     let members = Vec::from_iter(
         readers
             .iter()
@@ -99,7 +108,7 @@ fn readdress(world: &mut World, record: RecordId, readers: &[usize]) -> RecordId
             record,
             request: ReaddressParams {
                 audience,
-                tlp: None,
+                tlp,
                 reason: None,
             },
         },
@@ -118,6 +127,50 @@ fn heal(world: &mut World) {
     world.heal_all();
     world.run_for(15_000);
     world.converge(30_000);
+}
+
+#[test]
+fn raised_label_reaches_every_version_that_was_not_released() {
+    // A sibling raises the first version during a partition. A co-writer raises a version that it alone may edit.
+    for (seed, raiser, raised) in [
+        (1, SIBLING, 0),
+        (2, READER, 0),
+        (3, SIBLING, 1),
+        (4, OWNER, 1),
+    ] {
+        let mut world = world(seed, 1);
+        let members = codes(&world, &[OWNER, READER]);
+        let first = publish(
+            &mut world,
+            json!({"tlp": "amber", "audience": members, "writers": members}),
+        );
+        let second = readdress(&mut world, first, &[NEWCOMER]);
+        world.converge(10_000);
+
+        if raiser != OWNER {
+            world.isolate(&[raiser]);
+        }
+        let third = readdress(&mut world, second, &[READER, NEWCOMER]);
+        let released = readdress_as(&mut world, third, &[NEWCOMER], Some(Tlp::Green));
+        patch(
+            &mut world,
+            raiser,
+            [first, second][raised],
+            json!({"tlp": "red"}),
+        );
+        heal(&mut world);
+
+        let label = |node, record| alert(&world, node, record).map(|alert| alert.tlp);
+        for (node, record) in [
+            (READER, first),
+            (NEWCOMER, second),
+            (READER, third),
+            (NEWCOMER, third),
+        ] {
+            assert_eq!(label(node, record), Some(Tlp::Red), "seed {seed}");
+        }
+        assert_eq!(label(NEWCOMER, released), Some(Tlp::Green), "seed {seed}");
+    }
 }
 
 #[test]

@@ -676,11 +676,6 @@ impl NodeCore {
                 self.attach(snapshot, &loaded, alert, *upload)
             }
             (op, alert) => {
-                let label = match &op {
-                    LocalOp::PatchAlert { patch, .. } => patch.tlp.as_new().copied(),
-                    _ => None,
-                };
-
                 let parts = |alert: &AlertView| Ok(views.stored_parts(snapshot, alert)?);
                 let writes = op.into_writes(self.editor(), &loaded, &view, parts, now.wall)?;
                 let Some(mut writes) = writes else {
@@ -690,10 +685,8 @@ impl NodeCore {
                 self.overrule_withheld_edits(&view, &mut writes.own);
                 let mut writes = writes.classified(&view);
 
-                if let (Some(alert), Some(label)) = (alert, label)
-                    && label > alert.tlp
-                {
-                    self.raise_versions(snapshot, alert, label, options, &mut writes)?;
+                if let Some(alert) = alert {
+                    self.raise_versions(snapshot, alert, &mut writes)?;
                 }
                 Ok(Outcome::Writes(writes))
             }

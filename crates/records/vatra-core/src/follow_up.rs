@@ -3,14 +3,16 @@
 //! The node scans the follow-up index at startup and whenever a commit may have made one of its rows due. The required
 //! writes depend only on the records, so a scan is idempotent, and several nodes of a member can act independently.
 
+use std::collections::BTreeSet;
+
 use vatra_projection::follow_up::{self, FollowUp};
 use vatra_projection::projector::ProjectedChunk;
 use vatra_protocol::charter::QuotaTier;
-use vatra_protocol::{Class, MonoMs};
+use vatra_protocol::{Class, MonoMs, RecordId};
 use vatra_replica::{Input, Now};
 use vatra_schema::Change;
 use vatra_schema::enums::AlertStatus;
-use vatra_store::Commit;
+use vatra_store::{Commit, Snapshot};
 
 use crate::calls::UNTRACKED_TOKEN;
 use crate::erasure::STEP_INTERVAL_MS;
@@ -32,6 +34,8 @@ pub(crate) struct FollowUps {
     after: Option<Vec<u8>>,
     /// The delay before the next scan, if the current one leaves work unfinished.
     retry_delay_ms: u64,
+    /// The alerts for which the current scan has queued a raised label.
+    pub(crate) raised: BTreeSet<RecordId>,
 }
 
 impl Default for FollowUps {
@@ -40,6 +44,7 @@ impl Default for FollowUps {
             due: Some(MonoMs(0)),
             after: None,
             retry_delay_ms: RETRY_DELAY_MS,
+            raised: BTreeSet::new(),
         }
     }
 }
@@ -110,7 +115,7 @@ impl NodeCore {
         for item in items {
             let progress = match item {
                 FollowUp::Copy { original, copy } => {
-                    self.forward_ending(now, &snapshot, original, copy)
+                    self.follow_copy(now, &snapshot, original, copy)
                 }
                 FollowUp::Note { alert, note } => {
                     self.raise_note_label(now, &snapshot, alert, note)
@@ -136,6 +141,9 @@ impl NodeCore {
         let state = &mut self.backlog.follow_ups;
         let is_first_step = state.after.is_none();
         state.after = next;
+        if state.after.is_none() {
+            state.raised.clear();
+        }
 
         // A scan that is requested after the first step stays due, because this one may have passed the new row.
         if is_first_step {
@@ -146,6 +154,27 @@ impl NodeCore {
             state.retry_delay_ms = (2 * state.retry_delay_ms).min(RETRY_DELAY_MS_MAX);
         }
         Ok(())
+    }
+
+    /// Forwards the labels and the ending that `original` or its `copy` has missed.
+    fn follow_copy(
+        &mut self,
+        now: Now,
+        snapshot: &Snapshot,
+        original: RecordId,
+        copy: RecordId,
+    ) -> Result<Progress, LocalError> {
+        let labels = self.forward_labels(now, snapshot, original)?;
+        let ending = self.forward_ending(now, snapshot, original, copy)?;
+
+        Ok(match (labels, ending) {
+            (Progress::Queued, _) => Progress::Queued,
+            // The row of an erased copy is the only path from the original to the later copies.
+            (_, Progress::Obsolete) if !follow_up::copies_of(snapshot, copy)?.is_empty() => {
+                Progress::Watching
+            }
+            (_, ending) => ending,
+        })
     }
 
     /// Queues changes with one audience for signing in the next round. The result is not tracked.

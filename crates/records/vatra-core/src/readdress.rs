@@ -228,9 +228,9 @@ impl NodeCore {
                 .map(Change::Create)
                 .collect();
 
-            // The first attempt may have failed to raise the originals, or have had a token that could not.
+            // The first attempt may have failed to raise the originals.
             replaced.push(alert.clone());
-            let raises = self.raise_labels(snapshot, &replaced, tlp, options, &mut class)?;
+            let raises = self.raise_labels(snapshot, &replaced, tlp, &mut class)?;
             return Ok(Outcome::repeated(written, class, missing_parts, raises));
         }
 
@@ -253,7 +253,7 @@ impl NodeCore {
             class = class.min(self.class_of_restriction(snapshot, alert.id));
         }
 
-        let mut superseded = self.raise_labels(snapshot, &replaced, tlp, options, &mut class)?;
+        let mut superseded = self.raise_labels(snapshot, &replaced, tlp, &mut class)?;
         let writes = patch_writes(ending, class, self.editor(), record, alert, &[])?;
         superseded.extend(writes.into_iter().flat_map(|writes| writes.own));
 

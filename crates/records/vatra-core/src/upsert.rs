@@ -54,12 +54,16 @@ impl NodeCore {
                 },
                 View::Alert(alert),
             ) => {
-                match self.update_from_source(snapshot, alert, *create, &parts, class, options)? {
-                    Some(writes) => Ok(Outcome::Writes(writes.classified(view))),
-                    None => Ok(Outcome::Unchanged(
-                        self.existing_write(snapshot, record, id.latest)?,
-                    )),
-                }
+                let writes =
+                    self.update_from_source(snapshot, alert, *create, &parts, class, options)?;
+                let Some(writes) = writes else {
+                    let written = self.existing_write(snapshot, record, id.latest)?;
+                    return Ok(Outcome::Unchanged(written));
+                };
+
+                let mut writes = writes.classified(view);
+                self.raise_versions(snapshot, alert, &mut writes)?;
+                Ok(Outcome::Writes(writes))
             }
             (
                 LocalOp::Create {

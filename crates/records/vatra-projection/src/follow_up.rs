@@ -14,7 +14,8 @@ const PREFIX: &[u8] = b"follow/";
 /// A reason to watch a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
 pub enum FollowUp {
-    /// An alert was readdressed. A concurrent ending of the original must reach the copy.
+    /// An alert was readdressed. A concurrent ending of the original must reach the copy, and a raised label of either
+    /// must reach the other.
     Copy {
         /// The readdressed alert.
         original: RecordId,

@@ -418,6 +418,32 @@ impl Graph {
         applied.filter_map(|node| node.label).max()
     }
 
+    /// Returns the strictest label that was known to, or assigned by, the change that replaced this alert with `copy`.
+    ///
+    /// While that change is missing, this is the current label, so that a copy which arrives before it is not misjudged.
+    pub(crate) fn label_at_replacement(&self, copy: Option<&Self>) -> Option<Tlp> {
+        // An alert can be replaced several times. Each replacement directly follows the create of its copy.
+        let of_copy = copy.into_iter().flat_map(Self::applied);
+        let created = of_copy
+            .filter(|node| node.is_create)
+            .map(|node| node.hlc)
+            .min();
+        let replacement = self
+            .applied()
+            .filter(|node| {
+                node.status == Some(AlertStatus::Superseded) && Some(node.hlc) >= created
+            })
+            .min_by_key(|node| node.hlc);
+        let Some(replacement) = replacement else {
+            return self.applied().filter_map(|node| node.label).max();
+        };
+
+        let past = self.past_of([replacement]);
+        let known = self.marked(&past).chain([replacement]);
+        let applied = known.filter(|node| node.is_applied());
+        applied.filter_map(|node| node.label).max()
+    }
+
     /// Merges the status of the alert.
     ///
     /// A terminal status takes effect only if every change by a person that is concurrent with it also sets a terminal

@@ -519,6 +519,23 @@ impl Record {
         self.sections.get(&SectionId::Core)?.graph.label_at_ending()
     }
 
+    /// Returns the label that an alert had when it was readdressed to `copy`, or for the first time if `copy` is `None`.
+    /// Returns its current label until that change has arrived.
+    #[must_use]
+    pub fn label_at_replacement(&self, copy: Option<&Record>) -> Option<Tlp> {
+        let copy = copy.and_then(|copy| copy.sections.get(&SectionId::Core));
+        let core = self.sections.get(&SectionId::Core)?;
+        core.graph
+            .label_at_replacement(copy.map(|copy| &copy.graph))
+    }
+
+    /// Returns whether a change has assigned a label that this version does not know, which counts as TLP:RED.
+    #[must_use]
+    pub fn has_unknown_label(&self) -> bool {
+        let core = self.sections.get(&SectionId::Core);
+        core.is_some_and(|core| core.graph.applied().any(|node| node.has_unknown_label()))
+    }
+
     /// Returns the concurrent statuses of an alert, including those of imports, which the view hides behind a person's.
     #[must_use]
     pub fn concurrent_statuses(&self) -> Vec<AlertStatus> {

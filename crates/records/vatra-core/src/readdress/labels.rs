@@ -1,18 +1,31 @@
 //! Raises the labels of a readdressed alert and its copies together, because they hold the same text.
+//!
+//! A node that raises one of them raises the others in the same commit. The owner forwards a raise that has missed one,
+//! because it was concurrent with the readdressing, or because a co-writer may not edit that version (ADR 0062).
 
 use vatra_projection::follow_up::copies_of;
 use vatra_projection::views::Views;
-use vatra_protocol::Class;
-use vatra_schema::Change;
+use vatra_protocol::{Class, RecordId};
+use vatra_replica::Now;
+use vatra_schema::change::{Op, TLP, Value};
 use vatra_schema::draft::AlertPatch;
-use vatra_schema::draft::audience::check_addressable;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::{AlertView, View};
+use vatra_schema::{Change, SectionId};
 use vatra_store::Snapshot;
 
 use super::authorship::chain_of_copies;
 use crate::NodeCore;
-use crate::local::{CallOptions, LocalError, Writes, patch_writes, strictest_label};
+use crate::follow_up::Progress;
+use crate::local::{LocalError, Writes, patch_writes, strictest_label};
+
+/// An alert to which another was readdressed, directly or through other copies.
+struct LaterCopy {
+    alert: AlertView,
+    /// Whether an operator has released it on purpose under a lower label than that of an earlier version. It then
+    /// lacks the text of other members, and keeps its label.
+    is_released: bool,
+}
 
 /// Returns the stored alerts from which `copy` was readdressed, directly or through other copies, newest first.
 pub(super) fn originals_of(
@@ -24,33 +37,52 @@ pub(super) fn originals_of(
     Ok(chain.into_iter().skip(1).map(|link| link.alert).collect())
 }
 
-/// Returns the stored alerts to which `original` was readdressed, directly or through other copies.
+/// Returns the stored copies of `original`.
 ///
 /// Only the nodes of a copy's writers keep the index in which it is found.
 fn later_copies_of(
     views: &Views,
     snapshot: &Snapshot,
     original: &AlertView,
-) -> Result<Vec<AlertView>, LocalError> {
+) -> Result<Vec<LaterCopy>, LocalError> {
     let mut copies = Vec::new();
 
-    // The ID of a copy is a hash over that of its original, so there are no cycles.
-    let mut pending = vec![original.id];
-    while let Some(id) = pending.pop() {
-        for id in copies_of(snapshot, id)? {
+    // The ID of a copy is a hash over that of its original, so there are no cycles. Each ID is paired with the
+    // strictest label from which one of its earlier versions was readdressed.
+    let mut pending = vec![(original.id, Tlp::Clear)];
+    while let Some((earlier, earlier_label)) = pending.pop() {
+        for id in copies_of(snapshot, earlier)? {
+            let label = earlier_label.max(readdressed_label(views, snapshot, earlier, id)?);
             match views.view(snapshot, id)? {
                 Some(View::Alert(copy)) if copy.owner == original.owner => {
-                    pending.push(id);
-                    copies.push(*copy);
+                    pending.push((id, label));
+                    copies.push(LaterCopy {
+                        is_released: copy.tlp < label,
+                        alert: *copy,
+                    });
                 }
                 Some(_) => {}
                 // An erased copy can have copies of its own.
-                None => pending.push(id),
+                None => pending.push((id, label)),
             }
         }
     }
 
     Ok(copies)
+}
+
+/// Returns the label that `original` had when it was readdressed to `copy`, or TLP:CLEAR if `original` is erased.
+fn readdressed_label(
+    views: &Views,
+    snapshot: &Snapshot,
+    original: RecordId,
+    copy: RecordId,
+) -> Result<Tlp, LocalError> {
+    let original = views.record(snapshot, original)?;
+    let copy = views.record(snapshot, copy)?;
+
+    let label = original.and_then(|original| original.label_at_replacement(copy.as_ref()));
+    Ok(label.unwrap_or(Tlp::Clear))
 }
 
 /// Returns the originals and the copies of `alert` that have a lower label than it has.
@@ -63,7 +95,8 @@ pub fn laxer_versions_of(
     alert: &AlertView,
 ) -> Result<Vec<AlertView>, LocalError> {
     let mut versions = originals_of(views, snapshot, alert)?;
-    versions.extend(later_copies_of(views, snapshot, alert)?);
+    let copies = later_copies_of(views, snapshot, alert)?;
+    versions.extend(copies.into_iter().map(|copy| copy.alert));
 
     versions.retain(|version| version.tlp < alert.tlp);
     Ok(versions)
@@ -75,39 +108,118 @@ pub(super) fn raised_label(alert: &AlertView, tlp: Tlp) -> Option<Tlp> {
     (label > alert.tlp).then_some(label)
 }
 
+/// Returns the strictest label that `changes` assign.
+fn assigned_label(changes: &[Change]) -> Option<Tlp> {
+    let mut label = None;
+    for change in changes {
+        let Change::Edit(edit) = change else {
+            continue;
+        };
+
+        for op in edit.ops.iter().filter(|_| edit.section == SectionId::Core) {
+            if let Op::Set {
+                field,
+                value: Value::Text(text),
+            } = op
+                && field == TLP
+            {
+                label = label.max(Tlp::find(text));
+            }
+        }
+    }
+
+    label
+}
+
 impl NodeCore {
-    /// Adds to `writes`, which raise the label of `alert` to `tlp`, the edits that raise its originals and copies.
+    /// Adds the edits that raise the originals and copies of `alert` to `writes`, if those raise its label.
     pub(crate) fn raise_versions(
         &self,
         snapshot: &Snapshot,
         alert: &AlertView,
-        tlp: Tlp,
-        options: &CallOptions,
         writes: &mut Writes,
     ) -> Result<(), LocalError> {
-        let mut versions = later_copies_of(self.views(), snapshot, alert)?;
+        let Some(tlp) = assigned_label(&writes.own).filter(|tlp| *tlp > alert.tlp) else {
+            return Ok(());
+        };
 
-        // An operator has released such a copy on purpose, and without the text of other members.
-        versions.retain(|copy| copy.tlp >= alert.tlp);
-        versions.extend(originals_of(self.views(), snapshot, alert)?);
+        let mut versions = originals_of(self.views(), snapshot, alert)?;
+        for copy in later_copies_of(self.views(), snapshot, alert)? {
+            if !copy.is_released {
+                versions.push(copy.alert);
+            }
+        }
 
-        writes.versions =
-            self.raise_labels(snapshot, &versions, tlp, options, &mut writes.class)?;
+        writes.versions = self.raise_labels(snapshot, &versions, tlp, &mut writes.class)?;
         Ok(())
+    }
+
+    /// Raises `original` to the label of its strictest copy, and its copies to its own label, if this node's member owns
+    /// it.
+    pub(crate) fn forward_labels(
+        &mut self,
+        now: Now,
+        snapshot: &Snapshot,
+        original: RecordId,
+    ) -> Result<Progress, LocalError> {
+        let views = self.views().clone();
+        let Some(View::Alert(original)) = views.view(snapshot, original)? else {
+            return Ok(Progress::Watching);
+        };
+        if original.owner != self.me.member || self.admission_error().is_some() {
+            return Ok(Progress::Watching);
+        }
+
+        // Each pair is an alert with a stricter label, and a version that must follow it.
+        let copies = later_copies_of(&views, snapshot, &original)?;
+        let mut raises = Vec::new();
+        if let Some(strictest) = copies.iter().max_by_key(|copy| copy.alert.tlp) {
+            raises.push((&strictest.alert, &*original));
+        }
+        for copy in copies.iter().filter(|copy| !copy.is_released) {
+            raises.push((&*original, &copy.alert));
+        }
+        raises.retain(|(stricter, version)| raised_label(version, stricter.tlp).is_some());
+
+        let mut progress = Progress::Watching;
+        for (stricter, version) in raises {
+            // The TLP:RED that stands for an unknown label could not be lowered after the upgrade.
+            let record = views.record(snapshot, stricter.id)?;
+            if record.is_none_or(|record| record.has_unknown_label()) {
+                continue;
+            }
+
+            // The scan reaches a version through each of its originals, and does not see what it has queued.
+            progress = Progress::Queued;
+            if !self.backlog.follow_ups.raised.insert(version.id) {
+                continue;
+            }
+
+            let mut class = Class::FollowUp;
+            let edits = self.raise_labels(
+                snapshot,
+                std::slice::from_ref(version),
+                stricter.tlp,
+                &mut class,
+            )?;
+            tracing::info!(from = %stricter.id, to = %version.id, "forwarding a raised label to another version");
+            self.queue_changes(now, class, edits)?;
+        }
+
+        Ok(progress)
     }
 
     /// Returns the edits that raise `alerts` as far as possible towards `tlp`, and makes `class` urgent enough for them.
     ///
-    /// An alert that the client may not edit is left as it is.
+    /// An alert that this node's member may not edit is left to its owner. The audiences that the client may address do
+    /// not matter, because the owner would forward the label anyway.
     pub(super) fn raise_labels(
         &self,
         snapshot: &Snapshot,
         alerts: &[AlertView],
         tlp: Tlp,
-        options: &CallOptions,
         class: &mut Class,
     ) -> Result<Vec<Change>, LocalError> {
-        let may_address = options.may_address.as_deref();
         let mut edits = Vec::new();
 
         for alert in alerts {
@@ -115,9 +227,6 @@ impl NodeCore {
                 continue;
             };
             if !alert.writers.contains(&self.me.member) {
-                continue;
-            }
-            if check_addressable(alert.audience.as_ref(), self.me.member, may_address).is_err() {
                 continue;
             }
 

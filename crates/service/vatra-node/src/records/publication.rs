@@ -77,11 +77,12 @@ impl Records {
             .await?;
 
         let audit = PublicationAudit::begin(self, caller, std::slice::from_ref(&op));
-        let result = self.submit(caller, op, if_match).await;
+        let mut result = self.submit(caller, op, if_match).await;
         audit.end(std::slice::from_ref(&result));
 
         if let Some(label_audit) = label_audit {
             label_audit.end(result.as_ref());
+            self.name_laxer_versions(&mut result).await;
         }
         result
     }
@@ -126,12 +127,13 @@ impl Records {
         };
 
         let audit = PublicationAudit::begin(self, caller, &ops);
-        let submitted = self
+        let mut submitted = self
             .submit_all(caller, ops, IfMatch::default(), queue)
             .await;
         audit.end(&submitted);
         for (index, label_audit) in label_audits {
             label_audit.end(submitted[index].as_ref());
+            self.name_laxer_versions(&mut submitted[index]).await;
         }
 
         let mut submitted = submitted.into_iter();
@@ -140,6 +142,18 @@ impl Records {
             None => submitted.next().unwrap_or_else(|| Err(shutdown_error())),
         });
         results.collect()
+    }
+
+    /// Adds to the `result` of a change of label the versions of that alert which stay readable under a lower one.
+    async fn name_laxer_versions(&self, result: &mut Result<WriteResult, ServiceError>) {
+        let Ok(written) = result else {
+            return;
+        };
+
+        match self.catalog.unchecked_laxer_versions(written.id).await {
+            Ok(versions) => written.still_readable = versions,
+            Err(error) => *result = Err(error),
+        }
     }
 
     /// Checks the client's clearance and audience permissions, and builds the operation that creates the alert.
