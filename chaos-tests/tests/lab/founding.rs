@@ -374,3 +374,66 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
     );
     countries.wait_links(&[0, 1, 2], 2)
 }
+
+#[test]
+fn keys_are_refused_in_a_second_federation_but_a_mistaken_founding_can_be_repeated()
+-> anyhow::Result<()> {
+    const REFUSAL: &str = "belong to another federation";
+
+    let countries = Countries {
+        lab: Lab::empty(2, None)?,
+    };
+    countries.request(0, "UA")?;
+    countries.request(1, "LT")?;
+    let found = |name: &str| {
+        format!(
+            "charter found --federation {name} --member @ua-keys --out @{name} @ua.join @lt.join"
+        )
+    };
+
+    countries.run_ok(&found("Mistake"))?;
+    countries.expect_error(&found("Pilot"), REFUSAL)?;
+    countries.run_ok(&format!("{} --force", found("Pilot")))?;
+
+    // LT has not used its keys with a charter yet, so it can only be warned.
+    let again = "join request --code LT --address 192.0.2.1:4100 --member @lt-keys";
+    let output = countries.run_ok(&format!("{again} --out @again.join"))?;
+    ensure!(output.stderr.contains("only one federation"), "{output:?}");
+
+    countries.run_ok("join accept @Mistake --dir @ua-1")?;
+    countries.run_ok("join accept @Pilot --dir @lt-1")?;
+    countries.run_ok("node rotate-key --force --member @lt-keys --dir @lt-1")?;
+    countries.run_ok("node rotate-key --force --request @rotate --dir @ua-1")?;
+    countries.run_ok("charter new --federation Second --member @lt.join --out @second")?;
+
+    let snapshot = || {
+        let files = [
+            "ua-keys/federation.toml",
+            "ua-keys/nodes.toml",
+            "ua-keys/signed.toml",
+            "lt-keys/federation.toml",
+        ];
+        files.map(|file| fs::read(countries.path(file)).ok())
+    };
+    let before = snapshot();
+
+    for command in [
+        "node init --member @ua-keys --node ua-2 --dir @ua-2 --charter @Mistake --mesh 127.0.0.1:4100 --api 127.0.0.1:4101",
+        "node rotate-key --force --member @ua-keys --dir @ua-1",
+        "member sign @rotate --member @ua-keys --out @signed",
+        "charter found --federation Second --member @lt-keys --out @refused --force @lt.join",
+        "charter sign @second --member @lt-keys --force",
+    ] {
+        countries.expect_error(command, REFUSAL)?;
+    }
+    countries.expect_error(
+        &format!("{again} --out @refused --dir @lt-2"),
+        "only one federation",
+    )?;
+
+    assert_eq!(snapshot(), before);
+    for name in ["ua-2", "lt-2", "signed", "refused"] {
+        ensure!(!fs::exists(countries.path(name))?, "{name} was written");
+    }
+    Ok(())
+}

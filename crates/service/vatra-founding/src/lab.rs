@@ -15,7 +15,7 @@ use vatra_protocol::limits::MEMBERS_MAX;
 use vatra_protocol::{MemberCode, WallMs};
 use vatra_transport::DialAddress;
 
-use super::{CharterDraft, MemberKeys, create_private_dir};
+use super::{CharterDraft, FederationBinding, MemberKeys, create_private_dir};
 
 /// Maximum number of nodes in a lab. One link cut must be able to name all of them.
 const NODES_MAX: usize = vatra_api_types::limits::CUT_NODES_MAX;
@@ -100,7 +100,12 @@ impl LabPlan {
         for keys in &members {
             draft.sign(keys)?;
         }
-        let charter = draft.finish()?.encode();
+        let charter = draft.finish()?;
+        for keys in &members {
+            FederationBinding::to(&charter).record(&keys.dir)?;
+        }
+
+        let charter = charter.encode();
         write_new(&dir.join(CHARTER_FILE), &charter, 0o644)?;
 
         let peers = if self.topology == Topology::Full {

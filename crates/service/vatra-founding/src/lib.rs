@@ -8,6 +8,7 @@ mod charter_draft;
 mod charter_file;
 mod charter_heads;
 mod draft_sections;
+mod federation_binding;
 mod lab;
 mod member;
 pub mod node_register;
@@ -24,6 +25,7 @@ use vatra_store::replace_file;
 
 pub use self::charter_draft::{CharterDraft, decode_changes, is_draft};
 pub use self::charter_file::{current_charter, install_charter, write_charter};
+pub use self::federation_binding::{FederationBinding, NEW_KEYS_ADVICE};
 pub use self::lab::{LabPlan, NodeLocation, Topology};
 pub use self::member::is_request;
 pub use self::member::{MemberKeys, PublicMember, fingerprint_of};

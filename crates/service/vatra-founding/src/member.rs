@@ -31,7 +31,7 @@ pub struct MemberKeys {
     /// Public identity of the member.
     pub public: PublicMember,
     /// Key directory.
-    dir: PathBuf,
+    pub dir: PathBuf,
 }
 
 /// Public identity of a member: the contents of `member.toml` and of a join request.

@@ -78,6 +78,12 @@ impl NodeRegister {
         read().with_context(|| format!("{}: correct or delete this file", path.display()))
     }
 
+    /// Returns whether the keys have certified no node.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
+    }
+
     /// Adds a node to the register in `keys`.
     pub fn record(
         keys: &Path,

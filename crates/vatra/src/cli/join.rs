@@ -12,7 +12,8 @@ use vatra_config::directory::NodePlan;
 use vatra_config::keys::Purpose;
 use vatra_config::privileges::{as_owner, without_aliases};
 use vatra_config::{CHARTER_FILE, EngineKind, PeerDiscovery};
-use vatra_founding::{MemberKeys, PublicMember, write_public};
+use vatra_founding::node_register::NodeRegister;
+use vatra_founding::{FederationBinding, MemberKeys, NEW_KEYS_ADVICE, PublicMember, write_public};
 use vatra_protocol::MemberCode;
 use vatra_transport::DialAddress;
 
@@ -121,6 +122,10 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     );
 
     let is_new_member = !exists(&keys_dir)?;
+    if !is_new_member {
+        check_reuse(&keys_dir, node.is_some())?;
+    }
+
     let keys = load_or_create_keys(args, &keys_dir)?;
     if let Some((dir, plan)) = &node {
         let certificate = plan.create(dir, keys.public.code, &keys.root, input::now())?;
@@ -153,6 +158,33 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     }
 
     Ok(Exit::Success)
+}
+
+/// Refuses to create a first node with keys that belong to a federation, and warns about any other request with used
+/// keys. A request names no federation, so only the operator knows whether it is meant for the same one.
+fn check_reuse(keys_dir: &Path, creates_node: bool) -> anyhow::Result<()> {
+    let dir = keys_dir.display();
+    let Some(binding) = FederationBinding::read(keys_dir)? else {
+        // `vatra join accept` runs without the keys, so they may be in use all the same.
+        if !NodeRegister::read(keys_dir)?.is_empty() {
+            print::warning(&format!(
+                "the keys in {dir} have certified a node before. {NEW_KEYS_ADVICE}"
+            ));
+        }
+        return Ok(());
+    };
+
+    let name = binding.name;
+    anyhow::ensure!(
+        !creates_node,
+        "the keys in {dir} belong to {name:?}, so nothing was written; to add a node there, use `vatra node init`. \
+         {NEW_KEYS_ADVICE}"
+    );
+
+    print::warning(&format!(
+        "send this request only to {name:?}. {NEW_KEYS_ADVICE}"
+    ));
+    Ok(())
 }
 
 fn exists(path: &Path) -> anyhow::Result<bool> {

@@ -14,9 +14,9 @@ use vatra_config::directory::{NodePlan, PeerAddition, add_peers, certificate_tex
 use vatra_config::keys::Purpose;
 use vatra_config::layout::SEALING_DIR;
 use vatra_config::{ConfigFile, EngineKind, NodeConfig, PeerDiscovery};
-use vatra_founding::MemberKeys;
 use vatra_founding::node_register::{DEFAULT_SITE, NodeRegister};
 use vatra_founding::signing_request::{NewNode, NodeToCertify, SigningRequest};
+use vatra_founding::{FederationBinding, MemberKeys};
 use vatra_protocol::MemberCode;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::Charter;
@@ -222,6 +222,11 @@ fn init_with_local_key(
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
     let member = MemberKeys::load(keys_dir)?;
+    let binding = charter.as_ref().map(FederationBinding::to);
+    if let Some(binding) = &binding {
+        binding.check(keys_dir)?;
+    }
+
     let register = NodeRegister::read(keys_dir)?;
     if args.site.is_none() {
         plan.site = register.default_site()?;
@@ -239,7 +244,13 @@ fn init_with_local_key(
 
     add_peers(&args.dir, &siblings)?;
     let key = certificate.certificate().key;
-    self::register(keys_dir, certificate, args.mesh, None);
+    self::register(keys_dir, certificate.clone(), args.mesh, None);
+
+    // A charter that does not admit the node may be the wrong file.
+    let is_admitted = charter.is_some_and(|charter| charter.admit(&certificate).is_ok());
+    if let Some(binding) = binding.filter(|_| is_admitted) {
+        node_keys::record_binding(&binding, &member);
+    }
 
     let dir = args.dir.display();
     if out.is_json() {

@@ -10,7 +10,9 @@ use vatra_config::{NodeConfig, PeerDiscovery};
 use vatra_founding::signing_request::{
     DraftRevocation, NodeToCertify, SigningRequest, kept_entries,
 };
-use vatra_founding::{MemberKeys, current_charter, fingerprint_of, write_charter};
+use vatra_founding::{
+    FederationBinding, MemberKeys, current_charter, fingerprint_of, write_charter,
+};
 use vatra_protocol::MemberCode;
 use vatra_protocol::charter::{Charter, OwnRevocation, Revocation};
 use vatra_runtime::maintenance;
@@ -84,6 +86,8 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     };
     let keys = load_member_keys(keys_dir, config.member)?;
     check_root(&config.charter, &keys)?;
+    FederationBinding::to(&config.charter).check(keys_dir)?;
+
     // Revoke the old key before installing the new one. If the command is interrupted in between, the old key is
     // already unusable and the command can be run again.
     if let Some(revocation) = retire_key(&config, args.force)? {
@@ -93,6 +97,7 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     let is_relay = args.relay_only || config.is_relay_only;
     let certificate = replace_key(&args.dir, &config, &keys.root, is_relay, input::now())?;
     super::node::register_rotation(keys_dir, certificate.clone());
+    record_binding(&FederationBinding::to(&config.charter), &keys);
 
     let old = config.certificate.certificate();
     let key = certificate.certificate().key;
@@ -294,7 +299,23 @@ pub(super) fn with_revocation(
         "the key is already revoked, and this revocation would not shorten any of its logs or void a statement"
     );
 
+    // Keys that are in two federations already must still be able to take access away in both.
+    let binding = FederationBinding::to(&charter).into_final();
+    match binding.check(&keys.dir) {
+        Ok(()) => record_binding(&binding, keys),
+        Err(error) => print::warning(&format!("{error:#}")),
+    }
+
     Ok(charter)
+}
+
+/// Records a checked `binding` with the `keys`. A failure is only a warning, because they may be on a read-only medium.
+pub(super) fn record_binding(binding: &FederationBinding, keys: &MemberKeys) {
+    if let Err(error) = binding.record(&keys.dir) {
+        print::warning(&format!(
+            "failed to record the federation with the keys, so nothing prevents their use in a second one: {error:#}"
+        ));
+    }
 }
 
 /// Fails if the member's root key is not the one in the current charter.

@@ -12,7 +12,7 @@ use vatra_config::keys::{Key, KeyKind};
 use vatra_config::privileges::as_owner;
 use vatra_config::{ConfigFile, NodeConfig, charter_update, sealing};
 use vatra_founding::signing_request::SigningRequest;
-use vatra_founding::write_public;
+use vatra_founding::{FederationBinding, write_public};
 use vatra_protocol::MemberCode;
 use vatra_protocol::charter::Charter;
 
@@ -68,6 +68,10 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
     };
     let keys = node_keys::load_member_keys(keys_dir, member)?;
     node_keys::check_root(&charter, &keys)?;
+
+    let binding = FederationBinding::to(&charter);
+    binding.check(keys_dir)?;
+    node_keys::record_binding(&binding, &keys);
 
     // Save the statement before sending it, so that after a refusal the operator can install its key and try again.
     let pending = keys_dir.join(PENDING_REKEY_FILE);

@@ -21,7 +21,7 @@ use vatra_founding::node_register::NodeRegister;
 use vatra_founding::signing_request::{
     EncodedCharter, NewNode, NodeToCertify, Sibling, SigningRequest, SigningResponse, kept_entries,
 };
-use vatra_founding::{MemberKeys, write_charter, write_public};
+use vatra_founding::{FederationBinding, MemberKeys, write_charter, write_public};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::Charter;
 use vatra_protocol::{MemberCode, NodeKey};
@@ -144,6 +144,13 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut charter = request.charter.0.clone();
     node_keys::check_root(&charter, &keys)?;
 
+    // A revocation alone is signed for any federation.
+    let binding = FederationBinding::to(&charter);
+    let grants_access = request.certify.is_some() || request.rekey;
+    if grants_access {
+        binding.check(&args.member)?;
+    }
+
     let certificate = match &request.certify {
         Some(node) => Some(certify(node, request.member, &keys, &register)?),
         None => None,
@@ -186,6 +193,10 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         sibling,
     };
     write_public(&args.out, response.to_text()?.as_bytes())?;
+    if grants_access {
+        node_keys::record_binding(&binding, &keys);
+    }
+
     let result = json!({"signed": args.out, "fingerprint": fingerprint, "effects": effects, "sealing_key": sealing_key});
     out.json_or_line(&result, &format!("wrote {}", args.out.display()))?;
     if let Some(file) = sealing_key {

@@ -280,9 +280,8 @@ fn config_error_names_file_line_key_and_expected_values() {
         .unwrap();
 
     let error = fail(home, "node check --dir lab/ua-1");
-    let expected = format!(
-        "lab/ua-1/node.toml:{line}: store.engine = \"paper\": expected one of redb, sled, memory"
-    );
+    let expected =
+        format!("lab/ua-1/node.toml:{line}: store.engine: expected one of redb, sled, memory");
     assert!(error.contains(&expected), "{error}");
     assert!(fail(home, "node check --dir nowhere").contains("nowhere/node.toml"));
     assert!(fail(home, "node run --dir nowhere").contains("nowhere/node.toml"));

@@ -46,8 +46,8 @@ impl LimitUsage {
         let own_revocations = own_revocations
             .iter()
             .filter(|revocation| revocation.only_of == Some(replica.member));
-        let refound =
-            "sign fewer epochs, and plan to found a new federation before the limit is reached";
+        let refound = "sign fewer epochs, and plan to found a new federation before the limit is reached; every member needs new \
+             keys for it, because the old ones would readmit revoked nodes, and keeps its old sealing keys for archives";
         let retention = "set a shorter retention period with `vatra charter retention`";
         let limits = [
             (

@@ -4,11 +4,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use vatra_founding::{CharterDraft, MemberKeys, PublicMember, record_signature, write_public};
+use vatra_founding::{
+    CharterDraft, FederationBinding, MemberKeys, PublicMember, record_signature, write_public,
+};
 use vatra_protocol::charter::{Charter, MemberRole};
 
 use super::{members_json, print_members};
 use crate::cli::exit::Exit;
+use crate::cli::node_keys::record_binding;
 use crate::cli::print::{self, Printer};
 
 #[derive(Debug, Args)]
@@ -32,7 +35,7 @@ pub(crate) struct FoundArgs {
     /// Path of the charter file to create.
     #[arg(long, value_name = "CHARTER")]
     out: PathBuf,
-    /// Proceed even if the founder has signed another charter with this name. Use only if that charter is not in use.
+    /// Repeat a founding that was a mistake. Use only if its charter was never in use, not even for a trial.
     #[arg(long)]
     force: bool,
     /// Join requests of all full members, including the founder.
@@ -56,6 +59,9 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
 
     let mut first = CharterDraft::first(&args.federation);
     first.add(&own, MemberRole::Member)?;
+    let binding = FederationBinding::to_first_epoch(&first.to_sign()?);
+    binding.check_founding(&args.member, args.force)?;
+
     let mut charter = sign(args, &mut first, &founder)?;
     if !members.is_empty() || !observers.is_empty() {
         let mut second = CharterDraft::after(charter);
@@ -65,6 +71,8 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     }
 
     write_public(&args.out, &charter.encode())?;
+    record_binding(&binding, &founder);
+
     let current = charter.current();
     if out.is_json() {
         out.json(&json!({

@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use clap::Args;
 use serde_json::json;
-use vatra_founding::{CharterDraft, MemberKeys, record_signature};
+use vatra_founding::{CharterDraft, FederationBinding, MemberKeys, record_signature};
 
 use super::describe_draft;
 use super::review::Review;
 use crate::cli::exit::Exit;
 use crate::cli::input;
+use crate::cli::node_keys::record_binding;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
@@ -65,6 +66,16 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
     }
 
     let member = MemberKeys::load(&args.member)?;
+    let binding = match draft.previous() {
+        Some(charter) => FederationBinding::to(charter).into_final(),
+        None => FederationBinding::to_first_epoch(&displayed),
+    };
+    if epoch == 1 {
+        binding.check_founding(&args.member, args.force)?;
+    } else {
+        binding.check(&args.member)?;
+    }
+
     let votes = draft.sign(&member)?;
     ensure!(
         CharterDraft::read(&args.draft)?.to_sign()? == displayed,
@@ -75,6 +86,8 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
     // Record the signature before saving the draft: this step fails if the member has signed a different draft.
     record_signature(&args.member, &draft.to_sign()?, args.force)?;
     draft.replace(&args.draft)?;
+    record_binding(&binding, &member);
+
     if out.is_json() {
         out.json(&json!({
             "epoch": epoch, "hash": hex::encode(displayed.hash()), "signatures": votes.have, "signatures_required": votes.need,
