@@ -8,7 +8,14 @@ from node import FULL, ROOT, TOKEN, URL
 sys.path.insert(0, str(ROOT / "clients/python/src"))
 from vatra import Mirror, Refused, Site, alert_of, contact_of
 
-site = Site(["http://127.0.0.1:1", URL], TOKEN)
+try:
+    Site([URL], f"{TOKEN}\n# A comment")
+    raise AssertionError("an invalid token was accepted")
+except ValueError as error:
+    assert TOKEN not in repr(error)
+
+# A token that is read from a file ends with a newline.
+site = Site(["http://127.0.0.1:1", URL], f"{TOKEN}\n")
 events = site.follow("example", {"from": "start"})
 for number in range(60):
     alert = site.publish(f"number-{number}", FULL)["id"]

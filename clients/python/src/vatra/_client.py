@@ -84,7 +84,16 @@ class Site:
         if not self.nodes:
             raise ValueError("addresses must not be empty")
 
-        self.token = token
+        # A token that was read from a file ends with a newline. http.client would reject any other such character with
+        # an error that quotes the whole header.
+        self.token = token.strip()
+        if not self.token or not all(
+            "!" <= character <= "~" for character in self.token
+        ):
+            raise ValueError(
+                "token must consist of printable ASCII characters without spaces"
+            )
+
         self.tls = tls
         self._next_probe = 0.0
         self._first_failure = self._last_failure = float("-inf")
