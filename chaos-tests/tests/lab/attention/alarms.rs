@@ -305,3 +305,36 @@ fn alarm_under_an_external_id_recurs_only_after_its_source_has_resolved_it() -> 
     assert_eq!(ua.alerts("status=active")?, [""; 0]);
     Ok(())
 }
+
+#[test]
+fn alarm_sender_pages_other_members_only_if_its_token_names_them() -> Result<()> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    lab.start(UA)?;
+
+    let tokens = [
+        ("own", [200, 403, 403, 403]),
+        ("named --may-address LT", [200, 200, 403, 403]),
+        ("any --may-address @federation", [200; 4]),
+    ];
+    for (options, statuses) in tokens {
+        let added = vatra(
+            &lab,
+            UA,
+            &format!("token add --role alarm-sender --name {options}"),
+        )?;
+        let sender = lab.client(UA).with_token(&text(&added, "token"));
+
+        for (to, status) in ["UA", "LT", "@all", "@federation"]
+            .into_iter()
+            .zip(statuses)
+        {
+            let alarm =
+                json!({"status": "firing", "labels": {"alertname": format!("{options} {to}")}});
+            let path = format!("/api/v1/imports/alertmanager?to={to}");
+            sender
+                .post(&path, &json!({"alerts": [alarm]}))?
+                .expect_status(status)?;
+        }
+    }
+    Ok(())
+}

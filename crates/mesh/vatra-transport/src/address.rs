@@ -158,12 +158,8 @@ pub enum ParseAddressError {
     )]
     Multiaddr,
     /// The host is neither an IP address nor a valid host name.
-    #[error("{host:?} is not a valid IP address or host name: {reason}")]
-    Host {
-        /// The text before the port.
-        host: String,
-        reason: &'static str,
-    },
+    #[error("expected an IP address or a valid host name: {reason}")]
+    Host { reason: &'static str },
 }
 
 impl FromStr for DialAddress {
@@ -261,10 +257,7 @@ fn parse_authority(text: &str) -> Result<DialAddress, ParseAddressError> {
             port,
             scheme: Scheme::QuicOrTcp,
         }),
-        Some(reason) => Err(ParseAddressError::Host {
-            host: host.chars().take(NAME_CHARS_MAX).collect(),
-            reason,
-        }),
+        Some(reason) => Err(ParseAddressError::Host { reason }),
     }
 }
 

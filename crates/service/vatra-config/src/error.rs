@@ -1,4 +1,7 @@
 //! Configuration errors, which give the location of the problem and the expected values.
+//!
+//! An error never quotes a value. Any of them can be a secret that was pasted into the wrong place, and errors reach the
+//! log and, as findings, every client.
 
 use std::io;
 use std::path::PathBuf;
@@ -33,30 +36,26 @@ pub enum ConfigError {
         file: PathBuf,
         /// One-based line number.
         line: usize,
-        /// Description that includes the key, its value and the expected values.
+        /// Description that includes the key and the expected values.
         message: String,
     },
     /// A setting has an invalid value.
-    #[error("{}:{line}: {key} = {value}: {allowed}", file.display())]
+    #[error("{}:{line}: {key}: {allowed}", file.display())]
     Value {
         file: PathBuf,
         /// One-based line number.
         line: usize,
         /// Key including its section.
         key: String,
-        /// Value as written in the file, possibly truncated.
-        value: String,
         allowed: String,
     },
     /// No charter has been installed yet.
     #[error(
-        "{} not found: the node needs its federation's charter; install it with `vatra join accept FILE --dir {}`",
-        file.display(),
+        "node.charter_file not found: the node needs its federation's charter; install it with \
+         `vatra join accept FILE --dir {}`",
         dir.display()
     )]
     NoCharter {
-        /// Path of the missing charter file.
-        file: PathBuf,
         /// Node directory.
         dir: PathBuf,
     },
@@ -77,72 +76,55 @@ pub enum ConfigError {
     },
 }
 
-/// Maximum number of characters of a value shown in an error.
-const VALUE_CHARS_SHOWN_MAX: usize = 60;
+/// Maximum length of a key or section that an error names, in bytes.
+const KEY_BYTES_MAX: usize = 31;
 
 impl ConfigError {
-    /// Converts a TOML parser error, adding the key and value that its span points to.
-    pub(crate) fn from_toml(file: PathBuf, text: &str, error: &toml::de::Error) -> ConfigError {
-        let start = error.span().map_or(0, |span| span.start);
-        let location = TextLocation::of(text, start);
-        let message = error.message().replace('\n', " ");
+    /// Converts an error of the TOML parser, whose message consists of fixed text.
+    pub(crate) fn from_syntax(file: PathBuf, text: &str, error: &toml::de::Error) -> ConfigError {
+        ConfigError::located(file, text, error, &error.message().replace('\n', " "))
+    }
+
+    /// Converts an error of deserialisation. Its message quotes what was found, so only what was expected is kept.
+    pub(crate) fn from_structure(
+        file: PathBuf,
+        text: &str,
+        error: &toml::de::Error,
+    ) -> ConfigError {
+        let message = error.message();
+        if message.starts_with("missing field") {
+            return ConfigError::located(file, text, error, message);
+        }
 
         // Replace the parser's type names with the TOML syntax that the operator must write.
-        let message = message.replace(
-            "expected a boolean",
-            "expected true or false, without quotes",
-        );
-        let message = message.replace("expected a string", "expected a quoted string");
+        let expected = match message.rsplit_once(", expected ") {
+            Some((_, "a boolean")) => "; expected true or false, without quotes".to_owned(),
+            Some((_, "a string")) => "; expected a quoted string".to_owned(),
+            Some((_, expected)) => format!("; expected {expected}"),
+            None => String::new(),
+        };
+        let problem = if message.starts_with("unknown field") {
+            "unknown key"
+        } else {
+            "invalid value"
+        };
 
-        // A proxy's URL may contain a password.
-        let value = location
-            .value
-            .as_ref()
-            .filter(|value| !value.contains('@'))
-            .filter(|_| {
-                location
-                    .key
-                    .as_ref()
-                    .is_none_or(|key| !key.ends_with("proxy"))
-            });
+        ConfigError::located(file, text, error, &format!("{problem}{expected}"))
+    }
 
-        let description = match (&location.key, value) {
-            (Some(key), Some(value)) if !message.starts_with("unknown field") => {
-                format!("{key} = {value}: {message}")
-            }
-            (Some(key), _) => format!("{key}: {message}"),
-            (None, _) if location.section.is_empty() => message,
-            (None, _) => format!("[{}]: {message}", location.section),
+    /// Builds an error with the line and the key that the span of `error` points to.
+    fn located(file: PathBuf, text: &str, error: &toml::de::Error, problem: &str) -> ConfigError {
+        let line = line_of(text, error.span().map_or(0, |span| span.start));
+        let message = match key_at(text, line) {
+            Some(key) => format!("{key}: {problem}"),
+            None => problem.to_owned(),
         };
 
         ConfigError::Parse {
             file,
-            line: location.line,
-            message: description,
+            line,
+            message,
         }
-    }
-}
-
-/// Shortens a value to one line of printable text, for use in an error message.
-pub(crate) fn abbreviate(value: &str) -> String {
-    let mut text: String = value
-        .trim()
-        .chars()
-        .take(VALUE_CHARS_SHOWN_MAX)
-        .map(printable)
-        .collect();
-    if value.trim().chars().count() > VALUE_CHARS_SHOWN_MAX {
-        text.push('…');
-    }
-
-    text
-}
-
-fn printable(character: char) -> char {
-    if character.is_control() {
-        ' '
-    } else {
-        character
     }
 }
 
@@ -155,45 +137,32 @@ pub(crate) fn line_of(text: &str, offset: usize) -> usize {
         .count()
 }
 
-/// Line, section, key and value at a byte offset in a configuration file.
-struct TextLocation {
-    line: usize,
-    section: String,
-    key: Option<String>,
-    value: Option<String>,
+/// Returns the key on the one-based `line` with its section, or only the section if the line has no key.
+///
+/// The file may not be valid TOML, so this reads it line by line.
+fn key_at(text: &str, line: usize) -> Option<String> {
+    let mut section = None;
+    let mut key = None;
+    for row in text.lines().take(line).map(str::trim) {
+        let header = row.strip_prefix('[').and_then(|row| row.split_once(']'));
+        if let Some((name, _)) = header {
+            section = as_key(name.trim_start_matches('['));
+        }
+        key = row.split_once('=').and_then(|(name, _)| as_key(name));
+    }
+
+    match (section, key) {
+        (Some(section), Some(key)) => Some(format!("{section}.{key}")),
+        (Some(section), None) => Some(format!("[{section}]")),
+        (None, key) => key.map(str::to_owned),
+    }
 }
 
-impl TextLocation {
-    fn of(text: &str, offset: usize) -> TextLocation {
-        let line = line_of(text, offset);
-        let mut section = String::new();
-        let mut current = "";
-        for row in text.lines().take(line) {
-            current = row.trim();
-            if current.starts_with('[') {
-                section = current
-                    .trim_matches(|c| c == '[' || c == ']')
-                    .trim()
-                    .to_owned();
-            }
-        }
-
-        let pair = current
-            .split_once('=')
-            .filter(|_| !current.starts_with(['[', '#']));
-        let path = |key: &str| {
-            if section.is_empty() {
-                key.to_owned()
-            } else {
-                format!("{section}.{key}")
-            }
-        };
-
-        TextLocation {
-            line,
-            key: pair.map(|(key, _)| path(key.trim())),
-            value: pair.map(|(_, value)| abbreviate(value)),
-            section,
-        }
-    }
+/// Returns `text` if it looks like one of our keys. Anything else before a `=` may be a part of a value.
+fn as_key(text: &str) -> Option<&str> {
+    let text = text.trim();
+    let is_allowed =
+        |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '_' | '.');
+    let is_key = (1..=KEY_BYTES_MAX).contains(&text.len()) && text.chars().all(is_allowed);
+    is_key.then_some(text)
 }

@@ -10,7 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use toml::Spanned;
 use vatra_egress::allowlist::Destination;
 use vatra_formats::export::blocklist::{self, ValueSet};
-use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
+use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
 use vatra_protocol::charter::Charter;
 use vatra_protocol::{MemberCode, NodeKey};
 use vatra_transport::{DialAddress, Proxy};
@@ -40,6 +40,8 @@ pub struct ConfigFile {
     config: ConfigText,
     raw: Raw,
 }
+
+const EXPECTED_MEMBER: &str = "expected a member code, such as UA";
 
 /// Validated contents of the `[node]` section.
 #[derive(Debug)]
@@ -101,7 +103,7 @@ impl ConfigFile {
                 let allowed = format!("the certificate is for member {}", certified.member);
                 return Err(self.error("node.member", &node.member, allowed));
             }
-            Err(error) => return Err(self.error("node.member", &node.member, error)),
+            Err(_) => return Err(self.error("node.member", &node.member, EXPECTED_MEMBER)),
         };
 
         let key_file = self.file_name("node.key_file", node.key_file.as_ref(), KEY_FILE)?;
@@ -154,7 +156,7 @@ impl ConfigFile {
             Some(url) if url.get_ref().is_empty() => ProxySetting::Disabled,
             Some(url) => match Proxy::new(url.get_ref(), &mesh.no_proxy.join(",")) {
                 Ok(proxy) => ProxySetting::Configured(Box::new(proxy)),
-                Err(error) => return Err(self.config.secret_error("mesh.proxy", url, error)),
+                Err(error) => return Err(self.error("mesh.proxy", url, error)),
             },
         };
 
@@ -496,10 +498,9 @@ impl ConfigFile {
     pub(crate) fn backup_recipients(&self) -> Result<super::BackupRecipients, ConfigError> {
         let mut recipients = super::BackupRecipients::default();
         for raw in &self.raw.backup.recipients {
-            // Do not repeat the value, which may be the secret key by mistake.
             recipients
                 .add(raw.get_ref())
-                .map_err(|error| self.config.secret_error("backup.recipients", raw, error))?;
+                .map_err(|error| self.error("backup.recipients", raw, error))?;
         }
         Ok(recipients)
     }
@@ -557,10 +558,19 @@ impl ConfigFile {
         let raw = &self.raw.blocklists;
         let values = |key: &str, entries: &[Spanned<String>]| {
             let parse = |entry: &Spanned<String>| {
+                let allowed = "expected an address, network, domain name, URL or hash";
                 ValueSet::parse_entry(entry.get_ref())
-                    .map_err(|error| self.error(key, entry, error))
+                    .ok_or_else(|| self.error(key, entry, allowed))
             };
             entries.iter().map(parse).collect::<Result<ValueSet, _>>()
+        };
+
+        let members = |key: &str, codes: &[Spanned<String>]| {
+            let parse = |code: &Spanned<String>| {
+                let invalid = |_| self.error(key, code, EXPECTED_MEMBER);
+                code.get_ref().parse().map_err(invalid)
+            };
+            codes.iter().map(parse).collect::<Result<Vec<_>, _>>()
         };
 
         Ok(blocklist::Settings {
@@ -569,8 +579,11 @@ impl ConfigFile {
                 "blocklists.warninglist_overrides",
                 &raw.warninglist_overrides,
             )?,
-            members: raw.members.clone(),
-            budget_exempt: raw.budget_exempt.clone(),
+            members: match &raw.members {
+                Some(codes) => Some(members("blocklists.members", codes)?),
+                None => None,
+            },
+            budget_exempt: members("blocklists.budget_exempt", &raw.budget_exempt)?,
             budget_values: self.number(
                 "blocklists.budget_values",
                 raw.budget_values.as_ref(),
@@ -610,6 +623,16 @@ impl ConfigFile {
         )
     }
 
+    /// Returns an error located at `node.key_file`, or `None` if that is not set.
+    pub(crate) fn key_file_error(&self, problem: &std::io::Error) -> Option<ConfigError> {
+        let raw = self.raw.node.key_file.as_ref()?;
+        Some(self.error(
+            "node.key_file",
+            raw,
+            format!("failed to read the key file: {problem}"),
+        ))
+    }
+
     /// Returns an error located at `node.certificate`.
     pub(crate) fn certificate_error(&self, allowed: &str) -> ConfigError {
         self.error("node.certificate", &self.raw.node.certificate, allowed)
@@ -622,7 +645,6 @@ impl ConfigFile {
         raw: &Spanned<String>,
         certified: &str,
     ) -> Result<String, ConfigError> {
-        check_name(field, raw.get_ref()).map_err(|error| self.error(key, raw, error))?;
         if raw.get_ref() != certified {
             return Err(self.error(
                 key,
@@ -666,7 +688,7 @@ impl ConfigFile {
         Ok(PathBuf::from(name))
     }
 
-    /// Parses a value whose own error states what is allowed.
+    /// Parses a value whose own error states what is allowed, and does not quote it.
     fn parsed<T>(&self, key: &str, raw: &Spanned<String>) -> Result<T, ConfigError>
     where
         T: FromStr<Err: std::fmt::Display>,
@@ -720,6 +742,6 @@ pub fn decode_certificate(text: &str) -> Result<SignedCertificate, String> {
     }
     let bytes = BASE64_STANDARD
         .decode(text.trim())
-        .map_err(|error| format!("invalid base64: {error}"))?;
+        .map_err(|_| "invalid base64")?;
     SignedCertificate::decode(&bytes).map_err(|error| error.to_string())
 }

@@ -67,7 +67,10 @@ pub use self::layout::{
 pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
 pub use self::oidc::{GroupRule, OidcConfig};
 pub use self::tls::{Tls, TlsFiles};
-pub use self::tokens::{TokenSource, TokensFile, check_token_name, parse_token_hash};
+pub use self::tokens::{
+    TokenSource, TokensFile, check_token_name, default_may_address, parse_may_address,
+    parse_token_hash,
+};
 pub use self::values::{EngineKind, LogLevel, PeerDiscovery, TokenRole};
 use crate::keys::{Key, KeyKind, Purpose};
 
@@ -404,7 +407,15 @@ impl NodeConfig {
         file: &ConfigFile,
         identity: file::Identity,
     ) -> anyhow::Result<NodeConfig> {
-        let key = Key::load(&dir.join(&identity.key_file), KeyKind::Node)?;
+        let key = Key::load(&dir.join(&identity.key_file), KeyKind::Node).map_err(|error| {
+            // The value of the setting is known to be a path only if the file can be opened.
+            if let keys::KeyError::Io { source, .. } = &error
+                && let Some(error) = file.key_file_error(source)
+            {
+                return anyhow::Error::from(error);
+            }
+            error.into()
+        })?;
         let certified = identity.certificate.certificate();
         if certified.key.0 != key.public() {
             let problem = "the certificate does not match the key in key_file";
@@ -413,12 +424,9 @@ impl NodeConfig {
 
         let charter_file = dir.join(&identity.charter_file);
         let charter = read_charter(&charter_file).map_err(|error| match error {
-            ConfigError::Read { file, source } if source.kind() == io::ErrorKind::NotFound => {
-                ConfigError::NoCharter {
-                    file,
-                    dir: dir.to_owned(),
-                }
-            }
+            ConfigError::Read { source, .. } if is_absent(&source) => ConfigError::NoCharter {
+                dir: dir.to_owned(),
+            },
             error => error,
         })?;
 
@@ -494,6 +502,14 @@ impl NodeConfig {
             .iter()
             .map(|peer| peer.certificate.certificate().key)
     }
+}
+
+/// Returns whether `error` shows that there is no file with that path. The setting may then hold something else.
+fn is_absent(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename
+    )
 }
 
 /// Reads and verifies a charter file.

@@ -56,12 +56,10 @@ impl FallbackSettings {
     pub fn load(&self) -> anyhow::Result<FallbackConfig> {
         let mut roots = Roots::system();
         if let Some(file) = &self.ca_file {
-            let context = || format!("mesh.ca_file: {}", file.display());
-            let added = roots.add_file(file).with_context(context)?;
+            let added = roots.add_file(file).context("mesh.ca_file")?;
             anyhow::ensure!(
                 added > 0,
-                "{}: expected CA certificates in PEM format",
-                context()
+                "mesh.ca_file: expected CA certificates in PEM format"
             );
         }
 

@@ -6,7 +6,6 @@
 use serde::Deserialize;
 use toml::Spanned;
 use vatra_formats::export::blocklist::Settings;
-use vatra_protocol::MemberCode;
 use vatra_protocol::limits::LINKS_MAX;
 #[cfg(test)]
 use vatra_schema::enums::Tlp;
@@ -312,9 +311,11 @@ pub(crate) struct RawToken {
     /// Most restrictive TLP label that the client may read.
     #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = Tlp::ALL, "default" = Tlp::Green)))]
     pub tlp: Option<Spanned<String>>,
-    /// If it is set, the client may write only to records that are sealed for a subset of these members.
+    /// If it is set, the client may write only to records that are sealed for a subset of these members. The
+    /// value `["@federation"]` sets no limit. By default, an `alarm-sender` may address only its own member, and other
+    /// roles have no limit.
     #[cfg_attr(test, schemars(with = "Option<Vec<String>>"))]
-    pub may_address: Option<Vec<MemberCode>>,
+    pub may_address: Option<Spanned<Vec<String>>>,
     /// If it is `true`, TAXII and the feeds serve exercises to the client, and no real data. Other clients cannot read
     /// exercises there.
     #[serde(default)]
@@ -429,11 +430,11 @@ pub(crate) struct RawBlocklists {
     pub warninglist_overrides: Vec<Spanned<String>>,
     /// If it is set, only the indicators of these members are listed. Include your own member.
     #[cfg_attr(test, schemars(with = "Option<Vec<String>>"))]
-    pub members: Option<Vec<MemberCode>>,
+    pub members: Option<Vec<Spanned<String>>>,
     /// Members to which the budgets do not apply.
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
-    pub budget_exempt: Vec<MemberCode>,
+    pub budget_exempt: Vec<Spanned<String>>,
     /// Maximum number of distinct addresses, networks, names and URLs that one member can have listed, and separately of
     /// its hashes. 0 removes the limit.
     #[cfg_attr(test, schemars(with = "Option<u32>", transform = BUDGET_VALUES.annotate()))]

@@ -1,6 +1,8 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
+use serde_json::Value;
+
 use super::*;
 use crate::keys::Purpose;
 use crate::testing;
@@ -33,10 +35,7 @@ fn load_error(dir: &Path, from: &str, to: &str) -> String {
 fn configured_tokens_file_must_exist() {
     let (_home, dir) = lab();
     let error = load_error(&dir, "[api]\n", "[api]\ntokens_file = 'site/tokens.toml'\n");
-    assert!(
-        error.contains("api.tokens_file") && error.contains("site/tokens.toml"),
-        "{error}"
-    );
+    assert!(error.contains("api.tokens_file: No such file"), "{error}");
 }
 
 #[test]
@@ -241,101 +240,105 @@ fn errors_name_file_line_key_and_expected_values() {
         (
             "engine = \"redb\"",
             "engine = \"rocks\"",
-            "store.engine = \"rocks\": expected one of redb, sled, memory",
+            "store.engine: expected one of redb, sled, memory",
         ),
         (
             "cache_mib = 8",
             "cache_mib = 4",
-            "store.cache_mib = 4: expected a number from 8 to 65536",
+            "store.cache_mib: expected a number from 8 to 65536",
         ),
         (
             "cache_mib = 8",
             "cache_mib = \"64\"",
-            "store.cache_mib = \"64\": expected an integer from 8 to 65536, without quotes",
+            "store.cache_mib: expected an integer from 8 to 65536, without quotes",
         ),
         (
             "[store]",
             "[limits]\nlinks = 6.5\n[store]",
-            "limits.links = 6.5: expected an integer from 1 to 64",
+            "limits.links: expected an integer from 1 to 64",
         ),
         (
             "engine = \"redb\"",
             "engine = 5",
-            "store.engine = 5: invalid type: integer `5`, expected a quoted string",
+            "store.engine: invalid value; expected a quoted string",
         ),
         (
             "[api]\n",
             "[api]\norigins = 1\n",
-            "api.origins = 1: invalid type: integer `1`, expected a sequence",
+            "api.origins: invalid value; expected a sequence",
         ),
         (
             "[api]\n",
             "[api]\norigins = [\"https://a.example\", \"https://b.example/\"]\n",
-            "api.origins = \"https://b.example/\": expected an origin such as https://console.example",
+            "api.origins: expected an origin such as https://console.example",
         ),
         (
             "cache_mib = 8",
             "cash_mib = 64",
-            "store.cash_mib: unknown field `cash_mib`, expected `engine` or `cache_mib`",
+            "store.cash_mib: unknown key; expected `engine` or `cache_mib`",
         ),
         (
             "role = \"admin\"",
             "role = \"root\"",
-            "api.token.role = \"root\": expected one of alarm-sender, verifier, subscriber, contributor, operator, admin",
+            "api.token.role: expected one of alarm-sender, verifier, subscriber, contributor, operator, admin",
         ),
         (
             "[store]",
             "[api.oidc]\nissuer = 'https://id.example'\nclient_id = 'vatra'\nredirect_url = 'https://node.example/'\n\
              [[api.oidc.group]]\nname = 'desk'\nrole = \"verifier\"\n[store]",
-            "api.oidc.group.role = \"verifier\": expected one of subscriber, contributor, operator, admin",
+            "api.oidc.group.role: expected one of subscriber, contributor, operator, admin",
         ),
         (
             "tlp = \"red\"",
             "tlp = \"white\"",
-            "api.token.tlp = \"white\": expected one of clear, green, amber, amber+strict, red",
+            "api.token.tlp: expected one of clear, green, amber, amber+strict, red",
         ),
-        ("sha256 = \"", "sha256 = \"zz", "api.token.sha256 = \"zz"),
+        (
+            "sha256 = \"",
+            "sha256 = \"zz",
+            "api.token.sha256: expected the SHA-256",
+        ),
         (
             mesh,
             "[mesh]\nlisten = \"localhost:4100\"",
-            "mesh.listen = \"localhost:4100\": expected an IP address and a non-zero port",
+            "mesh.listen: expected an IP address and a non-zero port",
         ),
         (
             mesh,
             "[mesh]\nlisten = \"127.0.0.1:0\"",
-            "mesh.listen = \"127.0.0.1:0\": expected an IP address and a non-zero port",
+            "mesh.listen: expected an IP address and a non-zero port",
         ),
         (
             "name = \"ua-1\"",
             "name = \"ua-2\"",
-            "node.name = \"ua-2\": the certificate is for node \"ua-1\"",
+            "node.name: the certificate is for node \"ua-1\"",
         ),
         (
             "site = \"ua\"",
             "site = \"UA\"",
-            "node.site = \"UA\": site must be 1 to 64 characters",
+            "node.site: the certificate is for site \"ua\"",
         ),
         (
             "member = \"UA\"",
             "member = \"LT\"",
-            "node.member = \"LT\": the certificate is for member UA",
+            "node.member: the certificate is for member UA",
         ),
         (
             "certificate = \"",
             "certificate = \"!",
-            "node.certificate = \"!",
+            "node.certificate: invalid base64",
         ),
         (
             "[store]",
             "[limits]\nlinks = 65\n[store]",
-            "limits.links = 65: expected a number from 1 to 64",
+            "limits.links: expected a number from 1 to 64",
         ),
         (
             "[store]",
             "[log]\nlevel = \"loud\"\n[store]",
-            "log.level = \"loud\": expected one of error, warn, info, debug, trace",
+            "log.level: expected one of error, warn, info, debug, trace",
         ),
-        ("[store]", "[shop]\n[store]", "unknown field `shop`"),
+        ("[store]", "[shop]\n[store]", "[shop]: unknown key"),
         (
             "listen = \"127.0.0.1:4101\"\n",
             "",
@@ -360,6 +363,106 @@ fn errors_name_file_line_key_and_expected_values() {
             "{error}"
         );
     }
+}
+
+/// Returns every key of the configuration's `schema` below `table`, each with the header of its table.
+fn keys_of(root: &Value, schema: &Value, table: &str, header: &str) -> Vec<(String, String)> {
+    let mut keys = Vec::new();
+    for (key, property) in schema["properties"].as_object().into_iter().flatten() {
+        keys.push((header.to_owned(), key.clone()));
+
+        let text = property.to_string();
+        let Some((_, rest)) = text.split_once("#/$defs/") else {
+            continue;
+        };
+        let definition = &root["$defs"][rest.split('"').next().unwrap()];
+
+        let path = format!("{table}.{key}");
+        let path = path.trim_start_matches('.');
+        let header = match property.get("items") {
+            Some(_) => format!("[[{path}]]"),
+            None => format!("[{path}]"),
+        };
+        keys.extend(keys_of(root, definition, path, &header));
+    }
+
+    keys
+}
+
+#[test]
+fn no_error_or_warning_quotes_a_value() {
+    const SECRET: &str = "S3cretT0ken_-x";
+    const OPTIONAL_TABLES: &str = "\n[api.tls]\nlisten = '0.0.0.0:4443'\ncertificate_file = 'a'\nkey_file = 'b'\n\
+        [mesh.tls]\nlisten = '0.0.0.0:443'\ncertificate_file = 'a'\nkey_file = 'b'\n\
+        [api.oidc]\nissuer = 'https://id.example'\nclient_id = 'vatra'\nredirect_url = 'https://node.example/'\n\
+        [[api.oidc.group]]\nname = 'desk'\nrole = 'admin'\n";
+
+    let (_home, dir) = lab();
+    let path = dir.join(CONFIG_FILE);
+    let good = fs::read_to_string(&path).unwrap() + OPTIONAL_TABLES;
+
+    let schema = schemars::schema_for!(schema::Raw).to_value();
+    let mut keys = keys_of(&schema, &schema, "", "");
+    keys.retain(|(header, _)| !header.is_empty());
+    assert!(keys.contains(&("[[api.token]]".to_owned(), "sha256".to_owned())));
+
+    let mut reports = 0;
+    for (header, key) in keys {
+        let (before, table) = good
+            .split_once(&format!("{header}\n"))
+            .unwrap_or((&good, ""));
+        let end = table.find("\n[").map_or(table.len(), |at| at + 1);
+        let others = table[..end]
+            .lines()
+            .filter(|line| !line.starts_with(&format!("{key} =")));
+        let others = Vec::from_iter(others).join("\n");
+
+        for line in [
+            format!("{key} = '{SECRET}'"),
+            format!("{key} = {SECRET}"),
+            format!("{key} = '{SECRET}"),
+            format!("{key} = '{}'", SECRET.repeat(30)),
+            format!("{key} = ['{SECRET}']"),
+            format!("{key} = [\n['{SECRET}'],\n]"),
+            format!("{key} = [\n'{SECRET}=', 1,\n]"),
+            format!("{key} = {{ {SECRET} = '{SECRET}' }}"),
+            format!("{SECRET} = '{key}'"),
+            format!("{SECRET}=="),
+        ] {
+            fs::write(
+                &path,
+                format!("{before}{header}\n{line}\n{others}\n{}", &table[end..]),
+            )
+            .unwrap();
+
+            let report = match NodeConfig::load(&dir) {
+                Ok(config) => problems_of(&config),
+                Err(error) => format!("{error:#}"),
+            };
+            assert!(
+                !report.to_lowercase().contains("s3cret"),
+                "{header} {line}: {report}"
+            );
+            reports += usize::from(report.contains(&key));
+        }
+    }
+
+    assert!(reports > 300, "only {reports} reports name their key");
+}
+
+/// Returns what a node reports about a configuration that it has loaded.
+fn problems_of(config: &NodeConfig) -> String {
+    let mut problems = config.warnings.clone();
+    let mut listeners = Vec::from_iter(&config.api.tls);
+    if let Some(fallback) = &config.mesh.fallback {
+        listeners.extend(&fallback.tls);
+        if fallback.ca_file.is_some() {
+            problems.extend(fallback.load().err().map(|error| format!("{error:#}")));
+        }
+    }
+
+    problems.extend(listeners.iter().filter_map(|tls| tls.certificate.error()));
+    problems.join("\n")
 }
 
 #[test]
@@ -392,7 +495,7 @@ fn only_lab_node_may_serve_plaintext_beyond_loopback() {
         .unwrap_err()
         .to_string();
     assert!(
-        error.contains("api.listen = \"0.0.0.0:4101\": expected a loopback address, "),
+        error.contains("api.listen: expected a loopback address, "),
         "{error}"
     );
     assert!(error.contains("[api.tls]"), "{error}");
@@ -434,17 +537,17 @@ fn invalid_tls_files_are_reported_without_failing_load() {
     pair("other");
 
     for (certificate, key, expected) in [
-        ("none.pem", "one.key", "none.pem: No such file"),
+        ("none.pem", "one.key", "certificate_file: No such file"),
         ("one.key", "one.key", "no PEM certificate found"),
         (
             "one.pem",
             "one.pem",
-            "one.pem: no valid PEM private key found",
+            "key_file: no valid PEM private key found",
         ),
         (
             "one.pem",
             "other.key",
-            "private key does not match the certificate in ",
+            "private key does not match the certificate",
         ),
     ] {
         let error = with(certificate, key);

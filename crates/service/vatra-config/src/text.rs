@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use toml::Spanned;
 
-use super::error::{ConfigError, abbreviate, line_of};
+use super::error::{ConfigError, line_of};
 use super::read_file;
 use super::secret_file::{self, Readers};
 
@@ -34,8 +34,10 @@ impl ConfigText {
 
     /// Deserialises the file. This checks its structure, but not its values.
     pub(crate) fn deserialize<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
-        toml::from_str(&self.text)
-            .map_err(|error| ConfigError::from_toml(self.path.clone(), &self.text, &error))
+        let document = toml::Deserializer::parse(&self.text)
+            .map_err(|error| ConfigError::from_syntax(self.path.clone(), &self.text, &error))?;
+        T::deserialize(document)
+            .map_err(|error| ConfigError::from_structure(self.path.clone(), &self.text, &error))
     }
 
     /// Parses an enum value, or returns `default` if the key is absent. `names` lists the valid values for the error
@@ -52,28 +54,19 @@ impl ConfigText {
         parse(raw.get_ref()).ok_or_else(|| self.error(key, raw, one_of(names)))
     }
 
+    /// Returns the error for the invalid value `raw` of `key`. `allowed` must not quote that value.
     pub(crate) fn error<T>(
         &self,
         key: &str,
         raw: &Spanned<T>,
         allowed: impl Display,
     ) -> ConfigError {
-        self.value_error(
-            key,
-            raw.span().start,
-            abbreviate(self.text.get(raw.span()).unwrap_or_default()),
-            allowed,
-        )
-    }
-
-    /// Like [`ConfigText::error`], for a value that may contain a password and must not be repeated.
-    pub(crate) fn secret_error<T>(
-        &self,
-        key: &str,
-        raw: &Spanned<T>,
-        allowed: impl Display,
-    ) -> ConfigError {
-        self.value_error(key, raw.span().start, "(hidden)".to_owned(), allowed)
+        ConfigError::Value {
+            file: self.path.clone(),
+            line: line_of(&self.text, raw.span().start),
+            key: key.to_owned(),
+            allowed: allowed.to_string(),
+        }
     }
 
     /// Returns the secret that is either the value of `key` or the content of the file in `KEY_file`, with the location
@@ -104,22 +97,6 @@ impl ConfigText {
         }
 
         Ok(Some(Spanned::new(file.span(), secret.to_owned())))
-    }
-
-    fn value_error(
-        &self,
-        key: &str,
-        offset: usize,
-        value: String,
-        allowed: impl Display,
-    ) -> ConfigError {
-        ConfigError::Value {
-            file: self.path.clone(),
-            line: line_of(&self.text, offset),
-            key: key.to_owned(),
-            value,
-            allowed: allowed.to_string(),
-        }
     }
 
     /// Returns the text with each byte range replaced by its new value.

@@ -28,6 +28,10 @@ const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum size of a PEM file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+const CERTIFICATE_FILE: &str = "certificate_file";
+const KEY_FILE: &str = "key_file";
+const CLIENT_CA_FILE: &str = "client_ca_file";
+
 /// Paths of the PEM files that configure TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
@@ -41,9 +45,10 @@ pub struct TlsFiles {
 
 /// Error returned when one of the [`TlsFiles`] cannot be loaded.
 #[derive(Debug, Error)]
-#[error("{}: {reason}", file.display())]
+#[error("{setting}: {reason}")]
 struct TlsError {
-    file: PathBuf,
+    /// The setting that names the file. Its value is not quoted, because it may be the key instead of its path.
+    setting: &'static str,
     reason: String,
 }
 
@@ -177,14 +182,11 @@ impl TlsFiles {
     }
 
     fn load(&self) -> Result<LoadedConfig, TlsError> {
-        let chain = certificates(&self.certificate)?;
+        let chain = certificates(CERTIFICATE_FILE, &self.certificate)?;
         let (not_before, not_after) =
-            validity(&chain[0]).map_err(|reason| file_error(&self.certificate, reason))?;
-        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?).map_err(|error| {
-            file_error(
-                &self.key,
-                format!("no valid PEM private key found: {error}"),
-            )
+            validity(&chain[0]).map_err(|reason| file_error(CERTIFICATE_FILE, reason))?;
+        let key = PrivateKeyDer::from_pem_slice(&read(KEY_FILE, &self.key)?).map_err(|error| {
+            file_error(KEY_FILE, format!("no valid PEM private key found: {error}"))
         })?;
 
         #[expect(
@@ -199,30 +201,27 @@ impl TlsFiles {
             None => builder.with_no_client_auth(),
             Some(file) => {
                 let mut roots = RootCertStore::empty();
-                for certificate in certificates(file)? {
+                for certificate in certificates(CLIENT_CA_FILE, file)? {
                     roots
                         .add(certificate)
-                        .map_err(|error| file_error(file, error))?;
+                        .map_err(|error| file_error(CLIENT_CA_FILE, error))?;
                 }
 
                 let verifier =
                     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-                builder
-                    .with_client_cert_verifier(verifier.map_err(|error| file_error(file, error))?)
+                builder.with_client_cert_verifier(
+                    verifier.map_err(|error| file_error(CLIENT_CA_FILE, error))?,
+                )
             }
         };
 
         let mut config = builder
             .with_single_cert(chain, key)
             .map_err(|error| match error {
-                rustls::Error::InconsistentKeys(_) => file_error(
-                    &self.key,
-                    format!(
-                        "private key does not match the certificate in {}",
-                        self.certificate.display()
-                    ),
-                ),
-                error => file_error(&self.certificate, error),
+                rustls::Error::InconsistentKeys(_) => {
+                    file_error(KEY_FILE, "private key does not match the certificate")
+                }
+                error => file_error(CERTIFICATE_FILE, error),
             })?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
 
@@ -234,36 +233,39 @@ impl TlsFiles {
     }
 }
 
-fn file_error(file: &Path, reason: impl ToString) -> TlsError {
+fn file_error(setting: &'static str, reason: impl ToString) -> TlsError {
     TlsError {
-        file: file.to_owned(),
+        setting,
         reason: reason.to_string(),
     }
 }
 
-fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
+fn read(setting: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> {
     let bytes = fs::metadata(file)
-        .map_err(|error| file_error(file, error))?
+        .map_err(|error| file_error(setting, error))?
         .len();
     if bytes > FILE_BYTES_MAX {
         return Err(file_error(
-            file,
+            setting,
             format!("PEM file is too large: {bytes} bytes, maximum {FILE_BYTES_MAX}"),
         ));
     }
 
-    fs::read(file).map_err(|error| file_error(file, error))
+    fs::read(file).map_err(|error| file_error(setting, error))
 }
 
 /// Reads all certificates from a PEM file. Fails if there are none.
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = read(file)?;
+fn certificates(
+    setting: &'static str,
+    file: &Path,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let pem = read(setting, file)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     match chain {
         Ok(chain) if !chain.is_empty() => Ok(chain),
-        Ok(_) => Err(file_error(file, "no PEM certificate found")),
+        Ok(_) => Err(file_error(setting, "no PEM certificate found")),
         Err(error) => Err(file_error(
-            file,
+            setting,
             format!("no valid PEM certificate found: {error}"),
         )),
     }

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use toml::Spanned;
 use vatra_api_types::Role;
 use vatra_protocol::{MemberCode, WallMs};
+use vatra_schema::draft::audience::FEDERATION;
 use vatra_schema::enums::Tlp;
 
 use super::error::ConfigError;
@@ -174,6 +175,8 @@ impl TokenConfig {
         if let Some(members) = &self.may_address {
             let codes: Vec<&str> = members.iter().map(MemberCode::as_str).collect();
             text.push_str(&format!("may_address = {}\n", toml::Value::from(codes)));
+        } else if self.role == TokenRole::AlarmSender {
+            text.push_str(&format!("may_address = [\"{FEDERATION}\"]\n"));
         }
         if self.exercises {
             text.push_str("exercises = true\n");
@@ -231,12 +234,19 @@ fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, Config
     };
     let created = time("api.token.created", raw.created.as_ref())?;
     let expires = time("api.token.expires", raw.expires.as_ref())?;
+
+    let may_address = match &raw.may_address {
+        Some(names) => parse_may_address(names.get_ref())
+            .map_err(|allowed| config.error("api.token.may_address", names, allowed))?,
+        None => default_may_address(role),
+    };
+
     Ok(TokenConfig {
         name,
         sha256,
         role,
         tlp,
-        may_address: raw.may_address.clone(),
+        may_address,
         exercises: raw.exercises,
         created,
         expires,
@@ -262,6 +272,28 @@ pub(crate) fn read_permissions(
         role,
         config.enum_value(&format!("{table}.tlp"), tlp, Tlp::Green, Tlp::find, &labels)?,
     ))
+}
+
+/// Parses the members that a token may address. Returns `None` for `@federation`, which sets no limit.
+///
+/// # Errors
+/// Returns a description of the valid values.
+pub fn parse_may_address(names: &[String]) -> Result<Option<Vec<MemberCode>>, &'static str> {
+    if names == [FEDERATION] {
+        return Ok(None);
+    }
+
+    let codes: Result<_, _> = names.iter().map(|name| name.parse()).collect();
+    codes
+        .map(Some)
+        .map_err(|_| "expected member codes such as LT, or only @federation")
+}
+
+/// Returns the other members that a token with `role` may address unless it names any. `None` sets no limit.
+#[must_use]
+pub fn default_may_address(role: TokenRole) -> Option<Vec<MemberCode>> {
+    // Such a token is kept on a monitoring host, whose intruder must not be able to page other countries.
+    (role == TokenRole::AlarmSender).then(Vec::new)
 }
 
 /// Parses the SHA-256 hash of a token. The error describes the valid values.
@@ -307,6 +339,34 @@ mod tests {
     }
 
     #[test]
+    fn alarm_sender_addresses_only_its_own_member_by_default() {
+        let read = |text: String| {
+            let path = PathBuf::new();
+            let mut tokens = Vec::new();
+            TokensFile::parse(ConfigText { path, text })?.add_to(&mut tokens)?;
+            Ok::<_, ConfigError>(tokens.remove(0))
+        };
+        let table = |role: &str, setting: &str| {
+            let sha256 = "07".repeat(32);
+            format!("{HEADER}\nname = 'a'\nsha256 = '{sha256}'\nrole = '{role}'\n{setting}")
+        };
+
+        let lt = "LT".parse().unwrap();
+        for (role, setting, expected) in [
+            ("alarm-sender", "", Some(vec![])),
+            ("alarm-sender", "may_address = ['LT']", Some(vec![lt])),
+            ("alarm-sender", "may_address = ['@federation']", None),
+            ("contributor", "", None),
+        ] {
+            let token = read(table(role, setting)).unwrap();
+            assert_eq!(token.may_address, expected, "{role} {setting}");
+            assert_eq!(read(token.to_table()).unwrap(), token);
+        }
+
+        read(table("alarm-sender", "may_address = ['LT', '@federation']")).unwrap_err();
+    }
+
+    #[test]
     fn tokens_round_trip_and_duplicate_names_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let file = TokensFile::read(&dir.path().join(TOKENS_FILE)).unwrap();
@@ -328,7 +388,7 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(
-            error.contains("tokens.toml:11: api.token.name = \"siem\": another token"),
+            error.contains("tokens.toml:11: api.token.name: another token"),
             "{error}"
         );
     }

@@ -15,9 +15,10 @@ use vatra_config::directory::{lock_files, random_token};
 use vatra_config::revocations::{self, Revocations};
 use vatra_config::{
     ACCESS_FILE, CONFIG_FILE, ConfigFile, SSO_PREFIX, TOKENS_FILE, TokenConfig, TokenRole,
-    TokenSource, TokensFile, check_token_name, parse_token_hash,
+    TokenSource, TokensFile, check_token_name, default_may_address, parse_may_address,
+    parse_token_hash,
 };
-use vatra_protocol::{MemberCode, Sha256, WallMs};
+use vatra_protocol::{Sha256, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_store::replace_file;
 
@@ -50,9 +51,10 @@ pub(crate) struct AddArgs {
     /// Most restrictive TLP label that the client may read.
     #[arg(long, value_name = "TLP", default_value = "green", value_parser = labels())]
     tlp: Tlp,
-    /// Allow the client to write only to records sealed to a subset of these members (comma-separated).
+    /// Allow the client to write only to records sealed to a subset of these members (comma-separated), or to any with
+    /// @federation (default: only your own member for an alarm-sender, and no limit for other roles).
     #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
-    may_address: Option<Vec<MemberCode>>,
+    may_address: Option<Vec<String>>,
     /// Serve exercises instead of real data to the client over TAXII and feeds. Other tokens cannot read exercises
     /// there.
     #[arg(long)]
@@ -126,6 +128,12 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         sha256,
     } = args;
     let dir = target.directory()?;
+
+    let may_address = match may_address {
+        Some(names) => parse_may_address(&names)
+            .map_err(|allowed| usage(format!("--may-address: {allowed}")))?,
+        None => default_may_address(role),
+    };
 
     let now = input::now();
     let expires = expires_in

@@ -357,7 +357,7 @@ async fn discover(config: &Arc<OidcConfig>) -> Discovered {
 
 fn http_client(config: &OidcConfig) -> Result<reqwest::Client, Box<dyn Error + Send + Sync>> {
     let read = |path: &PathBuf| {
-        std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
+        std::fs::read_to_string(path).map_err(|error| format!("api.oidc.ca_file: {error}"))
     };
     let ca = config.ca_file.as_ref().map(read).transpose()?;
     let settings = ServerSettings {

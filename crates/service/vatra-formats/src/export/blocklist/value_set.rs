@@ -1,11 +1,9 @@
 //! Sets of values that blocklists must not affect.
 
 use ipnet::IpNet;
-use thiserror::Error;
 use vatra_schema::observable::Observable;
 
 use super::key;
-use crate::import::text::excerpt;
 
 /// Addresses, networks, domain names, URLs and hashes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,20 +14,11 @@ pub struct ValueSet {
     keys: Vec<Box<[u8]>>,
 }
 
-/// Error for an invalid entry of a [`ValueSet`].
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("\"{}\" is not an address, network, domain name, URL or hash; correct or remove it", excerpt(.0))]
-pub struct InvalidEntry(pub String);
-
 impl ValueSet {
-    /// Parses an entry that an operator has written.
-    ///
-    /// # Errors
-    /// Fails if it is not a value of a type that can be blocked.
-    pub fn parse_entry(text: &str) -> Result<Observable, InvalidEntry> {
-        Observable::detect(text)
-            .filter(|value| key::encode(value).is_some())
-            .ok_or_else(|| InvalidEntry(text.to_owned()))
+    /// Parses an entry that an operator has written. Returns `None` unless it is a value of a type that can be blocked.
+    #[must_use]
+    pub fn parse_entry(text: &str) -> Option<Observable> {
+        Observable::detect(text).filter(|value| key::encode(value).is_some())
     }
 
     /// Returns whether blocking `value` would block an entry or a part of a network. A subdomain of an entry does not.
