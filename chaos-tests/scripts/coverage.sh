@@ -15,7 +15,7 @@ install_crate cargo-llvm-cov 0.8.5
 case $package in
 "" | chaos-tests | vatra-sim)
   "$scripts/install-tools.sh" tests
-  build=(--locked --lib --bins --test '*')
+  build=(--locked "${simulator[@]}" --lib --bins --test '*')
   ;;
 *)
   build=(--locked -p "$package" --all-features)

@@ -29,13 +29,13 @@ pub fn find() -> anyhow::Result<PathBuf> {
         return Ok(path);
     }
 
-    let release = if profile.ends_with("release") {
-        " --release"
+    let command = if profile.ends_with("release") {
+        "cargo build --release -p vatra"
     } else {
-        ""
+        "make build"
     };
     bail!(
-        "vatra binary not found at {}: build it with `cargo build -p vatra{release}`, or set {BINARY_VARIABLE}",
+        "vatra binary not found at {}: build it with `{command}`, or set {BINARY_VARIABLE}",
         path.display()
     )
 }
