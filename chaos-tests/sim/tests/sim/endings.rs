@@ -174,6 +174,34 @@ fn raised_label_reaches_every_version_that_was_not_released() {
 }
 
 #[test]
+fn owner_forwards_the_raise_of_a_co_writer_whatever_the_audience_of_the_copy() {
+    for (seed, readers) in [
+        (1, &[OWNER][..]),
+        (2, &[NEWCOMER]),
+        (3, &[READER, NEWCOMER]),
+    ] {
+        let mut world = world(seed, 1);
+        let members = codes(&world, &[OWNER, READER]);
+        let draft = json!({"tlp": "amber", "audience": members, "writers": members});
+        let originals = [(); 2].map(|()| publish(&mut world, draft.clone()));
+        world.converge(10_000);
+
+        world.isolate(&[READER]);
+        let copy = readdress(&mut world, originals[0], readers);
+        let released = readdress_as(&mut world, originals[1], readers, Some(Tlp::Green));
+        patch(&mut world, OWNER, released, json!({"tlp": "amber"}));
+        for original in originals {
+            patch(&mut world, READER, original, json!({"tlp": "red"}));
+        }
+        heal(&mut world);
+
+        let label = |record| alert(&world, OWNER, record).map(|alert| alert.tlp);
+        assert_eq!(label(copy), Some(Tlp::Red), "seed {seed}");
+        assert_eq!(label(released), Some(Tlp::Amber), "seed {seed}");
+    }
+}
+
+#[test]
 fn ending_reaches_chain_of_concurrent_copies_without_its_reason() {
     for (seed, status, first) in [
         (1, AlertStatus::Cancelled, OWNER),

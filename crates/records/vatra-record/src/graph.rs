@@ -422,18 +422,16 @@ impl Graph {
     ///
     /// While that change is missing, this is the current label, so that a copy which arrives before it is not misjudged.
     pub(crate) fn label_at_replacement(&self, copy: Option<&Self>) -> Option<Tlp> {
-        // An alert can be replaced several times. Each replacement directly follows the create of its copy.
+        // An alert can be replaced several times. Each replacement is signed together with the create of its copy, but
+        // the two have different audiences, so either can come first.
         let of_copy = copy.into_iter().flat_map(Self::applied);
-        let created = of_copy
-            .filter(|node| node.is_create)
-            .map(|node| node.hlc)
-            .min();
+        let creates = of_copy.filter(|node| node.is_create);
+        let created = creates.map(|node| node.hlc).min().unwrap_or_default();
+
         let replacement = self
             .applied()
-            .filter(|node| {
-                node.status == Some(AlertStatus::Superseded) && Some(node.hlc) >= created
-            })
-            .min_by_key(|node| node.hlc);
+            .filter(|node| node.status == Some(AlertStatus::Superseded))
+            .min_by_key(|node| node.hlc.0.abs_diff(created.0));
         let Some(replacement) = replacement else {
             return self.applied().filter_map(|node| node.label).max();
         };

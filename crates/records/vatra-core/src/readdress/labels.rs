@@ -25,6 +25,8 @@ struct LaterCopy {
     /// Whether an operator has released it on purpose under a lower label than that of an earlier version. It then
     /// lacks the text of other members, and keeps its label.
     is_released: bool,
+    /// Whether that was true when it was made. No raise is forwarded to such a copy, even if it has risen since.
+    was_released: bool,
 }
 
 /// Returns the stored alerts from which `copy` was readdressed, directly or through other copies, newest first.
@@ -55,9 +57,13 @@ fn later_copies_of(
             let label = earlier_label.max(readdressed_label(views, snapshot, earlier, id)?);
             match views.view(snapshot, id)? {
                 Some(View::Alert(copy)) if copy.owner == original.owner => {
+                    let record = views.record(snapshot, id)?;
+                    let first_label = record.and_then(|record| record.first_label());
+
                     pending.push((id, label));
                     copies.push(LaterCopy {
                         is_released: copy.tlp < label,
+                        was_released: first_label.unwrap_or(copy.tlp) < label,
                         alert: *copy,
                     });
                 }
@@ -176,7 +182,7 @@ impl NodeCore {
         if let Some(strictest) = copies.iter().max_by_key(|copy| copy.alert.tlp) {
             raises.push((&strictest.alert, &*original));
         }
-        for copy in copies.iter().filter(|copy| !copy.is_released) {
+        for copy in copies.iter().filter(|copy| !copy.was_released) {
             raises.push((&*original, &copy.alert));
         }
         raises.retain(|(stricter, version)| raised_label(version, stricter.tlp).is_some());
