@@ -435,5 +435,10 @@ fn keys_are_refused_in_a_second_federation_but_a_mistaken_founding_can_be_repeat
     for name in ["ua-2", "lt-2", "signed", "refused"] {
         ensure!(!fs::exists(countries.path(name))?, "{name} was written");
     }
+
+    // Once its founder has revoked a key, a federation cannot start again under its own name either.
+    countries.run_ok("node init --member @ua-keys --node ua-2 --dir @ua-2 --charter @Pilot --mesh 127.0.0.1:4100 --api 127.0.0.1:4101")?;
+    countries.run_ok("node rotate-key --force --member @ua-keys --dir @ua-2")?;
+    countries.expect_error(&format!("{} --force", found("Pilot")), REFUSAL)?;
     Ok(())
 }

@@ -101,10 +101,16 @@ impl FederationBinding {
     /// # Errors
     /// Fails if the keys belong to another federation that this one may not replace.
     pub fn check_founding(&self, keys: &Path, is_forced: bool) -> anyhow::Result<()> {
-        match self.other_in(keys)? {
-            Some(other) if other.is_final || !is_forced => Err(other.refusal(keys, "use --force")),
-            _ => Ok(()),
+        let Some(known) = FederationBinding::read(keys)? else {
+            return Ok(());
+        };
+
+        // The same name and founder give the same hash, but the new charter would lack the revocations of the old one.
+        let is_repetition = known.founding_hash == self.founding_hash;
+        if known.is_final || !(is_repetition || is_forced) {
+            return Err(known.refusal(keys, "use --force"));
         }
+        Ok(())
     }
 
     /// Writes this binding to `keys`, once it has been checked. A final binding is never replaced.
