@@ -338,3 +338,32 @@ fn alarm_sender_pages_other_members_only_if_its_token_names_them() -> Result<()>
     }
     Ok(())
 }
+
+#[test]
+fn alarm_sender_resolves_the_copy_that_a_person_has_readdressed() -> Result<()> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+    lab.start(UA)?;
+    let ua = lab.client(UA);
+    let added = vatra(&lab, UA, "token add --role alarm-sender --name own")?;
+    let sender = ua.with_token(&text(&added, "token"));
+
+    let notify = |status: &str| {
+        let alarm = json!({"status": status, "labels": {"alertname": "Disk"}});
+        let path = "/api/v1/imports/alertmanager";
+        sender
+            .post(path, &json!({"alerts": [alarm]}))?
+            .expect_status(200)
+    };
+
+    notify("firing")?;
+    let id = text(&ua.alerts("status=active")?[0], "id");
+    let readdressed = ua.post(
+        &format!("/api/v1/alerts/{id}/readdress"),
+        &json!({"audience": ["LT"]}),
+    )?;
+    let copy = text(&readdressed.json(), "id");
+
+    notify("resolved")?;
+    assert_eq!(ua.alert(&copy)?["status"], "resolved");
+    Ok(())
+}

@@ -110,6 +110,13 @@ impl Caller {
         }
     }
 
+    /// Lifts the limit on the members that the client may address, for a change that has no text of the client's.
+    #[must_use]
+    pub fn for_any_audience(mut self) -> Caller {
+        self.restrictions.may_address = None;
+        self
+    }
+
     /// Returns the token's configured name.
     #[must_use]
     pub fn name(&self) -> &str {

@@ -579,8 +579,11 @@ impl Import<'_> {
         let Imports {
             context, records, ..
         } = self.imports;
+
+        // A person has chosen the readers of the copy, and the patch only resolves it or moves its expiry.
+        let caller = self.caller.clone().for_any_audience();
         let written = records
-            .update_alert(self.caller, alert, patch, IfMatch::default())
+            .update_alert(&caller, alert, patch, IfMatch::default())
             .await?;
 
         context.audit().record(AuditEvent::done(

@@ -60,7 +60,7 @@ pub(super) enum Step {
         draft: Box<AlertDraft>,
         fields: &'static [&'static str],
     },
-    /// Edits a readdressed copy, which has no external ID.
+    /// Resolves or extends a readdressed copy of an alarm, which has no external ID.
     Patch {
         alert: Arc<AlertView>,
         patch: Box<AlertPatch>,
