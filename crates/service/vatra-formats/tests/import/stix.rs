@@ -911,7 +911,9 @@ fn restricted_pattern_withholds_its_values_but_not_its_other_operands() {
 fn observed_data_passes_on_its_open_label_its_handling_and_its_date() {
     let value = domain(1, "old.example");
     let observed = observation(2, &value, json!({"labels": ["tlp:green", "PAP:RED"]}));
-    let derived = rule(3, "stix", "[domain-name:value = 'other.example']");
+    let mut derived = rule(3, "stix", "[domain-name:value = 'other.example']");
+    derived["modified"] = json!("2026-01-01T00:00:00Z");
+    derived["valid_from"] = derived["modified"].clone();
 
     let parts = [value, based_on(&derived, &observed), observed, derived];
     let draft = report_of(&parts, &[]);
@@ -919,8 +921,35 @@ fn observed_data_passes_on_its_open_label_its_handling_and_its_date() {
     assert_eq!((draft.tlp, draft.indicators.len()), (Tlp::Green, 2));
     for indicator in &draft.indicators {
         assert_eq!(json!(indicator.last_seen), "2023-01-01T00:00:00.000Z");
+        assert_eq!(indicator.valid_from, None, "it would make the value young");
     }
     assert_eq!(json!(draft.handling), json!(["pap:red"]));
+}
+
+#[test]
+fn object_that_relates_only_to_restricted_values_is_withheld() {
+    let mut restricted = rule(1, "stix", "[domain-name:value = 'red.example']");
+    restricted["labels"] = json!(["tlp:red"]);
+    let open = rule(2, "stix", "[domain-name:value = 'open.example']");
+    let hidden = unmarked("threat-actor", 3, json!({"name": "Hidden Bear"}));
+    let known = unmarked("threat-actor", 4, json!({"name": "Known Bear"}));
+
+    let mut parts = Vec::new();
+    for (number, source, target) in [
+        (5, &restricted, &hidden),
+        (6, &restricted, &known),
+        (7, &open, &known),
+    ] {
+        let ends = json!({"relationship_type": "indicates", "source_ref": source["id"], "target_ref": target["id"]});
+        parts.push(unmarked("relationship", number, ends));
+    }
+    parts.extend([restricted, open, hidden, known]);
+
+    let draft = json!(report_of(&parts, &[])).to_string();
+    assert!(
+        draft.contains("Known Bear") && !draft.contains("Hidden Bear"),
+        "{draft}"
+    );
 }
 
 #[test]

@@ -598,13 +598,23 @@ pub(super) fn add_indicator(
         flag.map(|word| matches!(&*word, "true" | "1"))
     };
 
+    // A value ages from the later of `last_seen` and `valid_from`. For an old observation, misp-stix writes the time of
+    // the attribute's last edit as `valid_from`. A start that was set in advance is kept.
+    let mut valid_from = object.time("valid_from");
+    if last_observed.is_some()
+        && last_observed < valid_from
+        && valid_from <= object.time("modified")
+    {
+        valid_from = None;
+    }
+
     let seen = |key: &str| timestamps::parse(&super::property(object, &[key])?);
     builder.add_indicator(Indicator {
         iid: id.to_owned(),
         kind,
         value,
         pattern,
-        valid_from: object.time("valid_from"),
+        valid_from,
         valid_until: object.time("valid_until"),
         first_seen: seen("first_seen"),
         last_seen: seen("last_seen").max(last_observed),

@@ -77,7 +77,7 @@ pub(super) fn resolve(bundle: &Bundle<'_>) -> BTreeMap<usize, Inherited> {
     resolver.read_own_labels();
     resolver.inherit_from_observed_data();
     resolver.inherit_from_values();
-    resolver.restrict_annotations();
+    resolver.restrict_context();
     resolver.restrict_misp_events();
     resolver.inherited
 }
@@ -192,8 +192,9 @@ impl Resolver<'_, '_> {
         }
     }
 
-    /// Gives the label of a restricted value to the unlabelled notes and sightings about it, which can quote it.
-    fn restrict_annotations(&mut self) {
+    /// Gives the label of a restricted value to the unlabelled notes and sightings about it, which can quote it, and to
+    /// the objects of a report that relate only to such values. misp-stix leaves an attribute's galaxy unmarked.
+    fn restrict_context(&mut self) {
         let bundle = self.bundle;
 
         let mut labels: BTreeMap<usize, Label> = BTreeMap::new();
@@ -205,6 +206,18 @@ impl Resolver<'_, '_> {
                 .filter(|_| !label.is_open())
             {
                 merge_label(labels.entry(annotation).or_default(), &label);
+            }
+        }
+
+        let is_context =
+            |index: &usize| !bundle.is_evidence(*index) && !bundle.is_uncontained(*index);
+        for index in bundle.current().filter(is_context) {
+            let related = bundle.related(index).iter();
+            let mut of_values = related.map(|related| self.label(related.other));
+            if of_values.clone().all(|label| !label.is_open())
+                && let Some(label) = of_values.next()
+            {
+                merge_label(labels.entry(index).or_default(), &label);
             }
         }
 
