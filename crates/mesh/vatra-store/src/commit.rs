@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 use vatra_protocol::{LogId, Position, RecordId, Seq};
 
+use crate::chain::CommitId;
 use crate::corruption::{CHECKSUM_BYTES, checksum};
 use crate::engine::{Batch, EngineError, ReadOnlyReason};
 use crate::rows::{
@@ -142,7 +143,9 @@ impl Commit {
     }
 
     /// Validates positions and limits, and builds the batch of checksummed rows. ID rows are added separately.
-    pub(crate) fn to_batch(&self, expected: Position) -> Result<Batch, CommitError> {
+    ///
+    /// `id` is the end of the hash chain after this commit.
+    pub(crate) fn to_batch(&self, expected: Position, id: CommitId) -> Result<Batch, CommitError> {
         self.check_positions(expected)?;
         check_limit("changes", self.stream.len(), COMMIT_CHANGES_MAX)?;
         const SMALL_ROW_BYTES: usize = 128;
@@ -152,6 +155,14 @@ impl Commit {
         self.put_log_rows(&mut rows);
         self.put_derived_rows(&mut rows);
         self.delete_rows(&mut rows.0);
+
+        if !self.stream.is_empty() {
+            rows.put(
+                Space::Commits,
+                &position_key(id.end),
+                &id.hash.to_be_bytes(),
+            );
+        }
 
         // Record the current end of the stream, so that deleted positions are neither reused nor reported as gaps.
         if !self.deleted.stream.is_empty() {

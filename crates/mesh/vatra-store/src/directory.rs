@@ -22,7 +22,7 @@ use crate::engine::{EngineError, EngineKind, journal};
 use crate::presence::{FileKind, WatchedFile};
 
 /// The on-disk format version that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 8;
+pub const FORMAT_VERSION: u32 = 9;
 const FORMAT_HEADER: &str = "vatra store format";
 const FORMAT_BYTES_MAX: u64 = 4096;
 const BALLAST_BYTES: u64 = 4 * 1024 * 1024;

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use vatra_protocol::fork::stray_log;
 use vatra_protocol::{LogId, Position, RecordId, Seq};
 
+use crate::chain::CommitId;
 use crate::corruption::{CorruptionKind, verify_checksum};
 use crate::engine::{Direction, KeyRange};
 use crate::reader::Reader;
@@ -414,6 +415,10 @@ impl<'a> Checker<'a> {
                 let position = parse_position_key(key).ok_or(bad_key)?;
                 let row = StreamRow::decode(position, value).ok_or(bad_value)?;
                 self.check_stream_row(&row)
+            }
+            Space::Commits => {
+                parse_position_key(key).ok_or(bad_key)?;
+                CommitId::decode(key, value).map(drop).ok_or(bad_value)
             }
             Space::Index | Space::Meta | Space::Site => Ok(()),
         }

@@ -41,6 +41,7 @@
 //! # }
 //! ```
 
+mod chain;
 mod commit;
 mod compression;
 mod corruption;
@@ -64,6 +65,7 @@ mod store;
 #[cfg(test)]
 mod testing;
 
+pub use chain::CommitId;
 pub use commit::{
     COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, Commit, CommitError, Deleted, GROUP_CHANGES,
 };

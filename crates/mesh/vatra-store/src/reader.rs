@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use vatra_protocol::{EntryHash, LogId, Position, RecordId, Seq};
 
+use crate::chain::{ChainEnd, CommitId};
 use crate::directory::Locks;
 use crate::engine::{
     Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, Visitor,
@@ -26,6 +28,7 @@ pub(crate) struct OpenStore {
     /// The filter in front of ID lookups, or `None` if it could not be built.
     pub(crate) id_filter: Option<Arc<IdFilter>>,
     pub(crate) corruption: Arc<CorruptionTracker>,
+    chain_end: Mutex<ChainEnd>,
     /// Declared last so that it is dropped after the engine: a process that finds the store unlocked can open it.
     _lock: Option<Arc<Locks>>,
 }
@@ -49,8 +52,13 @@ impl OpenStore {
             recent: RecentVersions::new(recent),
             id_filter,
             corruption: Arc::default(),
+            chain_end: Mutex::default(),
             _lock: lock,
         }
+    }
+
+    pub(crate) fn chain_end(&self) -> MutexGuard<'_, ChainEnd> {
+        self.chain_end.lock()
     }
 
     /// Returns an engine snapshot and the matching version of the ID buffer.
@@ -118,7 +126,22 @@ impl Reader {
         })
     }
 
+    /// Returns the last durable commit that has stream rows. Does not read from disk.
+    ///
+    /// `read_to` is the last position that the caller has seen in a snapshot. The result covers it.
+    #[must_use]
+    pub fn last_commit(&self, read_to: Position) -> CommitId {
+        let end = *self.shared.chain_end();
+        if read_to > end.completed.end && read_to <= end.started.end {
+            end.started
+        } else {
+            end.completed
+        }
+    }
+
     delegate_to_snapshot! {
+        /// Calls [`Snapshot::has_commit`] on a new snapshot.
+        has_commit(id: CommitId) -> bool;
         /// Calls [`Snapshot::entry`] on a new snapshot.
         entry(log: LogId, seq: Seq) -> Option<Vec<u8>>;
         /// Calls [`Snapshot::entries`] on a new snapshot.

@@ -246,7 +246,7 @@ impl IdRow {
 }
 
 /// Concatenates `parts`, which must fill the array exactly.
-fn joined<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
+pub(crate) fn joined<const N: usize>(parts: &[&[u8]]) -> [u8; N] {
     let mut bytes = [0; N];
     let mut rest = &mut bytes[..];
     for part in parts {

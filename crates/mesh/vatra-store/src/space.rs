@@ -28,11 +28,13 @@ pub enum Space {
     Site = 10,
     /// ID rows of recent commits that are not yet in [`Space::Ids`], keyed by a running number.
     Recent = 11,
+    /// The hash chain over the stream, keyed by the last position of each commit.
+    Commits = 12,
 }
 
 impl Space {
     /// The number of key spaces.
-    pub const COUNT: usize = 11;
+    pub const COUNT: usize = 12;
 
     /// All key spaces, in numeric order.
     pub const ALL: [Space; Space::COUNT] = [
@@ -47,6 +49,7 @@ impl Space {
         Space::Meta,
         Space::Site,
         Space::Recent,
+        Space::Commits,
     ];
 
     /// Returns the name used on disk and in messages.
@@ -64,6 +67,7 @@ impl Space {
             Space::Meta => "meta",
             Space::Site => "site",
             Space::Recent => "recent",
+            Space::Commits => "commits",
         }
     }
 

@@ -147,6 +147,9 @@ impl Store {
             shared: Arc::clone(&shared),
         };
         let last = reader.last_position().map_err(as_engine_error)?;
+        let last_commit = reader.snapshot().and_then(|it| it.last_commit());
+        shared.chain_end().completed = last_commit.map_err(as_engine_error)?;
+
         Ok(Store {
             shared,
             next_position: Position(last.0 + 1),
@@ -175,8 +178,13 @@ impl Store {
     /// # Errors
     /// See [`CommitError`].
     pub fn commit(&mut self, commit: &Commit) -> Result<(), CommitError> {
-        let mut batch = commit.to_batch(self.next_position)?;
+        let previous = self.shared.chain_end().completed;
+        let id = previous.extended(&commit.stream);
+        let mut batch = commit.to_batch(self.next_position, id)?;
+
+        self.shared.chain_end().started = id;
         self.commit_with_ids(&commit.ids, &mut batch)?;
+        self.shared.chain_end().completed = id;
         self.next_position = Position(self.next_position.0 + commit.stream.len() as u64);
 
         if let Some(heights) = &mut self.heights {

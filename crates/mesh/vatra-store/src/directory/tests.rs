@@ -17,7 +17,7 @@ fn new_directory_is_initialised_and_reopens() {
     let mut directory = StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
     assert_eq!(
         format_of(&dir),
-        "vatra store format 8\nengine redb\nstate creating\n"
+        "vatra store format 9\nengine redb\nstate creating\n"
     );
 
     fs::write(directory.data_path(), b"data").unwrap();
@@ -25,7 +25,7 @@ fn new_directory_is_initialised_and_reopens() {
     drop(directory);
     assert_eq!(
         format_of(&dir),
-        "vatra store format 8\nengine redb\nstate complete\n"
+        "vatra store format 9\nengine redb\nstate complete\n"
     );
 
     StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
@@ -74,7 +74,7 @@ fn unsupported_format_error_names_version_and_remedy() {
             .unwrap_err()
             .to_string();
         assert!(
-            error.contains("this version reads format 8")
+            error.contains("this version reads format 9")
                 && error.contains("move the directory away"),
             "{error}"
         );

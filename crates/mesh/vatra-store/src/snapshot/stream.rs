@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use vatra_protocol::{Position, RecordId};
 
 use super::{ReadError, Snapshot};
+use crate::chain::CommitId;
 use crate::corruption::verify_checksum;
 use crate::engine::{Direction, KeyRange};
 use crate::page::{PAGE_CORRUPT_MAX, PAGE_ROWS_MAX, Page, PageLimits};
@@ -51,6 +52,39 @@ impl Snapshot {
             }
         }
 
+        Ok(last)
+    }
+
+    /// Returns whether the commit `id` belongs to the history of this store. Erasure and pruning do not affect that.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn has_commit(&self, id: CommitId) -> Result<bool, ReadError> {
+        let key = position_key(id.end);
+        let value = self.value(Space::Commits, &key)?;
+        let stored = value.and_then(|value| CommitId::decode(&key, &value));
+        Ok(stored.unwrap_or_default() == id)
+    }
+
+    /// Returns the last intact link of the hash chain.
+    pub(crate) fn last_commit(&self) -> Result<CommitId, ReadError> {
+        let mut last = CommitId::default();
+        let mut visit = |key: &[u8], stored: &[u8]| {
+            let value = verify_checksum(Space::Commits, key, stored).ok();
+            let Some(id) = value.and_then(|value| CommitId::decode(key, value)) else {
+                return ControlFlow::Continue(());
+            };
+
+            last = id;
+            ControlFlow::Break(())
+        };
+
+        self.engine.scan(
+            Space::Commits,
+            KeyRange::ALL,
+            Direction::Reverse,
+            &mut visit,
+        )?;
         Ok(last)
     }
 

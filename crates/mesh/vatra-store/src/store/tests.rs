@@ -2,7 +2,7 @@ use vatra_protocol::{Seq, WallMs};
 
 use super::*;
 use crate::testing::{LOG, create_commit, edit_commit, entry_bytes, record};
-use crate::{CorruptionKind, MetaKey, PageLimits, ReadError, ReadOnlyReason, Space};
+use crate::{CommitId, CorruptionKind, MetaKey, PageLimits, ReadError, ReadOnlyReason, Space};
 
 fn engines() -> Vec<EngineKind> {
     vec![EngineKind::Redb, EngineKind::Sled]
@@ -574,6 +574,38 @@ fn restored_disk_image_shows_earlier_state() {
         Store::open_memory(&disk).unwrap().next_position(),
         Position(1)
     );
+}
+
+#[test]
+fn commit_stays_known_unless_its_history_is_discarded() {
+    let disk = MemoryDisk::new();
+    let commit = |commit: &Commit| {
+        let mut store = Store::open_memory(&disk).unwrap();
+        store.commit(commit).unwrap();
+        store.reader().last_commit(Position(0))
+    };
+
+    let kept = commit(&create_commit(0, Position(1), 1));
+    let image = disk.image();
+    let discarded = commit(&create_commit(1, Position(2), 1));
+    let discarded_successor = commit(&create_commit(3, Position(3), 1));
+
+    // The histories differ only at position 2.
+    disk.restore(&image);
+    let replacement = commit(&create_commit(2, Position(2), 1));
+    let last = commit(&create_commit(3, Position(3), 1));
+
+    let mut erasure = Commit::default();
+    erasure.deleted.stream = vec![Position(2), Position(3)];
+    assert_eq!(commit(&erasure), last);
+
+    let reader = Store::open_memory(&disk).unwrap().reader();
+    for id in [CommitId::default(), kept, replacement, last] {
+        assert!(reader.has_commit(id).unwrap(), "{id:?}");
+    }
+    for id in [discarded, discarded_successor] {
+        assert!(!reader.has_commit(id).unwrap(), "{id:?}");
+    }
 }
 
 #[test]
