@@ -166,6 +166,10 @@ fn site_reports_exactly_the_consumers_for_which_an_urgent_event_waits() -> Resul
         Ok(late.contains("absent") && late.contains("paused"))
     })?;
 
+    let listed = site.lab.cli(0).run(["subscription", "list"])?.stdout;
+    let row = listed.lines().find(|line| line.starts_with("absent"));
+    assert!(row.is_some_and(|row| row.contains(" late ")), "{listed}");
+
     site.run(0, "subscription remove absent")?;
     site.wait("the end of the finding", || {
         Ok(!late_at(site.client(0))?.contains_key("absent"))

@@ -11,7 +11,7 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
-use vatra_protocol::{Class, LogId, Position, RecordId, WallMs};
+use vatra_protocol::{Class, LogId, MemberCode, Position, RecordId, WallMs};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
@@ -96,8 +96,8 @@ pub struct Listing {
     contacts: Vec<RecordId>,
     /// The revisions of the records that have more than one event, oldest first.
     revisions: HashMap<RecordId, Vec<Revision>>,
-    /// The events that overtake a backlog, in stream order.
-    urgent: Vec<(Position, RecordId, Class)>,
+    /// The events that overtake a backlog, in stream order, each with its author.
+    urgent: Vec<(Position, RecordId, Class, MemberCode)>,
     timeline: Timeline,
     /// See [`ClockBounds::served`]. Readers raise it while they hold only a shared reference.
     served_ms: AtomicU64,
@@ -154,7 +154,10 @@ impl Listing {
                 if let Some(class) = urgent_class(&row)
                     && summary.record_kind != RecordKind::Part
                 {
-                    listing.add_urgent(row.position, row.record, class);
+                    // The log of a pruned entry may be gone.
+                    let origin = views.origins.get(&row.log);
+                    let author = origin.map_or(summary.owner, |it| it.member);
+                    listing.add_urgent(row.position, row.record, class, author);
                 }
 
                 if row.is_notice() && listing.get(row.record).is_none() {
@@ -389,14 +392,20 @@ impl Listing {
             }
 
             let mut urgent = std::mem::take(&mut self.urgent);
-            urgent.retain(|(_, record, _)| self.slot(record).is_some());
+            urgent.retain(|(_, record, ..)| self.slot(record).is_some());
             self.urgent = urgent;
         }
     }
 
     /// Notes that the event at `position` overtakes a backlog in `class`. Calls must be in position order.
-    pub fn add_urgent(&mut self, position: Position, record: RecordId, class: Class) {
-        self.urgent.push((position, record, class));
+    pub fn add_urgent(
+        &mut self,
+        position: Position,
+        record: RecordId,
+        class: Class,
+        author: MemberCode,
+    ) {
+        self.urgent.push((position, record, class, author));
     }
 
     /// Returns the urgent events after `after`, oldest first, without those of pruned records.
@@ -406,12 +415,13 @@ impl Listing {
             .partition_point(|(position, ..)| *position <= after);
         self.urgent[start..]
             .iter()
-            .filter_map(|&(position, record, class)| {
+            .filter_map(|&(position, record, class, author)| {
                 let row = self.get_any(record)?;
                 Some(UrgentEvent {
                     position,
                     record,
                     class,
+                    author,
                     created: row.created,
                     summary: (!row.is_hidden).then_some(row.summary),
                 })

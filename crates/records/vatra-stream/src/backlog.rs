@@ -4,7 +4,6 @@
 //! the first waiting event and never returns to an earlier one, so its cost does not depend on the size of a backlog.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +11,9 @@ use tokio::time::Instant;
 use vatra_protocol::{Position, RecordId, WallMs};
 
 use crate::cursor::CursorPart;
-use crate::event::{EncodedEvent, StoredEvent};
+use crate::event::EncodedEvent;
 use crate::interest::Interest;
+use crate::position_set::PositionSet;
 use crate::provider::{Arrival, EventProvider, UrgentEvent};
 use crate::subscription::Receipts;
 
@@ -25,8 +25,8 @@ const REREAD_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Consumption {
     /// The consumer's filter and clearance.
     pub interest: Arc<Interest>,
-    /// The position up to which it has every event.
-    pub position: Position,
+    /// Its saved progress, if that refers to this store.
+    pub done: PositionSet,
     /// Its portable cursor, including the logs that this implies.
     pub frontier: Vec<CursorPart>,
     /// The time at which that cursor was recorded.
@@ -178,8 +178,8 @@ impl Search {
 impl Consumption {
     fn has_settled(&self, event: &UrgentEvent) -> bool {
         let receipts = self.receipts.as_ref();
-        event.position <= self.position
-            || receipts.is_some_and(|it| it.has_settled(event.record, event.position))
+        self.done.contains(event.position)
+            || receipts.is_some_and(|it| it.has_settled(event.position))
     }
 
     fn has_rejected(&self, record: RecordId) -> bool {
@@ -193,8 +193,8 @@ impl Consumption {
     }
 }
 
-/// Returns whether `event` concerns an ended or unwanted record that the consumer has never been sent. Such events need
-/// not overtake a backlog, so they cannot be late.
+/// Returns whether `event` concerns an ended or unwanted record that the consumer has never been sent. Nobody needs
+/// such an event soon, so it cannot be late.
 fn is_moot(provider: &dyn EventProvider, consumer: &Consumption, event: &UrgentEvent) -> bool {
     if event.summary.is_none_or(|it| consumer.interest.wants(&it)) {
         return false;
@@ -204,8 +204,8 @@ fn is_moot(provider: &dyn EventProvider, consumer: &Consumption, event: &UrgentE
     }
 
     let receipts = consumer.receipts.as_ref();
-    let was_sent = event.created <= consumer.position
-        || receipts.is_some_and(|it| it.has_passed(event.record, event.created))
+    let was_sent = consumer.done.contains(event.created)
+        || receipts.is_some_and(|it| it.has_passed(event.created))
         || provider
             .arrival(event.created, &consumer.frontier)
             .is_some_and(|it| it.is_covered);
@@ -215,14 +215,12 @@ fn is_moot(provider: &dyn EventProvider, consumer: &Consumption, event: &UrgentE
 /// Returns whether a subscriber with `interest` receives `event`. One that cannot be read is not delivered either, so it
 /// counts.
 fn is_selected(provider: &dyn EventProvider, interest: &Interest, event: &UrgentEvent) -> bool {
-    let mut is_selected = false;
-    let mut visit = |stored: StoredEvent| {
-        let encoded = EncodedEvent::new(&stored, provider.store_id());
-        is_selected = interest.select(Arc::new(encoded)).is_some();
-        ControlFlow::Break(())
-    };
-
-    let before = Position(event.position.0 - 1);
-    let read = provider.visit_record(event.record, before, event.position, &mut visit);
-    is_selected || read.is_err()
+    match provider.event_at(event.position, event.position) {
+        Ok(Some(stored)) => {
+            let encoded = EncodedEvent::new(&stored, provider.store_id());
+            interest.select(Arc::new(encoded)).is_some()
+        }
+        Ok(None) => false,
+        Err(_) => true,
+    }
 }

@@ -1,8 +1,13 @@
 //! Stream cursors and their text encoding.
 //!
-//! A cursor `<store id>.<position>` is valid only in the store that issued it. A portable cursor `p1.<frontier>`
-//! encodes the subscriber's frontier (a version vector with one height per log) and is valid on any node. A node delivers
-//! sealed events only for the sealing keys that it has, so the frontier can differ by key: see [`CursorPart`].
+//! A cursor `<store id>.<history>.<tag>.<position>` is valid only in the store that issued it, and only while that store
+//! has the same [`History`]. Only the items of a named stream have a tag, and the cursor of a list page has neither.
+//!
+//! A portable cursor `p1.<frontier>` encodes the subscriber's frontier (a version vector with one height per log) and is
+//! valid on any node. A node delivers sealed events only for the sealing keys that it has, so the frontier can differ by
+//! key: see [`CursorPart`].
+
+mod progress;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,6 +17,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use thiserror::Error;
 use vatra_protocol::{LogId, Position};
+use vatra_store::CommitId;
+
+pub use self::progress::SavedProgress;
 
 /// Maximum length of an encoded cursor, in bytes. Comparable to typical HTTP header size limits.
 pub const CURSOR_BYTES_MAX: usize = 16 * 1024;
@@ -38,17 +46,45 @@ impl fmt::Debug for StoreId {
 }
 
 /// A resume position in the stream of one store. Covers all events up to and including `position`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
     /// Store that issued the cursor.
     pub store: StoreId,
+    /// The history to which `position` refers. No stream resumes from a cursor without one.
+    pub history: Option<History>,
+    /// Identifies the item in an acknowledgement. Requires `history`.
+    pub tag: Option<DeliveryTag>,
     /// Last position that the subscriber has processed.
     pub position: Position,
 }
 
+/// The state of a node that a subscriber may have seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct History {
+    /// The node's key. It shows that a cursor of another store is from before a restore, and not from a sibling.
+    pub node: KeyTag,
+    /// The last commit when the cursor was issued. An old event carries the current view of its record, so the commit
+    /// of the event itself would not suffice.
+    pub commit: CommitId,
+}
+
+/// Identifies one item of one connection to a named subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeliveryTag(pub(crate) u64);
+
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.store, self.position)
+        write!(f, "{}.", self.store)?;
+
+        if let Some(History { node, commit }) = self.history {
+            let node = u32::from_be_bytes(node.0);
+            write!(f, "{node:08x}{:016x}{:016x}.", commit.end.0, commit.hash)?;
+        }
+        if let Some(DeliveryTag(tag)) = self.tag {
+            write!(f, "{tag:016x}.")?;
+        }
+
+        write!(f, "{}", self.position)
     }
 }
 
@@ -61,12 +97,12 @@ pub enum ResumePoint {
     Portable(Vec<CursorPart>),
 }
 
-/// The first bytes of a public sealing key.
+/// The first bytes of a public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyTag([u8; 4]);
 
 impl KeyTag {
-    /// Returns the tag of a public sealing key.
+    /// Returns the tag of a public key.
     #[must_use]
     pub fn of(key: &[u8; 32]) -> KeyTag {
         KeyTag([key[0], key[1], key[2], key[3]])
@@ -90,7 +126,7 @@ impl fmt::Display for CursorPart {
         let mut bytes = Vec::new();
         for (log, height) in &self.heights {
             bytes.extend_from_slice(&log.0);
-            write_height(&mut bytes, *height);
+            write_number(&mut bytes, *height);
         }
         bytes.extend(self.checksum.iter().flatten());
 
@@ -118,7 +154,7 @@ impl fmt::Display for CursorPart {
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum CursorError {
     /// The text is not a cursor in a supported format. Retrying will not help.
-    #[error("invalid cursor {found:?}: expected <32 hexadecimal characters>.<position>")]
+    #[error("invalid cursor {found:?}: expected the cursor of an event or a page")]
     Malformed {
         /// The invalid text, truncated to 80 characters.
         found: String,
@@ -140,11 +176,36 @@ pub enum CursorError {
         /// Last position of the store.
         last: Position,
     },
+    /// The store does not have the commit that the cursor names, for example because its machine was reverted to a
+    /// snapshot. Restart with `from=start`.
+    #[error("the cursor refers to a history that this store does not have")]
+    DiscardedHistory,
+    /// The cursor does not belong to an item of the latest connection to the subscription on this node. Reconnect.
+    #[error("the cursor is not from the latest connection to this subscription on this node")]
+    UnknownTag,
+}
+
+impl CursorError {
+    fn malformed(text: &str) -> CursorError {
+        let found = text.chars().take(80).collect();
+        CursorError::Malformed { found }
+    }
 }
 
 impl Cursor {
-    /// Validates the cursor against the store `ours`, which ends at `last`, and returns the position after which to
-    /// resume.
+    /// Returns a cursor without a history, such as that of a list page.
+    #[must_use]
+    pub fn bare(store: StoreId, position: Position) -> Cursor {
+        Cursor {
+            store,
+            history: None,
+            tag: None,
+            position,
+        }
+    }
+
+    /// Validates the cursor against the store `ours`, which ends at `last`, and returns its position. For a
+    /// stream, use [`Hub::check`](crate::Hub::check), which also validates the history.
     ///
     /// # Errors
     /// Returns [`CursorError::ForeignStore`] or [`CursorError::BeyondEnd`]. An unusable cursor is never silently
@@ -177,9 +238,7 @@ impl FromStr for ResumePoint {
     type Err = CursorError;
 
     fn from_str(text: &str) -> Result<ResumePoint, CursorError> {
-        let malformed = || CursorError::Malformed {
-            found: text.chars().take(80).collect(),
-        };
+        let malformed = || CursorError::malformed(text);
         if text.len() > CURSOR_BYTES_MAX {
             return Err(malformed());
         }
@@ -200,27 +259,46 @@ impl FromStr for Cursor {
     type Err = CursorError;
 
     fn from_str(text: &str) -> Result<Cursor, CursorError> {
-        parse_cursor(text).ok_or_else(|| CursorError::Malformed {
-            found: text.chars().take(80).collect(),
-        })
+        parse_cursor(text).ok_or_else(|| CursorError::malformed(text))
     }
 }
 
 fn parse_cursor(text: &str) -> Option<Cursor> {
-    let (store, position) = text.split_once('.')?;
-    let mut id = [0; 16];
-    hex::decode_to_slice(store, &mut id).ok()?;
+    let (fields, position) = text.rsplit_once('.')?;
+    let mut fields = fields.split('.');
+    let mut cursor = Cursor::bare(StoreId(parse_hex(fields.next()?)?), Position(0));
+
+    if let Some(history) = fields.next() {
+        cursor.history = Some(parse_history(history)?);
+    }
+    if let Some(tag) = fields.next() {
+        cursor.tag = Some(DeliveryTag(u64::from_be_bytes(parse_hex(tag)?)));
+    }
+
     // Accept only the canonical form of the position: no sign and no leading zeros.
     let is_canonical = position.bytes().all(|b| b.is_ascii_digit())
         && (position == "0" || !position.starts_with('0'));
-    if !is_canonical {
+    if !is_canonical || fields.next().is_some() {
         return None;
     }
 
-    Some(Cursor {
-        store: StoreId(id),
-        position: Position(position.parse().ok()?),
-    })
+    cursor.position = Position(position.parse().ok()?);
+    Some(cursor)
+}
+
+fn parse_history(text: &str) -> Option<History> {
+    let node = KeyTag(parse_hex(text.get(..8)?)?);
+    let end = Position(u64::from_be_bytes(parse_hex(text.get(8..24)?)?));
+    let hash = u64::from_be_bytes(parse_hex(text.get(24..)?)?);
+
+    let commit = CommitId { end, hash };
+    Some(History { node, commit })
+}
+
+fn parse_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let mut bytes = [0; N];
+    hex::decode_to_slice(text, &mut bytes).ok()?;
+    Some(bytes)
 }
 
 fn parse_part(text: &str) -> Option<CursorPart> {
@@ -238,13 +316,29 @@ fn parse_part(text: &str) -> Option<CursorPart> {
     parse_heights(heights, Some(keys))
 }
 
-/// Appends `height` in unsigned LEB128.
-fn write_height(bytes: &mut Vec<u8>, mut height: u64) {
-    while height >= 0x80 {
-        bytes.push(height.to_le_bytes()[0] | 0x80);
-        height >>= 7;
+/// Appends `number` in unsigned LEB128.
+fn write_number(bytes: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        bytes.push(number.to_le_bytes()[0] | 0x80);
+        number >>= 7;
     }
-    bytes.push(height.to_le_bytes()[0]);
+    bytes.push(number.to_le_bytes()[0]);
+}
+
+/// Removes a number in unsigned LEB128 from the front of `bytes`. Accepts only its shortest form.
+fn read_number(bytes: &mut &[u8]) -> Option<u64> {
+    let length = bytes.iter().position(|byte| *byte < 0x80)? + 1;
+    let (digits, rest) = bytes.split_at(length);
+    *bytes = rest;
+
+    let number = digits
+        .iter()
+        .rev()
+        .fold(0, |number: u64, byte| number << 7 | u64::from(byte & 0x7f));
+
+    let mut shortest = Vec::new();
+    write_number(&mut shortest, number);
+    (shortest == digits).then_some(number)
 }
 
 fn parse_heights(text: &str, keys: Option<BTreeSet<KeyTag>>) -> Option<CursorPart> {
@@ -260,21 +354,13 @@ fn parse_heights(text: &str, keys: Option<BTreeSet<KeyTag>>) -> Option<CursorPar
         }
 
         let (log, tail) = rest.split_first_chunk()?;
-        let digits;
-        (digits, rest) = tail.split_at(tail.iter().position(|byte| *byte < 0x80)? + 1);
+        rest = tail;
+        let height = read_number(&mut rest)?;
 
-        let height = digits
-            .iter()
-            .rev()
-            .fold(0, |height: u64, byte| height << 7 | u64::from(byte & 0x7f));
-
-        // Require the shortest form and strictly ascending log IDs, so that each frontier has exactly one encoding.
-        let mut shortest = Vec::new();
-        write_height(&mut shortest, height);
-        if shortest != digits
-            || heights
-                .last_key_value()
-                .is_some_and(|(last, _)| *last >= LogId(*log))
+        // Require strictly ascending log IDs, so that each frontier has exactly one encoding.
+        if heights
+            .last_key_value()
+            .is_some_and(|(last, _)| *last >= LogId(*log))
         {
             return None;
         }
@@ -298,10 +384,7 @@ mod tests {
     const OURS: StoreId = StoreId([7; 16]);
 
     fn resume_point(position: u64, store: StoreId) -> ResumePoint {
-        ResumePoint::Cursor(Cursor {
-            store,
-            position: Position(position),
-        })
+        ResumePoint::Cursor(Cursor::bare(store, Position(position)))
     }
 
     #[test]
@@ -342,10 +425,7 @@ mod tests {
 
     #[test]
     fn resolve_rejects_foreign_store_and_future_position() {
-        let cursor = |position, store| Cursor {
-            store,
-            position: Position(position),
-        };
+        let cursor = |position, store| Cursor::bare(store, Position(position));
         assert_eq!(cursor(5, OURS).resolve(OURS, Position(5)), Ok(Position(5)));
         assert_eq!(cursor(0, OURS).resolve(OURS, Position(0)), Ok(Position(0)));
         assert_eq!(
@@ -382,7 +462,20 @@ mod tests {
             keys,
         });
 
+        let cursor =
+            any::<([u8; 4], u64, u64, Option<u64>)>().prop_map(|(node, end, hash, tag)| {
+                let node = KeyTag(node);
+                let end = Position(end);
+                let commit = CommitId { end, hash };
+                ResumePoint::Cursor(Cursor {
+                    history: Some(History { node, commit }),
+                    tag: tag.map(DeliveryTag),
+                    ..Cursor::bare(OURS, Position(42))
+                })
+            });
+
         prop_oneof![
+            cursor,
             (any::<[u8; 16]>(), any::<u64>())
                 .prop_map(|(store, position)| resume_point(position, StoreId(store))),
             prop::collection::vec(part, 1..4).prop_map(ResumePoint::Portable),

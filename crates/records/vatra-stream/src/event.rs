@@ -112,6 +112,8 @@ pub struct EncodedEvent {
     summary: Option<Summary>,
     frame: Bytes,
     json_from: usize,
+    /// The value of the attribute `cursor` within `frame`.
+    cursor: Range<usize>,
     view: Range<usize>,
     left_variants: Option<Box<LeftVariants>>,
     is_void: bool,
@@ -157,23 +159,18 @@ impl LeftVariants {
 /// Separator between the SSE `id: <cursor>` line and the JSON.
 const DATA: &[u8] = b"\ndata: ";
 /// Capacity reserved for a frame in addition to the view, in bytes.
-const ENVELOPE_BYTES: usize = 640;
+const ENVELOPE_BYTES: usize = 768;
 
 impl EncodedEvent {
-    /// Encodes a durable event of the given store.
+    /// Encodes a durable event of the given store for inspection. No stream resumes from its cursor.
     #[must_use]
     pub fn new(event: &StoredEvent, store: StoreId) -> EncodedEvent {
-        EncodedEvent::replayed(event, store, 0)
+        EncodedEvent::with_cursor(event, Cursor::bare(store, event.position), 0)
     }
 
-    /// Encodes an event under an ID that is specific to the number `replay`, unless the event creates its record.
-    pub(crate) fn replayed(event: &StoredEvent, store: StoreId, replay: u64) -> EncodedEvent {
-        let position = event.position;
-        EncodedEvent::with_cursor(event, Cursor { store, position }, replay)
-    }
-
-    /// Like [`EncodedEvent::replayed`], for an event that is delivered while the subscriber is at `cursor`. The cursor
-    /// does not affect the ID.
+    /// Encodes an event that is delivered while the subscriber is at `cursor`.
+    ///
+    /// The ID is specific to the number `replay`, unless the event creates its record. The cursor does not affect it.
     pub(crate) fn with_cursor(event: &StoredEvent, cursor: Cursor, replay: u64) -> EncodedEvent {
         let mut encoded = EncodedEvent::encode_as(Presentation::Plain, event, cursor, replay);
         if event.earlier.iter().any(Option::is_some) || event.doubt != Doubt::NONE {
@@ -218,10 +215,10 @@ impl EncodedEvent {
             &mut frame,
             format_args!(
                 ",\"source\":\"{origin}\",\"subject\":\"{record}\",\"time\":\"{made_at}\",\
-                 \"recordedtime\":\"{received_at}\",\"datacontenttype\":\"application/json\",\
-                 \"cursor\":\"{cursor}\",\"data\":",
+                 \"recordedtime\":\"{received_at}\",\"datacontenttype\":\"application/json\",",
             ),
         );
+        let cursor_text = write_cursor_and_open_data(&mut frame, &cursor);
 
         let view_from = frame.len();
         if !presentation.has_view() {
@@ -248,10 +245,34 @@ impl EncodedEvent {
             is_precaution: event.is_precaution || presentation == Presentation::Precaution,
             frame: frame.into(),
             json_from,
+            cursor: cursor_text,
             view,
             left_variants: None,
             is_void: event.is_void,
             delivered_type: Some(delivered_type),
+        }
+    }
+
+    /// Returns a copy of a selected event that has `cursor` instead of its own. It has no `left` variants.
+    pub(crate) fn with_other_cursor(&self, cursor: Cursor) -> EncodedEvent {
+        let (mut frame, json_from) = open_frame(&cursor, self.view.len());
+        frame.extend_from_slice(&self.frame[self.json_from..self.cursor.start]);
+
+        let cursor_from = frame.len();
+        write_infallible(&mut frame, format_args!("{cursor}"));
+        let cursor_text = cursor_from..frame.len();
+
+        let view_from = frame.len() + self.view.start - self.cursor.end;
+        frame.extend_from_slice(&self.frame[self.cursor.end..]);
+
+        EncodedEvent {
+            position: cursor.position,
+            frame: frame.into(),
+            json_from,
+            cursor: cursor_text,
+            view: view_from..view_from + self.view.len(),
+            left_variants: None,
+            ..*self
         }
     }
 
@@ -450,6 +471,17 @@ fn open_frame(cursor: &Cursor, view_bytes: usize) -> (Vec<u8>, usize) {
     (frame, json_from)
 }
 
+/// Writes the attribute `cursor` and the name of `data`. Returns the range of the cursor's text.
+fn write_cursor_and_open_data(frame: &mut Vec<u8>, cursor: &Cursor) -> Range<usize> {
+    frame.extend_from_slice(b"\"cursor\":\"");
+    let from = frame.len();
+    write_infallible(frame, format_args!("{cursor}"));
+    let text = from..frame.len();
+
+    frame.extend_from_slice(b"\",\"data\":");
+    text
+}
+
 fn close_frame(frame: &mut Vec<u8>) {
     frame.extend_from_slice(b"}\n\n");
 }
@@ -643,15 +675,10 @@ mod tests {
     #[test]
     fn control_events_carry_resume_cursor() {
         let encode = |event: LocalEvent| -> Value {
-            serde_json::from_slice(&event.encode(STORE, origin(), WallMs(5)).line()).unwrap()
+            let encoded = event.encode(|at| Cursor::bare(STORE, at), origin(), WallMs(5));
+            serde_json::from_slice(&encoded.line()).unwrap()
         };
-        let cursor = |position: u64| {
-            Cursor {
-                store: STORE,
-                position: Position(position),
-            }
-            .to_string()
-        };
+        let cursor = |position| Cursor::bare(STORE, Position(position)).to_string();
 
         let checkpoint = encode(LocalEvent::Checkpoint {
             is_caught_up: true,

@@ -14,11 +14,12 @@ use vatra_protocol::{Class, Position};
 use vatra_schema::enums::Tlp;
 
 use crate::backlog::Backlog;
-use crate::cursor::{ResumePoint, StoreId};
-use crate::event::{EncodedEvent, Origin};
+use crate::cursor::{Cursor, CursorError, History, KeyTag, ResumePoint, StoreId};
+use crate::event::{EncodedEvent, Origin, StoredEvent};
 use crate::filter::Filter;
 use crate::idle::IdleSubscribers;
 use crate::interest::Interest;
+use crate::position_set::PositionSet;
 use crate::provider::{EventBatch, EventProvider};
 use crate::ring::Ring;
 use crate::subscription::{Start, Subscription};
@@ -225,17 +226,19 @@ impl Hub {
     /// Opens a subscription for a subscriber that has already been counted.
     fn open(&self, start: &Start, filter: Filter, clearance: Tlp) -> Subscription {
         let last = *self.shared.provider.durable().borrow();
-        let oldest = self.shared.provider.pruned_to();
-        let (at, cursor_error) = match start {
-            Start::Beginning | Start::After(ResumePoint::Portable(_)) => (oldest, None),
-            Start::Now => (last, None),
-            Start::After(ResumePoint::Cursor(cursor)) => {
-                match cursor.resolve(self.shared.store, last) {
-                    Ok(at) => (at, None),
-                    Err(error) => (oldest, Some(error)),
-                }
-            }
-            Start::InvalidCursor(error) => (oldest, Some(error.clone())),
+        let oldest = PositionSet::up_to(self.shared.provider.pruned_to());
+        let resumed = match start {
+            Start::Beginning | Start::After(ResumePoint::Portable(_)) => Ok(oldest.clone()),
+            Start::Now => Ok(PositionSet::up_to(last)),
+            Start::After(ResumePoint::Cursor(cursor)) => self
+                .check(cursor)
+                .map(|()| PositionSet::up_to(cursor.position)),
+            Start::Saved(saved) => self.check(&saved.cursor).map(|()| saved.done.clone()),
+            Start::InvalidCursor(error) => Err(error.clone()),
+        };
+        let (done, cursor_error) = match resumed {
+            Ok(done) => (done, None),
+            Err(error) => (oldest, Some(error)),
         };
 
         // The feeder does not read while there are no subscribers, so wake it.
@@ -248,7 +251,7 @@ impl Hub {
         let subscription = Subscription::new(
             Arc::clone(&self.shared),
             id,
-            at,
+            done,
             cursor_error,
             Interest { filter, clearance },
         );
@@ -260,6 +263,37 @@ impl Hub {
             _ if is_reset => subscription.after_failover(),
             _ => subscription,
         }
+    }
+
+    /// Returns the cursor that covers the stream up to `position`.
+    #[must_use]
+    pub fn cursor(&self, position: Position) -> Cursor {
+        self.shared.cursor(position)
+    }
+
+    /// Checks that a stream can resume from `cursor`. This may take one short read of the store.
+    ///
+    /// # Errors
+    /// Fails if the cursor belongs to another store, or to a history that this store has discarded.
+    pub fn check(&self, cursor: &Cursor) -> Result<(), CursorError> {
+        let provider = &self.shared.provider;
+
+        // A read of the store can show a commit shortly before it is announced as durable.
+        let last = self.last_position().max(provider.last_commit().end);
+        cursor.resolve(self.shared.store, last)?;
+
+        match cursor.history {
+            Some(history) if provider.has_commit(history.commit) => Ok(()),
+            _ => Err(CursorError::DiscardedHistory),
+        }
+    }
+
+    /// Returns whether this node has issued `cursor` in a history that it no longer has.
+    #[must_use]
+    pub fn has_discarded(&self, cursor: &Cursor) -> bool {
+        let node = KeyTag::of(&self.shared.node.node.0);
+        let is_own = cursor.history.is_some_and(|it| it.node == node);
+        is_own && self.check(cursor).is_err()
     }
 
     /// Starts to watch the urgent events that wait for one consumer.
@@ -308,6 +342,22 @@ impl HubState {
         self.window.lock()
     }
 
+    pub(crate) fn cursor(&self, position: Position) -> Cursor {
+        let history = History {
+            node: KeyTag::of(&self.node.node.0),
+            commit: self.provider.last_commit(),
+        };
+        Cursor {
+            history: Some(history),
+            ..Cursor::bare(self.store, position)
+        }
+    }
+
+    /// Encodes an event that is delivered in stream order. See [`EncodedEvent::with_cursor`] for `replay`.
+    pub(crate) fn encode(&self, event: &StoredEvent, replay: u64) -> EncodedEvent {
+        EncodedEvent::with_cursor(event, self.cursor(event.position), replay)
+    }
+
     pub(crate) fn unsubscribe(&self, id: u64) {
         self.window().idle.remove(id);
         self.subscribers.fetch_sub(1, Ordering::AcqRel);
@@ -344,7 +394,7 @@ impl HubState {
                     let encoded: Vec<_> = batch
                         .events
                         .iter()
-                        .map(|event| EncodedEvent::new(event, self.store))
+                        .map(|event| self.encode(event, 0))
                         .collect();
                     self.append(at, encoded, batch.end, wake_ups);
                     wake_ups.send_if_due().await;

@@ -13,6 +13,7 @@
 //!   as checkpoints.
 //! - [`EncodedEvent`] is an event as shared bytes, ready to send as SSE or NDJSON.
 //! - [`Cursor`] and [`ResumePoint`] identify where a subscriber resumes after a disconnect.
+//! - [`Receipts`] track what a named subscription or a sink has acknowledged, and [`SavedProgress`] stores that.
 //! - [`Backlog`] finds the oldest urgent event that a consumer has not received.
 //!
 //! # Call sequence
@@ -34,7 +35,7 @@
 //!
 //! // A subscriber saves the cursor of the last item that it processed...
 //! let store = StoreId([7; 16]);
-//! let saved = Cursor { store, position: Position(42) }.to_string();
+//! let saved = Cursor::bare(store, Position(42)).to_string();
 //!
 //! // ...and presents it on reconnecting. `start` and `filter` are the input to `Hub::subscribe`.
 //! let start = match saved.parse::<ResumePoint>() {
@@ -57,14 +58,15 @@ mod filter;
 mod hub;
 mod idle;
 mod interest;
+mod position_set;
 mod provider;
 mod ring;
 mod subscription;
 
 pub use backlog::{Backlog, Consumption, WaitingEvent};
 pub use cursor::{
-    CURSOR_BYTES_MAX, CURSOR_PARTS_MAX, Cursor, CursorError, CursorPart, KeyTag, ResumePoint,
-    StoreId,
+    CURSOR_BYTES_MAX, CURSOR_PARTS_MAX, Cursor, CursorError, CursorPart, DeliveryTag, History,
+    KeyTag, ResumePoint, SavedProgress, StoreId,
 };
 pub use doubt::Doubt;
 pub use event::{
@@ -73,5 +75,6 @@ pub use event::{
 pub use filter::{FILTER_CONDITIONS_MAX, FILTER_KEYS, FILTER_VALUE_BYTES_MAX, Filter, FilterError};
 pub use hub::{Hub, HubConfig, HubStats, SubscribeError};
 pub use interest::{Interest, Outline, Selection};
+pub use position_set::PositionSet;
 pub use provider::{Arrival, EventBatch, EventProvider, UrgentEvent};
 pub use subscription::{Item, Receipts, Start, StreamError, Subscription};

@@ -1,12 +1,10 @@
 //! The interface through which this crate reads the durable events of a node's store.
 
-use std::ops::ControlFlow;
-
 use tokio::sync::watch;
-use vatra_protocol::{Class, Position, RecordId, WallMs};
+use vatra_protocol::{Class, MemberCode, Position, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::{ItemTag, Summary};
-use vatra_store::ReadError;
+use vatra_store::{CommitId, ReadError};
 
 use crate::cursor::CursorPart;
 use crate::cursor::StoreId;
@@ -48,6 +46,8 @@ pub struct UrgentEvent {
     pub record: RecordId,
     /// See [`StoredEvent::urgent_class`].
     pub class: Class,
+    /// Member that authored the change.
+    pub author: MemberCode,
     /// Position of the record's first event.
     pub created: Position,
     /// Current summary of the record, or `None` if it is no longer visible.
@@ -72,6 +72,17 @@ pub struct Arrival {
 pub trait EventProvider: Send + Sync + 'static {
     /// Returns the ID of the store to which positions refer.
     fn store_id(&self) -> StoreId;
+
+    /// Returns a commit that covers the last durable position and every view that was read so far. Must not read from
+    /// disk. The default implementation suits only a store that cannot lose commits.
+    fn last_commit(&self) -> CommitId {
+        CommitId::default()
+    }
+
+    /// Returns whether the store is known to have the commit `id`. This is a short read.
+    fn has_commit(&self, id: CommitId) -> bool {
+        id == CommitId::default()
+    }
 
     /// Returns the current label of a record, or `None` if it is no longer visible because it was erased, pruned or
     /// retracted entirely. Must not read from disk.
@@ -129,21 +140,33 @@ pub trait EventProvider: Send + Sync + 'static {
         None
     }
 
-    /// Calls `visit` with each event of a record after the position `after`, oldest first, until it breaks or has seen
-    /// the record's event at `last`.
+    /// Returns the next positions of a record's events after `after`, in ascending order and up to its event at `last`.
     ///
-    /// Each event carries the record's current view. Earlier events may be coalesced, but not the one at `last`.
+    /// The provider limits their number. The result is empty only if `after` is not before `last`.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    fn visit_record(
+    fn record_positions(
         &self,
         _record: RecordId,
         _after: Position,
         _last: Position,
-        _visit: &mut dyn FnMut(StoredEvent) -> ControlFlow<()>,
-    ) -> Result<(), ReadError> {
-        Ok(())
+    ) -> Result<Vec<Position>, ReadError> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the event at `position` with its record's current view, if there is one.
+    ///
+    /// `last` is the last event of that record which the caller reads. An earlier one may be coalesced into it.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    fn event_at(
+        &self,
+        _position: Position,
+        _last: Position,
+    ) -> Result<Option<StoredEvent>, ReadError> {
+        Ok(None)
     }
 
     /// Returns the latest event of a record.

@@ -118,7 +118,7 @@ mod tests {
     use vatra_protocol::{MemberCode, NodeKey, WallMs};
 
     use super::*;
-    use crate::cursor::StoreId;
+    use crate::cursor::{Cursor, StoreId};
     use crate::event::{LocalEvent, Origin};
 
     fn event(position: u64) -> EncodedEvent {
@@ -133,7 +133,7 @@ mod tests {
             is_isolated: false,
             at: Position(position),
         }
-        .encode(StoreId([7; 16]), origin, WallMs(0))
+        .encode(|at| Cursor::bare(StoreId([7; 16]), at), origin, WallMs(0))
     }
 
     /// Reads to the end of the ring as a subscriber would. Returns `None` if a read reports `TooOld`.

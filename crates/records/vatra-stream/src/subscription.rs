@@ -4,7 +4,6 @@ mod flow_control;
 mod overtaking;
 mod receipts;
 mod redelivery;
-mod undelivered;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,13 +20,14 @@ use vatra_protocol::{Position, WallMs};
 use vatra_store::ReadError;
 
 pub use self::receipts::Receipts;
-use crate::cursor::{CursorError, CursorPart, ResumePoint};
+use crate::cursor::{CursorError, CursorPart, ResumePoint, SavedProgress};
 use crate::dedup::ItemDeduplicator;
 use crate::event::{EncodedEvent, LocalEvent, NodeChange, NodeChangeCounts};
 use crate::hub::HubState;
 use crate::interest::{Interest, Selection};
+use crate::position_set::PositionSet;
 use crate::ring::RingRead;
-use crate::subscription::undelivered::UndeliveredRanges;
+use crate::subscription::overtaking::QueueId;
 
 /// Maximum number of events that a subscriber takes from the ring in one batch.
 const TAKE_EVENTS: usize = 64;
@@ -47,6 +47,8 @@ pub enum Start {
     /// Resume after a cursor. If the cursor is unusable, yield an [`Item::Reset`] with the reason and start with the
     /// oldest retained event.
     After(ResumePoint),
+    /// Like [`Start::After`], but also leave out the later events that are done.
+    Saved(SavedProgress),
     /// The subscriber's cursor could not be parsed. Yield an [`Item::Reset`] and start with the oldest retained event.
     InvalidCursor(CursorError),
 }
@@ -136,6 +138,15 @@ pub enum StreamError {
     },
 }
 
+/// An event that has been read and selected for a subscriber.
+struct Buffered {
+    event: Arc<EncodedEvent>,
+    /// The event's own position, or `None` for a [replacement](Subscription::insert_replacements).
+    position: Option<Position>,
+    /// The queue in whose turn it is sent.
+    queue: QueueId,
+}
+
 /// A filter with a position in the stream, created by [`Hub::subscribe`](crate::Hub::subscribe).
 ///
 /// A subscription fetches events only when polled, so a slow subscriber does not affect the others.
@@ -146,11 +157,11 @@ pub struct Subscription {
     interest: Arc<Interest>,
     /// Notified when an event may match the subscriber while it is idle.
     wake: Arc<Notify>,
-    /// Position up to which every event was delivered or did not match.
-    at: Position,
-    /// Events to deliver next. None of them is before `at`.
-    buffer: VecDeque<Arc<EncodedEvent>>,
-    /// Position that `at` advances to once `buffer` is drained.
+    /// The positions that were sent or filtered out, or done before this connection.
+    passed: PositionSet,
+    /// Events to deliver next: one that overtakes, if any, and then the start of the backlog.
+    buffer: VecDeque<Buffered>,
+    /// Position up to which the backlog has been read into `buffer`.
     scanned_to: Position,
     /// Position below which the ring must not be used, because it may have older views than the subscriber has received
     /// on this or an earlier connection.
@@ -169,17 +180,15 @@ pub struct Subscription {
     cursor_error: Option<CursorError>,
     /// Reason why the stream is incomplete, until the subscriber has been told.
     incomplete: Option<String>,
-    /// Frontier of a portable cursor and the last position at subscription time, until `undelivered` has been computed
-    /// from them.
+    /// Frontier of a portable cursor and the last position at subscription time, until the positions that it
+    /// covers have been skipped.
     pending_frontier: Option<(Vec<CursorPart>, Position)>,
-    /// Ranges of the existing stream that the subscriber has not received from another node.
-    undelivered: Arc<UndeliveredRanges>,
     /// Receiver for node state changes and the counts last delivered, if the subscriber opted in.
     node_changes: Option<(watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
-    /// State for [`Subscription::urgent_first`].
+    /// The urgent queues, if [`Subscription::with_receipts`] is enabled.
     overtaking: overtaking::Overtaking,
-    /// The unacknowledged events, if [`Subscription::with_ack_window`] is enabled.
-    ack_window: Option<flow_control::AckWindow>,
+    /// Maximum number of unacknowledged events, if [`Subscription::with_ack_window`] is enabled.
+    pending_max: Option<usize>,
     /// The subscriber's progress, if [`Subscription::with_receipts`] is enabled.
     receipts: Option<Receipts>,
     /// The last position at subscription time. The subscriber is caught up once it has passed it.
@@ -199,14 +208,14 @@ impl Subscription {
     pub(crate) fn new(
         shared: Arc<HubState>,
         id: u64,
-        at: Position,
+        done: PositionSet,
         cursor_error: Option<CursorError>,
         interest: Interest,
     ) -> Subscription {
         let opened_at = *shared.provider.durable().borrow();
         Subscription {
             overtaking: overtaking::Overtaking::default(),
-            ack_window: None,
+            pending_max: None,
             receipts: None,
             opened_at,
             has_announced_catch_up: false,
@@ -218,9 +227,9 @@ impl Subscription {
             id,
             interest: Arc::new(interest),
             wake: Arc::default(),
-            at,
+            scanned_to: done.prefix_end(),
+            passed: done,
             buffer: VecDeque::new(),
-            scanned_to: at,
             yielded_at: None,
             // Make the first checkpoint due immediately, so that the subscriber has a cursor before any event occurs.
             checkpoint_at: Instant::now(),
@@ -230,7 +239,6 @@ impl Subscription {
             cursor_error,
             incomplete: None,
             pending_frontier: None,
-            undelivered: Arc::default(),
             node_changes: None,
             is_finished: false,
         }
@@ -294,7 +302,8 @@ impl Subscription {
     /// Returns a [`StreamError`] if the provider fails, which ends the subscription.
     pub async fn next(&mut self) -> Result<Option<Item>, StreamError> {
         if self.check_lagged() {
-            return Ok(Some(self.finish_lagged()));
+            let lagged = self.finish_lagged();
+            return Ok(Some(self.tagged(lagged)));
         }
 
         self.resolve_frontier()
@@ -302,18 +311,25 @@ impl Subscription {
             .inspect_err(|_| self.is_finished = true)?;
 
         while !self.is_finished {
-            self.prepare_next().await;
-            if let Some(item) = self.next_ready()? {
-                return Ok(Some(item));
+            let has_room = self.prepare_next().await;
+            if let Some(item) = self.next_ready(has_room) {
+                return Ok(Some(self.tagged(item)));
             }
 
             if !self.buffer.is_empty() {
                 self.wait_for_acknowledgement().await;
                 continue;
             }
+
+            let at = self.position();
             self.advance()
                 .await
                 .inspect_err(|_| self.is_finished = true)?;
+
+            // The search for a matching event may take many reads, and urgent events must not wait for all of them.
+            if self.buffer.is_empty() && self.scanned_to > at {
+                self.overtaking.turns.record(QueueId::Backlog);
+            }
         }
 
         Ok(None)
@@ -328,14 +344,15 @@ impl Subscription {
             return Ok(None);
         }
 
-        self.prepare_next().await;
-        self.next_ready()
+        let has_room = self.prepare_next().await;
+        let item = self.next_ready(has_room);
+        Ok(item.map(|item| self.tagged(item)))
     }
 
     /// Returns the position up to which every event was delivered or did not match.
     #[must_use]
     pub fn position(&self) -> Position {
-        self.at
+        self.passed.prefix_end()
     }
 
     /// Returns whether an event that was read earlier must no longer be sent, because its record has since been removed
@@ -371,66 +388,77 @@ impl Subscription {
             .yielded_at
             .take()
             .is_some_and(|at| at.elapsed() > self.lag_after);
-        timed_out && !self.is_finished && self.last() > self.at
+        timed_out && !self.is_finished && self.last() > self.position()
     }
 
     fn finish_lagged(&mut self) -> Item {
         self.is_finished = true;
         self.shared.lagged_count.fetch_add(1, Ordering::Relaxed);
         Item::Lagged(self.encode(LocalEvent::Lagged {
-            from: self.at,
+            from: self.position(),
             to: self.last(),
         }))
     }
 
-    /// Adds the events to the buffer that must precede those in it.
-    async fn prepare_next(&mut self) {
+    /// Adds the events to the buffer that must precede those in it. Returns whether the window has room for an event.
+    async fn prepare_next(&mut self) -> bool {
+        // An acknowledgement can arrive at any time. Checking again later would let the backlog take any turn.
+        if self.is_window_full() {
+            return false;
+        }
+
         self.overtake().await;
         if self.needs_replacement_check {
             self.insert_replacements().await;
         }
+        true
     }
 
-    /// Returns the next item that is available without I/O: a buffered event, a reset, a checkpoint or a node state
-    /// change, in that order.
-    fn next_ready(&mut self) -> Result<Option<Item>, StreamError> {
-        if let Some(reason) = self.incomplete.take() {
+    /// Removes the first event from the buffer that may still be sent, and counts it as sent.
+    fn take_buffered(&mut self) -> Option<Arc<EncodedEvent>> {
+        loop {
+            let next = self.buffer.pop_front()?;
+            if self.is_withdrawn(&next.event) {
+                if let Some(position) = next.position {
+                    self.skip(position..=position);
+                }
+                continue;
+            }
+
+            if next.queue == QueueId::Backlog {
+                self.overtaking.turns.record(next.queue);
+            }
+            self.mark_sent(next.position, next.queue);
+            self.skip_up_to(next.event.position());
+            return Some(next.event);
+        }
+    }
+
+    /// Returns the next item that is available without I/O: a buffered event if the window `has_room`, a reset, a
+    /// checkpoint or a node state change, in that order.
+    fn next_ready(&mut self, has_room: bool) -> Option<Item> {
+        // The acknowledgement of any item ends a reset, so none may precede it.
+        if self.cursor_error.is_none()
+            && let Some(reason) = self.incomplete.take()
+        {
             let event = LocalEvent::Incomplete {
-                at: self.at,
+                at: self.position(),
                 reason,
             };
-            return Ok(Some(Item::Incomplete(self.encode(event))));
+            return Some(Item::Incomplete(self.encode(event)));
         }
 
         let now = Instant::now();
-        while self
-            .buffer
-            .front()
-            .is_some_and(|event| self.is_withdrawn(event))
-        {
-            self.buffer.pop_front();
-        }
-
-        let item = if self.admit_next_event()
-            && let Some(event) = self.buffer.pop_front()
-        {
-            let has_overtaken = event.position() == self.at;
-            self.at = event.position();
-            if !has_overtaken {
-                self.note_sent(self.at);
-            }
-
-            self.note_position();
+        let item = if has_room && let Some(event) = self.take_buffered() {
             Item::Event(event)
         } else {
             if self.buffer.is_empty() {
-                self.at = self.at.max(self.scanned_to);
+                self.skip_up_to(self.scanned_to);
             }
-            self.note_position();
 
-            let has_caught_up = self.at >= self.opened_at && !self.has_announced_catch_up;
+            let has_caught_up = self.position() >= self.opened_at && !self.has_announced_catch_up;
             let pruned_to = self.shared.provider.pruned_to();
-            if self.at < pruned_to || self.cursor_error.is_some() {
+            if self.position() < pruned_to || self.cursor_error.is_some() {
                 self.reset(pruned_to)
             } else if now >= self.checkpoint_at || has_caught_up {
                 self.has_announced_catch_up |= has_caught_up;
@@ -441,12 +469,12 @@ impl Subscription {
                 // Return early: this item does not report stream progress, so it must not postpone the next checkpoint.
                 self.yielded_at = Some(now);
                 let event = LocalEvent::NodeChanged {
-                    at: self.at,
+                    at: self.position(),
                     change,
                 };
-                return Ok(Some(Item::NodeChanged(self.encode(event))));
+                return Some(Item::NodeChanged(self.encode(event)));
             } else {
-                return Ok(None);
+                return None;
             }
         };
         if !matches!(item, Item::Event(_)) {
@@ -455,18 +483,19 @@ impl Subscription {
         }
 
         self.yielded_at = Some(now);
-        Ok(Some(item))
+        Some(item)
     }
 
     fn checkpoint(&self) -> Item {
         let provider = &self.shared.provider;
         // In this order, so that the position covers everything that the recovery has stored.
-        let is_current = !provider.is_recovering() && self.at >= *provider.durable().borrow();
+        let is_current =
+            !provider.is_recovering() && self.position() >= *provider.durable().borrow();
 
         // A node that cannot store does not know which alerts it has missed.
         let is_ready = provider.is_ready();
         Item::Checkpoint(self.encode(LocalEvent::Checkpoint {
-            at: self.at,
+            at: self.position(),
             is_caught_up: is_current && is_ready,
             is_ready,
             is_isolated: provider.is_isolated(),
@@ -477,13 +506,16 @@ impl Subscription {
     fn reset(&mut self, pruned_to: Position) -> Item {
         let reason = match self.cursor_error.take() {
             Some(error) => error.to_string(),
-            None => format!("events after position {} are no longer retained", self.at),
+            None => format!(
+                "events after position {} are no longer retained",
+                self.position()
+            ),
         };
 
-        self.at = self.at.max(pruned_to);
-        self.scanned_to = self.at;
+        self.skip_up_to(pruned_to);
+        self.scanned_to = self.position();
         Item::Reset(self.encode(LocalEvent::Reset {
-            to: self.at,
+            to: self.position(),
             reason,
         }))
     }
@@ -498,12 +530,12 @@ impl Subscription {
                 return Ok(());
             }
 
-            let ring_read = window.ring.after(self.at, TAKE_EVENTS);
+            let ring_read = window.ring.after(self.position(), TAKE_EVENTS);
             // Register under the lock that was used to read the ring, so that no append can occur in between.
             if matches!(ring_read, RingRead::UpToDate) {
                 window
                     .idle
-                    .add(self.id, &self.interest, self.at, &self.wake);
+                    .add(self.id, &self.interest, self.position(), &self.wake);
             }
 
             ring_read
@@ -527,7 +559,7 @@ impl Subscription {
                 }
 
                 let skipped_to = self.shared.window().idle.remove(self.id);
-                self.scanned_to = self.scanned_to.max(skipped_to.unwrap_or(self.at));
+                self.scanned_to = self.scanned_to.max(skipped_to.unwrap_or(self.position()));
                 Ok(())
             }
         }
@@ -539,15 +571,19 @@ impl Subscription {
             return Ok(());
         };
 
-        let at = self.at;
+        let at = self.position();
         let shared = Arc::clone(&self.shared);
         match tokio::task::spawn_blocking(move || shared.provider.undelivered_ranges(&parts, to))
             .await
         {
             Ok(Ok(ranges)) => {
-                self.undelivered = Arc::new(UndeliveredRanges::new(ranges, to));
-                self.at = self.undelivered.skip_from(at);
-                self.scanned_to = self.at;
+                let mut undelivered = PositionSet::default();
+                for (first, last) in ranges {
+                    undelivered.insert(first..=last);
+                }
+                for delivered in undelivered.gaps_up_to(to) {
+                    self.skip(delivered);
+                }
                 Ok(())
             }
             Ok(Err(source)) => Err(StreamError::Read { at, source }),
@@ -557,11 +593,11 @@ impl Subscription {
 
     fn may_use_ring(&self) -> bool {
         // The feeder evicts stale events only when it next runs, and it does not run without subscribers.
-        let is_stale = self.at < self.shared.provider.stale_to();
+        let is_stale = self.position() < self.shared.provider.stale_to();
 
         // The ring has each view as of its event. Without the `left` event that follows, the subscriber would keep it.
-        let is_in_history = self.at < self.history_end;
-        !is_stale && !is_in_history && self.at >= self.ring_from && !self.is_replaying()
+        let is_in_history = self.position() < self.history_end;
+        !is_stale && !is_in_history && self.position() >= self.ring_from && !self.is_replaying()
     }
 
     fn selection(&self) -> Selection {
@@ -572,12 +608,12 @@ impl Subscription {
     }
 
     fn is_replaying(&self) -> bool {
-        self.replay != 0 && self.at < self.opened_at
+        self.replay != 0 && self.position() < self.opened_at
     }
 
     async fn read_store(&mut self) -> Result<(), StreamError> {
         let replay = if self.is_replaying() { self.replay } else { 0 };
-        let at = self.at;
+        let at = self.position();
         let shared = Arc::clone(&self.shared);
         let selection = self.selection();
 
@@ -588,12 +624,11 @@ impl Subscription {
                 .provider
                 .selected_after(at, READ_POSITIONS, &selection)?;
             let follows = batch.follows(at);
-            let store = shared.store;
             let events: Vec<_> = batch
                 .events
                 .iter()
                 .filter(|event| selection.may_select(event.position, &event.outline()))
-                .map(|event| Arc::new(EncodedEvent::replayed(event, store, replay)))
+                .map(|event| Arc::new(shared.encode(event, replay)))
                 .collect();
             Ok(follows.then_some((events, batch.end)))
         });
@@ -623,18 +658,17 @@ impl Subscription {
             "the buffer must be drained before it is refilled"
         );
 
-        self.scanned_to = self.undelivered.skip_from(end);
+        self.scanned_to = end;
         self.needs_replacement_check = self.dedup.is_some();
-        self.forget_passed_records();
 
         let selection = self.selection();
         let mut bytes = 0;
         for event in events {
-            if !self.undelivered.contains(event.position()) || self.overtaking.has_delivered(&event)
-            {
+            let position = event.position();
+            if self.passed.contains(position) {
                 continue;
             }
-            let Some(event) = selection.select(event.position(), event) else {
+            let Some(event) = selection.select(position, event) else {
                 continue;
             };
             if !self.passes_dedup(&event) {
@@ -642,13 +676,19 @@ impl Subscription {
             }
 
             bytes += event.bytes();
-            if bytes > BUFFER_BYTES_MAX && !self.buffer.is_empty() {
+            if bytes > BUFFER_BYTES_MAX
+                && let Some(last) = self.buffer.back()
+            {
                 // The buffer is full. The rest of the batch is read again once it has been drained.
-                self.scanned_to = self.buffer.back().map_or(self.at, |last| last.position());
+                self.scanned_to = last.event.position();
                 return;
             }
 
-            self.buffer.push_back(event);
+            self.buffer.push_back(Buffered {
+                event,
+                position: Some(position),
+                queue: QueueId::Backlog,
+            });
         }
     }
 
@@ -666,19 +706,22 @@ impl Subscription {
     /// the ending event, so a disconnect between the two loses neither.
     async fn insert_replacements(&mut self) {
         let mut index = 0;
-        while let (Some(event), Some(dedup)) = (self.buffer.get(index), &mut self.dedup) {
+        while let (Some(ending), Some(dedup)) = (self.buffer.get(index), &mut self.dedup) {
+            let event = &ending.event;
+            let queue = ending.queue;
             if let Some(summary) = event.summary()
                 && let Some(item) = summary.item
                 && dedup.has_ended(&item)
             {
                 let shared = Arc::clone(&self.shared);
-                let at = Position(event.position().0.saturating_sub(1)).max(self.at);
+                let at =
+                    Position(event.position().0.saturating_sub(1)).max(self.passed.prefix_end());
                 let read = tokio::task::spawn_blocking(move || {
                     let events = shared.provider.active_alerts(item, at)?;
                     Ok::<_, ReadError>(
                         events
                             .iter()
-                            .map(|event| Arc::new(EncodedEvent::new(event, shared.store)))
+                            .map(|event| Arc::new(shared.encode(event, 0)))
                             .collect(),
                     )
                 });
@@ -694,7 +737,12 @@ impl Subscription {
                 if let Some(next) = next
                     && dedup.should_deliver(next.visible_record(), next.summary(), false)
                 {
-                    self.buffer.insert(index, next);
+                    let replacement = Buffered {
+                        event: next,
+                        position: None,
+                        queue,
+                    };
+                    self.buffer.insert(index, replacement);
                     index += 1;
                 }
             }
@@ -710,7 +758,7 @@ impl Subscription {
     }
 
     fn encode(&self, event: LocalEvent) -> EncodedEvent {
-        event.encode(self.shared.store, self.shared.node, now())
+        event.encode(|at| self.shared.cursor(at), self.shared.node, now())
     }
 }
 
@@ -728,7 +776,7 @@ impl Drop for Subscription {
 impl fmt::Debug for Subscription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Subscription")
-            .field("at", &self.at)
+            .field("at", &self.position())
             .field("interest", &self.interest)
             .finish_non_exhaustive()
     }

@@ -149,7 +149,10 @@ macro_rules! text_scalars {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct CursorText(
-    #[schemars(regex(pattern = "^[0-9a-f]{32}\\.(0|[1-9][0-9]{0,18})$"))] pub String,
+    #[schemars(regex(
+        pattern = "^[0-9a-f]{32}(\\.[0-9a-f]{40}(\\.[0-9a-f]{16})?)?\\.(0|[1-9][0-9]{0,18})$"
+    ))]
+    pub String,
 );
 
 /// The id of an alert at its source.

@@ -109,7 +109,10 @@ pub(crate) fn cursor_problem(error: CursorError) -> Problem {
         CursorError::ForeignStore { .. } => {
             "connect to the node that issued the cursor, or restart with from=start"
         }
-        CursorError::BeyondEnd { .. } => "restart with from=start",
+        CursorError::BeyondEnd { .. } | CursorError::DiscardedHistory => "restart with from=start",
+        CursorError::UnknownTag => {
+            "reconnect to the subscription, and acknowledge the events of that connection"
+        }
     };
 
     let problem = match error {

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 pub(crate) use self::connectors::{
     Connectors, USE_READING_NODE, Update, forbidden, source_key, source_name, successor,
 };
-pub use self::subscriptions::{OpenedSubscription, SubscriptionAction};
+pub use self::subscriptions::{AcknowledgeError, OpenedSubscription, SubscriptionAction};
 pub(crate) use self::turn::Turn;
 use crate::context::Context;
 use crate::delivery::lateness::Lateness;

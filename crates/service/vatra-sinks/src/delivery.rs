@@ -218,7 +218,7 @@ impl Sink {
     /// Delivers the dead letters in `progress`, then the events of `subscription`, and keeps `progress` up to date.
     ///
     /// The future may be dropped at any time. An event that was in flight is sent again when delivery resumes from
-    /// `progress`.
+    /// the subscription's [receipts](Subscription::with_receipts).
     ///
     /// # Errors
     /// Returns only when the sink stops, with the reason.
@@ -227,7 +227,7 @@ impl Sink {
         subscription: Subscription,
         progress: &watch::Sender<Progress>,
     ) -> Result<Infallible, SinkStopReason> {
-        let mut subscription = subscription.urgent_first().without_lag_timeout();
+        let mut subscription = subscription.without_lag_timeout();
 
         // The dead letters of an earlier run have no entry, so they are due at once.
         let mut redeliver_at = BTreeMap::<RecordId, Instant>::new();

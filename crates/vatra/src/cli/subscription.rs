@@ -221,6 +221,7 @@ fn row(item: &NamedSubscription) -> Vec<String> {
         _ if item.paused.is_some() => "paused",
         Some(sink) if sink.failing.is_some() => "failing",
         Some(sink) if !sink.dead_letters.is_empty() => "dead letters",
+        _ if item.late => "late",
         _ => "ok",
     };
     let filter = match sink {

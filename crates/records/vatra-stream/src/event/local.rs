@@ -2,8 +2,10 @@
 
 use vatra_protocol::{Position, WallMs};
 
-use super::{EncodedEvent, Origin, close_frame, open_frame, write_infallible};
-use crate::cursor::{Cursor, StoreId};
+use super::{
+    EncodedEvent, Origin, close_frame, open_frame, write_cursor_and_open_data, write_infallible,
+};
+use crate::cursor::Cursor;
 
 /// Counters that a node increments when state other than its records changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,10 +89,14 @@ pub enum LocalEvent {
 }
 
 impl LocalEvent {
-    /// Encodes the event for `store`, with `node` as its source and `now` as its time.
+    /// Encodes the event with `node` as its source and `now` as its time. `cursor_at` returns the cursor of a position.
     #[must_use]
-    pub fn encode(self, store: StoreId, node: Origin, now: WallMs) -> EncodedEvent {
-        let cursor_at = |position| Cursor { store, position };
+    pub fn encode(
+        self,
+        cursor_at: impl Fn(Position) -> Cursor,
+        node: Origin,
+        now: WallMs,
+    ) -> EncodedEvent {
         let (kind, at, data) = match self {
             LocalEvent::Checkpoint {
                 at,
@@ -129,11 +135,11 @@ impl LocalEvent {
             &mut frame,
             format_args!(
                 "{{\"specversion\":\"1.0\",\"id\":\"{kind}.{cursor}.{}\",\"source\":\"{node}\",\
-                 \"type\":\"vatra.{kind}\",\"time\":\"{now}\",\"datacontenttype\":\"application/json\",\
-                 \"cursor\":\"{cursor}\",\"data\":",
+                 \"type\":\"vatra.{kind}\",\"time\":\"{now}\",\"datacontenttype\":\"application/json\",",
                 now.0,
             ),
         );
+        let cursor_text = write_cursor_and_open_data(&mut frame, &cursor);
 
         let view_from = frame.len();
         frame.extend_from_slice(data.as_bytes());
@@ -146,6 +152,7 @@ impl LocalEvent {
             record: None,
             frame: frame.into(),
             json_from,
+            cursor: cursor_text,
             view,
             left_variants: None,
             is_void: false,

@@ -1,455 +1,388 @@
-//! Delivery of urgent events ahead of a backlog (guarantee P9).
+//! Delivery of urgent events ahead of a backlog (guarantee P9, ADR 0119).
 //!
-//! An urgent event takes the earlier waiting events of its record with it, so each record's events stay in order. They
-//! all carry the current view, so the first already has the urgent state. They also carry the subscriber's current
-//! cursor, so resuming from one skips nothing. The subscription leaves them out when the backlog reaches them.
+//! Each authoring member has four queues of urgent events, each newest first. The backlog is one more queue, oldest
+//! first. The queue that was served longest ago goes next, so no flood can starve another queue.
 //!
-//! Flash and follow-up events wait in two queues that take turns, each newest first. The newest event of each
-//! class therefore waits for at most one other, and a flood of one class does not bury the other class.
+//! A turn sends the oldest unsent event of the urgent event's record, so each record's events stay in order. They all
+//! carry the current view, so the first already has the urgent state.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::ops::ControlFlow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use vatra_protocol::{Class, Position, RecordId};
+use vatra_protocol::{Class, MemberCode, Position, RecordId};
+use vatra_schema::enums::{AlertStatus, Severity};
 use vatra_store::ReadError;
 
-use super::undelivered::UndeliveredRanges;
-use super::{Subscription, now};
-use crate::cursor::Cursor;
+use super::{Buffered, Subscription};
 use crate::event::{EncodedEvent, StoredEvent};
 use crate::hub::HubState;
-use crate::interest::Selection;
+use crate::interest::{Interest, Selection};
 use crate::provider::UrgentEvent;
 
-/// Number of positions that a subscriber must exceed in lag before urgent events overtake.
+/// Number of waiting positions that a subscriber must exceed before urgent events overtake.
 const BACKLOG_THRESHOLD: u64 = 16;
-/// Maximum number of events in each queue. Older ones are delivered in stream order.
-pub(super) const QUEUED_MAX: usize = 16_384;
-/// Number of records ahead of the subscriber's position at which follow-ups stop overtaking. Flash events stop at twice
-/// as many.
-pub(super) const RECORDS_AHEAD_MAX: usize = 2 * QUEUED_MAX;
-/// Minimum number of unacknowledged events of each queue, however small the subscriber's window is.
-pub(super) const UNACKNOWLEDGED_MIN: usize = 16;
 /// Maximum number of earlier events that a flash event takes along. With more, it continues as a follow-up.
 pub(super) const FLASH_ESCORTS_MAX: usize = 16;
-/// Maximum number of [moot](Queued::is_moot) events of each class that overtake, of those stored before the subscription
-/// was opened.
-pub(super) const STORED_MOOT_MAX: usize = 64;
-/// Maximum age of a moot event that overtakes, in milliseconds.
-const MOOT_AGE_MS_MAX: u64 = 24 * 3_600_000;
 
-/// The urgent events that wait for a subscriber, and the records that are ahead of its position.
+/// Identifies a queue of a subscription. Of two queues that have not been served, the smaller goes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum QueueId {
+    Urgent(Urgency, MemberCode),
+    Backlog,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Urgency {
+    /// A flash event of an active, extreme alert.
+    Extreme,
+    /// A flash event of a record that has ended.
+    Ended,
+    /// Any other flash event.
+    Flash,
+    FollowUp,
+}
+
+/// The order in which the queues were last served.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Turns {
+    count: u64,
+    latest: BTreeMap<QueueId, u64>,
+}
+
+/// The urgent events that wait for a subscriber.
 #[derive(Default)]
 pub(super) struct Overtaking {
-    is_enabled: bool,
     /// Position up to which the urgent events have been queued.
     scanned_to: Position,
-    flash: Queue,
-    follow_ups: Queue,
-    /// Whether the last event that overtook was a flash event, so that the follow-ups have the next turn.
-    was_flash_last: bool,
-    /// For each record that has overtaken, the position up to which its events were delivered or did not match.
-    pub(super) ahead: HashMap<RecordId, Position>,
+    /// The positions in each urgent queue. They are a subset of the provider's index of urgent events.
+    queues: BTreeMap<QueueId, BTreeSet<Position>>,
+    /// The queued events that have taken earlier events of their records along.
+    escorts: BTreeMap<Position, Escort>,
+    pub(super) turns: Turns,
 }
 
-/// The urgent events of one class.
+/// The progress through the earlier events of an urgent event's record.
+#[derive(Clone, Copy, Default)]
+struct Escort {
+    /// Position up to which they were sent or filtered out.
+    passed_to: Position,
+    /// Number of events that were sent.
+    count: usize,
+}
+
+/// The result of reading some events of a record.
 #[derive(Default)]
-struct Queue {
-    events: BTreeMap<Position, Queued>,
-    /// Position of the newest urgent event for which something was delivered.
-    newest_served: Position,
-    /// The cursors of the delivered events, until a later cursor is acknowledged. Empty without a window.
-    unacknowledged: VecDeque<Position>,
-}
-
-#[derive(Clone, Copy)]
-struct Queued {
-    position: Position,
-    record: RecordId,
-    /// Whether the record's creation is still in the backlog, and the record has ended or does not match.
-    ///
-    /// Such an event matters only if the subscriber has the record from an earlier connection. A replay has years of
-    /// them, so only recent ones overtake.
-    is_moot: bool,
-    /// Number of earlier events of the record that were delivered for it.
-    escorts: usize,
-}
-
-/// The result of reading a record's events up to an urgent one.
 struct Advance {
-    /// Position of `event`, or of the urgent event if there is none.
-    to: Position,
-    /// The first of the events that the subscriber receives.
-    event: Option<Arc<EncodedEvent>>,
+    /// The positions that have no event for the subscriber.
+    skipped: Vec<Position>,
+    /// The first event that the subscriber receives, with its position.
+    event: Option<(Position, Arc<EncodedEvent>)>,
 }
 
 /// A copy of a subscription's state, for reads on the blocking thread pool.
 struct Reader {
     shared: Arc<HubState>,
     selection: Selection,
-    undelivered: Arc<UndeliveredRanges>,
     at: Position,
     opened_at: Position,
     replay: u64,
 }
 
 impl Subscription {
-    /// Delivers [urgent events](StoredEvent::urgent_class) ahead of a backlog. The events of each record stay in order.
-    pub fn urgent_first(mut self) -> Subscription {
-        self.overtaking.is_enabled = true;
-        self
-    }
-
-    /// Returns the position up to which every event of `record` was delivered or did not match.
-    pub(super) fn delivered_to(&self, record: RecordId) -> Position {
-        let ahead = self.overtaking.ahead.get(&record);
-        ahead.map_or(self.at, |ahead| self.at.max(*ahead))
-    }
-
-    /// Puts the next event that overtakes at the front of the buffer, if there is one. This method is cancel safe.
+    /// Serves the urgent queues until one has put an event at the front of the buffer, or the backlog has its turn. This
+    /// method is cancel safe.
     pub(super) async fn overtake(&mut self) {
-        if !self.overtaking.is_enabled || self.cursor_error.is_some() {
+        if self.receipts.is_none() || self.cursor_error.is_some() {
             return;
         }
 
         // Events that did not match are no backlog.
         if self.buffer.is_empty() {
-            self.at = self.at.max(self.scanned_to);
+            self.skip_up_to(self.scanned_to);
         }
 
         // Only one event is read at a time, so that it can neither become stale nor delay a newer urgent event.
         while self
             .buffer
             .front()
-            .is_none_or(|next| next.position() > self.at)
+            .is_none_or(|next| next.queue == QueueId::Backlog)
         {
-            self.queue_urgent_events().await;
-            let Some((class, queued)) = self.next_turn() else {
+            let last = *self.shared.provider.durable().borrow();
+            let waiting = last.0.saturating_sub(self.passed.count());
+            if waiting <= BACKLOG_THRESHOLD || self.shared.window().is_closed {
+                return;
+            }
+
+            self.queue_urgent_events(last).await;
+            let Some((queue, position)) = self.next_turn() else {
                 return;
             };
-            if self.shared.window().is_closed {
-                return;
-            }
-
-            let reader = self.reader();
-            let after = self.delivered_to(queued.record);
-            let is_moot = queued.is_moot && after == self.at;
-            let read = tokio::task::spawn_blocking(move || {
-                if is_moot && !reader.is_recent(queued)? {
-                    return Ok(None);
-                }
-                reader.advance(queued, after).map(Some)
-            });
-            let read = read.await;
-            self.ring_from = self.shared.provider.views_ahead_to();
-
-            // If the read has failed, the event is delivered in stream order.
-            self.overtaking.queue(class).events.remove(&queued.position);
-            if let Ok(Ok(Some(advance))) = read {
-                self.finish_turn(class, queued, advance);
-            }
+            self.serve(queue, position).await;
         }
     }
 
-    /// Queues the urgent events that were stored since the last call, if the subscriber has a backlog.
-    async fn queue_urgent_events(&mut self) {
-        let last = *self.shared.provider.durable().borrow();
-        let after = self.overtaking.scanned_to.max(self.at);
-
-        // Behind an acknowledgement window, even the next event can wait indefinitely.
-        let is_blocked = self.ack_window.as_mut().is_some_and(|it| it.is_full());
-        let has_backlog = is_blocked || last.0 > self.at.0 + BACKLOG_THRESHOLD;
-        if after >= last || !has_backlog {
+    /// Queues the urgent events up to `last` that were stored since the last call.
+    async fn queue_urgent_events(&mut self, last: Position) {
+        let after = self.overtaking.scanned_to.max(self.position());
+        if after >= last {
             return;
         }
 
         let reader = self.reader();
         let found = tokio::task::spawn_blocking(move || reader.find(after, last)).await;
         self.overtaking.scanned_to = last;
-        for (class, queued) in found.unwrap_or_default() {
-            self.overtaking.queue(class).insert(queued);
+        for (queue, position) in found.unwrap_or_default() {
+            self.overtaking.enqueue(queue, position);
         }
     }
 
-    /// Returns the urgent event to serve next, with its class.
-    fn next_turn(&mut self) -> Option<(Class, Queued)> {
-        let mut classes = [Class::Flash, Class::FollowUp];
-        if self.overtaking.was_flash_last {
-            classes.reverse();
-        }
-
-        for class in classes {
-            if let Some(queued) = self.newest_waiting(class)
-                && self.has_room(class, queued.position)
-            {
-                return Some((class, queued));
-            }
-        }
-        None
-    }
-
-    /// Returns the newest queued event of `class`, after discarding those that have been delivered.
-    fn newest_waiting(&mut self, class: Class) -> Option<Queued> {
+    /// Returns the urgent queue that goes next and its newest position, or `None` if the backlog goes next.
+    fn next_turn(&mut self) -> Option<(QueueId, Position)> {
+        let overtaking = &mut self.overtaking;
         loop {
-            let queued = *self.overtaking.queue(class).events.last_key_value()?.1;
-            if queued.position > self.delivered_to(queued.record) {
-                return Some(queued);
+            let candidates = overtaking.queues.keys().copied().chain([QueueId::Backlog]);
+            let queue = candidates.min_by_key(|it| (overtaking.turns.latest_of(*it), *it))?;
+            let position = *overtaking.queues.get(&queue)?.last()?;
+            if !self.passed.contains(position) {
+                return Some((queue, position));
             }
-            self.overtaking.queue(class).events.pop_last();
+
+            // Another queue has delivered this event.
+            overtaking.dequeue(queue, position);
         }
     }
 
-    /// Returns whether the limits allow the urgent event at `position` to overtake now.
-    fn has_room(&mut self, class: Class, position: Position) -> bool {
-        let is_flash = class == Class::Flash;
-        let records_max = if is_flash {
-            2 * RECORDS_AHEAD_MAX
-        } else {
-            RECORDS_AHEAD_MAX
-        };
-        if self.overtaking.ahead.len() >= records_max {
-            return false;
-        }
-        let Some(window) = &self.ack_window else {
-            return true;
-        };
+    /// Takes the turn of `queue`, whose newest event is at `position`.
+    async fn serve(&mut self, queue: QueueId, position: Position) {
+        let escort = self.overtaking.escorts.get(&position);
+        let escort = escort.copied().unwrap_or_default();
+        let read = self.read_record(escort.passed_to, position).await;
+        self.ring_from = self.shared.provider.views_ahead_to();
 
-        // Events that overtake share a cursor, so only the acknowledgement of a later event shows that they were read.
-        let queue = self.overtaking.queue(class);
-        let acknowledged = window.acknowledged();
-        let read = queue
-            .unacknowledged
-            .partition_point(|at| *at < acknowledged);
-        queue.unacknowledged.drain(..read);
+        self.overtaking.turns.record(queue);
+        self.overtaking.dequeue(queue, position);
 
-        // Older urgent events must not fill the subscriber's buffers, where nothing can overtake them. But neither may
-        // they hold back a new one.
-        let count = queue.unacknowledged.len();
-        let window_size = window.pending_max().max(UNACKNOWLEDGED_MIN);
-        let newest_max = if is_flash {
-            records_max
-        } else {
-            2 * window_size
-        };
-        count < window_size || (position >= queue.newest_served && count < newest_max)
-    }
-
-    /// Records that the record of `queued` has advanced, and buffers its event.
-    fn finish_turn(&mut self, class: Class, queued: Queued, advance: Advance) {
-        self.overtaking.ahead.insert(queued.record, advance.to);
-        self.unbuffer(queued.record);
-
-        if advance.to < queued.position {
-            // Thousands of responses to one alert must not delay the other flash events.
-            let escorts = queued.escorts + 1;
-            let class = if escorts < FLASH_ESCORTS_MAX {
-                class
-            } else {
-                Class::FollowUp
-            };
-            self.overtaking
-                .queue(class)
-                .insert(Queued { escorts, ..queued });
-        }
-
-        let Some(event) = advance.event.filter(|event| self.passes_dedup(event)) else {
-            self.note_ahead(queued.record, advance.to);
+        // If the read has failed, the event stays in the backlog.
+        let Some((record, advance)) = read else {
             return;
         };
 
-        // In this order, so that the event never appears to have been skipped.
-        self.note_sent(advance.to);
-        self.note_ahead(queued.record, advance.to);
+        for skipped in &advance.skipped {
+            self.skip(*skipped..=*skipped);
+        }
+
+        let found = advance.event.as_ref().map(|(position, _)| *position);
+        let passed_to = found.or(advance.skipped.last().copied());
+        let passed_to = passed_to.unwrap_or(position);
+        if passed_to < position {
+            let count = escort.count + usize::from(found.is_some());
+            let escort = Escort { passed_to, count };
+            self.overtaking.requeue(queue, position, escort);
+        }
+
+        let event = advance.event.as_ref().map(|(_, event)| event.as_ref());
+        self.unbuffer(record, passed_to, event);
+        if let Some((position, event)) = advance.event {
+            self.buffer_first(queue, position, event);
+        }
+    }
+
+    /// Reads the oldest unsent events after `after` of the record that has an urgent event at `urgent`.
+    ///
+    /// Returns `None` if the store cannot be read, or if the record has been pruned.
+    async fn read_record(&self, after: Position, urgent: Position) -> Option<(RecordId, Advance)> {
+        let mut after = after.max(self.position());
+        loop {
+            let reader = self.reader();
+            let read = tokio::task::spawn_blocking(move || reader.positions(after, urgent));
+            let (record, mut positions) = read.await.ok()??;
+
+            after = *positions.last()?;
+            positions.retain(|position| !self.passed.contains(*position));
+            if !positions.is_empty() {
+                let reader = self.reader();
+                let read = tokio::task::spawn_blocking(move || reader.advance(positions, urgent));
+                return Some((record, read.await.ok()?.ok()?));
+            }
+        }
+    }
+
+    /// Makes the event at `position` the next one, unless it is suppressed as a duplicate.
+    fn buffer_first(&mut self, queue: QueueId, position: Position, event: Arc<EncodedEvent>) {
+        if !self.passes_dedup(&event) {
+            return self.skip(position..=position);
+        }
 
         if let Some(dedup) = &self.dedup
             && let Some(item) = event.summary().and_then(|summary| summary.item)
         {
             self.needs_replacement_check |= dedup.has_ended(&item);
         }
-        self.buffer.push_front(event);
 
-        self.overtaking.was_flash_last = class == Class::Flash;
-        let queue = self.overtaking.queue(class);
-        queue.newest_served = queue.newest_served.max(queued.position);
-        if self.ack_window.is_some() {
-            queue.unacknowledged.push_back(self.at);
-        }
+        self.buffer.push_front(Buffered {
+            event,
+            position: Some(position),
+            queue,
+        });
     }
 
-    /// Discards the buffer from the first event of `record` on, so that it is read again. That event has overtaken, or
-    /// has an older view than one that has.
-    fn unbuffer(&mut self, record: RecordId) {
-        let Some(first) = self
-            .buffer
-            .iter()
-            .position(|it| it.record() == Some(record))
-        else {
-            return;
-        };
+    /// Removes the events of `record` up to `passed_to` from the buffer, because `next` takes their place.
+    ///
+    /// A buffered event with another view than `next` is outdated. The buffer is read again from there.
+    fn unbuffer(&mut self, record: RecordId, passed_to: Position, next: Option<&EncodedEvent>) {
+        let is_of_record = |it: &Buffered| it.event.record() == Some(record);
+        let is_current = |it: &Buffered| next.is_some_and(|next| next.view() == it.event.view());
+        let mut buffered = self.buffer.iter();
+        let outdated = buffered.position(|it| is_of_record(it) && !is_current(it));
 
-        for event in self.buffer.drain(first..) {
-            if let Some(dedup) = &mut self.dedup
-                && let Some(item) = event.summary().and_then(|summary| summary.item)
-            {
-                dedup.reopen(&item);
+        if let Some(first) = outdated {
+            for Buffered { event, .. } in self.buffer.drain(first..) {
+                if let Some(dedup) = &mut self.dedup
+                    && let Some(item) = event.summary().and_then(|summary| summary.item)
+                {
+                    dedup.reopen(&item);
+                }
             }
+
+            let last = self.buffer.back().map(|it| it.event.position());
+            self.scanned_to = last.unwrap_or(self.position());
         }
-        self.scanned_to = self.buffer.back().map_or(self.at, |last| last.position());
+
+        self.buffer
+            .retain(|it| !is_of_record(it) || it.position > Some(passed_to));
     }
 
     fn reader(&self) -> Reader {
         Reader {
             shared: Arc::clone(&self.shared),
             selection: self.selection(),
-            undelivered: Arc::clone(&self.undelivered),
-            at: self.at,
+            at: self.position(),
             opened_at: self.opened_at,
             replay: self.replay,
         }
     }
 }
 
-impl Overtaking {
-    /// Returns whether `event`, which was read in stream order, has already overtaken.
-    pub(super) fn has_delivered(&self, event: &EncodedEvent) -> bool {
-        let ahead = event.record().and_then(|record| self.ahead.get(&record));
-        ahead.is_some_and(|ahead| event.position() <= *ahead)
-    }
-
-    /// Forgets the records that are no longer ahead of a subscriber at position `at`.
-    pub(super) fn forget_up_to(&mut self, at: Position) {
-        self.ahead.retain(|_, ahead| *ahead > at);
-    }
-
-    fn queue(&mut self, class: Class) -> &mut Queue {
-        if class == Class::Flash {
-            &mut self.flash
-        } else {
-            &mut self.follow_ups
-        }
+impl QueueId {
+    fn of(event: &UrgentEvent) -> QueueId {
+        let active = event
+            .summary
+            .filter(|it| it.status == AlertStatus::Active && !it.is_expired);
+        let urgency = match active {
+            _ if event.class != Class::Flash => Urgency::FollowUp,
+            None => Urgency::Ended,
+            Some(summary) if summary.severity == Severity::Extreme => Urgency::Extreme,
+            Some(_) => Urgency::Flash,
+        };
+        QueueId::Urgent(urgency, event.author)
     }
 }
 
-impl Queue {
-    fn insert(&mut self, queued: Queued) {
-        self.events.insert(queued.position, queued);
-        if self.events.len() > QUEUED_MAX {
-            self.events.pop_first();
+impl Turns {
+    /// Records that `queue` has been served.
+    pub(super) fn record(&mut self, queue: QueueId) {
+        self.count += 1;
+        self.latest.insert(queue, self.count);
+    }
+
+    /// Returns the number of the latest turn of `queue`, or 0 if it has had none.
+    fn latest_of(&self, queue: QueueId) -> u64 {
+        self.latest.get(&queue).copied().unwrap_or(0)
+    }
+}
+
+impl Overtaking {
+    fn enqueue(&mut self, queue: QueueId, position: Position) {
+        self.queues.entry(queue).or_default().insert(position);
+    }
+
+    fn dequeue(&mut self, queue: QueueId, position: Position) {
+        self.escorts.remove(&position);
+        if let Some(positions) = self.queues.get_mut(&queue) {
+            positions.remove(&position);
+            if positions.is_empty() {
+                self.queues.remove(&queue);
+            }
         }
+    }
+
+    /// Queues the event at `position` again, because its turn went to an earlier event of its record.
+    fn requeue(&mut self, queue: QueueId, position: Position, escort: Escort) {
+        // Thousands of responses to one alert must not delay the member's other flash events.
+        let queue = match queue {
+            QueueId::Urgent(_, member) if escort.count >= FLASH_ESCORTS_MAX => {
+                QueueId::Urgent(Urgency::FollowUp, member)
+            }
+            queue => queue,
+        };
+
+        self.enqueue(queue, position);
+        self.escorts.insert(position, escort);
     }
 }
 
 impl Reader {
-    /// Returns the newest urgent events after `after` and up to `last` that may concern the subscriber.
-    fn find(&self, after: Position, last: Position) -> Vec<(Class, Queued)> {
-        #[derive(Default)]
-        struct Counts {
-            queued: usize,
-            stored_moot: usize,
-        }
-
+    /// Returns the urgent events after `after` and up to `last` that may concern the subscriber, with their queues.
+    fn find(&self, after: Position, last: Position) -> Vec<(QueueId, Position)> {
         let mut found = Vec::new();
-        let mut counts = BTreeMap::<Class, Counts>::new();
         self.shared.provider.visit_urgent(after, &mut |event| {
-            let counts = counts.entry(event.class).or_default();
-            if event.position > last || counts.queued == QUEUED_MAX {
-                return;
+            if event.position <= last && may_concern(&self.selection.interest, &event) {
+                found.push((QueueId::of(&event), event.position));
             }
-            let Some(queued) = self.assess(&event) else {
-                return;
-            };
-
-            if queued.is_moot && event.position <= self.opened_at {
-                if counts.stored_moot == STORED_MOOT_MAX {
-                    return;
-                }
-                counts.stored_moot += 1;
-            }
-
-            counts.queued += 1;
-            found.push((event.class, queued));
         });
         found
     }
 
-    /// Returns `event` as it is queued, or `None` if the subscriber gains nothing from receiving it early.
-    fn assess(&self, event: &UrgentEvent) -> Option<Queued> {
-        if !self.undelivered.contains(event.position) {
-            return None;
-        }
+    /// Returns the record of the event at `urgent`, and the next positions of that record after `after`.
+    fn positions(&self, after: Position, urgent: Position) -> Option<(RecordId, Vec<Position>)> {
+        let provider = &self.shared.provider;
+        let event = provider.next_urgent(Position(urgent.0 - 1));
+        let record = event.filter(|it| it.position == urgent)?.record;
 
-        let interest = &self.selection.interest;
-        let mut is_moot = false;
-        if let Some(summary) = &event.summary {
-            let is_unseen = event.created > self.at && self.undelivered.contains(event.created);
-            is_moot = is_unseen && !interest.wants(summary);
-
-            let is_moot_creation = is_moot && event.position == event.created;
-            if is_moot_creation || !interest.filter.can_ever_match(summary, None) {
-                return None;
-            }
-        }
-
-        Some(Queued {
-            position: event.position,
-            record: event.record,
-            is_moot,
-            escorts: 0,
-        })
+        let positions = provider.record_positions(record, after, urgent).ok()?;
+        Some((record, positions))
     }
 
-    /// Returns whether the change of `queued` was made within the last [`MOOT_AGE_MS_MAX`].
-    fn is_recent(&self, queued: Queued) -> Result<bool, ReadError> {
-        let mut is_recent = false;
-        let before = Position(queued.position.0 - 1);
-        let mut visit = |event: StoredEvent| {
-            is_recent = event.made_at.plus(MOOT_AGE_MS_MAX) > now();
-            ControlFlow::Break(())
-        };
-
-        let provider = &self.shared.provider;
-        provider.visit_record(queued.record, before, queued.position, &mut visit)?;
-        Ok(is_recent)
-    }
-
-    /// Reads the record's events after `after` and up to `queued`, until there is one that the subscriber receives.
-    fn advance(&self, queued: Queued, after: Position) -> Result<Advance, ReadError> {
-        let mut advance = Advance {
-            to: queued.position,
-            event: None,
-        };
-        let mut visit = |stored: StoredEvent| {
-            advance.event = self.select(&stored);
-            if advance.event.is_none() {
-                return ControlFlow::Continue(());
+    /// Reads the events at `positions`, which lead up to `urgent`, until there is one that the subscriber receives.
+    fn advance(&self, positions: Vec<Position>, urgent: Position) -> Result<Advance, ReadError> {
+        let mut advance = Advance::default();
+        for position in positions {
+            let stored = self.shared.provider.event_at(position, urgent)?;
+            if let Some(event) = stored.and_then(|stored| self.select(&stored)) {
+                advance.event = Some((position, event));
+                break;
             }
 
-            advance.to = stored.position;
-            ControlFlow::Break(())
-        };
-
-        let provider = &self.shared.provider;
-        provider.visit_record(queued.record, after, queued.position, &mut visit)?;
+            advance.skipped.push(position);
+        }
         Ok(advance)
     }
 
-    /// Returns what the subscriber receives for `stored`, with its current cursor.
+    /// Returns what the subscriber receives for `stored`. The cursor covers no unsent event, so resuming from it skips
+    /// nothing.
     fn select(&self, stored: &StoredEvent) -> Option<Arc<EncodedEvent>> {
-        if !self.undelivered.contains(stored.position) {
-            return None;
-        }
-
-        let cursor = Cursor {
-            store: self.shared.store,
-            position: self.at,
-        };
         let replay = if stored.position <= self.opened_at {
             self.replay
         } else {
             0
         };
+
+        let cursor = self.shared.cursor(self.at);
         let event = Arc::new(EncodedEvent::with_cursor(stored, cursor, replay));
         self.selection.select(stored.position, event)
+    }
+}
+
+/// Returns `false` if a subscriber with `interest` gains nothing from receiving `event` early.
+fn may_concern(interest: &Interest, event: &UrgentEvent) -> bool {
+    let Some(summary) = &event.summary else {
+        return true;
+    };
+
+    // Any later event may withdraw a record that the subscriber has.
+    if event.position == event.created {
+        interest.wants(summary)
+    } else {
+        interest.filter.can_ever_match(summary, None)
     }
 }

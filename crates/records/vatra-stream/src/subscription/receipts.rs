@@ -1,16 +1,23 @@
-//! A record of what one subscriber has been sent and has confirmed, which other tasks can read.
+//! A record of what one connection has been sent and has acknowledged, which other tasks can read (ADR 0119).
 //!
-//! A cursor cannot tell this, because the events that overtake a backlog do not advance it.
+//! Events are delivered out of order, so progress is a set of positions. Resumption and lateness both read that set, and
+//! the order of delivery affects only latency.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
+use std::hash::{BuildHasher, RandomState};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use vatra_protocol::{Position, RecordId};
 
 use super::Subscription;
+use super::overtaking::{QueueId, Turns};
+use crate::PositionSet;
+use crate::cursor::{CursorError, DeliveryTag};
 use crate::interest::Interest;
 
 /// Number of events that a [busy](Receipts::is_busy) subscriber confirms within [`BUSY_WINDOW`]: two per second, which a
@@ -20,20 +27,31 @@ pub(super) const BUSY_EVENTS_MIN: usize = 90;
 const BUSY_WINDOW: Duration = Duration::from_secs(45);
 
 /// The progress of one [`Subscription`], which outlives it. Clones share their state.
-#[derive(Clone, Debug, Default)]
-pub struct Receipts(Arc<Mutex<State>>);
+#[derive(Clone, Debug)]
+pub struct Receipts(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// The tag of the first item. It is random, so that the tags of other connections are unknown.
+    first_tag: DeliveryTag,
+    state: Mutex<State>,
+    acknowledged: Notify,
+}
 
 #[derive(Debug, Default)]
 struct State {
     interest: Option<Arc<Interest>>,
-    /// Position up to which every event was sent or did not match.
-    at: Position,
-    /// The same position for each record that has overtaken.
-    ahead: HashMap<RecordId, Position>,
-    /// The unconfirmed events, in the order in which they were sent. The subscription's windows bound their number.
-    sent: VecDeque<Sent>,
-    /// Their positions.
-    unconfirmed: HashSet<Position>,
+    /// The positions that are never delivered again, or `None` before the first acknowledgement.
+    done: Option<PositionSet>,
+    /// The positions that were filtered out, or done before this connection. They join `done` only with an
+    /// acknowledgement, so that a look at the subscription through a narrower filter changes nothing.
+    skipped: PositionSet,
+    /// Number of tags that were issued.
+    item_count: u64,
+    /// The events that wait for an acknowledgement, in the order in which they were sent.
+    unacknowledged: VecDeque<Sent>,
+    /// The turns of the acknowledged events. An event that nobody has read must not cost its queue a turn.
+    turns: Turns,
     /// The times of the last [`BUSY_EVENTS_MIN`] confirmations.
     confirmed_at: VecDeque<Instant>,
     /// The records that the receiver has rejected.
@@ -42,74 +60,125 @@ struct State {
 
 #[derive(Clone, Copy, Debug)]
 struct Sent {
-    position: Position,
-    /// The position in the event's cursor, which is earlier if the event has overtaken.
-    cursor: Position,
+    /// The number of tagged items before this one.
+    index: u64,
+    /// See [`Buffered::position`](super::Buffered::position).
+    position: Option<Position>,
+    queue: QueueId,
+}
+
+impl Default for Receipts {
+    fn default() -> Receipts {
+        Receipts::new(State::default())
+    }
 }
 
 impl Receipts {
-    /// Returns the receipts for the subscriber's next connection, which keep only its throughput.
-    #[must_use]
-    pub fn successor(&self) -> Receipts {
-        let state = State {
-            confirmed_at: self.0.lock().confirmed_at.clone(),
-            ..State::default()
-        };
-        Receipts(Arc::new(Mutex::new(state)))
+    fn new(state: State) -> Receipts {
+        let first_tag = DeliveryTag(RandomState::new().hash_one(SystemTime::now()));
+        Receipts(Arc::new(Shared {
+            first_tag,
+            state: Mutex::new(state),
+            acknowledged: Notify::new(),
+        }))
     }
 
-    /// Confirms the events up to the first unconfirmed one that has this `cursor`.
+    /// Returns the receipts for the subscriber's next connection, which keep its throughput and the turns of its queues.
+    #[must_use]
+    pub fn successor(&self) -> Receipts {
+        let state = self.0.state.lock();
+        Receipts::new(State {
+            confirmed_at: state.confirmed_at.clone(),
+            turns: state.turns.clone(),
+            ..State::default()
+        })
+    }
+
+    /// Acknowledges the item with `tag` and all that were sent before it, and returns the positions that are done.
     ///
-    /// Events that overtake share a cursor, so each needs an acknowledgement of its own, or one of a later cursor.
-    pub fn acknowledge(&self, cursor: Position) {
-        let mut state = self.0.lock();
-        state.confirm_before(cursor);
-        if state.sent.front().is_some_and(|it| it.cursor == cursor) {
-            state.confirm_next();
+    /// # Errors
+    /// Returns [`CursorError::UnknownTag`] if no item of this connection has the tag.
+    pub fn acknowledge(&self, tag: DeliveryTag) -> Result<PositionSet, CursorError> {
+        let mut state = self.0.state.lock();
+        let index = tag.0.wrapping_sub(self.0.first_tag.0);
+        if index >= state.item_count {
+            return Err(CursorError::UnknownTag);
         }
+
+        self.0.acknowledged.notify_one();
+        Ok(state.confirm_up_to(index).clone())
+    }
+
+    /// Returns the positions that were confirmed or filtered out, or `None` before the first confirmation.
+    #[must_use]
+    pub fn done(&self) -> Option<PositionSet> {
+        self.0.state.lock().done.clone()
     }
 
     /// Returns whether the subscriber has recently confirmed at least two events per second.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        let times = &self.0.lock().confirmed_at;
+        let times = &self.0.state.lock().confirmed_at;
         times.len() == BUSY_EVENTS_MIN && times[0].elapsed() < BUSY_WINDOW
     }
 
     /// Returns the filter and the clearance of the subscription, once it has been opened.
     #[must_use]
     pub fn interest(&self) -> Option<Arc<Interest>> {
-        self.0.lock().interest.clone()
+        self.0.state.lock().interest.clone()
     }
 
-    /// Returns whether the event of `record` at `position` was sent or did not match.
-    pub(crate) fn has_passed(&self, record: RecordId, position: Position) -> bool {
-        self.0.lock().has_passed(record, position)
+    /// Returns whether the event at `position` was confirmed or filtered out.
+    pub(crate) fn has_settled(&self, position: Position) -> bool {
+        self.0.state.lock().has_settled(position)
     }
 
-    /// Returns whether the event of `record` at `position` was confirmed or did not match.
-    pub(crate) fn has_settled(&self, record: RecordId, position: Position) -> bool {
-        let state = self.0.lock();
-        state.has_passed(record, position) && !state.unconfirmed.contains(&position)
+    /// Returns whether the event at `position` was sent or filtered out.
+    pub(crate) fn has_passed(&self, position: Position) -> bool {
+        let state = self.0.state.lock();
+        let mut sent = state.unacknowledged.iter();
+        state.has_settled(position) || sent.any(|it| it.position == Some(position))
     }
 
     pub(crate) fn is_rejected(&self, record: RecordId) -> bool {
-        self.0.lock().rejected.contains(&record)
+        self.0.state.lock().rejected.contains(&record)
     }
 
     pub(super) fn forget_rejections(&self) {
-        self.0.lock().rejected.clear();
+        self.0.state.lock().rejected.clear();
+    }
+
+    pub(super) fn unacknowledged_count(&self) -> usize {
+        self.0.state.lock().unacknowledged.len()
+    }
+
+    /// Waits for an acknowledgement.
+    pub(super) async fn acknowledged(&self) {
+        self.0.acknowledged.notified().await;
+    }
+
+    /// Returns the tag of the item that is being sent.
+    pub(super) fn issue_tag(&self) -> DeliveryTag {
+        let mut state = self.0.state.lock();
+        let tag = self.0.first_tag.0.wrapping_add(state.item_count);
+        state.item_count += 1;
+        DeliveryTag(tag)
     }
 }
 
 impl Subscription {
-    /// Records the subscriber's progress in `receipts`.
+    /// Delivers urgent events first, and records the subscriber's progress in `receipts`.
     ///
-    /// The subscription must have an [acknowledgement window](Self::with_ack_window), or the caller must
-    /// [confirm](Self::confirm_all) what it takes.
+    /// Unless there is an [acknowledgement window](Self::with_ack_window), the caller must [confirm](Self::confirm_all)
+    /// what it takes.
     #[must_use]
     pub fn with_receipts(mut self, receipts: Receipts) -> Subscription {
-        receipts.0.lock().interest = Some(Arc::clone(&self.interest));
+        let mut state = receipts.0.state.lock();
+        state.interest = Some(Arc::clone(&self.interest));
+        state.skipped = self.passed.clone();
+        self.overtaking.turns = state.turns.clone();
+        drop(state);
+
         self.receipts = Some(receipts);
         self
     }
@@ -120,74 +189,67 @@ impl Subscription {
             return;
         };
 
-        let mut state = receipts.0.lock();
+        let mut state = receipts.0.state.lock();
         state.rejected = rejected.collect();
-        state.confirm_before(Position(u64::MAX));
+        state.confirm_up_to(u64::MAX);
     }
 
-    /// Records that the event at `position` is sent next, with the subscriber's current cursor.
-    pub(super) fn note_sent(&self, position: Position) {
-        let Some(receipts) = &self.receipts else {
-            return;
-        };
+    /// Records that the event at `position` is the next item, in the turn of `queue`.
+    pub(super) fn mark_sent(&mut self, position: Option<Position>, queue: QueueId) {
+        if let Some(position) = position {
+            self.passed.insert(position..=position);
+        }
 
-        let mut state = receipts.0.lock();
-        let cursor = self.at;
-        state.sent.push_back(Sent { position, cursor });
-        state.unconfirmed.insert(position);
-
-        // A second connection under the same name gets the acknowledgements, but they open this window too.
-        if let Some(window) = &self.ack_window {
-            state.confirm_before(window.acknowledged());
+        if let Some(receipts) = &self.receipts {
+            let mut state = receipts.0.state.lock();
+            let index = state.item_count;
+            state.unacknowledged.push_back(Sent {
+                index,
+                position,
+                queue,
+            });
         }
     }
 
-    /// Records that the events of `record` up to `to` were sent or did not match.
-    pub(super) fn note_ahead(&self, record: RecordId, to: Position) {
+    /// Records that `range`, of which nothing was sent, has no event for the subscriber.
+    pub(super) fn skip(&mut self, range: RangeInclusive<Position>) {
+        self.passed.insert(range.clone());
         if let Some(receipts) = &self.receipts {
-            receipts.0.lock().ahead.insert(record, to);
+            receipts.0.state.lock().skipped.insert(range);
         }
     }
 
-    /// Records the subscriber's position.
-    pub(super) fn note_position(&self) {
-        if let Some(receipts) = &self.receipts {
-            receipts.0.lock().at = self.at;
-        }
-    }
-
-    /// Forgets the records that are no longer ahead of the subscriber's position.
-    pub(super) fn forget_passed_records(&mut self) {
-        self.overtaking.forget_up_to(self.at);
-        if let Some(receipts) = &self.receipts {
-            let mut state = receipts.0.lock();
-            state.at = self.at;
-            state.ahead.retain(|_, ahead| *ahead > self.at);
+    /// Skips every position up to `end` that has not been sent.
+    pub(super) fn skip_up_to(&mut self, end: Position) {
+        for gap in self.passed.gaps_up_to(end) {
+            self.skip(gap);
         }
     }
 }
 
 impl State {
-    fn has_passed(&self, record: RecordId, position: Position) -> bool {
-        let ahead = self.ahead.get(&record);
-        position <= self.at || ahead.is_some_and(|ahead| position <= *ahead)
+    fn has_settled(&self, position: Position) -> bool {
+        let is_done = self.done.as_ref().is_some_and(|it| it.contains(position));
+        is_done || self.skipped.contains(position)
     }
 
-    fn confirm_before(&mut self, cursor: Position) {
-        while self.sent.front().is_some_and(|it| it.cursor < cursor) {
-            self.confirm_next();
-        }
-    }
+    /// Confirms the events up to the item with `index`, and returns the positions that are done.
+    fn confirm_up_to(&mut self, index: u64) -> &PositionSet {
+        let done = self.done.get_or_insert_default();
+        done.merge(&std::mem::take(&mut self.skipped));
 
-    fn confirm_next(&mut self) {
-        let Some(sent) = self.sent.pop_front() else {
-            return;
-        };
-        self.unconfirmed.remove(&sent.position);
+        let count = self.unacknowledged.partition_point(|it| it.index <= index);
+        for sent in self.unacknowledged.drain(..count) {
+            if let Some(position) = sent.position {
+                done.insert(position..=position);
+            }
+            self.turns.record(sent.queue);
 
-        if self.confirmed_at.len() == BUSY_EVENTS_MIN {
-            self.confirmed_at.pop_front();
+            if self.confirmed_at.len() == BUSY_EVENTS_MIN {
+                self.confirmed_at.pop_front();
+            }
+            self.confirmed_at.push_back(Instant::now());
         }
-        self.confirmed_at.push_back(Instant::now());
+        done
     }
 }

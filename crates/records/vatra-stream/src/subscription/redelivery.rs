@@ -6,7 +6,6 @@ use vatra_protocol::{ChangeId, RecordId, WallMs};
 
 use super::{StreamError, Subscription};
 use crate::Doubt;
-use crate::cursor::Cursor;
 use crate::event::{EncodedEvent, EventType, StoredEvent};
 
 impl Subscription {
@@ -27,7 +26,7 @@ impl Subscription {
             (EventType::AlertRetracted, "alert")
         };
         let event = StoredEvent {
-            position: self.at,
+            position: self.position(),
             event_type,
             record,
             change: ChangeId(record.0),
@@ -45,7 +44,7 @@ impl Subscription {
                 .into_bytes()
                 .into(),
         };
-        Arc::new(EncodedEvent::new(&event, self.shared.store))
+        Arc::new(self.shared.encode(&event, 0))
     }
 
     /// Returns the latest event of a record for redelivery, as a `left` event if the record no longer matches the
@@ -60,7 +59,7 @@ impl Subscription {
         record: RecordId,
     ) -> Result<Option<Arc<EncodedEvent>>, StreamError> {
         let shared = self.shared.clone();
-        let at = self.at;
+        let at = self.position();
         let read = tokio::task::spawn_blocking(move || shared.provider.latest(record))
             .await
             .map_err(|_| StreamError::Internal { at })?;
@@ -69,14 +68,11 @@ impl Subscription {
         };
 
         // Delivering it now would put it ahead of older events of the same record.
-        if event.position > self.delivered_to(record) {
+        if !self.passed.contains(event.position) {
             return Ok(None);
         }
 
-        let cursor = Cursor {
-            store: self.shared.store,
-            position: event.position.min(at),
-        };
+        let cursor = self.shared.cursor(event.position.min(at));
         let event = StoredEvent {
             earlier: [event.summary, None],
             ..event

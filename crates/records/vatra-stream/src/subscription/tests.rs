@@ -11,10 +11,11 @@ use vatra_protocol::{ChangeId, Class, NodeKey, RecordId};
 use vatra_schema::change::RecordKind;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_schema::view::Summary;
+use vatra_store::CommitId;
 
 use super::*;
 use crate::Doubt;
-use crate::cursor::{Cursor, StoreId};
+use crate::cursor::{Cursor, History, KeyTag, StoreId};
 use crate::event::{EventType, Origin, StoredEvent};
 use crate::filter::Filter;
 use crate::hub::{Hub, HubConfig, SubscribeError};
@@ -163,10 +164,19 @@ fn open(hub: &Hub, start: Start) -> Subscription {
 }
 
 fn after(position: u64) -> Start {
-    Start::After(ResumePoint::Cursor(Cursor {
-        store: STORE,
-        position: Position(position),
-    }))
+    Start::After(ResumePoint::Cursor(cursor(position)))
+}
+
+/// Returns a cursor whose history every provider has.
+fn cursor(position: u64) -> Cursor {
+    let history = History {
+        node: KeyTag::of(&origin().node.0),
+        commit: CommitId::default(),
+    };
+    Cursor {
+        history: Some(history),
+        ..Cursor::bare(STORE, Position(position))
+    }
 }
 
 /// Consumes a subscription up to position `last`, and returns the positions of its events.
@@ -264,7 +274,7 @@ async fn checkpoint_advances_cursor_when_nothing_matches() {
         "{item:?}"
     );
     let line: Value = serde_json::from_slice(&item.encoded().line()).unwrap();
-    assert_eq!(line["cursor"], format!("{STORE}.70"));
+    assert_eq!(line["cursor"], cursor(70).to_string());
 
     // Without new events, the checkpoint repeats as a heartbeat.
     assert!(
@@ -306,7 +316,7 @@ async fn lagged_subscriber_resumes_without_loss() {
 
     let line: Value = serde_json::from_slice(&lagged.line()).unwrap();
     assert_eq!(line["type"], "vatra.lagged");
-    assert_eq!(line["data"]["from"], format!("{STORE}.5"));
+    assert_eq!(line["data"]["from"], cursor(5).to_string());
     assert!(
         matches!(subscription.next().await, Ok(None)),
         "lagged is the last item"
@@ -341,8 +351,9 @@ async fn unusable_cursor_resets_to_oldest_event() {
     provider.push(&[Severity::Minor; 10]);
     let foreign = Cursor {
         store: StoreId([8; 16]),
-        position: Position(1),
+        ..cursor(1)
     };
+    let page = Cursor::bare(STORE, Position(1));
 
     let malformed = "nonsense".parse::<ResumePoint>().unwrap_err();
     for (start, reason) in [
@@ -351,6 +362,7 @@ async fn unusable_cursor_resets_to_oldest_event() {
             Start::After(ResumePoint::Cursor(foreign)),
             "belongs to store 0808",
         ),
+        (Start::After(ResumePoint::Cursor(page)), "history"),
         (Start::InvalidCursor(malformed), "nonsense"),
     ] {
         let mut subscription = open(&hub, start);
@@ -364,7 +376,7 @@ async fn unusable_cursor_resets_to_oldest_event() {
             line["data"]["reason"].as_str().unwrap().contains(reason),
             "{line}"
         );
-        assert_eq!(line["cursor"], format!("{STORE}.0"));
+        assert_eq!(line["cursor"], cursor(0).to_string());
         assert_eq!(events_to(&mut subscription, 10).await, expected(1, 10));
     }
 }

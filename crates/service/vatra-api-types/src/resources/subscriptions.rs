@@ -24,14 +24,17 @@ pub struct NamedSubscription {
     /// Reason why the subscription is paused. Absent if it is not paused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// Last acknowledged cursor, valid on the node that issued it.
+    /// Whether this node reports an urgent event as late for the consumer. Only a token that is cleared for `red` sees it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub late: bool,
+    /// A cursor up to which every event was acknowledged, valid on the node that issued it.
     pub cursor: String,
     /// A cursor at or before `cursor` that is valid on any node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub portable_cursor: Option<String>,
     /// Time at which the cursor was recorded.
     pub at: WallMs,
-    /// Number of changes after the cursor, whether or not they match the filter. Present only if this node issued the
+    /// Number of unacknowledged changes, whether or not they match the filter. Present only if this node issued the
     /// cursor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub behind: Option<u64>,

@@ -139,7 +139,7 @@ impl PageWriter {
         let store = self.api.shared.node.store_id();
         let next = Value::from(
             self.next
-                .map(|position| Cursor { store, position }.to_string()),
+                .map(|position| Cursor::bare(store, position).to_string()),
         );
         let behind = if self.is_index_behind {
             ",\"index_behind\":true"

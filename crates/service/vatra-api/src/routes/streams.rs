@@ -25,6 +25,9 @@ enum Framing {
     Ndjson,
 }
 
+/// SSE is always UTF-8, but some libraries decode a `text/*` response without a charset as ISO 8859-1.
+const SSE_MEDIA_TYPE: &str = "text/event-stream; charset=utf-8";
+
 /// Sets the browser's reconnection delay to one second. It is sent as part of the first event, because some libraries
 /// turn a block with only this field into an empty event.
 const SSE_RETRY: &[u8] = b"retry: 1000\n";
@@ -69,14 +72,12 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
         filter = filter.with(&opened.filter).map_err(filter_problem)?;
         changed = opened.changed;
         options.incomplete = opened.incomplete;
-        options.ack_window = Some((pending_max, opened.acknowledged));
-        options.receipts = Some(opened.receipts);
+        options.ack_window = Some((pending_max, opened.receipts));
         options.may_have_failed_over = opened.has_siblings;
-        options.is_urgent_first = true;
     }
 
     let (action, media_type) = match framing {
-        Framing::Sse => ("followStream", "text/event-stream"),
+        Framing::Sse => ("followStream", SSE_MEDIA_TYPE),
         Framing::Ndjson => ("followStreamLines", NDJSON),
     };
     let events = call

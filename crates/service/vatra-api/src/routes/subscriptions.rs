@@ -7,7 +7,7 @@ use vatra_api_types::routes::{
 use vatra_api_types::{
     NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName, TestPages,
 };
-use vatra_node::delivery::SubscriptionAction;
+use vatra_node::delivery::{AcknowledgeError, SubscriptionAction};
 use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
@@ -89,10 +89,14 @@ pub(crate) async fn acknowledge(
     AcknowledgeStream { name, body }: AcknowledgeStream,
 ) -> Handled<NamedSubscription> {
     let cursor: Cursor = body.cursor.0.parse().map_err(cursor_problem)?;
-    cursor
-        .resolve(call.node().store_id(), call.node().last_position())
-        .map_err(cursor_problem)?;
-    control(call, name, SubscriptionAction::Acknowledge(cursor)).await
+    let name = name.checked()?;
+
+    let subscriptions = call.node().subscriptions();
+    match subscriptions.acknowledge(&call.caller, &name, cursor).await {
+        Ok(subscription) => Ok(Reply::json(&redact_for(&call.caller, subscription))),
+        Err(AcknowledgeError::Cursor(error)) => Err(cursor_problem(error)),
+        Err(AcknowledgeError::Service(error)) => Err(error.into()),
+    }
 }
 
 pub(crate) async fn pause(
@@ -167,8 +171,13 @@ async fn control(
     Ok(Reply::json(&redact_for(&call.caller, subscription)))
 }
 
-/// Replaces the record ids of dead letters with placeholders if the client's clearance is lower than the sink's.
+/// Removes what would reveal a record that the client may not read.
 fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubscription {
+    // Lateness shows that an urgent alert has matched the filter, whatever its label is.
+    if !caller.is_cleared_for(Tlp::Red) {
+        subscription.late = false;
+    }
+
     if let Some(sink) = &mut subscription.sink
         && !caller.is_cleared_for(sink.tlp)
     {

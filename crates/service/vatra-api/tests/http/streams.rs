@@ -15,6 +15,12 @@ fn titles_of(events: &[Value]) -> Vec<String> {
         .collect()
 }
 
+/// Returns the position of a cursor, which is its last field.
+fn position(cursor: &Value) -> usize {
+    let (_, position) = cursor.as_str().unwrap().rsplit_once('.').unwrap();
+    position.parse().unwrap()
+}
+
 #[test]
 fn stream_resumes_from_last_event_id_without_loss_or_duplicates() {
     let server = Server::start(&TestConfig::default());
@@ -108,7 +114,7 @@ fn invalid_last_event_id_resets_stream() {
         let mut events = client.follow("/api/v1/stream?from=now", &[("Last-Event-ID", cursor)]);
         let reset = events.next().unwrap();
         assert_eq!(&reset["type"], &json!("vatra.reset"));
-        assert_eq!(&reset["cursor"], &json!(format!("{store}.0")));
+        assert_eq!(position(&reset["cursor"]), 0);
         assert!(reset["data"]["reason"].is_string(), "{reset}");
         assert_eq!(
             events.next_record()["data"]["title"],
@@ -172,7 +178,11 @@ fn first_connection_gets_neither_an_ended_alert_nor_its_left_event() {
     });
 
     // These clients may have the alert. The last one follows a name, so the site cannot know what it has.
-    let start = format!("{}.0", server.store_id());
+    let checkpoint = client
+        .follow("/api/v1/stream?from=start", &[])
+        .next()
+        .unwrap();
+    let start = checkpoint["cursor"].as_str().unwrap().to_owned();
     for mut events in [
         client.follow(&paths[0], &[("Last-Event-ID", start.as_str())]),
         client.follow(&paths[0], &[("Last-Event-ID", "p1.")]),
@@ -203,15 +213,14 @@ fn checkpoints_advance_cursor_past_filtered_events() {
         ..TestConfig::default()
     });
     let client = server.admin();
-    let store = server.store_id();
     let mut events = client.follow("/api/v1/stream?severity=extreme", &[]);
-    assert_eq!(events.next().unwrap()["cursor"], format!("{store}.0"));
+    assert_eq!(position(&events.next().unwrap()["cursor"]), 0);
 
     client.publish("minor");
     loop {
         let event = events.next().unwrap();
         assert_eq!(event["type"], "vatra.checkpoint");
-        if event["cursor"] == format!("{store}.1") {
+        if position(&event["cursor"]) == 1 {
             break;
         }
     }
@@ -243,7 +252,6 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
         ..TestConfig::default()
     });
     let client = server.admin();
-    let store = server.store_id();
 
     // Enough large events to overflow the socket buffers.
     let count = 200;
@@ -270,8 +278,8 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
     }
 
     assert_eq!(last["type"], "vatra.lagged", "{last}");
-    assert_eq!(last["data"]["from"], format!("{store}.{}", seen.len()));
-    assert_eq!(last["data"]["to"], format!("{store}.{count}"));
+    assert_eq!(position(&last["data"]["from"]), seen.len());
+    assert_eq!(position(&last["data"]["to"]), count);
 
     let cursor = last["cursor"].as_str().unwrap();
     let mut again = client.follow(&format!("/api/v1/stream.ndjson?cursor={cursor}"), &[]);

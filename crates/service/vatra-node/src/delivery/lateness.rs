@@ -100,6 +100,12 @@ impl Subscriptions {
         self.lateness.delays.lock().clone()
     }
 
+    /// Returns whether the last health check has found an urgent event late for the consumer `name`.
+    pub(super) fn is_late(&self, name: &str) -> bool {
+        let delays = self.lateness.delays.lock();
+        delays.iter().any(|it| it.name == name && it.is_late())
+    }
+
     /// Updates the [delays](Self::delays). Blocks on the disk.
     pub(crate) fn measure_delays(&self, logs: &StoredLogs) {
         let mut watches = self.lateness.watches.lock();
@@ -155,7 +161,7 @@ impl Subscriptions {
         // A node that cannot store or decrypt an alert does not know that it waits.
         let is_ready = self.context.health().is_ready();
         let has_key = self.connectors.authority().current_key().is_some();
-        let has_cursor = self.local_cursor(&subscription.place).is_some();
+        let has_cursor = self.is_local(&subscription.place);
 
         let mut rank = 1;
         for (applies, weight) in [(is_ready, 4), (has_key, 2), (has_cursor, 1)] {
@@ -210,13 +216,13 @@ impl Subscriptions {
         // Nothing is delivered with settings that this version cannot read, so everything waits.
         let settings = Settings::of(subscription).unwrap_or_default();
         let place = &subscription.place;
-        let cursor = self.local_cursor(place);
+        let saved = self.usable_progress(place);
 
         // A connection may narrow the stored filter.
         let connected = evidence.receipts.as_ref().and_then(Receipts::interest);
         let mut consumption = Consumption {
             interest: connected.unwrap_or_else(|| Arc::new(self.stored_interest(&settings))),
-            position: cursor.map(|it| it.position).unwrap_or_default(),
+            done: saved.map(|it| it.done).unwrap_or_default(),
             frontier: frontier(place.portable.as_deref(), lineage),
             frontier_at: place.at,
             receipts: evidence.receipts.clone(),
@@ -228,11 +234,12 @@ impl Subscriptions {
         // A pager saves no cursor. Whichever node takes it over pages everything that is still open.
         if settings.sink.is_some_and(|it| it.pager) {
             consumption.history_until = consumption.history_until.max(place.at);
-            consumption.position = if is_judge {
-                consumption.position.max(evidence.examined_to)
+            let examined_to = if is_judge {
+                evidence.examined_to
             } else {
                 self.context.last_position()
             };
+            consumption.done.insert(Position(1)..=examined_to);
         }
         consumption
     }
@@ -277,14 +284,6 @@ impl Lateness {
         evidence.generation = generation;
         evidence.receipts = Some(receipts.clone());
         receipts
-    }
-
-    /// Records that the client of the subscription `name` has acknowledged `cursor`.
-    pub(super) fn acknowledge(&self, name: &str, cursor: Position) {
-        let all = self.evidence.lock();
-        if let Some(receipts) = all.get(name).and_then(|it| it.receipts.as_ref()) {
-            receipts.acknowledge(cursor);
-        }
     }
 
     /// Records the progress of the pager `name`.

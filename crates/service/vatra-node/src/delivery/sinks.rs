@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use vatra_protocol::Position;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_sinks::{Attempt, Progress, Sink, SinkConfig, SinkStopReason};
 use vatra_site::Subscription;
-use vatra_stream::{Cursor, Filter, ResumePoint, Start};
+use vatra_stream::{Filter, PositionSet, Receipts, Start};
 
 use super::sink_changes::audit_subjects;
 use super::subscriptions::{is_readable, report};
@@ -76,11 +76,9 @@ impl Subscriptions {
         }
 
         let start = self.start_at(&subscription.place);
-        let position = match &start {
-            Start::After(ResumePoint::Cursor(cursor)) if cursor.store == self.context.store_id => {
-                cursor.position
-            }
-            _ => Position::default(),
+        let progress = Progress {
+            report: report(&subscription),
+            ..Progress::default()
         };
         let task = SinkTask {
             subscriptions: &self,
@@ -90,17 +88,15 @@ impl Subscriptions {
             settings: &inspection.settings,
             turn,
             reader: self.catalog.reader(&Caller::of_sink(&name, config.tlp)),
-            progress: watch::Sender::new(Progress {
-                position,
-                delivered: 0,
-                report: report(&subscription),
-            }),
+            saved: Mutex::new(progress.clone()),
+            progress: watch::Sender::new(progress),
+            receipts: Mutex::default(),
         };
 
         tokio::select! {
             biased;
             () = task.checkpoint_progress() => {}
-            () = task.deliver(start, position) => {}
+            () = task.deliver(start) => {}
         }
     }
 }
@@ -115,11 +111,35 @@ struct SinkTask<'a> {
     turn: Arc<Turn>,
     reader: RecordReader,
     progress: watch::Sender<Progress>,
+    /// The progress at the last checkpoint.
+    saved: Mutex<Progress>,
+    /// The receipts of the latest stream.
+    receipts: Mutex<Receipts>,
+}
+
+impl Drop for SinkTask<'_> {
+    /// Records what the receiver has accepted since the last checkpoint, so that an orderly restart does not repeat it.
+    fn drop(&mut self) {
+        let current = self.progress.borrow();
+        if current.delivered == self.saved.lock().delivered {
+            return;
+        }
+
+        // This fails if the sink has been changed, which then resumes from its last checkpoint.
+        let report = serde_json::json!(current.report).to_string();
+        let _ = self.subscriptions.record_progress(
+            self.name,
+            self.generation,
+            self.done(),
+            None,
+            report,
+        );
+    }
 }
 
 impl SinkTask<'_> {
-    /// Delivers events from `start`, which corresponds to `initial` in this store, and restarts after failures.
-    async fn deliver(&self, mut start: Start, initial: Position) {
+    /// Delivers events from `start`, and restarts after failures.
+    async fn deliver(&self, mut start: Start) {
         loop {
             let reason = match self.deliver_from(&start).await {
                 Ok(SinkStopReason::Closed) => return,
@@ -135,10 +155,8 @@ impl SinkTask<'_> {
                 is_success: false,
             });
 
-            let position = self.progress.borrow().position;
-            if position != initial {
-                let store = self.subscriptions.context.store_id;
-                start = Start::After(ResumePoint::Cursor(Cursor { store, position }));
+            if let Some(done) = self.done() {
+                start = Start::Saved(self.subscriptions.progress_of(done));
             }
             sleep(RETRY_DELAY).await;
         }
@@ -166,6 +184,8 @@ impl SinkTask<'_> {
         }
 
         let receipts = self.subscriptions.lateness.open(self.name, self.generation);
+        *self.receipts.lock() = receipts.clone();
+
         let events = self.reader.subscribe_sink(start, self.filter()?);
         let mut events = events.with_receipts(receipts);
         if self.subscriptions.context.site().has_siblings() {
@@ -197,16 +217,22 @@ impl SinkTask<'_> {
         Ok(sink.on_attempt(move |attempt| turn.record(attempt)))
     }
 
+    /// Returns the positions that are done, or `None` if the latest stream has completed none.
+    fn done(&self) -> Option<PositionSet> {
+        self.receipts.lock().done()
+    }
+
     fn filter(&self) -> anyhow::Result<Filter> {
         Ok(Filter::default().with(&self.settings.filter)?)
     }
 
     async fn checkpoint_progress(&self) {
         let mut progress = self.progress.subscribe();
-        let mut saved = progress.borrow().clone();
         let mut saved_at = Instant::now();
 
         while progress.changed().await.is_ok() {
+            let saved = self.saved.lock().clone();
+
             // A new failure is saved at once, because a handover may end this task.
             let has_new_failure = |current: &Progress| {
                 current.report.failing.is_some() && saved.report.failing.is_none()
@@ -230,10 +256,10 @@ impl SinkTask<'_> {
             let report = serde_json::json!(current.report).to_string();
             let result = self
                 .subscriptions
-                .save_progress(self.name, self.generation, current.position, report)
+                .save_progress(self.name, self.generation, self.done(), report)
                 .await;
             if result.is_ok() {
-                saved = current;
+                *self.saved.lock() = current;
                 saved_at = Instant::now();
             }
         }

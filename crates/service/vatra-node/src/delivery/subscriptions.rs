@@ -2,16 +2,17 @@
 
 use std::pin::Pin;
 
-use tokio::sync::watch;
 use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_core::StreamPoint;
-use vatra_protocol::{Position, WallMs};
+use vatra_protocol::WallMs;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_sinks::{PagerReport, Report};
-use vatra_site::{StreamPosition, Subscription, Version};
-use vatra_stream::{Cursor, KeyTag, Receipts, ResumePoint, Start};
+use vatra_site::{CURSOR_BYTES_MAX, StreamPosition, Subscription, Version};
+use vatra_stream::{
+    Cursor, CursorError, KeyTag, PositionSet, Receipts, ResumePoint, SavedProgress, Start,
+};
 
 use super::Subscriptions;
 use super::connectors::{Update, not_found_error, source_name, successor};
@@ -27,27 +28,34 @@ pub struct OpenedSubscription {
     pub changed: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Reason why this node cannot deliver all of the subscription's events, if it cannot.
     pub incomplete: Option<String>,
-    /// The position that the consumer has acknowledged at this node.
-    pub acknowledged: watch::Receiver<Position>,
     /// Where the stream must record its progress.
     pub receipts: Receipts,
     /// Whether other nodes can serve the subscription too.
     pub has_siblings: bool,
 }
 
-/// The consumer of a named subscription at this node.
-#[derive(Default)]
+/// The latest connection to a named subscription at this node.
+#[derive(Clone)]
 pub(super) struct Consumer {
-    /// The generation in which it last opened the subscription.
+    /// The generation in which it has opened the subscription.
     generation: u64,
-    acknowledged: watch::Sender<Position>,
+    receipts: Receipts,
+}
+
+/// An error returned when an acknowledgement is not recorded.
+#[derive(Debug, thiserror::Error)]
+pub enum AcknowledgeError {
+    /// The cursor is not from the latest connection to this node. The consumer should reconnect.
+    #[error(transparent)]
+    Cursor(#[from] CursorError),
+    /// The subscription is not the caller's or has changed, or the node is unavailable.
+    #[error(transparent)]
+    Service(#[from] ServiceError),
 }
 
 /// An action on a named subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionAction {
-    /// Records that the consumer has processed all events up to this cursor.
-    Acknowledge(Cursor),
     /// Stops delivery and keeps the cursor.
     Pause,
     /// Resumes delivery immediately, starting with the dead letters.
@@ -182,7 +190,7 @@ impl Subscriptions {
         name: String,
         start: Start,
     ) -> Result<OpenedSubscription, ServiceError> {
-        let mut subscription = self.find_or_subscribe(caller, &name, start).await?;
+        let mut subscription = self.find_or_subscribe(caller, &name, &start).await?;
         let settings = check_owner(caller, &name, &subscription)?;
         if let Some(reason) = &subscription.paused {
             let detail = format!("subscription {name} is paused: {reason}");
@@ -191,26 +199,35 @@ impl Subscriptions {
         }
 
         let site = self.context.site().clone();
-        let has_failed_over = self.local_cursor(&subscription.place).is_none();
-        if has_failed_over && site.is_cut_off() {
-            // This node may return the consumer to older states. In the next generation, its progress overrules that of
-            // the siblings once they meet, so they send the newer states again. Any change by an operator still wins.
+        let replacement = self.place_after_reset(&subscription.place, &start);
+        let has_failed_over = !self.is_local(&subscription.place);
+
+        // This node may return the consumer to older states. In the next generation, its progress overrules that of the
+        // siblings once they meet, so they send the newer states again. Any change by an operator still wins.
+        if replacement.is_some() || (has_failed_over && site.is_cut_off()) {
             let based_on = subscription.version.generation;
             subscription.version = Version::after(based_on, WallMs(0));
+            if let Some(place) = replacement {
+                subscription.place = place;
+            }
+
             site.put_locally(&name, based_on, Box::new(subscription));
             subscription = self.connectors.find(&name)?;
         }
 
         let generation = subscription.version.generation;
         let has_siblings = site.has_siblings();
-        let acknowledged = {
+        let receipts = {
             let mut opened = self.opened.lock();
             opened.retain(|name, _| site.read(|state| state.subscriptions.contains_key(name)));
 
-            let consumer = opened.entry(name.clone()).or_default();
-            consumer.generation = generation;
-            consumer.acknowledged.send_replace(Position(0));
-            consumer.acknowledged.subscribe()
+            let receipts = self.lateness.open(&name, generation);
+            let consumer = Consumer {
+                generation,
+                receipts: receipts.clone(),
+            };
+            opened.insert(name.clone(), consumer);
+            receipts
         };
 
         let mut incomplete = None;
@@ -227,7 +244,6 @@ impl Subscriptions {
             ));
         }
 
-        let receipts = self.lateness.open(&name, generation);
         let changed = Box::pin(async move {
             let mut changes = site.subscription_changes();
             while site.read(|state| state.version(&name).generation) == generation {
@@ -242,9 +258,42 @@ impl Subscriptions {
             filter: settings.filter,
             changed,
             incomplete,
-            acknowledged,
             receipts,
             has_siblings,
+        })
+    }
+
+    /// Returns the new place of a subscription whose consumer may have seen a history that this node has discarded, or
+    /// `None` if its place stays.
+    ///
+    /// The unusable cursor becomes the whole place. Every connection then starts with a reset, on any node, until the
+    /// consumer has acknowledged an item. A single reset could be lost together with its connection.
+    fn place_after_reset(
+        &self,
+        place: &StreamPosition,
+        presented: &Start,
+    ) -> Option<StreamPosition> {
+        let is_discarded = |cursor: &Cursor| self.catalog.has_discarded(cursor);
+        let saved = place.cursor.parse::<SavedProgress>().ok();
+
+        let cursor = match (saved, presented) {
+            (Some(saved), _) if is_discarded(&saved.cursor) => {
+                // Without a portable cursor, the place has already been replaced.
+                place.portable.as_ref()?;
+                saved.cursor
+            }
+            (_, Start::After(ResumePoint::Cursor(cursor))) if is_discarded(cursor) => *cursor,
+            _ => return None,
+        };
+
+        Some(StreamPosition {
+            cursor: Cursor {
+                tag: None,
+                ..cursor
+            }
+            .to_string(),
+            portable: None,
+            at: wall(),
         })
     }
 
@@ -256,7 +305,7 @@ impl Subscriptions {
         &self,
         caller: &Caller,
         name: &str,
-        start: Start,
+        start: &Start,
     ) -> Result<Subscription, ServiceError> {
         // Opening an existing subscription needs no quorum, because a stale cursor only repeats events.
         let not_found = match self.connectors.find(name) {
@@ -266,7 +315,7 @@ impl Subscriptions {
 
         if matches!(start, Start::Now | Start::Beginning) {
             return self
-                .subscribe_client(caller, name, start == Start::Beginning)
+                .subscribe_client(caller, name, *start == Start::Beginning)
                 .await;
         }
 
@@ -277,7 +326,7 @@ impl Subscriptions {
 
         // A sibling without a quorum may have created the subscription.
         let is_removed = site.read(|state| state.version(name).generation > 0);
-        if is_synchronised && site.has_siblings() && self.is_foreign(&start) && !is_removed {
+        if is_synchronised && site.has_siblings() && self.is_foreign(start) && !is_removed {
             return self.subscribe_client(caller, name, true).await;
         }
         if is_synchronised {
@@ -296,10 +345,6 @@ impl Subscriptions {
         action: SubscriptionAction,
     ) -> Result<NamedSubscription, ServiceError> {
         let place = match action {
-            SubscriptionAction::Acknowledge(cursor) => {
-                let subscription = self.acknowledge(caller, &name, cursor).await?;
-                return Ok(self.describe(&name, &subscription));
-            }
             SubscriptionAction::Replay(since) => self.progress_at(&self.point_before(since).await?),
             _ => StreamPosition::default(),
         };
@@ -313,7 +358,6 @@ impl Subscriptions {
 
             let mut new = successor(Some(known), version, &place);
             match action {
-                SubscriptionAction::Acknowledge(_) => return Ok(Update::Keep),
                 SubscriptionAction::Remove => return Ok(Update::Remove),
                 SubscriptionAction::Pause => new.paused = Some(format!("by {}", caller.name())),
                 SubscriptionAction::Resume => new.paused = None,
@@ -356,19 +400,16 @@ impl Subscriptions {
 
         let (sink, hold) = self.describe_sink(name, subscription).unzip();
         let is_audit_sink = sink.as_ref().is_some_and(|sink| sink.audit);
-        let here = if is_audit_sink {
-            None
-        } else {
-            self.local_cursor(&subscription.place)
-        };
+        let is_here = !is_audit_sink && self.is_local(&subscription.place);
 
         let incomplete = token.is_some()
             && self.opened.lock().contains_key(name)
-            && here.is_some()
+            && is_here
             && self.connectors.authority().current_key().is_none();
-        let behind = here.map(|here| {
+        let saved = cursor.parse::<SavedProgress>().ok();
+        let behind = saved.as_ref().filter(|_| is_here).map(|saved| {
             let end = self.context.last_position();
-            end.0.saturating_sub(here.position.0)
+            end.0.saturating_sub(saved.done.count())
         });
 
         let paused = if is_readable(subscription) {
@@ -384,7 +425,8 @@ impl Subscriptions {
             token,
             sink,
             paused,
-            cursor,
+            late: self.is_late(name),
+            cursor: saved.map_or(cursor, |saved| saved.cursor.to_string()),
             portable_cursor: portable,
             at,
             behind,
@@ -411,35 +453,40 @@ impl Subscriptions {
             == (&request.filter, &request.token, request.sink.as_ref())
     }
 
-    pub(super) fn local_cursor(&self, progress: &StreamPosition) -> Option<Cursor> {
-        progress
-            .cursor
-            .parse::<Cursor>()
-            .ok()
-            .filter(|cursor| cursor.store == self.context.store_id)
+    /// Returns whether `place` was recorded in this store. Does not read from disk.
+    pub(super) fn is_local(&self, place: &StreamPosition) -> bool {
+        let saved = place.cursor.parse::<SavedProgress>();
+        saved.is_ok_and(|saved| saved.cursor.store == self.context.store_id)
     }
 
-    /// Returns the point at which a subscription resumes on this node. If its cursor is unusable, the stream reports
-    /// the loss and starts again.
-    pub(super) fn start_at(&self, progress: &StreamPosition) -> Start {
-        let cursor = match &progress.portable {
-            Some(portable) if self.local_cursor(progress).is_none() => portable,
-            _ => &progress.cursor,
-        };
+    /// Returns the progress in `place`, if it refers to the history that this store has.
+    pub(super) fn usable_progress(&self, place: &StreamPosition) -> Option<SavedProgress> {
+        let saved: SavedProgress = place.cursor.parse().ok()?;
+        self.catalog.check_cursor(&saved.cursor).ok()?;
+        Some(saved)
+    }
 
-        match cursor.parse() {
-            Ok(cursor) => Start::After(cursor),
-            Err(error) => Start::InvalidCursor(error),
-        }
+    /// Returns the point at which a subscription resumes on this node. If neither of its cursors is usable, the stream
+    /// reports the loss and starts again.
+    pub(super) fn start_at(&self, place: &StreamPosition) -> Start {
+        let start = match &place.portable {
+            Some(portable) if self.usable_progress(place).is_none() => {
+                portable.parse().map(Start::After)
+            }
+            _ => place.cursor.parse().map(Start::Saved),
+        };
+        start.unwrap_or_else(Start::InvalidCursor)
+    }
+
+    /// Returns the progress of a consumer that has completed the positions `done` of this store.
+    pub(super) fn progress_of(&self, done: PositionSet) -> SavedProgress {
+        let cursor = self.catalog.cursor(done.prefix_end());
+        SavedProgress { cursor, done }
     }
 
     fn progress_at(&self, point: &StreamPoint) -> StreamPosition {
         StreamPosition {
-            cursor: Cursor {
-                store: self.context.store_id,
-                position: point.position,
-            }
-            .to_string(),
+            cursor: self.catalog.cursor(point.position).to_string(),
             portable: point.portable(),
             at: wall(),
         }
@@ -525,60 +572,81 @@ impl Subscriptions {
         Ok(subscription)
     }
 
-    async fn acknowledge(
+    /// Records that the consumer has processed the item with `cursor`, and all that its connection sent before it.
+    ///
+    /// # Errors
+    /// See [`AcknowledgeError`].
+    pub async fn acknowledge(
         &self,
         caller: &Caller,
         name: &str,
         cursor: Cursor,
-    ) -> Result<Subscription, ServiceError> {
+    ) -> Result<NamedSubscription, AcknowledgeError> {
+        self.catalog.check_cursor(&cursor)?;
         let subscription = self.connectors.find(name)?;
         check_owner(caller, name, &subscription)?;
 
-        let mut generation = subscription.version.generation;
-        if let Some(consumer) = self.opened.lock().get(name) {
-            generation = consumer.generation;
-            consumer
-                .acknowledged
-                .send_modify(|at| *at = cursor.position.max(*at));
+        let consumer = self.opened.lock().get(name).cloned();
+        let (Some(consumer), Some(tag)) = (consumer, cursor.tag) else {
+            return Err(CursorError::UnknownTag.into());
+        };
+        let done = consumer.receipts.acknowledge(tag)?;
+
+        // Idle consumers acknowledge every checkpoint, which must not cause a write.
+        let saved = self.usable_progress(&subscription.place);
+        if saved.is_none_or(|saved| saved.done != done) {
+            self.save_progress(name, consumer.generation, Some(done), String::new())
+                .await?;
         }
 
-        self.lateness.acknowledge(name, cursor.position);
-
-        // Never move the cursor backwards, even with two consumers under one name or a delayed acknowledgement.
-        if self.local_cursor(&subscription.place) >= Some(cursor) {
-            return Ok(subscription);
-        }
-
-        self.save_progress(name, generation, cursor.position, String::new())
-            .await?;
-        self.connectors.find(name)
+        Ok(self.describe(name, &self.connectors.find(name)?))
     }
 
-    /// Records in the site's state that all events up to `position` of this store have been delivered.
+    /// Adds the positions `done` of this store to the progress in the site's state, and replaces the report.
     pub(super) async fn save_progress(
         &self,
         name: &str,
         generation: u64,
-        position: Position,
+        done: Option<PositionSet>,
         report: String,
     ) -> Result<(), ServiceError> {
-        let mut point = self.context.stream_point().await?;
-        point.carry_over(self.connectors.find(name)?.place.portable.as_deref());
-        let place = StreamPosition {
-            cursor: Cursor {
-                store: self.context.store_id,
-                position,
-            }
-            .to_string(),
-            portable: self.cursors.advance(name, position, point),
-            at: wall(),
-        };
+        let point = self.context.stream_point().await?;
+        self.record_progress(name, generation, done, Some(point), report)
+    }
 
-        if self
-            .context
-            .site()
-            .acknowledge(name, generation, place, report)
-        {
+    /// Like [`Subscriptions::save_progress`], while the stream ends at `end`. Without that, the portable cursor stays.
+    pub(super) fn record_progress(
+        &self,
+        name: &str,
+        generation: u64,
+        done: Option<PositionSet>,
+        end: Option<StreamPoint>,
+        report: String,
+    ) -> Result<(), ServiceError> {
+        // Concurrent acknowledgements must not overwrite each other.
+        let _guard = self.opened.lock();
+        let mut place = self.connectors.find(name)?.place;
+
+        if let Some(mut done) = done {
+            if let Some(saved) = self.usable_progress(&place) {
+                done.merge(&saved.done);
+            }
+
+            if let Some(mut end) = end {
+                end.carry_over(place.portable.as_deref());
+                let portable = self.cursors.advance(name, done.prefix_end(), end);
+                place.portable = portable.or(place.portable);
+            }
+
+            // The two cursors share their space in the site's state.
+            let portable_bytes = place.portable.as_ref().map_or(0, String::len);
+            let bytes_max = CURSOR_BYTES_MAX.saturating_sub(portable_bytes);
+            place.cursor = self.progress_of(done).encode(bytes_max);
+            place.at = wall();
+        }
+
+        let site = self.context.site();
+        if site.acknowledge(name, generation, place, report) {
             return Ok(());
         }
 

@@ -32,8 +32,14 @@ pub struct DeliveryDelay {
     pub is_busy: bool,
 }
 
+impl DeliveryDelay {
+    pub(crate) fn is_late(&self) -> bool {
+        self.waited >= LATE_AFTER
+    }
+}
+
 pub(super) fn check_delays(delays: &[DeliveryDelay], findings: &mut Findings) {
-    for delay in delays.iter().filter(|it| it.waited >= LATE_AFTER) {
+    for delay in delays.iter().filter(|it| it.is_late()) {
         let name = &delay.name;
         let seconds = delay.waited.as_secs();
         let kind = if delay.is_sink {

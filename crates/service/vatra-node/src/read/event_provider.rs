@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{HashSet, VecDeque};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -16,7 +15,7 @@ use vatra_runtime::threads::recent_events::RecentEvents;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::ItemTag;
 use vatra_store::engine::EngineError;
-use vatra_store::{ReadError, StreamRow};
+use vatra_store::{CommitId, ReadError, StreamRow};
 use vatra_stream::{
     Arrival, CursorPart, Doubt, EventBatch, EventProvider, EventType, KeyTag, NodeChangeCounts,
     Selection, StoreId, StoredEvent, UrgentEvent,
@@ -27,6 +26,8 @@ use crate::health::NodeHealth;
 
 /// Number of stream rows per read when only their positions are needed.
 const PAGE_ROWS: usize = 4_096;
+/// Maximum number of one record's positions per read.
+const RECORD_POSITIONS_MAX: usize = 128;
 /// Maximum number of missed ranges per subscriber. Beyond this, the last range is extended, so the subscriber receives
 /// some duplicates.
 const RANGES_MAX: usize = 65_536;
@@ -229,7 +230,7 @@ impl NodeEvents {
         Ok(EventBatch { events, end })
     }
 
-    fn event_at(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
+    fn stream_event(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
         let batch = self.events_after(Position(position.0.saturating_sub(1)), 1)?;
         Ok(batch
             .events
@@ -241,6 +242,15 @@ impl NodeEvents {
 impl EventProvider for NodeEvents {
     fn store_id(&self) -> StoreId {
         self.store_id
+    }
+
+    fn last_commit(&self) -> CommitId {
+        self.views.reader.last_commit(self.recent.store_read_at())
+    }
+
+    fn has_commit(&self, id: CommitId) -> bool {
+        // Subscribers that keep up need no read. If the read fails, a needless reset is the safe outcome.
+        id == self.last_commit() || self.views.reader.has_commit(id).unwrap_or(false)
     }
 
     fn label(&self, record: RecordId) -> Option<Tlp> {
@@ -351,33 +361,41 @@ impl EventProvider for NodeEvents {
         })
     }
 
-    fn visit_record(
+    fn record_positions(
         &self,
         record: RecordId,
         after: Position,
         last: Position,
-        visit: &mut dyn FnMut(StoredEvent) -> ControlFlow<()>,
-    ) -> Result<(), ReadError> {
+    ) -> Result<Vec<Position>, ReadError> {
         let snapshot = self.views.reader.snapshot()?;
-        self.recent.record_store_read(snapshot.last_position()?);
+        let changes = snapshot.history(record, after, RECORD_POSITIONS_MAX)?;
+        let listing = self.listing.read();
 
+        let mut positions = Vec::new();
         let mut at = after;
-        while at < last {
+        while at < last && positions.len() < RECORD_POSITIONS_MAX {
             // The history lacks the notices, and the revisions lack the responses.
-            let change = snapshot.history(record, at, 1)?.first().copied();
-            let revision = self.listing.read().revision_after(record, at);
-            at = [change, revision]
+            let change = changes.get(changes.partition_point(|it| *it <= at));
+            let revision = listing.revision_after(record, at);
+            at = [change.copied(), revision]
                 .into_iter()
                 .flatten()
                 .fold(last, Position::min);
 
-            let event = self.views.event_at(&snapshot, at, last)?;
-            if event.is_some_and(|event| visit(event).is_break()) {
-                break;
-            }
+            positions.push(at);
         }
 
-        Ok(())
+        Ok(positions)
+    }
+
+    fn event_at(
+        &self,
+        position: Position,
+        last: Position,
+    ) -> Result<Option<StoredEvent>, ReadError> {
+        let snapshot = self.views.reader.snapshot()?;
+        self.recent.record_store_read(snapshot.last_position()?);
+        self.views.event_at(&snapshot, position, last)
     }
 
     fn latest(&self, record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
@@ -385,7 +403,7 @@ impl EventProvider for NodeEvents {
             .reader
             .snapshot()?
             .id(record)?
-            .map_or(Ok(None), |id| self.event_at(id.latest))
+            .map_or(Ok(None), |id| self.stream_event(id.latest))
     }
 
     fn undelivered_ranges(

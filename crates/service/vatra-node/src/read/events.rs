@@ -4,13 +4,13 @@
 //! see into a `left` event.
 
 use bytes::Bytes;
-use tokio::sync::watch;
 use vatra_protocol::{Position, RecordId};
 use vatra_runtime::audit::{AuditEvent, is_restricted};
 use vatra_schema::enums::Tlp;
 use vatra_sinks::Sink;
 use vatra_stream::{
-    Backlog, EncodedEvent, Filter, Item, Receipts, Start, StreamError, SubscribeError, Subscription,
+    Backlog, Cursor, CursorError, EncodedEvent, Filter, Item, Receipts, Start, StreamError,
+    SubscribeError, Subscription,
 };
 
 use super::catalog::Catalog;
@@ -21,16 +21,12 @@ use super::reader::RecordReader;
 pub struct StreamOptions {
     /// Whether one owner's alerts about the same item are delivered only once.
     pub is_grouped: bool,
-    /// Whether urgent events overtake a backlog.
-    pub is_urgent_first: bool,
     /// Whether changes to the node's status are announced.
     pub wants_node_changes: bool,
     /// The reason why this node cannot deliver all events, which is announced first.
     pub incomplete: Option<String>,
-    /// The maximum number of unacknowledged events, and the acknowledged position.
-    pub ack_window: Option<(usize, watch::Receiver<Position>)>,
-    /// Where the progress of a named subscription is recorded.
-    pub receipts: Option<Receipts>,
+    /// For a named subscription, the maximum number of unacknowledged events and where its progress is recorded.
+    pub ack_window: Option<(usize, Receipts)>,
     /// Whether the subscriber may have followed another node since it last acknowledged an event here.
     pub may_have_failed_over: bool,
 }
@@ -112,17 +108,11 @@ impl RecordReader {
         if let Some(reason) = options.incomplete {
             subscription = subscription.incomplete(reason);
         }
-        if let Some((pending_max, acknowledged)) = options.ack_window {
-            subscription = subscription.with_ack_window(pending_max, acknowledged);
-        }
-        if let Some(receipts) = options.receipts {
-            subscription = subscription.with_receipts(receipts);
+        if let Some((pending_max, receipts)) = options.ack_window {
+            subscription = subscription.with_ack_window(pending_max, receipts);
         }
         if options.may_have_failed_over {
             subscription = subscription.after_failover();
-        }
-        if options.is_urgent_first {
-            subscription = subscription.urgent_first();
         }
         if options.is_grouped {
             subscription = subscription.once_per_item();
@@ -167,6 +157,21 @@ impl Catalog {
     /// Starts to watch the urgent events that wait for one consumer. It reveals only their positions and times.
     pub(crate) fn unchecked_backlog(&self) -> Backlog {
         self.hub.backlog()
+    }
+
+    /// Returns the cursor that covers the stream up to `position`.
+    pub(crate) fn cursor(&self, position: Position) -> Cursor {
+        self.hub.cursor(position)
+    }
+
+    /// Checks that a stream can resume from `cursor`.
+    pub(crate) fn check_cursor(&self, cursor: &Cursor) -> Result<(), CursorError> {
+        self.hub.check(cursor)
+    }
+
+    /// Returns whether this node has issued `cursor` in a history that it no longer has.
+    pub(crate) fn has_discarded(&self, cursor: &Cursor) -> bool {
+        self.hub.has_discarded(cursor)
     }
 
     /// Returns the position of the last event that a subscriber may have received.

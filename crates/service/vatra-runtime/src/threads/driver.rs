@@ -227,7 +227,7 @@ impl DriverHandle {
 
         for event in &update.events {
             if let Some(class) = event.urgent_class {
-                listing.add_urgent(event.position, event.record, class);
+                listing.add_urgent(event.position, event.record, class, event.origin.member);
             }
         }
 

@@ -324,7 +324,8 @@ fn maximal_state_fits_in_one_frame() {
             tag: vec![0; 32],
             paused: Some(name(0)),
             place: StreamPosition {
-                cursor: name(0),
+                // The two cursors share their limit, apart from the fixed fields of the first.
+                cursor: "x".repeat(96),
                 portable: Some("x".repeat(CURSOR_BYTES_MAX)),
                 at: now,
             },

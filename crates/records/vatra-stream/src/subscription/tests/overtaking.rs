@@ -1,17 +1,16 @@
 //! Urgent events that overtake a backlog.
 
-use std::ops::ControlFlow;
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicUsize;
 
 use vatra_schema::view::ItemTag;
 
 use super::*;
 use crate::provider::{Arrival, UrgentEvent};
-use crate::subscription::overtaking::{
-    FLASH_ESCORTS_MAX, QUEUED_MAX, RECORDS_AHEAD_MAX, STORED_MOOT_MAX, UNACKNOWLEDGED_MIN,
-};
+use crate::subscription::overtaking::FLASH_ESCORTS_MAX;
 
 mod backlog;
+mod progress;
 
 /// Length of a backlog of ordinary alerts, which exceeds what a subscription buffers.
 const BACKLOG: usize = 200;
@@ -24,12 +23,21 @@ struct Records {
     examined: AtomicUsize,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Stream {
     /// The events, each with the summary that it produced.
     events: Vec<StoredEvent>,
     /// The positions of each record's events.
     histories: BTreeMap<u64, Vec<u64>>,
+    /// The version that each event produced, which is also the hash of its commit.
+    versions: Vec<u64>,
+    /// Number of events in all histories, including discarded ones.
+    written_count: u64,
+    /// The records that the node cannot decrypt.
+    sealed: BTreeSet<u64>,
+    /// Whether an edit that no filter can see is left out if its record has a later event.
+    coalesces: bool,
+    stale_to: Position,
 }
 
 /// What a subscriber has received in one event.
@@ -39,8 +47,8 @@ struct Received {
     record: u64,
     /// The event's own position.
     position: u64,
-    cursor: u64,
-    /// The position of the record's latest event when its view was read, unless the event has no view.
+    cursor: Cursor,
+    /// The version of the record when its view was read, unless the event has no view.
     version: Option<u64>,
     has_left: bool,
 }
@@ -54,10 +62,41 @@ fn number_of(record: RecordId) -> u64 {
 }
 
 impl Stream {
-    /// Returns the latest position and the current summary of a record.
+    fn latest(&self, record: u64) -> u64 {
+        *self.histories[&record].last().unwrap()
+    }
+
+    /// Returns the current version and summary of a record.
     fn state(&self, record: u64) -> (u64, Summary) {
-        let latest = *self.histories[&record].last().unwrap();
-        (latest, self.events[latest as usize - 1].summary.unwrap())
+        let index = self.latest(record) as usize - 1;
+        (self.versions[index], self.events[index].summary.unwrap())
+    }
+
+    fn commit(&self, end: Position) -> Option<CommitId> {
+        let hash = *self.versions.get((end.0 as usize).checked_sub(1)?)?;
+        Some(CommitId { end, hash })
+    }
+
+    /// Returns the event at `position`, unless it is sealed, or coalesced into a later one and before `last`.
+    fn event(&self, position: u64, last: u64) -> Option<StoredEvent> {
+        let event = self.read(position);
+        let record = number_of(event.record);
+
+        let is_edit = event.event_type == EventType::AlertUpdated && event.earlier[0].is_none();
+        let is_superseded = self.coalesces && is_edit && position < self.latest(record).min(last);
+        (!is_superseded && !self.sealed.contains(&record)).then_some(event)
+    }
+
+    fn urgent(&self, event: &StoredEvent) -> Option<UrgentEvent> {
+        let record = number_of(event.record);
+        Some(UrgentEvent {
+            position: event.position,
+            record: event.record,
+            class: event.urgent_class?,
+            author: event.origin.member,
+            created: Position(record),
+            summary: Some(self.state(record).1),
+        })
     }
 
     fn read(&self, position: u64) -> StoredEvent {
@@ -73,9 +112,13 @@ impl Stream {
 
 impl Records {
     fn start() -> (Hub, Arc<Records>) {
+        Records::start_with(Stream::default())
+    }
+
+    fn start_with(stream: Stream) -> (Hub, Arc<Records>) {
         let records = Arc::new(Records {
-            stream: Mutex::default(),
-            durable: watch::Sender::new(Position(0)),
+            durable: watch::Sender::new(Position(stream.events.len() as u64)),
+            stream: Mutex::new(stream),
             examined: AtomicUsize::new(0),
         });
         (Hub::start(records.clone(), origin(), config()), records)
@@ -91,6 +134,25 @@ impl Records {
             self.append(self.last() + 1, class, |_| {});
         }
         self.last()
+    }
+
+    fn create_sealed(&self, class: Class) -> u64 {
+        self.stream.lock().sealed.insert(self.last() + 1);
+        self.create(1, class)
+    }
+
+    /// Appends the notice that `record` has expired.
+    fn expire(&self, record: u64) -> u64 {
+        let position = self.append(record, Class::Routine, |it| it.is_expired = true);
+        self.amend_last(|event| {
+            event.event_type = EventType::AlertExpired;
+            event.is_notice = true;
+        });
+        position
+    }
+
+    fn amend_last(&self, amend: impl FnOnce(&mut StoredEvent)) {
+        amend(self.stream.lock().events.last_mut().unwrap());
     }
 
     fn cancel(&self, record: u64) -> u64 {
@@ -115,6 +177,13 @@ impl Records {
         let mut summary = before.or(stored(1, Severity::Severe).summary).unwrap();
         change(&mut summary);
 
+        if before.is_some_and(|before| before.tlp < summary.tlp) {
+            stream.stale_to = Position(position - 1);
+        }
+
+        stream.written_count += 1;
+        let version = stream.written_count;
+        stream.versions.push(version);
         stream.histories.entry(record).or_default().push(position);
         stream.events.push(StoredEvent {
             event_type: match before {
@@ -122,7 +191,6 @@ impl Records {
                 Some(_) => EventType::AlertUpdated,
             },
             record: record_id(record),
-            made_at: now(),
             urgent_class: class.is_urgent().then_some(class),
             summary: Some(summary),
             earlier: [before.filter(|before| *before != summary), None],
@@ -138,6 +206,19 @@ impl EventProvider for Records {
         STORE
     }
 
+    fn last_commit(&self) -> CommitId {
+        let end = Position(self.last());
+        self.stream.lock().commit(end).unwrap_or_default()
+    }
+
+    fn has_commit(&self, id: CommitId) -> bool {
+        self.stream.lock().commit(id.end).unwrap_or_default() == id
+    }
+
+    fn stale_to(&self) -> Position {
+        self.stream.lock().stale_to
+    }
+
     fn label(&self, record: RecordId) -> Option<Tlp> {
         Some(self.stream.lock().state(number_of(record)).1.tlp)
     }
@@ -150,7 +231,9 @@ impl EventProvider for Records {
         let stream = self.stream.lock();
         let end = (stream.events.len() as u64).min(after.0 + limit as u64);
         Ok(EventBatch {
-            events: (after.0 + 1..=end).map(|at| stream.read(at)).collect(),
+            events: (after.0 + 1..=end)
+                .filter_map(|at| stream.event(at, u64::MAX))
+                .collect(),
             end: Position(end),
         })
     }
@@ -175,37 +258,20 @@ impl EventProvider for Records {
 
     fn visit_urgent(&self, after: Position, visit: &mut dyn FnMut(UrgentEvent)) {
         let stream = self.stream.lock();
-        for event in stream.events[after.0 as usize..].iter().rev() {
-            let Some(class) = event.urgent_class else {
-                continue;
-            };
-
+        let later = stream.events[after.0 as usize..].iter();
+        for event in later.rev().filter_map(|event| stream.urgent(event)) {
             self.examined.fetch_add(1, Ordering::Relaxed);
-            let record = number_of(event.record);
-            visit(UrgentEvent {
-                position: event.position,
-                record: event.record,
-                class,
-                created: Position(record),
-                summary: Some(stream.state(record).1),
-            });
+            visit(event);
         }
     }
 
     fn next_urgent(&self, after: Position) -> Option<UrgentEvent> {
         let stream = self.stream.lock();
         let mut later = stream.events[after.0 as usize..].iter();
-        let event = later.find(|event| event.urgent_class.is_some())?;
+        let event = later.find_map(|event| stream.urgent(event))?;
 
         self.examined.fetch_add(1, Ordering::Relaxed);
-        let record = number_of(event.record);
-        Some(UrgentEvent {
-            position: event.position,
-            record: event.record,
-            class: event.urgent_class?,
-            created: Position(record),
-            summary: Some(stream.state(record).1),
-        })
+        Some(event)
     }
 
     /// All events are in one log, and each is stored at the millisecond of its position.
@@ -218,26 +284,29 @@ impl EventProvider for Records {
         })
     }
 
-    fn visit_record(
+    fn record_positions(
         &self,
         record: RecordId,
         after: Position,
         last: Position,
-        visit: &mut dyn FnMut(StoredEvent) -> ControlFlow<()>,
-    ) -> Result<(), ReadError> {
+    ) -> Result<Vec<Position>, ReadError> {
         let stream = self.stream.lock();
-        for position in &stream.histories[&number_of(record)] {
-            if (after.0 + 1..=last.0).contains(position) && visit(stream.read(*position)).is_break()
-            {
-                break;
-            }
-        }
-        Ok(())
+        let history = stream.histories[&number_of(record)].iter();
+        let wanted = history.filter(|position| (after.0 + 1..=last.0).contains(position));
+        Ok(wanted.take(3).copied().map(Position).collect())
+    }
+
+    fn event_at(
+        &self,
+        position: Position,
+        last: Position,
+    ) -> Result<Option<StoredEvent>, ReadError> {
+        Ok(self.stream.lock().event(position.0, last.0))
     }
 
     fn latest(&self, record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
         let stream = self.stream.lock();
-        Ok(Some(stream.read(stream.state(number_of(record)).0)))
+        Ok(Some(stream.read(stream.latest(number_of(record)))))
     }
 
     fn views_ahead_to(&self) -> Position {
@@ -257,7 +326,7 @@ fn decode(event: &EncodedEvent) -> Received {
     Received {
         record: number_of(event.record().unwrap()),
         position: u64::from_str_radix(change, 16).unwrap(),
-        cursor: event.position().0,
+        cursor: line["cursor"].as_str().unwrap().parse().unwrap(),
         version: line["data"]["version"].as_u64(),
         has_left: event.has_left(),
         id,
@@ -287,11 +356,15 @@ async fn positions(subscription: &mut Subscription, count: usize) -> Vec<u64> {
     received.iter().map(|event| event.position).collect()
 }
 
+fn open_urgent_first(hub: &Hub, start: Start) -> Subscription {
+    open(hub, start).with_receipts(Receipts::default())
+}
+
 #[tokio::test(start_paused = true)]
 async fn flash_alert_overtakes_thousands_of_follow_ups_before_and_after_it() {
     let (hub, records) = Records::start();
     let warning = records.create(1, Class::Flash);
-    let mut subscription = open(&hub, Start::Now).urgent_first();
+    let mut subscription = open_urgent_first(&hub, Start::Now);
 
     records.respond(warning, 5_000);
     let first = records.create(1, Class::Flash);
@@ -300,29 +373,38 @@ async fn flash_alert_overtakes_thousands_of_follow_ups_before_and_after_it() {
 
     let second = records.create(1, Class::Flash);
     assert_eq!(positions(&mut subscription, 2).await, [second, 4]);
-    assert_eq!(
-        records.examined.load(Ordering::Relaxed),
-        10_002,
-        "no event is examined twice"
+    assert!(
+        records.examined.load(Ordering::Relaxed) < 10_020,
+        "the search is not repeated"
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn cancellation_and_follow_up_overtake_older_flash_alerts() {
+async fn members_urgencies_and_the_backlog_take_turns() {
     let (hub, records) = Records::start();
-    records.create(2, Class::Flash);
-    let mut subscription = open(&hub, Start::Now).urgent_first();
-    let newest = records.create(600, Class::Flash);
-    assert_eq!(positions(&mut subscription, 1).await, [newest]);
+    records.create(2, Class::Routine);
+    let mut subscription = open_urgent_first(&hub, Start::Now);
 
-    let cancellation = records.cancel(1);
-    assert_eq!(positions(&mut subscription, 1).await, [cancellation]);
-    let response = records.respond(2, 1);
-    assert_eq!(positions(&mut subscription, 1).await, [response]);
+    let routine = records.create(1, Class::Routine);
+    let response = records.respond(1, 1);
+    let cancellation = records.cancel(2);
+    let extreme = records.append(cancellation + 1, Class::Flash, |it| {
+        it.severity = Severity::Extreme
+    });
+    let foreign = records.create(1, Class::Flash);
+    records.amend_last(|event| event.origin.member = "PL".parse().unwrap());
+    let newest = records.create(100, Class::Flash);
+
+    let first_round = [extreme, cancellation, foreign, newest, response, routine];
+    assert_eq!(positions(&mut subscription, 6).await, first_round);
+    assert_eq!(
+        positions(&mut subscription, 2).await,
+        [newest - 1, foreign + 1]
+    );
 
     let rest = positions(&mut subscription, usize::MAX).await;
-    assert_eq!(rest, Vec::from_iter((3..newest).rev()));
-    assert_eq!(subscription.position().0, response);
+    assert_eq!(rest.len(), 97);
+    assert_eq!(subscription.position().0, newest);
 }
 
 #[tokio::test(start_paused = true)]
@@ -332,11 +414,17 @@ async fn urgent_event_takes_its_record_along_and_keeps_the_cursor_and_its_id() {
     let edit = records.append(alert, Class::Routine, |_| {});
     let raise = records.append(alert, Class::Flash, |it| it.severity = Severity::Extreme);
 
-    let mut subscription = open(&hub, after(5)).urgent_first();
-    let early = take(&mut subscription, 3).await;
+    let mut subscription = open_urgent_first(&hub, after(5));
+    let received = take(&mut subscription, 5).await;
+    let order = Vec::from_iter(
+        received
+            .iter()
+            .map(|it| (it.position, it.cursor.position.0)),
+    );
+    assert_eq!(order, [(alert, 5), (6, 6), (edit, 6), (7, 7), (raise, 7)]);
+
     let in_order = take(&mut open(&hub, after(alert - 1)), 3).await;
-    for ((early, in_order), position) in early.iter().zip(in_order).zip([alert, edit, raise]) {
-        assert_eq!((early.position, early.cursor), (position, 5));
+    for (early, in_order) in received.iter().step_by(2).zip(in_order) {
         assert_eq!(early.id, in_order.id);
     }
 
@@ -346,84 +434,48 @@ async fn urgent_event_takes_its_record_along_and_keeps_the_cursor_and_its_id() {
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(decode(&repeated).id, early[2].id);
+    assert_eq!(decode(&repeated).id, received[4].id);
     assert_eq!(
         positions(&mut subscription, usize::MAX).await,
-        Vec::from_iter(6..alert)
+        Vec::from_iter(8..alert)
     );
 }
 
 #[tokio::test(start_paused = true)]
-async fn responses_to_a_cancelled_alert_delay_another_flash_alert_only_briefly() {
+async fn edits_of_a_cancelled_alert_delay_another_cancellation_only_briefly() {
     let (hub, records) = Records::start();
     let warning = records.create(1, Class::Flash);
-    let mut subscription = open(&hub, Start::Now).urgent_first();
+    let mut subscription = open_urgent_first(&hub, Start::Now);
     for _ in 0..BACKLOG {
         records.append(warning, Class::Priority, |_| {});
     }
-    let other = records.create(1, Class::Flash);
+    let other = records.cancel(records.create(1, Class::Routine));
     let cancellation = records.cancel(warning);
 
+    // Every second turn is the backlog's.
     let received = positions(&mut subscription, usize::MAX).await;
     assert!(
-        received[..FLASH_ESCORTS_MAX + 2].contains(&other),
+        received[..2 * FLASH_ESCORTS_MAX + 6].contains(&other),
         "{received:?}"
     );
     assert_eq!(received.last(), Some(&cancellation));
 }
 
 #[tokio::test(start_paused = true)]
-async fn window_holds_back_older_urgent_events_but_not_new_ones() {
+async fn replay_starts_with_the_active_alerts() {
     let (hub, records) = Records::start();
-    let warning = records.create(1, Class::Flash);
-    let (acknowledge, acknowledged) = watch::channel(Position(warning));
-    let mut subscription = open(&hub, Start::Now)
-        .urgent_first()
-        .with_ack_window(5, acknowledged);
-    records.create(100, Class::Flash);
-    let mut received = take(&mut subscription, usize::MAX).await;
-    assert_eq!(received.len(), UNACKNOWLEDGED_MIN + 5);
-
-    let mut response_count = 0;
-    for _ in 0..3 * UNACKNOWLEDGED_MIN {
-        records.respond(warning, 1);
-        let responses = take(&mut subscription, usize::MAX).await;
-        response_count += responses.len();
-        received.extend(responses);
-    }
-    assert_eq!(response_count, 2 * UNACKNOWLEDGED_MIN);
-
-    let flash = records.create(1, Class::Flash);
-    assert_eq!(positions(&mut subscription, usize::MAX).await, [flash]);
-
-    // Acknowledgements release the rest.
-    let mut all = Vec::new();
-    while let Some(last) = received.last() {
-        acknowledge.send_replace(Position(last.cursor));
-        all.extend(received.iter().map(|event| event.position));
-        received = take(&mut subscription, usize::MAX).await;
-    }
-    all.sort_unstable();
-    assert_eq!(all, Vec::from_iter(warning + 1..flash));
-}
-
-#[tokio::test(start_paused = true)]
-async fn replay_starts_with_the_present_and_leaves_ended_history_in_order() {
-    let (hub, records) = Records::start();
+    records.create(BACKLOG, Class::Bulk);
     let active = records.create(1, Class::Flash);
     for _ in 0..BACKLOG {
         records.cancel(records.create(1, Class::Flash));
     }
 
-    let mut subscription = open(&hub, Start::Beginning).urgent_first();
-    let received = positions(&mut subscription, 2 * STORED_MOOT_MAX + 3).await;
-    assert_eq!(received[2 * STORED_MOOT_MAX..], [active, 2, 3]);
-
-    // A node that catches up stores old endings too.
-    let old = records.create(1, Class::Flash);
-    records.cancel(old);
-    records.stream.lock().events.last_mut().unwrap().made_at = WallMs(1);
-    assert_eq!(positions(&mut subscription, 1).await, [4]);
+    let mut subscription = open_urgent_first(&hub, Start::Beginning);
+    let newest_ended = records.last() - 1;
+    assert_eq!(
+        positions(&mut subscription, 3).await,
+        [newest_ended, active, 1]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -433,112 +485,15 @@ async fn grouped_subscriber_gets_the_replacement_of_a_cancelled_alert_first() {
     let first = records.append(1, Class::Routine, about_item);
     let second = records.append(2, Class::Routine, about_item);
     records.create(BACKLOG, Class::Bulk);
-    let mut subscription = open(&hub, Start::Beginning).urgent_first().once_per_item();
+    let mut subscription = open_urgent_first(&hub, Start::Beginning).once_per_item();
     assert_eq!(positions(&mut subscription, 2).await, [first, 3]);
 
     let cancellation = records.cancel(first);
     let received = take(&mut subscription, 3).await;
-    let received = Vec::from_iter(received.iter().map(|it| (it.position, it.cursor)));
+    let received = Vec::from_iter(
+        received
+            .iter()
+            .map(|it| (it.position, it.cursor.position.0)),
+    );
     assert_eq!(received, [(second, 3), (cancellation, 3), (4, 4)]);
-}
-
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn follow_ups_beyond_the_limits_stay_in_order_and_leave_room_for_flash_alerts() {
-    let (hub, records) = Records::start();
-    let mut subscription = open(&hub, Start::Now).urgent_first();
-    records.create(QUEUED_MAX + 2, Class::FollowUp);
-    take(&mut subscription, QUEUED_MAX).await;
-    assert_eq!(positions(&mut subscription, 1).await, [1]);
-
-    // Reaching the second limit by delivery would take too long.
-    let newest = records.create(1, Class::FollowUp);
-    let ahead =
-        (1..=RECORDS_AHEAD_MAX as u64).map(|it| (record_id(newest + 1 + it), Position(newest)));
-    subscription.overtaking.ahead.extend(ahead);
-    let flash = records.create(1, Class::Flash);
-    assert_eq!(positions(&mut subscription, 2).await, [flash, 2]);
-}
-
-/// A subscriber that discards repeated IDs and keeps a copy of the matching records.
-#[derive(Default)]
-struct Mirror {
-    ids: Vec<String>,
-    /// The version of each record that matches.
-    records: BTreeMap<u64, u64>,
-    /// The newest version of each record that was ever received.
-    newest: BTreeMap<u64, u64>,
-    /// The position of each record's last event on this connection.
-    positions: BTreeMap<u64, u64>,
-    cursor: u64,
-}
-
-impl Mirror {
-    fn apply(&mut self, events: Vec<Received>) {
-        for event in events {
-            assert!(self.positions.insert(event.record, event.position) < Some(event.position));
-            let version = event.version.unwrap();
-            assert!(self.newest.insert(event.record, version) <= Some(version));
-            assert!(event.cursor >= self.cursor);
-            self.cursor = event.cursor;
-
-            if self.ids.contains(&event.id) {
-                continue;
-            }
-            self.ids.push(event.id);
-            if event.has_left {
-                self.records.remove(&event.record);
-            } else {
-                self.records.insert(event.record, version);
-            }
-        }
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
-
-    #[test]
-    fn subscriber_never_regresses_and_ends_with_the_matching_records(
-        steps in prop::collection::vec((0..8_u8, 1..=12_u64, 0..3_usize), 1..80),
-    ) {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .start_paused(true)
-            .build()
-            .unwrap();
-        runtime.block_on(async move {
-            let (hub, records) = Records::start();
-            let connect = |cursor| {
-                let filter = Filter::parse([("severity", "severe")]).unwrap();
-                hub.subscribe(&after(cursor), filter, Tlp::Red).unwrap().urgent_first()
-            };
-
-            records.create(40, Class::Bulk);
-            let mut subscription = connect(0);
-            let mut mirror = Mirror::default();
-            for (step, number, class) in steps {
-                let class = [Class::Flash, Class::FollowUp, Class::Routine][class];
-                let record = 3 * number;
-                match step {
-                    0 => drop(records.create(5, class)),
-                    1 => drop(records.append(record, class, |it| it.severity = Severity::Minor)),
-                    2 => drop(records.append(record, class, |it| it.severity = Severity::Severe)),
-                    3 | 4 => drop(records.append(record, class, |_| {})),
-                    5 | 6 => mirror.apply(take(&mut subscription, number as usize / 3).await),
-                    _ => {
-                        subscription = connect(mirror.cursor);
-                        mirror.positions.clear();
-                    }
-                }
-            }
-            mirror.apply(take(&mut subscription, usize::MAX).await);
-
-            let stream = records.stream.lock();
-            let states = stream.histories.keys().map(|record| (*record, stream.state(*record)));
-            let matching = states.filter(|(_, (_, summary))| summary.severity == Severity::Severe);
-            let versions = matching.map(|(record, (version, _))| (record, version));
-            assert_eq!(mirror.records, BTreeMap::from_iter(versions));
-        });
-    }
 }

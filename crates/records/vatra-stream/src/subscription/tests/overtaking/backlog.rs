@@ -1,7 +1,5 @@
 //! The oldest urgent event that waits for a consumer.
 
-use std::collections::BTreeSet;
-
 use vatra_protocol::LogId;
 
 use super::*;
@@ -9,13 +7,13 @@ use crate::backlog::{Backlog, Consumption};
 use crate::subscription::receipts::BUSY_EVENTS_MIN;
 
 /// Returns a consumer that wants everything and has received nothing.
-fn consumer() -> Consumption {
+pub(super) fn consumer() -> Consumption {
     Consumption {
         interest: Arc::new(Interest {
             filter: Filter::default(),
             clearance: Tlp::Red,
         }),
-        position: Position(0),
+        done: PositionSet::default(),
         frontier: Vec::new(),
         frontier_at: WallMs(0),
         receipts: None,
@@ -27,18 +25,18 @@ fn consumer() -> Consumption {
 /// Returns a subscription from now on, its receipts, and its consumer.
 fn connect(hub: &Hub) -> (Subscription, Receipts, Consumption) {
     let receipts = Receipts::default();
-    let subscription = open(hub, Start::Now).urgent_first();
+    let subscription = open(hub, Start::Now);
     let consumer = Consumption {
         receipts: Some(receipts.clone()),
         ..consumer()
     };
 
-    let subscription = subscription.with_receipts(receipts.clone());
+    let subscription = subscription.with_ack_window(1_000, receipts.clone());
     (subscription, receipts, consumer)
 }
 
 /// Returns the position of the oldest waiting event. The clock must be paused, so that the search is complete.
-fn oldest(backlog: &mut Backlog, consumer: &Consumption) -> Option<u64> {
+pub(super) fn oldest(backlog: &mut Backlog, consumer: &Consumption) -> Option<u64> {
     let waiting = backlog.oldest(consumer, Duration::from_secs(1))?;
     Some(waiting.position.0)
 }
@@ -66,23 +64,23 @@ async fn event_that_has_overtaken_waits_only_until_it_is_confirmed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_that_share_a_cursor_are_acknowledged_one_at_a_time() {
+async fn burst_waits_until_its_last_event_is_acknowledged() {
     let (hub, records) = Records::start();
     let mut backlog = hub.backlog();
     let (mut subscription, receipts, consumer) = connect(&hub);
 
     records.create(40, Class::Flash);
-    for event in take(&mut subscription, 40).await {
-        assert_eq!(oldest(&mut backlog, &consumer), Some(1));
-        assert_eq!(event.cursor, 0);
-        receipts.acknowledge(Position(event.cursor));
-    }
-    assert_eq!(oldest(&mut backlog, &consumer), None);
+    let events = take(&mut subscription, 40).await;
+    assert_eq!(oldest(&mut backlog, &consumer), Some(1));
 
-    records.create(40, Class::Flash);
-    take(&mut subscription, usize::MAX).await;
-    assert_eq!(oldest(&mut backlog, &consumer), Some(41));
-    receipts.acknowledge(subscription.position());
+    receipts
+        .acknowledge(events[38].cursor.tag.unwrap())
+        .unwrap();
+    assert_eq!(oldest(&mut backlog, &consumer), Some(events[39].position));
+
+    receipts
+        .acknowledge(events[39].cursor.tag.unwrap())
+        .unwrap();
     assert_eq!(oldest(&mut backlog, &consumer), None);
 }
 
@@ -95,7 +93,7 @@ async fn only_events_within_filter_and_clearance_wait() {
             filter: Filter::parse([("severity", "extreme")]).unwrap(),
             clearance: Tlp::Green,
         }),
-        position: Position(2),
+        done: PositionSet::up_to(Position(2)),
         ..consumer()
     };
 
@@ -165,11 +163,12 @@ async fn subscriber_is_busy_only_while_it_confirms_many_events() {
     let (mut subscription, receipts, _) = connect(&hub);
 
     records.create(BUSY_EVENTS_MIN, Class::Bulk);
-    take(&mut subscription, BUSY_EVENTS_MIN).await;
-    receipts.acknowledge(Position(records.last() - 1));
+    let events = take(&mut subscription, BUSY_EVENTS_MIN).await;
+    let tag = |index: usize| events[index].cursor.tag.unwrap();
+    receipts.acknowledge(tag(BUSY_EVENTS_MIN - 2)).unwrap();
     assert!(!receipts.is_busy());
 
-    receipts.acknowledge(Position(records.last()));
+    receipts.acknowledge(tag(BUSY_EVENTS_MIN - 1)).unwrap();
     assert!(receipts.is_busy());
     assert!(receipts.successor().is_busy());
 
