@@ -67,6 +67,11 @@ fn stix_from_misp_withholds_what_its_own_format_withholds() -> anyhow::Result<()
 }
 
 #[test]
+fn sse_libraries_read_and_resume_the_stream() -> anyhow::Result<()> {
+    run_script("sse.py")
+}
+
+#[test]
 fn taxii_clients_receive_all_objects() -> anyhow::Result<()> {
     run_script("taxii.py")
 }

@@ -1,9 +1,12 @@
 //! A subscriber ends with the node's state (P7): failover, withdrawals, tokens on several nodes, flow control and replay.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
+use chaos_tests::clients::{run, scripts_dir, tools_dir};
 use chaos_tests::lab::feed_consumers::Platform;
+use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream_consumer::StreamConsumer;
 use chaos_tests::lab::{Client, text};
 use serde_json::{Value, json};
@@ -12,6 +15,7 @@ use vatra_client::{Events, MirrorChange};
 
 use crate::search::with;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
+use crate::stores::copy_dir;
 
 #[test]
 fn subscriber_that_discards_repeated_ids_recovers_from_a_lagging_sibling() -> Result<()> {
@@ -285,6 +289,151 @@ fn mirror_learns_what_ended_while_it_was_stopped() -> Result<()> {
     assert!(changes.contains(&format!("-{lost}")), "{changes:?}");
     assert!(!changes.contains(&format!("-{kept}")), "{changes:?}");
     Ok(())
+}
+
+#[test]
+fn acknowledged_and_accepted_events_are_not_repeated_after_a_restart() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let (client, _) = site_client(&site)?;
+    let receiver = Receiver::start()?;
+    receiver.subscribe(site.client(0), "hook", &[])?;
+
+    let mut published = Vec::new();
+    for _ in 0..30 {
+        published.push(site.client(0).publish(&alert("Outage", "green"))?.id);
+    }
+
+    let mut received = Vec::new();
+    for _ in 0..3 {
+        let mut events = client.follow(named(100));
+        let mut batch = Vec::new();
+        for _ in 0..10 {
+            batch.push(next(&mut events)?.0);
+        }
+
+        assert!(wait(events.acknowledge(&batch[9]))?);
+        received.extend(
+            batch
+                .iter()
+                .filter_map(|event| event.subject)
+                .map(|id| id.to_string()),
+        );
+
+        site.wait("the sink", || Ok(receiver.has(&published)))?;
+        site.while_stopped(0, |_| Ok(()))?;
+    }
+
+    published.sort();
+    received.sort();
+    assert_eq!(received, published);
+
+    let last = site.client(0).publish(&minor("Last"))?.id;
+    site.wait("the sink", || Ok(receiver.has(std::slice::from_ref(&last))))?;
+
+    // At the first stop, the sink may still have been waiting for one response.
+    assert!(receiver.count() <= 32, "{}", receiver.count());
+    Ok(())
+}
+
+#[test]
+fn revert_to_a_snapshot_resets_a_mirror_and_a_named_subscriber_until_it_acknowledges() -> Result<()>
+{
+    let mut site = SiteLab::start(1)?;
+    let (client, _) = site_client(&site)?;
+    let foreign = site.client(1).clone();
+    let withdrawn = foreign.publish(&alert("Withdrawn", "green"))?.id;
+
+    let mut events = client.follow(named(100));
+    let (event, _) = next(&mut events)?;
+    assert!(wait(events.acknowledge(&event))?);
+
+    let dir = site.lab.node(0).dir().to_owned();
+    let snapshot = site.lab.dir().join("snapshot");
+    site.while_stopped(0, |_| copy_dir(&dir, &snapshot))?;
+
+    for _ in 0..5 {
+        foreign.publish(&alert("Seen", "green"))?;
+        let (event, _) = next(&mut events)?;
+        assert!(event.subject.is_some(), "a restart has caused {event:?}");
+    }
+    catch_up(&site)?;
+
+    // The node stores the same number of events again, but not in the same order.
+    site.lab.node_mut(0).kill()?;
+    let missed = foreign.publish(&alert("Missed", "green"))?.id;
+    cancel(&foreign, &withdrawn)?;
+    std::fs::remove_dir_all(&dir)?;
+    std::fs::rename(&snapshot, &dir)?;
+    site.lab.start(0)?;
+    site.lab.wait_converged(&[0, 1], SECONDS_MAX)?;
+
+    let changes = catch_up(&site)?;
+    assert!(changes.contains(&format!("+{missed}")), "{changes:?}");
+    assert!(changes.contains(&format!("-{withdrawn}")), "{changes:?}");
+
+    // The second connection presents no cursor, as if the consumer had crashed.
+    assert_eq!(next(&mut events)?.0.r#type, "vatra.reset");
+    let mut events = client.follow(named(100));
+    let (reset, _) = next(&mut events)?;
+    assert_eq!(reset.r#type, "vatra.reset");
+
+    assert!(wait(events.acknowledge(&reset))?);
+    assert!(next(&mut client.follow(named(100)))?.0.subject.is_some());
+    Ok(())
+}
+
+#[test]
+fn acknowledgement_for_an_earlier_connection_does_not_end_the_current_one() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let (client, _) = site_client(&site)?;
+    site.client(0).publish(&minor("First"))?;
+
+    let mut events = client.follow(named(100));
+    let (earlier, _) = next(&mut events)?;
+    site.while_stopped(0, |_| Ok(()))?;
+    let (repeated, _) = next(&mut events)?;
+    assert!(!wait(events.acknowledge(&earlier))?);
+
+    site.client(0).publish(&minor("Second"))?;
+    assert_eq!(next(&mut events)?.1["title"], "Second");
+    assert!(wait(events.acknowledge(&repeated))?);
+    Ok(())
+}
+
+#[test]
+fn both_clients_leave_an_isolated_node_before_a_mirror_has_caught_up() -> Result<()> {
+    let site = SiteLab::start(2)?;
+    let (client, token) = site_client(&site)?;
+    for title in ["First", "Second"] {
+        site.client(0).publish(&minor(title))?;
+    }
+    site.lab.wait_converged(&[0, 1], SECONDS_MAX)?;
+
+    let path = site.lab.dir().join("mirror.json");
+    wait(client.mirror(&path, Filters::default())?.catch_up(|_| ()))?;
+
+    site.run(0, "link cut all --for 5m --reason test")?;
+    site.wait("the isolation", || {
+        Ok(site.client(0).get("/readyz?connected=true")?.status == 503)
+    })?;
+    let id = site.client(2).publish(&alert("Evacuate", "green"))?.id;
+    site.wait("the sibling", || site.client(1).has_alert(&id))?;
+
+    let mut mirror = client.mirror(&path, Filters::default())?;
+    wait(mirror.catch_up(|_| ()))?;
+    assert!(mirror.alerts().contains_key(&id.parse()?));
+
+    let Some(tools) = tools_dir() else {
+        return Ok(());
+    };
+    let mut python = Command::new(tools.join("python"));
+    python.arg("-B").arg(scripts_dir().join("failover.py"));
+    python.args([&site.client(0).url(), &site.client(1).url(), &token, &id]);
+    run(python.current_dir(site.lab.dir())).map(drop)
+}
+
+fn minor(title: &str) -> Value {
+    json!({"kind": "threat", "title": title, "severity": "minor", "sectors": ["energy"], "tlp": "green"})
 }
 
 /// Opens the mirror of the active alerts as a new process would, and returns the changes that it reports.

@@ -8,6 +8,7 @@ import logging
 import ssl
 import time
 import urllib.parse
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, cast
 
@@ -41,6 +42,8 @@ PROBE_TIMEOUT = 1
 PROBE_INTERVAL = 4
 # Time in seconds after which continuing failures are logged as warnings.
 ROUTINE_FAILURE_MAX = 3
+# Maximum number of unacknowledged events that a node allows.
+ACK_PENDING_MAX = 100_000
 UNAVAILABLE = (OSError, http.client.HTTPException)
 
 logger = logging.getLogger("vatra")
@@ -98,6 +101,8 @@ class Site:
         self._next_probe = 0.0
         self._first_failure = self._last_failure = float("-inf")
         self._has_lost_ack = False
+        # For each subscription, the cursors of its current connection that can be acknowledged.
+        self._unacknowledged: dict[object, deque[str]] = {}
 
     def publish(
         self, key: str, alert: AlertDraft, seconds: float = RETRY_SECONDS
@@ -125,13 +130,32 @@ class Site:
     def alerts(
         self, parameters: ListParameters | None = None, seconds: float = RETRY_SECONDS
     ) -> Iterator[AlertListItem]:
-        """Yields the alerts that match `parameters`. Fetches pages as they are needed."""
+        """Yields the alerts that match `parameters`, each once. Fetches pages as they are needed."""
         query: dict[str, object] = {**(parameters or {})}
+        seen: set[str] = set()
+        restart_deadline = None
+
         while True:
-            page: AlertListItemPage = self._call(
-                "GET", f"alerts?{_encode(query)}", None, seconds
-            )[0]
-            yield from page["items"]
+            try:
+                page: AlertListItemPage = self._call(
+                    "GET", f"alerts?{_encode(query)}", None, seconds
+                )[0]
+            except Refused as error:
+                # Only the node that issued a cursor accepts it, so the list starts again after a failover.
+                restart_deadline = restart_deadline or time.monotonic() + seconds
+                is_own_cursor = query.get("cursor") != (parameters or {}).get("cursor")
+                is_failover = error.status == 409 and is_own_cursor
+                if not is_failover or time.monotonic() > restart_deadline:
+                    raise
+
+                del query["cursor"]
+                continue
+
+            for item in page["items"]:
+                if item["id"] not in seen:
+                    seen.add(item["id"])
+                    restart_deadline = None
+                    yield item
 
             if page["next"] is None:
                 return
@@ -184,10 +208,11 @@ class Site:
     ) -> Iterator[Event]:
         """Yields a subscription's events indefinitely, at least once each and in order for each record.
 
-        The node pauses after `max_ack_pending` (100) events that you have not acknowledged.
+        It also yields `vatra.reset`, which has no `subject`. All stored events follow it, and a record that is not among
+        them no longer exists. The node pauses after `max_ack_pending` (100) events that you have not acknowledged.
         """
         for event in self.stream({"name": name, **(parameters or {})}):
-            if event.get("subject"):
+            if event.get("subject") or event["type"] == "vatra.reset":
                 yield event
 
     def stream(self, query: Mapping[str, object], cursor: str = "") -> Iterator[Event]:
@@ -195,12 +220,18 @@ class Site:
         path = f"stream.ndjson?{_encode(query)}"
         while True:
             self._has_lost_ack = False
+            unacknowledged: deque[str] = deque(maxlen=ACK_PENDING_MAX)
+            if "name" in query:
+                self._unacknowledged[query["name"]] = unacknowledged
+
             try:
                 with self._send("GET", path, None, {"Last-Event-ID": cursor}) as stream:
                     # Discard a truncated line. The event is sent again in full after reconnecting.
                     while (line := stream.readline()).endswith(b"\n"):
                         event: Event = json.loads(line)
                         cursor = event["cursor"]
+                        if "name" in query:
+                            unacknowledged.append(cursor)
                         yield event
 
                         # Without an acknowledgement, the node may hold back further events.
@@ -214,6 +245,11 @@ class Site:
     def acknowledge(self, name: str, event: Event) -> bool:
         """Acknowledges this event and all earlier ones. Returns False if that failed; they may then be redelivered."""
         body = AcknowledgeBody(cursor=event["cursor"])
+        unacknowledged = self._unacknowledged.get(name, deque())
+        is_current = event["cursor"] in unacknowledged
+        while is_current and unacknowledged.popleft() != event["cursor"]:
+            pass
+
         try:
             self._send(
                 "POST", f"subscriptions/{_quote(name)}/acknowledge", body, {}
@@ -223,7 +259,10 @@ class Site:
             if isinstance(error, Refused) and error.status != 409:
                 raise
             logger.info("failed to acknowledge an event: %s", error)
-            self._has_lost_ack = True
+
+            # Reconnecting for an event of an earlier connection would invalidate the events that were read since, and
+            # so on for ever. The node sends this one again anyway.
+            self._has_lost_ack |= is_current
             return False
 
     def _call(

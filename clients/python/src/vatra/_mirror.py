@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from ._client import Site, alert_of, logger
 from .types import AlertView, Event
@@ -58,13 +58,23 @@ class Mirror:
 
     def run(self) -> None:
         """Follows the site indefinitely. Raises `Refused` if a node rejects the token or the filter."""
-        self._follow(until_caught_up=False)
+        for _ in self._checkpoints():
+            pass
 
     def catch_up(self) -> None:
-        """Like `run`, but returns as soon as `alerts` equals the state of a node."""
-        self._follow(until_caught_up=True)
+        """Like `run`, but returns as soon as `alerts` equals the state of a node.
 
-    def _follow(self, until_caught_up: bool) -> None:
+        It first leaves an isolated node, if a sibling is connected.
+        """
+        # Each node is tried at most once, in case they all keep changing their state.
+        for _ in range(len(self._site.nodes)):
+            checkpoints = self._checkpoints()
+            last = next(it for it in checkpoints if it["data"].get("caught_up"))
+            if not self._site._move_to_better_node(last):
+                return
+
+    def _checkpoints(self) -> Iterator[Event]:
+        """Applies the events of the site indefinitely, and yields each checkpoint once it has been saved."""
         query = {**self._filters, "record": "alert", "from": "start"}
         for event in self._site.stream(query, self._cursor):
             self._apply(event)
@@ -72,8 +82,7 @@ class Mirror:
 
             if event["type"] == "vatra.checkpoint":
                 self._save()
-            if until_caught_up and event["data"].get("caught_up"):
-                return
+                yield event
 
     def _apply(self, event: Event) -> None:
         alert_id = event.get("subject")

@@ -1,11 +1,15 @@
 //! Event streams that resume after a failure.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 use vatra_api_types::routes::{AcknowledgeStream, FollowStreamLines, Ready};
-use vatra_api_types::{AcknowledgeBody, Event, EventData, LastEventId, StreamParameters};
+use vatra_api_types::{
+    AcknowledgeBody, CursorText, Event, EventData, LastEventId, StreamParameters,
+};
 
 use crate::client::RETRY_DELAY;
 use crate::{Client, Error, LineStream};
@@ -30,6 +34,8 @@ pub struct Events {
     next_probe: Instant,
     /// Whether the latest acknowledgement has failed. The node may then hold back further events.
     has_lost_ack: AtomicBool,
+    /// The cursors of the unacknowledged events of the current connection. The node's window bounds their number.
+    unacknowledged: Mutex<VecDeque<CursorText>>,
 }
 
 /// What a checkpoint says about its node.
@@ -50,6 +56,7 @@ impl Events {
             condition: Condition::Good,
             next_probe: Instant::now(),
             has_lost_ack: AtomicBool::new(false),
+            unacknowledged: Mutex::default(),
         }
     }
 
@@ -90,13 +97,7 @@ impl Events {
     /// # Errors
     /// Fails if the stream cannot be opened or has ended. The next call reconnects.
     pub async fn try_next(&mut self) -> Result<Event, Error> {
-        if self.condition != Condition::Good && self.next_probe <= Instant::now() {
-            if self.find_better_node().await {
-                self.stream = None;
-            }
-            self.next_probe = Instant::now() + PROBE_INTERVAL;
-        }
-        self.condition = Condition::Good;
+        self.leave_degraded_node().await;
         if self.has_lost_ack.swap(false, Ordering::Relaxed) {
             self.stream = None;
         }
@@ -106,6 +107,7 @@ impl Events {
             None => {
                 let query = self.query.clone();
                 let stream = self.client.lines(FollowStreamLines { query }).await?;
+                self.unacknowledged().clear();
                 self.stream.insert(stream)
             }
         };
@@ -119,6 +121,10 @@ impl Events {
                 self.query.last_event_id = Some(LastEventId(event.cursor.0.clone()));
                 if self.node.url() != stream.url() {
                     self.node = self.client.only(stream.url());
+                }
+
+                if self.query.name.is_some() && event.subject.is_some() {
+                    self.unacknowledged().push_back(event.cursor.clone());
                 }
                 return Ok(event);
             }
@@ -134,6 +140,44 @@ impl Events {
 
         self.stream = None;
         Err(error)
+    }
+
+    /// Moves to another node if the last checkpoint has shown that this one may be missing alerts, and the other is in a
+    /// better state. Returns whether it did.
+    pub(crate) async fn leave_degraded_node(&mut self) -> bool {
+        let mut has_moved = false;
+        if self.condition != Condition::Good && self.next_probe <= Instant::now() {
+            has_moved = self.find_better_node().await;
+            self.next_probe = Instant::now() + PROBE_INTERVAL;
+        }
+
+        self.condition = Condition::Good;
+        if has_moved {
+            self.stream = None;
+        }
+        has_moved
+    }
+
+    fn unacknowledged(&self) -> MutexGuard<'_, VecDeque<CursorText>> {
+        self.unacknowledged
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets the events that an acknowledgement of `event` covers. Returns whether the current connection has sent it.
+    fn settle(&self, event: &Event) -> bool {
+        let mut cursors = self.unacknowledged();
+        let last = self.query.last_event_id.as_ref();
+        if last.is_some_and(|last| last.0 == event.cursor.0) {
+            cursors.clear();
+            return true;
+        }
+
+        let Some(index) = cursors.iter().position(|it| *it == event.cursor) else {
+            return false;
+        };
+        cursors.drain(..=index);
+        true
     }
 
     async fn find_better_node(&self) -> bool {
@@ -177,11 +221,14 @@ impl Events {
         let body = AcknowledgeBody {
             cursor: event.cursor.clone(),
         };
+        let is_current = self.settle(event);
         match self.node.send(AcknowledgeStream { name, body }).await {
             Ok(_) => Ok(true),
-            // Status 409 means that another node issued the cursor.
+            // Status 409 means that the cursor is not from the node's latest connection.
             Err(error) if error.is_transient() || error.status() == Some(409) => {
-                self.has_lost_ack.store(true, Ordering::Relaxed);
+                // Reconnecting for an event of an earlier connection would invalidate the events that were read since, and
+                // so on for ever. The node sends this one again anyway.
+                self.has_lost_ack.fetch_or(is_current, Ordering::Relaxed);
                 Ok(false)
             }
             Err(error) => Err(error),

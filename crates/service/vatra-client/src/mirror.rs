@@ -109,7 +109,8 @@ impl Mirror {
         }
     }
 
-    /// Like [`Mirror::run`], but returns at the next checkpoint that finds the mirror equal to its node.
+    /// Like [`Mirror::run`], but returns at the next checkpoint that finds the mirror equal to its node. It first
+    /// leaves an isolated node, if a sibling is connected.
     ///
     /// # Errors
     /// See [`Mirror::run`].
@@ -124,6 +125,11 @@ impl Mirror {
                 self.apply(event, &mut on_change);
                 continue;
             };
+
+            // A scheduled job would otherwise return from an isolated node at every run.
+            if self.events.leave_degraded_node().await {
+                continue;
+            }
 
             if caught_up {
                 self.may_have_unsaved = false;
