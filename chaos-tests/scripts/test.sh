@@ -16,6 +16,13 @@ log=$out/test-$1.log
 export VATRA_SKIP_LOG=$out/test-$1.skipped
 failed_steps=()
 
+# CI needs the simulator's build anyway, and finishes sooner if every test uses that one.
+build=(--locked)
+if [ -n "${VATRA_TEST_OPTIMISED:-}" ]; then
+  build+=("${simulator[@]}")
+  simulator=()
+fi
+
 # Runs Cargo with the arguments, and keeps its output for the summary.
 run() {
   "${cargo[@]}" "$@" 2>&1 | tee -a "$log" || failed_steps+=("cargo $*")
@@ -24,9 +31,9 @@ run() {
 # Runs tests. The arguments select targets and, after `--`, the tests in them.
 run_tests() {
   if "${cargo[@]}" nextest --version >/dev/null 2>&1; then
-    run nextest run --locked --test-threads $((2 * $(nproc))) ${CI:+--profile ci} "$@"
+    run nextest run "${build[@]}" --test-threads $((2 * $(nproc))) ${CI:+--profile ci} "$@"
   else
-    run test --locked --no-fail-fast "$@"
+    run test "${build[@]}" --no-fail-fast "$@"
   fi
 }
 
@@ -37,9 +44,9 @@ run_seeds() {
 
 quick() {
   # Stop at a compiler error, instead of reporting it once for each step.
-  "${cargo[@]}" test --locked --no-run --tests
+  "${cargo[@]}" test "${build[@]}" --no-run --tests
 
-  run test --locked --doc --quiet
+  run test "${build[@]}" --doc --quiet
   run_tests --tests
   run_tests --test lab -- "${quick_process_tests[@]}"
 }
