@@ -98,6 +98,9 @@ fn config() -> Config {
         // otherwise campaign at startup without a pre-vote.
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
+        // A machine that is reverted to a snapshot returns under the same ID with a shorter log. The leader would
+        // otherwise never replicate to it again.
+        allow_log_reversion: Some(true),
         ..Config::default()
     }
 }

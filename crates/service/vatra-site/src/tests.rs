@@ -888,6 +888,29 @@ async fn restored_node_distrusts_its_sinks_until_it_reaches_its_site() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn follower_that_is_reverted_to_a_snapshot_catches_up() {
+    let world = Arc::<World>::default();
+    let [leader, _two, three] = start_three(&world).await;
+    set_sink(&leader, "pager", Some("first")).await;
+    wait_until("the first sink", || sinks(&three) == ["first"]).await;
+
+    let rows = world.back_up(3);
+    let ledger = world.ledgers.lock()[&key(3)].clone();
+    set_sink(&leader, "siem", Some("second")).await;
+    wait_until("the second sink", || sinks(&three).len() == 2).await;
+
+    // Unlike a restore, a revert keeps the incarnation, and therefore the Raft ID.
+    three.stop().await;
+    drop(three);
+    world.disks.lock().insert(key(3), rows);
+    world.ledgers.lock().insert(key(3), ledger);
+    let three = world.start(3, 1);
+
+    set_sink(&leader, "soar", Some("third")).await;
+    wait_until("the reverted node", || sinks(&three).len() == 3).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn fencing_tokens_increase_after_store_loss() {
     let world = Arc::<World>::default();
     let site = world.start(1, 1);
