@@ -138,7 +138,7 @@ fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
     let rejected = lab.cli(0).run(["node", "reload"])?.expect_code(1)?;
     assert!(
         rejected.stderr.contains("node.toml:")
-            && rejected.stderr.contains("api.token.role = \"root\""),
+            && rejected.stderr.contains("api.token.role: expected one of"),
         "{rejected:?}"
     );
     assert_eq!(

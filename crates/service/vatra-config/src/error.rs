@@ -51,11 +51,13 @@ pub enum ConfigError {
     },
     /// No charter has been installed yet.
     #[error(
-        "node.charter_file not found: the node needs its federation's charter; install it with \
+        "{name} not found: the node needs its federation's charter; install it with \
          `vatra join accept FILE --dir {}`",
         dir.display()
     )]
     NoCharter {
+        /// The usual name of the file, or the setting if that has another value.
+        name: &'static str,
         /// Node directory.
         dir: PathBuf,
     },

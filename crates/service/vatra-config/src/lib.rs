@@ -408,8 +408,9 @@ impl NodeConfig {
         identity: file::Identity,
     ) -> anyhow::Result<NodeConfig> {
         let key = Key::load(&dir.join(&identity.key_file), KeyKind::Node).map_err(|error| {
-            // The value of the setting is known to be a path only if the file can be opened.
+            // The value of the setting is known to be a path only if something is there.
             if let keys::KeyError::Io { source, .. } = &error
+                && is_absent(source)
                 && let Some(error) = file.key_file_error(source)
             {
                 return anyhow::Error::from(error);
@@ -423,8 +424,14 @@ impl NodeConfig {
         }
 
         let charter_file = dir.join(&identity.charter_file);
+        let name = if charter_file == dir.join(CHARTER_FILE) {
+            CHARTER_FILE
+        } else {
+            "node.charter_file"
+        };
         let charter = read_charter(&charter_file).map_err(|error| match error {
             ConfigError::Read { source, .. } if is_absent(&source) => ConfigError::NoCharter {
+                name,
                 dir: dir.to_owned(),
             },
             error => error,

@@ -618,7 +618,7 @@ fn key_peers_and_charter_are_validated() {
     };
     assert_eq!(peer(&lines(&dir)), theirs);
     assert!(
-        load_error(&dir, &theirs, &own).contains("peer.certificate = "),
+        load_error(&dir, &theirs, &own).contains("peer.certificate: "),
         "a node cannot be its own peer"
     );
 
@@ -626,7 +626,7 @@ fn key_peers_and_charter_are_validated() {
     fs::copy(other.join(KEY_FILE), dir.join(KEY_FILE)).unwrap();
     let error = NodeConfig::load(&dir).unwrap_err().to_string();
     assert!(
-        error.contains("node.certificate = ") && error.contains("does not match the key"),
+        error.contains("node.certificate: ") && error.contains("does not match the key"),
         "{error}"
     );
     fs::write(dir.join(KEY_FILE), key).unwrap();
