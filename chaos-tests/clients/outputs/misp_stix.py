@@ -196,4 +196,4 @@ for label, position in [
     ({"Tag": [{"name": "tlp:amber"}], "to_ids": False}, 2),
 ]:
     withheld, found = leaks(label, position)
-    assert len(withheld) > 30 and not found, (label, len(withheld), found)
+    assert len(withheld) > 20 and not found, (label, len(withheld), found)

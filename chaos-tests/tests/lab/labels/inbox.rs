@@ -145,6 +145,7 @@ fn each_draft_is_announced_and_released_with_its_own_audience() -> anyhow::Resul
     let junior = token(&lab, UA, "junior --role contributor --tlp green")?;
     let mut secret = indicator("Secret", 1, RED);
     secret["id"] = "indicator--8e2e2d2b-17d4-4cbf-938f-000000000002".into();
+    secret["pattern"] = "[domain-name:value = 'secret.example']".into();
 
     let bundle = json!({"type": "bundle", "objects": [indicator("Open", 1, CLEAR), secret]})
         .to_string()

@@ -934,8 +934,12 @@ fn object_that_relates_only_to_restricted_values_is_withheld() {
     let hidden = unmarked("threat-actor", 3, json!({"name": "Hidden Bear"}));
     let known = unmarked("threat-actor", 4, json!({"name": "Known Bear"}));
 
-    let mut parts = Vec::new();
+    let text = json!({"x_misp_type": "text", "x_misp_value": "Secret", "labels": ["tlp:red"]});
+    let text = unmarked("x-misp-attribute", 8, text);
+
+    let mut parts = vec![text.clone()];
     for (number, source, target) in [
+        (9, &text, &hidden),
         (5, &restricted, &hidden),
         (6, &restricted, &known),
         (7, &open, &known),

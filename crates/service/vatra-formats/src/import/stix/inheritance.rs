@@ -84,7 +84,7 @@ pub(super) fn resolve(bundle: &Bundle<'_>) -> BTreeMap<usize, Inherited> {
 
 struct Resolver<'r, 'a> {
     bundle: &'r Bundle<'a>,
-    /// The labels of the indicators, observed data and observables.
+    /// The labels of the objects that hold values: indicators, observed data, observables and those of misp-stix.
     own: BTreeMap<usize, OwnLabels>,
     inherited: BTreeMap<usize, Inherited>,
 }
@@ -99,7 +99,12 @@ struct OwnLabels {
 impl Resolver<'_, '_> {
     fn read_own_labels(&mut self) {
         let bundle = self.bundle;
-        for (index, object) in bundle.scan(|index| bundle.is_evidence(index)) {
+        let has_value = |index: usize| {
+            let kind = &*bundle.objects[index].kind;
+            bundle.is_evidence(index) || matches!(kind, "x-misp-attribute" | "x-misp-object")
+        };
+
+        for (index, object) in bundle.scan(has_value) {
             let mut own = OwnLabels::default();
             merge_label(&mut own.all, &bundle.own_label(&object));
             merge_label(&mut own.of_properties, &Label::from_tlp_properties(&object));
@@ -210,7 +215,7 @@ impl Resolver<'_, '_> {
         }
 
         let is_context =
-            |index: &usize| !bundle.is_evidence(*index) && !bundle.is_uncontained(*index);
+            |index: &usize| !self.own.contains_key(index) && !bundle.is_uncontained(*index);
         for index in bundle.current().filter(is_context) {
             let related = bundle.related(index).iter();
             let mut of_values = related.map(|related| self.label(related.other));
@@ -259,7 +264,7 @@ impl Resolver<'_, '_> {
         }
     }
 
-    /// Returns the label of an indicator, observed data or an observable, with what it has inherited so far.
+    /// Returns the label of an object that holds values, with what it has inherited so far.
     fn label(&self, index: usize) -> Label {
         let mut label = Label::default();
         if let Some(own) = self.own.get(&index) {
