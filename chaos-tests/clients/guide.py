@@ -246,6 +246,14 @@ def found_federation(work):
         sh(f"vatra charter verify without-ee.from-* {KYIV}")
         stop("vatra@tallinn-1")
 
+    def make_new_keys():
+        os.mkdir("alternative")
+        os.chdir("alternative")
+        for code in "UA", "LT", "PL":
+            sh(
+                f"vatra join request --code {code} --name {code} --address 192.0.2.10:4100 --dir {code.lower()}-1"
+            )
+
     play(
         "join.md",
         {
@@ -257,12 +265,14 @@ def found_federation(work):
             + signed_copy("with-ee", "pl"),
             "--out without-ee": start_newcomer,
             "--out extension": remove_newcomer,
+            "--out first": make_new_keys,
             "verify first": "".join(
                 signed_copy("first", member) for member in ("ua", "lt", "pl")
             ),
         },
     )
 
+    os.chdir(work)
     sh(
         f"ln -s {NODES}/kyiv-1 ua-1; ln -s {NODES}/kyiv-1 kyiv-1; ln -s {NODES}/vilnius-1 lt-1; ln -s {NODES}/warsaw-1 pl-1"
     )

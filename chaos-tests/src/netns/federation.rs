@@ -81,6 +81,15 @@ impl Federation {
             "lab new --host 10.77.0.{{}} --dir lab --nodes-per-site {site_size} --members {}",
             members.join(",")
         ))?;
+
+        // The scenario needs another charter than the lab's, with which no node has run.
+        for node in 0..this.codes.len() {
+            let binding = work.join(this.keys(node)).join("federation.toml");
+            if binding.exists() {
+                fs::remove_file(binding)?;
+            }
+        }
+
         this.vatra("charter new --federation chaos --out draft")?;
         for node in founders {
             this.vatra(&this.add_member_command(scenario, node))?;

@@ -254,7 +254,13 @@ fn draft_of_other_charter_is_reported() -> anyhow::Result<()> {
     )?
     .expect_code(0)?;
     vatra(&lab, "charter retention @first 1d")?.expect_code(0)?;
-    let first = vatra(&lab, "charter sign @first --member @members/lt")?.expect_code(0)?;
+
+    // A forger is not stopped by the record of the keys' federation.
+    let stolen = lab.dir().join("lab/stolen");
+    crate::stores::copy_dir(&lab.dir().join("lab/members/lt"), &stolen)?;
+    std::fs::remove_file(stolen.join("federation.toml"))?;
+
+    let first = vatra(&lab, "charter sign @first --member @stolen")?.expect_code(0)?;
     ensure_contains(
         &first.stdout,
         &["founds a new federation", "deleted on all nodes after 1d"],

@@ -86,7 +86,8 @@ fn start_prometheus(lab: &Lab, name: &str, address: SocketAddr) -> Result<Progra
 }
 
 fn add_token(lab: &Lab) -> Result<String> {
-    let added = vatra(lab, UA, "token add --name monitoring --role alarm-sender")?;
+    let command = "token add --name monitoring --role alarm-sender --may-address @federation";
+    let added = vatra(lab, UA, command)?;
     Ok(text(&added, "token"))
 }
 
@@ -306,14 +307,20 @@ fn alarm_under_an_external_id_recurs_only_after_its_source_has_resolved_it() -> 
     Ok(())
 }
 
+fn alarm(status: &str, name: &str) -> Value {
+    let start = "2026-01-01T00:00:00Z";
+    let end = "2026-01-02T00:00:00Z";
+    json!({"status": status, "labels": {"alertname": name}, "startsAt": start, "endsAt": end})
+}
+
 #[test]
 fn alarm_sender_pages_other_members_only_if_its_token_names_them() -> Result<()> {
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
     lab.start(UA)?;
 
     let tokens = [
-        ("own", [200, 403, 403, 403]),
-        ("named --may-address LT", [200, 200, 403, 403]),
+        ("own", [200, 422, 422, 422]),
+        ("named --may-address LT", [200, 200, 422, 422]),
         ("any --may-address @federation", [200; 4]),
     ];
     for (options, statuses) in tokens {
@@ -328,8 +335,7 @@ fn alarm_sender_pages_other_members_only_if_its_token_names_them() -> Result<()>
             .into_iter()
             .zip(statuses)
         {
-            let alarm =
-                json!({"status": "firing", "labels": {"alertname": format!("{options} {to}")}});
+            let alarm = alarm("firing", &format!("{options} {to}"));
             let path = format!("/api/v1/imports/alertmanager?to={to}");
             sender
                 .post(&path, &json!({"alerts": [alarm]}))?
@@ -348,7 +354,7 @@ fn alarm_sender_resolves_the_copy_that_a_person_has_readdressed() -> Result<()> 
     let sender = ua.with_token(&text(&added, "token"));
 
     let notify = |status: &str| {
-        let alarm = json!({"status": status, "labels": {"alertname": "Disk"}});
+        let alarm = alarm(status, "Disk");
         let path = "/api/v1/imports/alertmanager";
         sender
             .post(path, &json!({"alerts": [alarm]}))?
