@@ -27,6 +27,8 @@ const tasks = {
       return new Response(await untilFirstAlert(response.body), { headers: response.headers });
     };
 
+    // The library's own timer does not keep the process alive while it waits to reconnect.
+    const deadline = setTimeout(() => process.exit(1), 45_000);
     const source = new EventSource(url, { fetch: connect });
     const titles = [];
     await new Promise(resolve => {
@@ -37,6 +39,7 @@ const tasks = {
     });
 
     source.close();
+    clearTimeout(deadline);
     return titles;
   },
   async csaf(documents) {
