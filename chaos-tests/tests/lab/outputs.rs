@@ -186,10 +186,11 @@ fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
         )
     };
     lab.wait_until(SECONDS_MAX, "flash alert", || Ok(of_flash().len() == 2))?;
-    assert_eq!(
-        (&receiver.events()[..2], text(&of_flash()[1], "type")),
-        (&of_flash()[..], "vatra.alert.updated".into())
-    );
+
+    // The backlog has its turn between the two.
+    let events = receiver.events();
+    assert_eq!(of_flash(), [events[0].clone(), events[2].clone()]);
+    assert_eq!(events[2]["type"], "vatra.alert.updated");
     lab.wait_until(SECONDS_MAX, "backlog", || Ok(receiver.count() >= 302))?;
 
     let before = receiver.count();

@@ -171,7 +171,7 @@ fn flash_alert_overtakes_all_but_the_unacknowledged_window() -> Result<()> {
         alert("Feed", "green"),
         json!({"severity": "minor", "class": "bulk"}),
     );
-    client.bulk(format!("{item}\n").repeat(8).into_bytes())?;
+    client.bulk(format!("{item}\n").repeat(30).into_bytes())?;
 
     let mut events = client.typed()?.follow(named(5));
     for _ in 0..5 {
@@ -181,9 +181,11 @@ fn flash_alert_overtakes_all_but_the_unacknowledged_window() -> Result<()> {
     assert_eq!(checkpoint.r#type, "vatra.checkpoint");
 
     client.publish(&alert("Flash", "green"))?;
-    assert_eq!(next(&mut events)?.1["title"], "Flash");
+    let checkpoint = wait(events.next_or_checkpoint())?;
+    assert_eq!(checkpoint.r#type, "vatra.checkpoint", "the window is full");
 
     assert!(wait(events.acknowledge(&checkpoint))?);
+    assert_eq!(next(&mut events)?.1["title"], "Flash");
     assert_eq!(next(&mut events)?.1["title"], "Feed");
     Ok(())
 }

@@ -1,22 +1,20 @@
 //! Guarantee P9 in delivery: each kind of urgent change overtakes each kind of backlog, sealed and unsealed.
 
-use anyhow::Result;
+use anyhow::{Context, Result, bail, ensure};
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Client, Lab, LabConfig, text};
 use serde_json::{Value, json};
 use vatra_client::Events;
-use vatra_client::types::{StreamParameters, SubscriptionName};
+use vatra_client::types::{Event, StreamParameters, SubscriptionName};
 
 use crate::search::with;
 use crate::site_lab::{SECONDS_MAX, alert};
 use crate::subscriber_state::wait;
 
-/// Number of alerts in a backlog. It exceeds what a subscription receives without acknowledging.
-const BACKLOG: usize = 40;
-/// The acknowledgement window of the subscriptions.
-const WINDOW: u64 = 2;
-/// Number of older flash alerts that a subscription receives in addition to a small window.
-const FLASH_WINDOW: u64 = 16;
+/// Number of alerts in a backlog. More than 16 of them remain after all turns of a test.
+const BACKLOG: usize = 80;
+/// Number of queues that take turns in these tests: the backlog, flash alerts, endings and the event's own.
+const QUEUES: usize = 4;
 
 /// An urgent change to an alert.
 struct Kind {
@@ -105,7 +103,7 @@ const KINDS: [Kind; 10] = [
 ];
 
 #[test]
-fn every_urgent_change_is_the_next_event_behind_every_backlog() -> Result<()> {
+fn every_urgent_change_arrives_in_the_next_round_behind_every_backlog() -> Result<()> {
     let lab = lab()?;
     let client = lab.client(0);
 
@@ -117,29 +115,35 @@ fn every_urgent_change_is_the_next_event_behind_every_backlog() -> Result<()> {
             subscribe(client, &name)?;
             publish_backlog(client, class, tlp)?;
 
-            let mut events = follow(client, &name)?;
-            let sent = WINDOW + if class == "flash" { FLASH_WINDOW } else { 0 };
-            for _ in 0..sent {
-                next(&mut events)?;
-            }
+            let mut subscriber = Subscriber::connect(client, &name)?;
+            subscriber.next()?;
 
-            // This comment would be the next event if it were urgent.
+            // This comment would arrive in the next round if it were urgent.
             comment(client, &ordinary, json!({"text": "Noted."}))?;
+            let mut expect = |id: String, event: &str, kind: &str| {
+                for _ in 0..QUEUES {
+                    let received = subscriber.next()?;
+                    ensure!(received.0 != ordinary, "a comment has overtaken in {name}");
+                    if received == (id.clone(), event.to_owned()) {
+                        return Ok(());
+                    }
+                }
+                bail!("{kind} has not overtaken in {name}")
+            };
+
             for (kind, id) in KINDS.iter().zip(targets) {
                 (kind.apply)(client, &id)?;
-                assert_eq!(
-                    next(&mut events)?,
-                    (id, kind.event.into()),
-                    "{} in {name}",
-                    kind.name
-                );
+                if kind.event == "retracted" {
+                    lab.wait_until(SECONDS_MAX, "the erasure", || Ok(!client.has_alert(&id)?))?;
+                }
+                expect(id, kind.event, kind.name)?;
             }
 
             let flash = json!({"severity": "minor", "class": "flash"});
             let wakes_desk = json!({"severity": "extreme", "class": "routine"});
             for fields in [flash, wakes_desk] {
                 let id = client.publish(&with(alert("New", tlp), fields))?.id;
-                assert_eq!(next(&mut events)?, (id, "created".into()), "{name}");
+                expect(id, "created", "a new alert")?;
             }
         }
     }
@@ -172,14 +176,13 @@ fn urgent_changes_still_overtake_after_a_restart() -> Result<()> {
     lab.node_mut(0).stop()?;
     lab.start(0)?;
 
-    let mut events = follow(lab.client(0), "siem")?;
-    let mut received = Vec::new();
-    for _ in &expected {
-        received.push(next(&mut events)?);
+    // At most every second turn is the backlog's.
+    let mut subscriber = Subscriber::connect(lab.client(0), "siem")?;
+    for _ in 0..2 * expected.len() {
+        let received = subscriber.next()?;
+        expected.retain(|event| *event != received);
     }
-    received.sort();
-    expected.sort();
-    assert_eq!(received, expected);
+    assert_eq!(expected, []);
     Ok(())
 }
 
@@ -239,26 +242,39 @@ fn publish_backlog(client: &Client, class: &str, tlp: &str) -> Result<()> {
 
 /// Creates a subscription that starts with the next event.
 fn subscribe(client: &Client, name: &str) -> Result<()> {
-    wait(follow(client, name)?.next_or_checkpoint()).map(drop)
+    let mut subscriber = Subscriber::connect(client, name)?;
+    wait(subscriber.events.next_or_checkpoint()).map(drop)
 }
 
-fn follow(client: &Client, name: &str) -> Result<Events> {
-    Ok(client.typed()?.follow(StreamParameters {
-        name: Some(SubscriptionName(name.to_owned())),
-        max_ack_pending: Some(WINDOW),
-        ..StreamParameters::default()
-    }))
+/// A subscriber with a window of one event, so that the node selects each event only when it is requested.
+struct Subscriber {
+    events: Events,
+    last: Option<Event>,
 }
 
-/// Returns the subject of the next event, and its type without `vatra.alert.`.
-fn next(events: &mut Events) -> Result<(String, String)> {
-    wait(events.next())?;
+impl Subscriber {
+    fn connect(client: &Client, name: &str) -> Result<Subscriber> {
+        let events = client.typed()?.follow(StreamParameters {
+            name: Some(SubscriptionName(name.to_owned())),
+            max_ack_pending: Some(1),
+            ..StreamParameters::default()
+        });
+        Ok(Subscriber { events, last: None })
+    }
 
-    let event: Value = serde_json::from_slice(events.last_line())?;
-    Ok((
-        text(&event, "subject"),
-        text(&event, "type").replace("vatra.alert.", ""),
-    ))
+    /// Acknowledges the last event. Returns the subject of the next one, and its type without `vatra.alert.`.
+    fn next(&mut self) -> Result<(String, String)> {
+        if let Some(last) = &self.last {
+            ensure!(wait(self.events.acknowledge(last))?);
+        }
+
+        let event = self.last.insert(wait(self.events.next())?);
+        let subject = event.subject.context("the event has no subject")?;
+        Ok((
+            subject.to_string(),
+            event.r#type.replace("vatra.alert.", ""),
+        ))
+    }
 }
 
 fn cancel(client: &Client, id: &str) -> Result<Value> {

@@ -66,8 +66,8 @@ fn unsupported_format_error_names_version_and_remedy() {
     let temp = tempfile::tempdir().unwrap();
     create_store(temp.path());
     for text in [
-        "vatra store format 9\nengine glacier\nmood fine\n",
-        "vatra store format 7\nengine redb\nstate complete\n",
+        "vatra store format 10\nengine glacier\nmood fine\n",
+        "vatra store format 8\nengine redb\nstate complete\n",
     ] {
         fs::write(temp.path().join("FORMAT"), text).unwrap();
         let error = StoreDirectory::acquire(temp.path(), EngineKind::Redb)

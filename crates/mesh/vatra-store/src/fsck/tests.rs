@@ -124,7 +124,7 @@ fn bit_flip_in_any_row_is_reported() {
         }
     }
 
-    assert_eq!(flipped, 14, "every row must be flipped once");
+    assert_eq!(flipped, 17, "every row must be flipped once");
     assert!(
         verify(&Store::open_memory(&disk).unwrap().reader(), &mut ())
             .unwrap()

@@ -231,6 +231,11 @@ impl Subscriptions {
             history_until: WallMs(subscription.version.generation),
         };
 
+        // After a reset, there is no portable cursor until the replay has ended.
+        if place.portable.is_none() {
+            consumption.history_until = consumption.history_until.max(place.at);
+        }
+
         // A pager saves no cursor. Whichever node takes it over pages everything that is still open.
         if settings.sink.is_some_and(|it| it.pager) {
             consumption.history_until = consumption.history_until.max(place.at);
