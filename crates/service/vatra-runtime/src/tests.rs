@@ -1,6 +1,7 @@
 //! Integration tests with two nodes in one process. They use real links and stores but bypass the HTTP API.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
@@ -55,9 +56,10 @@ fn lab(dir: &Path) {
             && std::net::UdpSocket::bind(("127.0.0.1", port + 2)).is_ok()
     };
 
-    // Tests that start together have consecutive process IDs, and each needs four ports.
-    let first =
-        20_000 + 4 * u16::try_from(std::process::id() % 5_000).expect("remainder is below 5,000");
+    // Each test needs four ports. Tests that start together have consecutive process IDs or, without nextest, the same.
+    static LAB_COUNT: AtomicU32 = AtomicU32::new(0);
+    let slot = std::process::id() + 97 * LAB_COUNT.fetch_add(1, Ordering::Relaxed);
+    let first = 20_000 + 4 * u16::try_from(slot % 5_000).expect("remainder is below 5,000");
     let base_port = (first..60_000)
         .step_by(4)
         .find(|port| free(*port))

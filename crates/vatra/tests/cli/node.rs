@@ -7,6 +7,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -57,9 +58,11 @@ fn lab(home: &Path) {
             && TcpListener::bind(("127.0.0.1", port + 1)).is_ok()
     };
 
-    // Each test process has its own four ports, below those of the lab tests and below the ephemeral range.
-    let first =
-        4_000 + 4 * u16::try_from(std::process::id() % 1_400).expect("value is below 1,400");
+    // Each test has its own four ports, below those of the lab tests and below the ephemeral range. Without nextest,
+    // the tests share one process.
+    static LAB_COUNT: AtomicU32 = AtomicU32::new(0);
+    let slot = std::process::id() + 97 * LAB_COUNT.fetch_add(1, Ordering::Relaxed);
+    let first = 4_000 + 4 * u16::try_from(slot % 1_400).expect("value is below 1,400");
     let port = (first..10_000)
         .step_by(4)
         .find(|port| is_free(*port) && is_free(port + 2))
