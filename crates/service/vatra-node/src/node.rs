@@ -12,7 +12,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use vatra_api_types::Identity;
 use vatra_config::{NodeConfig, revocations};
-use vatra_protocol::Position;
 use vatra_runtime::audit::{AuditClass, AuditEvent};
 use vatra_runtime::bundles::Bundles;
 use vatra_runtime::caller::Caller;
@@ -385,12 +384,6 @@ impl NodeHandle {
     #[must_use]
     pub fn store_id(&self) -> StoreId {
         self.0.context.store_id
-    }
-
-    /// Returns the position of the last event that a subscriber may have received.
-    #[must_use]
-    pub fn last_position(&self) -> Position {
-        self.0.catalog.last_streamed_position()
     }
 
     /// Returns the numbers of current, lagged and rejected subscribers.

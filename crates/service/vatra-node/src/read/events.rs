@@ -173,9 +173,4 @@ impl Catalog {
     pub(crate) fn has_discarded(&self, cursor: &Cursor) -> bool {
         self.hub.has_discarded(cursor)
     }
-
-    /// Returns the position of the last event that a subscriber may have received.
-    pub(crate) fn last_streamed_position(&self) -> Position {
-        self.hub.last_position()
-    }
 }
