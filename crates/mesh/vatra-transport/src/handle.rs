@@ -17,6 +17,7 @@ use crate::config::{Admission, PeerAddress};
 use crate::connection::Transport;
 use crate::counters::{Counters, MeshTotals};
 use crate::dialer::Destination;
+use crate::events::LinkId;
 use crate::link::{Link, LinkInfo, QueueDepth, SendError};
 use crate::race::{Network, interface_addresses};
 use crate::resolver::{ResolvedNames, Resolver};
@@ -183,6 +184,23 @@ impl Mesh {
     pub fn send(&self, node: NodeKey, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let link = self.inner.shared.link(node).ok_or(SendError::NoLink)?;
         link.send(lane, frame)
+    }
+
+    /// Like [`Mesh::send`], for a frame that is valid only on the link `id`.
+    ///
+    /// A new link can be up before the application has received its event, and must not begin with such a frame.
+    ///
+    /// # Errors
+    /// Also fails with [`SendError::NoLink`] if that link has been replaced.
+    pub fn send_on(
+        &self,
+        node: NodeKey,
+        id: LinkId,
+        lane: Lane,
+        frame: Bytes,
+    ) -> Result<(), SendError> {
+        let link = self.inner.shared.link(node).filter(|link| link.id == id);
+        link.ok_or(SendError::NoLink)?.send(lane, frame)
     }
 
     /// Returns the queue depth of a lane to a peer, for senders that pace themselves. Returns `None` if there is no

@@ -187,7 +187,7 @@ impl Links {
             Some(last) => last.bytes.clone(),
             None => sender.encode(&Message::Entries(frame.clone())),
         };
-        sender.mesh.send(peer, lane, bytes.clone())?;
+        sender.mesh.send_on(peer, lanes.link, lane, bytes.clone())?;
         trace::sent(sender.origins, entries.iter().map(|(entry, _)| *entry));
 
         // Mark the descriptors as sent only after the frame was queued, so that a dropped frame does not lose them.

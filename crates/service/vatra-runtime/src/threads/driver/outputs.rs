@@ -181,8 +181,13 @@ impl Driver {
     }
 
     fn send(&mut self, peer: NodeKey, message: &Message) {
+        // The transport may have a newer link, on which this message would precede our hello.
+        let Some(&link) = self.neighbours.links.get(&peer) else {
+            return;
+        };
+
         let frame = encode(&mut self.packer, message);
-        match self.mesh.send(peer, Lane::Control, frame) {
+        match self.mesh.send_on(peer, link, Lane::Control, frame) {
             Ok(()) | Err(SendError::NoLink) => {}
             // Reconnecting would only send the same oversized message again.
             Err(error @ SendError::TooLarge { .. }) => {
