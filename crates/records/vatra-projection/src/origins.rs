@@ -10,9 +10,9 @@ use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{Charter, LogEnd, Writer};
 use vatra_protocol::erasure::{ChangeRef, DeletionProgress, ErasureLedger};
 use vatra_protocol::wire::LogDescriptor;
-use vatra_protocol::{LogId, MemberCode, NodeKey, RecordId, codec};
+use vatra_protocol::{LogId, MemberCode, NodeKey, RecordId, WallMs, codec};
 use vatra_replica::{CheckedFork, LogRow};
-use vatra_store::Snapshot;
+use vatra_store::{Snapshot, StreamRow};
 
 use crate::error::Result;
 use crate::key_ring::KeyRing;
@@ -210,6 +210,38 @@ impl Origins {
             .keys()
             .filter_map(|log| Some((*log, self.end_of(log)?)))
             .collect()
+    }
+
+    /// Returns the time of the erasure or the quarantine that has removed `record` of `owner`, by the clock of its author.
+    /// `retraction` is the stream row that reports the removal. A removal by the charter has no time.
+    pub fn removed_at(
+        &self,
+        record: RecordId,
+        owner: MemberCode,
+        retraction: &StreamRow,
+    ) -> Option<WallMs> {
+        let StreamRow { log, seq, .. } = *retraction;
+        let writer = self.get(&log)?;
+        let ledger = self.erasure_ledger();
+        let hidden = ledger.for_member(owner);
+
+        // The row usually refers to the erased change, which spares the search.
+        let in_entry = hidden.erased_from(log, seq);
+        let in_entry = in_entry.take_while(|(change, _)| change.seq == seq);
+        let mut candidates = in_entry.chain(&hidden.erased);
+        let erased =
+            candidates.find(|(change, it)| self.masked_record(change, it.record) == record);
+        if let Some((_, erased)) = erased
+            && !erased.by.is_in_charter()
+        {
+            return Some(erased.by.written);
+        }
+
+        let rules = self.quarantine()?;
+        let applicable = rules.0.iter().filter(|(origin, rule)| {
+            origin.includes(writer.member, writer.node) && !rule.kept.contains(log, seq)
+        });
+        applicable.map(|(_, rule)| WallMs(rule.generation)).min()
     }
 
     /// Returns the origin of `log`, if the log is known.

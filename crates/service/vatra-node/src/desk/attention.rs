@@ -322,3 +322,8 @@ impl Desk {
         Ok(attention)
     }
 }
+
+/// Returns the number in the key of `item`, which [identifies its cause](super::notes::ClearedTopic::causes).
+fn cause_of(item: &AttentionItem) -> Option<u64> {
+    item.key.split_once('=')?.1.parse().ok()
+}

@@ -44,8 +44,21 @@ struct WrittenNote {
     alert: Option<RecordId>,
 }
 
+/// What the desk has cleared with [`Desk::clear_site_items`], by topic.
+pub(super) type ClearedTopics = BTreeMap<String, ClearedTopic>;
+
+/// The clearings of one topic.
+#[derive(Default)]
+pub(super) struct ClearedTopic {
+    /// The time of the last one.
+    pub(super) at: WallMs,
+    /// The numbers in the cleared keys. Unlike a time of arrival, they identify a cause on every node.
+    pub(super) causes: BTreeSet<u64>,
+}
+
 struct Clearing {
-    topics: Vec<String>,
+    /// The topic of each key, with its value if that is a number.
+    topics: Vec<(String, Option<u64>)>,
     /// The time by the author's clock.
     at: WallMs,
     /// The time at which this node stored the note, before any correction of its clock.
@@ -182,14 +195,10 @@ impl Notes {
             .collect()
     }
 
-    /// Returns the time at which each topic was last cleared with [`Desk::clear_site_items`].
-    pub(super) fn cleared_topics(
-        &mut self,
-        records: &VisibleRecords<'_>,
-    ) -> BTreeMap<String, WallMs> {
+    pub(super) fn cleared_topics(&mut self, records: &VisibleRecords<'_>) -> ClearedTopics {
         self.read_new(records);
 
-        let mut topics = BTreeMap::new();
+        let mut topics = ClearedTopics::new();
         for (created, clearing) in &self.clearings {
             let Some(row) = records.unchecked_row(*created) else {
                 continue;
@@ -199,9 +208,10 @@ impl Notes {
             let at = clearing
                 .at
                 .min(records.corrected_arrival(&row, clearing.stored_at));
-            for topic in &clearing.topics {
-                let latest = topics.entry(topic.clone()).or_insert(at);
-                *latest = at.max(*latest);
+            for (topic, cause) in &clearing.topics {
+                let cleared = topics.entry(topic.clone()).or_default();
+                cleared.at = cleared.at.max(at);
+                cleared.causes.extend(cause);
             }
         }
 
@@ -227,7 +237,8 @@ impl Notes {
                 let keys = note.body.as_deref().unwrap_or_default().lines();
                 let clearing = Clearing {
                     topics: keys
-                        .filter_map(|key| Some(key.split_once('=')?.0.to_owned()))
+                        .filter_map(|key| key.split_once('='))
+                        .map(|(topic, value)| (topic.to_owned(), value.parse().ok()))
                         .collect(),
                     at: note.issued_at,
                     stored_at: records

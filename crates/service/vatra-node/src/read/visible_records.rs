@@ -253,6 +253,28 @@ impl<'a> VisibleRecords<'a> {
         )
     }
 
+    /// Returns a time that identifies the removal of the hidden record of `row`, and is the same on all nodes of `own`.
+    ///
+    /// It is that of the erasure or the quarantine. For any other removal, it is that of the last response of `own`.
+    pub(crate) fn removed_at(&self, row: &ListRow, own: MemberCode) -> WallMs {
+        let Ok(snapshot) = self.snapshot() else {
+            return WallMs(0);
+        };
+
+        let origins = &self.views.origins;
+        if let Ok(Some(retraction)) = snapshot.stream_row(row.latest)
+            && let Some(at) = origins.removed_at(row.record, row.summary.owner, &retraction)
+        {
+            return at;
+        }
+
+        let changes = self.views.changes_of(&snapshot, row.record);
+        let entries = changes.iter().flatten().map(|(entry, _)| entry);
+        let responses = entries.filter(|entry| entry.origin.member == own);
+        let times = responses.map(|entry| entry.change_ref(0).written);
+        times.max().unwrap_or_default()
+    }
+
     /// Returns the time at which this node stored the record of `row`.
     pub(crate) fn received_at(&self, row: &ListRow) -> Result<WallMs, ReadError> {
         let first = self.snapshot()?.stream_row(row.created)?;

@@ -8,7 +8,7 @@ use vatra_api_types::{
     AcknowledgeItemsBody, AcknowledgedAlerts, SeenItem, ServiceError, ServiceErrorKind,
     SkippedAlert,
 };
-use vatra_protocol::{RecordId, WallMs};
+use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
 use vatra_schema::check;
 
@@ -16,6 +16,7 @@ use super::evaluation::removal_topic;
 use super::history::History;
 use super::rules::Rules;
 use crate::desk::Desk;
+use crate::desk::notes::ClearedTopics;
 use crate::read::VisibleRecords;
 
 /// Number of alerts that are checked and committed together.
@@ -136,7 +137,7 @@ impl Desk {
         &self,
         records: &VisibleRecords<'_>,
         listed: &ListedAlert,
-        cleared: &BTreeMap<String, WallMs>,
+        cleared: &ClearedTopics,
     ) -> Comparison {
         let row = records
             .row(listed.id)
@@ -153,8 +154,8 @@ impl Desk {
             history: LazyCell::new(read_history),
         };
         let mut open = rules.changes();
-        if let Some(&at) = cleared.get(&removal_topic(&row)) {
-            open.extend(rules.return_after_removal(at));
+        if let Some(removal) = cleared.get(&removal_topic(&row)) {
+            open.extend(rules.return_after_removal(removal.at));
         }
 
         if open.is_empty() {

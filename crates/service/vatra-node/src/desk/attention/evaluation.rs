@@ -19,8 +19,9 @@ use super::budgets::{BudgetItems, Unreadable};
 use super::clock::missed_validity;
 use super::history::History;
 use super::rules::{Delivery, Rules};
-use super::{Selection, Situation};
+use super::{Selection, Situation, cause_of};
 use crate::desk::index::{DeskIndex, Next};
+use crate::desk::notes::ClearedTopics;
 use crate::read::VisibleRecords;
 use crate::records::announced_exercises;
 
@@ -104,7 +105,7 @@ impl Evaluation<'_> {
     pub(super) fn run(
         &self,
         index: &mut DeskIndex,
-        cleared: &BTreeMap<String, WallMs>,
+        cleared: &ClearedTopics,
     ) -> anyhow::Result<Evaluated> {
         let DeskIndex {
             unsettled,
@@ -243,7 +244,7 @@ impl Evaluation<'_> {
         &self,
         row: &ListRow,
         cache: &'c mut HashMap<Position, Derived>,
-        cleared: &BTreeMap<String, WallMs>,
+        cleared: &ClearedTopics,
     ) -> anyhow::Result<Option<&'c mut Derived>> {
         if !cache.contains_key(&row.created) {
             match self.derive(row, cleared) {
@@ -260,7 +261,7 @@ impl Evaluation<'_> {
     fn derive(
         &self,
         row: &ListRow,
-        cleared: &BTreeMap<String, WallMs>,
+        cleared: &ClearedTopics,
     ) -> vatra_projection::Result<Option<Derived>> {
         if row.is_hidden {
             return Ok(Some(self.removal(row)));
@@ -283,8 +284,8 @@ impl Evaluation<'_> {
         responders.retain(|member| frontiers.trust.charter().current().is_full_member(*member));
 
         let mut items = rules.changes();
-        if let Some(&at) = cleared.get(&removal_topic(row)) {
-            items.extend(rules.return_after_removal(at));
+        if let Some(removal) = cleared.get(&removal_topic(row)) {
+            items.extend(rules.return_after_removal(removal.at));
         }
         items.extend(rules.conflict());
         items.extend(rules.requests());
@@ -328,7 +329,8 @@ impl Evaluation<'_> {
             return Derived::default();
         }
 
-        let key = format!("{}=", removal_topic(row));
+        let removed_at = self.records.removed_at(row, self.own);
+        let key = format!("{}={}", removal_topic(row), removed_at.0);
         let mut item = AttentionItem {
             alert: Some(row.record),
             code: row.record.code(),
@@ -367,7 +369,7 @@ impl Evaluation<'_> {
         &self,
         row: &ListRow,
         derived: &mut Derived,
-        cleared: &BTreeMap<String, WallMs>,
+        cleared: &ClearedTopics,
     ) -> anyhow::Result<()> {
         let is_old = derived
             .ends_at
@@ -375,9 +377,7 @@ impl Evaluation<'_> {
         let is_over = self.is_expired(row, derived) || row.summary.status.is_terminal();
         derived.items.retain(|item| match item.kind {
             AttentionKind::New => !(is_old && is_over),
-            AttentionKind::Removed => {
-                !is_old && cleared.get(item.topic()).is_none_or(|at| *at < item.at)
-            }
+            AttentionKind::Removed => !is_old && !is_removal_cleared(item, cleared),
             AttentionKind::Overdue => !row.summary.is_expired,
             _ => true,
         });
@@ -493,6 +493,12 @@ pub(super) fn requests(
 
 pub(super) fn removal_topic(row: &ListRow) -> String {
     format!("removed:{}", row.record)
+}
+
+/// Returns whether the desk has cleared the removal that `item` reports, or a later one.
+fn is_removal_cleared(item: &AttentionItem, cleared: &ClearedTopics) -> bool {
+    let latest = cleared.get(item.topic()).and_then(|it| it.causes.last());
+    latest.is_some_and(|latest| Some(*latest) >= cause_of(item))
 }
 
 fn is_change_of_place(item: &AttentionItem) -> bool {

@@ -12,6 +12,7 @@ use vatra_replica::Now;
 use super::Situation;
 use super::evaluation::SinkScope;
 use crate::desk::Desk;
+use crate::desk::notes::ClearedTopics;
 
 /// Time after the start at which no page is held any longer, whatever the peers do: ten minutes.
 const HOLD_MS_MAX: u64 = 600_000;
@@ -70,7 +71,7 @@ impl Desk {
         situation: &Situation,
         sink: Option<&SinkScope>,
         held: usize,
-        cleared: &BTreeMap<String, WallMs>,
+        cleared: &ClearedTopics,
     ) -> Option<AttentionItem> {
         let open_pages = sink.and_then(|sink| sink.open_pages.as_ref());
         let is_catching_up = situation.catch_up.is_some();
@@ -83,7 +84,7 @@ impl Desk {
         drop(hold);
 
         let topic = format!("pages_held:{}", self.context.name);
-        if cleared.get(&topic).is_some_and(|cleared| *cleared >= at) {
+        if cleared.get(&topic).is_some_and(|cleared| cleared.at >= at) {
             return None;
         }
 

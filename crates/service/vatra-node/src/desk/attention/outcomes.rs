@@ -3,12 +3,10 @@
 //! Items are not stored, so the reason is derived from the current state of the alert, with its current label.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::timeout;
 use vatra_api_types::{AttentionAction, AttentionKind};
-use vatra_protocol::WallMs;
 use vatra_schema::enums::{AlertStatus, Assistance};
 use vatra_schema::response_elements::attribution;
 use vatra_sinks::{Closing, Outcome, PagedItem};
@@ -16,6 +14,7 @@ use vatra_sinks::{Closing, Outcome, PagedItem};
 use super::history::History;
 use super::rules::{ATTEMPT_PREFIX, Rules};
 use crate::desk::Desk;
+use crate::desk::notes::ClearedTopics;
 use crate::read::VisibleRecords;
 
 /// Time after which a page closes without the reasons that must be read from the disk. Other pages wait meanwhile.
@@ -56,11 +55,11 @@ impl Desk {
         &self,
         records: &VisibleRecords<'_>,
         item: &PagedItem,
-        cleared: &BTreeMap<String, WallMs>,
+        cleared: &ClearedTopics,
     ) -> Option<Closing> {
         let is_cleared = cleared
             .get(&item.topic)
-            .is_some_and(|at| *at >= item.open_at);
+            .is_some_and(|cleared| cleared.at >= item.open_at);
         let id = match item.alert {
             _ if is_cleared => return without_alert(item, Outcome::Cleared),
             None => return without_alert(item, Outcome::Recovered),

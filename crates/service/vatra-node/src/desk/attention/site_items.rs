@@ -1,6 +1,6 @@
 //! The attention items that concern this site and not an alert.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vatra_api_types::{AttentionItem, AttentionKind, Finding, FindingCode, IssueSeverity};
@@ -9,9 +9,11 @@ use vatra_protocol::{Sha256, WallMs};
 use vatra_replica::CLOCK_GRACE_MS;
 use vatra_schema::view::ContactView;
 
-use super::Situation;
 use super::diff::truncated;
+use super::{Situation, cause_of};
+use crate::delivery::source_key;
 use crate::desk::Desk;
+use crate::desk::notes::ClearedTopics;
 use crate::desk::roster::{COVERAGE_MS, MemberRoster};
 use crate::health::{ISOLATED_AFTER_MS, prevents_storing};
 use crate::sink_trust::SinkSummary;
@@ -28,7 +30,7 @@ impl Desk {
     pub(super) fn site_items(
         &self,
         contacts: &[Arc<ContactView>],
-        cleared: &BTreeMap<String, WallMs>,
+        cleared: &ClearedTopics,
         now: WallMs,
     ) -> Vec<AttentionItem> {
         let is_open = |item: &AttentionItem, since| !is_cleared(item, cleared, since, now);
@@ -67,7 +69,7 @@ impl Desk {
     pub(super) fn isolation(
         &self,
         situation: &Situation,
-        cleared: &BTreeMap<String, WallMs>,
+        cleared: &ClearedTopics,
         now: WallMs,
     ) -> Option<AttentionItem> {
         // The finding follows a few seconds later, in which each member would get a page of its own.
@@ -146,19 +148,20 @@ impl Desk {
     ) -> Option<AttentionItem> {
         let mut name = finding.subject.clone().unwrap_or_default();
         let item = match finding.code {
-            FindingCode::PagerStopped => self.site_item(
-                AttentionKind::PageFailed,
-                &format!("page_failed:{name}"),
-                since,
-            ),
+            FindingCode::PagerStopped => {
+                let topic = format!("page_failed:{name}");
+                let item = self.site_item(AttentionKind::PageFailed, &topic, since);
+                self.with_pause(item, &name)
+            }
             FindingCode::FeedStopped => {
-                let mut item = self.site_item(
-                    AttentionKind::FeedFailed,
-                    &format!("feed_failed:{name}"),
-                    since,
-                );
-                item.set_urgent(finding.severity == IssueSeverity::Critical);
-                item
+                // Clearing a brief failure must not silence the page that follows if it lasts.
+                let is_urgent = finding.severity == IssueSeverity::Critical;
+                let stage = if is_urgent { "failed" } else { "failing" };
+
+                let topic = format!("feed_{stage}:{name}");
+                let mut item = self.site_item(AttentionKind::FeedFailed, &topic, since);
+                item.set_urgent(is_urgent);
+                self.with_pause(item, &source_key(&name))
             }
             FindingCode::Clock => {
                 // The finding about our own clock has had its grace period. A sibling that takes over the pager
@@ -198,6 +201,22 @@ impl Desk {
         })
     }
 
+    /// Adds to the key of `item` the version that has paused the sink or source `name`, if it is paused.
+    ///
+    /// A pause has no time of its own, and each node notices it again when it starts.
+    fn with_pause(&self, mut item: AttentionItem, name: &str) -> AttentionItem {
+        let version = self.context.site().read(|state| {
+            let known = state.subscriptions.get(name)?;
+            known.paused.is_some().then_some(known.version)
+        });
+
+        if let Some(version) = version {
+            let cause = version.generation.saturating_add(version.revision.into());
+            item.key += &cause.to_string();
+        }
+        item
+    }
+
     /// Returns the time at which the `finding` about a sibling's clock pages.
     fn end_of_clock_grace(&self, finding: &Finding, since: WallMs, now: WallMs) -> WallMs {
         let age_ms = self.context.health().age(finding).as_millis();
@@ -219,17 +238,16 @@ impl Desk {
 }
 
 /// Returns whether the topic of `item` has been `cleared` since its cause began.
-fn is_cleared(
-    item: &AttentionItem,
-    cleared: &BTreeMap<String, WallMs>,
-    since: WallMs,
-    now: WallMs,
-) -> bool {
+fn is_cleared(item: &AttentionItem, cleared: &ClearedTopics, since: WallMs, now: WallMs) -> bool {
+    let Some(cleared) = cleared.get(item.topic()) else {
+        return false;
+    };
+    if let Some(cause) = cause_of(item) {
+        return cleared.causes.contains(&cause);
+    }
+
     // A clearing in the future is from before the clock was set back, and so precedes the cause.
-    let latest = now.plus(CLOCK_SKEW_FLAG_MS);
-    cleared
-        .get(item.topic())
-        .is_some_and(|at| (since..=latest).contains(at))
+    (since..=now.plus(CLOCK_SKEW_FLAG_MS)).contains(&cleared.at)
 }
 
 /// Rounds down, which keeps an item the same from one request to the next.
