@@ -18,8 +18,11 @@ const ERASED_CLAIMS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Distrusts the site's state after a peer has revealed that this node was rolled back, possibly with its whole disk.
 pub(crate) fn on_rollback(node: &DriverHandle) {
-    // Any other node of the site has a newer ledger, which corrects this one.
-    if node.site.status().members.len() <= 1 {
+    // Any other node of the site has a newer ledger, which corrects this one. A node that has lost its Raft log lists
+    // no members until it has rejoined, but it has no quorum either.
+    let status = node.site.status();
+    let is_only_member = status.has_quorum && status.members.len() <= 1;
+    if is_only_member || !node.site.has_siblings() {
         node.has_unchecked_sinks.store(true, Ordering::Relaxed);
     }
 }
