@@ -109,23 +109,26 @@ fn node_with_unreadable_state_replicates_reports_and_keeps_it() -> Result<()> {
     let files = [
         "accepted-sinks",
         "alarm-senders.json",
+        "open-pages.json",
         "served",
         "site-state",
     ];
     let paths = files.map(|name| site.path(0, name));
     site.lab.node_mut(0).stop()?;
     write_next_format(&site)?;
-    for path in &paths[..3] {
+    for path in &paths[..4] {
         fs::write(path, "newer")?;
     }
     let contents = || paths.each_ref().map(|path| fs::read(path).ok());
     let before = contents();
 
     site.lab.start(0)?;
-    let [accepted, senders, served, ledger] = files;
+    let [accepted, senders, pages, served, ledger] = files;
     assert_eq!(
         unreadable(&site.lab)?,
-        [accepted, senders, "raft-log", served, ledger, "store"]
+        [
+            accepted, senders, pages, "raft-log", served, ledger, "store"
+        ]
     );
     let doctor = site.lab.cli(0).run(["doctor"])?.stdout;
     ensure!(doctor.contains("site-state"), "{doctor}");

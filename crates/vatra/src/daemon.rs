@@ -170,7 +170,7 @@ async fn serve(
     }
     tracing::info!("stopping");
 
-    node.begin_shutdown();
+    node.begin_shutdown().await;
     server.stop().await;
     node.stop().await;
 

@@ -86,7 +86,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_projection::lineage::Lineage;
-use vatra_projection::pending;
 use vatra_projection::projector::Projector;
 use vatra_projection::rows::{IncarnationRow, StateRow};
 use vatra_projection::suppression::Suppressions;
@@ -426,7 +425,9 @@ impl NodeCore {
 
         // Pending and withheld changes are stored, but their events have not been delivered.
         let mut heights = self.log_heights();
-        let pending = pending::all(&snapshot)?
+        let pending = self
+            .projector
+            .awaited_changes(&snapshot)?
             .into_iter()
             .map(|change| (change.log, change.seq.0));
         for (log, seq) in pending.chain(self.projector.withheld_from()) {

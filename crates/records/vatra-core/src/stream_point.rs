@@ -50,10 +50,29 @@ impl StreamPoint {
             .collect();
     }
 
+    /// Lowers the heights to those that the `portable` cursor covers too. A cursor that cannot be parsed covers nothing.
+    pub fn limit_to(&mut self, portable: &str) {
+        let covered = match portable.parse() {
+            // The other parts are carried over for sealing keys that their node lacks.
+            Ok(ResumePoint::Portable(parts)) => parts.first().map(|it| self.lineage.expand(it)),
+            _ => None,
+        };
+        let covered = covered.unwrap_or_default();
+
+        for (log, height) in &mut self.heights {
+            *height = covered.get(log).map_or(0, |covered| *covered.min(height));
+        }
+    }
+
     /// Encodes the point as a portable cursor.
     ///
     /// Carried parts and logs that do not fit are omitted, so their events may be repeated.
     pub fn portable(&self) -> Option<String> {
+        self.portable_within(SITE_CURSOR_BYTES_MAX)
+    }
+
+    /// Like [`StreamPoint::portable`], but in at most `bytes_max` bytes.
+    pub fn portable_within(&self, bytes_max: usize) -> Option<String> {
         // The encoded size also depends on the heights, so try fewer logs until the cursor fits.
         for logs_max in (0..=CURSOR_LOGS_MAX).rev().step_by(16) {
             let mut parts = vec![CursorPart {
@@ -64,7 +83,7 @@ impl StreamPoint {
 
             while !parts.is_empty() {
                 let text = ResumePoint::Portable(parts.clone()).to_string();
-                if text.len() <= SITE_CURSOR_BYTES_MAX {
+                if text.len() <= bytes_max {
                     return Some(text);
                 }
                 parts.pop();
@@ -97,6 +116,19 @@ mod tests {
             lineage: Arc::new(lineage),
             ..StreamPoint::default()
         }
+    }
+
+    #[test]
+    fn limited_point_covers_only_what_both_have() {
+        let [a, b, c] = [1, 2, 3].map(|number| LogId([number; 16]));
+        let other = point_at([(a, 7), (b, 2)].into()).portable().unwrap();
+
+        let mut point = point_at([(a, 5), (b, 5), (c, 5)].into());
+        point.limit_to(&other);
+        assert_eq!(point.heights, [(a, 5), (b, 2), (c, 0)].into());
+
+        point.limit_to("");
+        assert_eq!(point.portable(), point_at(BTreeMap::new()).portable());
     }
 
     #[test]

@@ -109,10 +109,16 @@ pub fn locations(snapshot: &Snapshot, record: RecordId) -> Result<Vec<ChangeLoca
     Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
-/// Returns the locations of the pending changes of all records: at most 4,096.
-pub fn all(snapshot: &Snapshot) -> Result<Vec<ChangeLocation>, ReadError> {
+/// Returns the pending changes of all records, each with its record and its dependency: at most 4,096.
+pub(crate) fn all(
+    snapshot: &Snapshot,
+) -> Result<Vec<(RecordId, MissingDependency, ChangeLocation)>, ReadError> {
     let (rows, _) = read_rows(snapshot, PREFIX, PENDING_READ_MAX)?;
-    Ok(rows.into_iter().map(|(_, location)| location).collect())
+    let changes = rows.into_iter().filter_map(|(key, location)| {
+        let (record, dependency) = parse_dependency(&key, PREFIX)?;
+        Some((record, dependency, location))
+    });
+    Ok(changes.collect())
 }
 
 /// Returns the index keys of the pending changes of `record`: at most `max`.
@@ -176,19 +182,20 @@ fn dependencies(
 ) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
     let start = [prefix, record_prefix].concat();
     let page = snapshot.index_with_prefix(&start, None, PENDING_READ_MAX)?;
-    let parse = |key: &[u8]| {
-        let (record, dep) = key.strip_prefix(prefix)?.split_first_chunk()?;
-        let dep = ChangeId(*dep.first_chunk()?);
-        Some((
-            RecordId(*record),
-            if dep == RECORD_DEPENDENCY {
-                MissingDependency::Create
-            } else {
-                MissingDependency::Change(dep)
-            },
-        ))
+    let keys = page.rows.iter().map(|(key, _)| key);
+    Ok(keys
+        .filter_map(|key| parse_dependency(key, prefix))
+        .collect())
+}
+
+/// Parses the record and the dependency that follow `prefix` in an index key.
+fn parse_dependency(key: &[u8], prefix: &[u8]) -> Option<(RecordId, MissingDependency)> {
+    let (record, rest) = key.strip_prefix(prefix)?.split_first_chunk()?;
+    let dependency = match ChangeId(*rest.first_chunk()?) {
+        RECORD_DEPENDENCY => MissingDependency::Create,
+        id => MissingDependency::Change(id),
     };
-    Ok(page.rows.iter().filter_map(|(key, _)| parse(key)).collect())
+    Some((RecordId(*record), dependency))
 }
 
 /// Reads the pending change at `location`.

@@ -360,7 +360,8 @@ impl EncodedEvent {
     }
 
     /// Returns the affected record, even if it is not visible, or `None` for a control event.
-    pub(crate) fn record(&self) -> Option<RecordId> {
+    #[must_use]
+    pub fn record(&self) -> Option<RecordId> {
         self.record
     }
 

@@ -138,6 +138,13 @@ pub enum StreamError {
     },
 }
 
+/// What a request for the next item does at the end of the stream.
+#[derive(Clone, Copy)]
+enum AtEnd {
+    Wait,
+    Return,
+}
+
 /// An event that has been read and selected for a subscriber.
 struct Buffered {
     event: Arc<EncodedEvent>,
@@ -301,6 +308,21 @@ impl Subscription {
     /// # Errors
     /// Returns a [`StreamError`] if the provider fails, which ends the subscription.
     pub async fn next(&mut self) -> Result<Option<Item>, StreamError> {
+        self.next_item(AtEnd::Wait).await
+    }
+
+    /// Like [`Subscription::next`], but returns `None` instead of waiting for a new event.
+    ///
+    /// No later event has an older view than any other subscription has read so far.
+    ///
+    /// # Errors
+    /// See [`Subscription::next`].
+    pub async fn next_stored(&mut self) -> Result<Option<Item>, StreamError> {
+        self.ring_from = self.shared.provider.views_ahead_to();
+        self.next_item(AtEnd::Return).await
+    }
+
+    async fn next_item(&mut self, at_end: AtEnd) -> Result<Option<Item>, StreamError> {
         if self.check_lagged() {
             let lagged = self.finish_lagged();
             return Ok(Some(self.tagged(lagged)));
@@ -322,9 +344,13 @@ impl Subscription {
             }
 
             let at = self.position();
-            self.advance()
-                .await
-                .inspect_err(|_| self.is_finished = true)?;
+            let advanced = match at_end {
+                AtEnd::Wait => self.advance().await,
+                AtEnd::Return if at >= *self.shared.provider.durable().borrow() => break,
+                // The ring can lag behind the store, and then makes its reader wait.
+                AtEnd::Return => self.read_store().await,
+            };
+            advanced.inspect_err(|_| self.is_finished = true)?;
 
             // The search for a matching event may take many reads, and urgent events must not wait for all of them.
             if self.buffer.is_empty() && self.scanned_to > at {
@@ -353,6 +379,12 @@ impl Subscription {
     #[must_use]
     pub fn position(&self) -> Position {
         self.passed.prefix_end()
+    }
+
+    /// Returns the last position of the stream when the subscription was opened.
+    #[must_use]
+    pub fn opened_at(&self) -> Position {
+        self.opened_at
     }
 
     /// Returns whether an event that was read earlier must no longer be sent, because its record has since been removed

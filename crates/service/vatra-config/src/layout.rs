@@ -49,6 +49,8 @@ node_files! {
     ACCEPTED_SINKS_FILE = "accepted-sinks", IfNeverRun;
     /// The tokens that have delivered alarms to the site, and their refused notifications.
     ALARM_SENDERS_FILE = "alarm-senders.json", IfNeverRun;
+    /// The open pages that no other node of the site may know of.
+    OPEN_PAGES_FILE = "open-pages.json", IfNeverRun;
     /// The progress of each audit sink.
     AUDIT_CURSORS_DIR = "audit-cursors", IfNeverRun;
     /// The latest version timestamp that TAXII or a feed has served.

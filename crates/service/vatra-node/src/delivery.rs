@@ -6,23 +6,28 @@ mod lateness;
 mod ownership;
 mod paging;
 mod portable_cursors;
+mod repairs;
 mod scheduler;
 mod sink_changes;
 mod sinks;
 mod subscriptions;
 mod test_pages;
 mod turn;
+mod unshared_pages;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 pub(crate) use self::connectors::{
     Connectors, USE_READING_NODE, Update, forbidden, source_key, source_name, successor,
 };
 pub use self::subscriptions::{AcknowledgeError, OpenedSubscription, SubscriptionAction};
 pub(crate) use self::turn::Turn;
+pub(crate) use self::unshared_pages::SavedPages;
+use self::unshared_pages::UnsharedPages;
 use crate::context::Context;
 use crate::delivery::lateness::Lateness;
 use crate::delivery::portable_cursors::PortableCursors;
@@ -42,6 +47,9 @@ pub struct Subscriptions {
     opened: Mutex<BTreeMap<String, subscriptions::Consumer>>,
     /// How long urgent events have been waiting.
     lateness: Lateness,
+    unshared_pages: UnsharedPages,
+    /// Whether the node is stopping. Each task that must save its progress first has a receiver.
+    is_stopping: watch::Sender<bool>,
 }
 
 impl Subscriptions {
@@ -52,6 +60,7 @@ impl Subscriptions {
         desk: Desk,
     ) -> Subscriptions {
         Subscriptions {
+            unshared_pages: UnsharedPages::load(&context.config().dir),
             context,
             catalog,
             connectors,
@@ -59,6 +68,7 @@ impl Subscriptions {
             cursors: PortableCursors::default(),
             opened: Mutex::default(),
             lateness: Lateness::default(),
+            is_stopping: watch::Sender::default(),
         }
     }
 }

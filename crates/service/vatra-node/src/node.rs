@@ -185,14 +185,15 @@ impl Node {
     }
 
     /// Stops sinks, sources and reloads, and ends all event streams. Other requests can still finish.
-    pub fn begin_shutdown(&mut self) {
+    pub async fn begin_shutdown(&mut self) {
+        self.handle.0.subscriptions.stop_sinks().await;
         self.tasks.abort_all();
         self.handle.close_streams();
     }
 
     /// Commits what was already accepted, completes the audit log, and closes the links and the store.
     pub async fn stop(mut self) {
-        self.begin_shutdown();
+        self.begin_shutdown().await;
         // Alerts have kept arriving while the API drained its connections.
         self.arrivals.confirm();
 

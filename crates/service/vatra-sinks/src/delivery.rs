@@ -1,6 +1,7 @@
 //! The at-least-once delivery loop: retries with exponential backoff, dead letters and redelivery.
 
 mod audit;
+mod repair;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,6 +20,7 @@ use vatra_schema::enums::Tlp;
 use vatra_schema::event::DeliveredType;
 use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 
+use self::repair::Repair;
 use crate::config::{SinkConfig, SinkKind};
 use crate::connect::Endpoint;
 use crate::email::Email;
@@ -62,6 +64,10 @@ pub struct Report {
     /// Records that the receiver rejected. Each event carries the whole record, so delivering any later event of a
     /// record clears its dead letter, unless that is a cancellation which still applies.
     pub dead_letters: BTreeMap<RecordId, Failure>,
+    /// A portable cursor for the changes that are delivered, and that no node of the site can overwrite with an older
+    /// state. It is `None` if that is true of all delivered changes. The node maintains it, and not [`Sink::deliver`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settled: Option<String>,
 }
 
 impl Report {
@@ -110,6 +116,8 @@ pub struct Progress {
     pub position: Position,
     /// Number of messages that the receiver has accepted.
     pub delivered: u64,
+    /// Whether a request is in flight.
+    pub is_sending: bool,
     /// The current failure and the dead letters.
     pub report: Report,
 }
@@ -157,6 +165,7 @@ pub struct Sink {
     on_sent: Box<dyn Fn(RecordId, Tlp) + Send + Sync>,
     on_attempt: Box<dyn Fn(Attempt) + Send + Sync>,
     is_permitted: Box<dyn Fn() -> bool + Send + Sync>,
+    next_repair: Box<dyn FnMut() -> Option<Subscription> + Send + Sync>,
 }
 
 impl Sink {
@@ -183,7 +192,14 @@ impl Sink {
             on_sent: Box::new(|_, _| ()),
             on_attempt: Box::new(|_| ()),
             is_permitted: Box::new(|| true),
+            next_repair: Box::new(|| None),
         })
+    }
+
+    /// Returns whether people read the messages of this sink.
+    #[must_use]
+    pub fn is_for_people(&self) -> bool {
+        self.is_for_people
     }
 
     /// Sets a condition that is checked before every attempt to send. Once it is false, the sink stops with
@@ -215,6 +231,21 @@ impl Sink {
         }
     }
 
+    /// Sets a function that is called at least every few seconds while no repair is in progress.
+    ///
+    /// If it returns a subscription, the sink *repairs* the receiver's copy: whenever no new event waits, it sends one of
+    /// the events that this subscription had when it was opened, except creations.
+    #[must_use]
+    pub fn with_repairs(
+        self,
+        next_repair: impl FnMut() -> Option<Subscription> + Send + Sync + 'static,
+    ) -> Sink {
+        Sink {
+            next_repair: Box::new(next_repair),
+            ..self
+        }
+    }
+
     /// Delivers the dead letters in `progress`, then the events of `subscription`, and keeps `progress` up to date.
     ///
     /// The future may be dropped at any time. An event that was in flight is sent again when delivery resumes from
@@ -231,6 +262,7 @@ impl Sink {
 
         // The dead letters of an earlier run have no entry, so they are due at once.
         let mut redeliver_at = BTreeMap::<RecordId, Instant>::new();
+        let mut repair = None;
         loop {
             let dead_letters = progress.borrow().report.dead_letters.clone();
             redeliver_at.retain(|record, _| dead_letters.contains_key(record));
@@ -245,19 +277,28 @@ impl Sink {
                 }
             }
 
-            // An idle subscription yields a checkpoint every few seconds, so the dead letters keep being retried.
-            let mut items = vec![subscription.next().await?.ok_or(SinkStopReason::Closed)?];
-            // Syslog opens one connection per batch, so add the events that are ready.
-            while matches!(self.transport, Transport::Syslog(_))
-                && items.len() < SYSLOG_BATCH_MAX
-                && let Some(item) = subscription.try_next().await?
-            {
-                items.push(item);
+            if repair.is_none() {
+                repair = (self.next_repair)().map(Repair::new);
             }
 
-            let batch = self.messages(&items);
+            let batch = match &mut repair {
+                Some(repair) => {
+                    let item = repair.next_item(&mut subscription).await?;
+                    self.messages(item.as_slice())
+                }
+                None => self.next_batch(&mut subscription).await?,
+            };
             self.send(batch, &subscription, progress).await?;
-            progress.send_modify(|progress| progress.position = subscription.position());
+            repair.take_if(|repair| repair.is_complete());
+
+            progress.send_modify(|progress| {
+                progress.position = subscription.position();
+
+                // A failure can be inherited from a node that has since had its event delivered by another.
+                if repair.is_none() && progress.position >= subscription.opened_at() {
+                    progress.report.failing = None;
+                }
+            });
             subscription.confirm_all(progress.borrow().report.dead_letters.keys().copied());
 
             for record in progress.borrow().report.dead_letters.keys() {
@@ -266,6 +307,24 @@ impl Sink {
                     .or_insert(Instant::now() + REDELIVERY_INTERVAL_MIN);
             }
         }
+    }
+
+    /// Waits for the next messages. An idle subscription yields none every few seconds, so that dead letters are retried.
+    async fn next_batch(
+        &self,
+        subscription: &mut Subscription,
+    ) -> Result<Vec<Message>, SinkStopReason> {
+        let mut items = vec![subscription.next().await?.ok_or(SinkStopReason::Closed)?];
+
+        // Syslog opens one connection per batch, so add the events that are ready.
+        while matches!(self.transport, Transport::Syslog(_))
+            && items.len() < SYSLOG_BATCH_MAX
+            && let Some(item) = subscription.try_next().await?
+        {
+            items.push(item);
+        }
+
+        Ok(self.messages(&items))
     }
 
     /// Makes one attempt to send an attention event. `disclosed` is the alert of which it has any content.
@@ -450,7 +509,9 @@ impl Sink {
                 }
             };
             let started = Instant::now();
+            progress.send_modify(|progress| progress.is_sending = true);
             let result = timeout(SEND_TIMEOUT, sent).await;
+            progress.send_modify(|progress| progress.is_sending = false);
 
             // A receiver may reject only this node. But a record that it rejects from all must not keep moving the sink.
             let rejected_since = progress

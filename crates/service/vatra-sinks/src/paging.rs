@@ -59,6 +59,19 @@ pub struct PagerReport {
 }
 
 impl PagerReport {
+    /// Returns whether a page has not been closed.
+    #[must_use]
+    pub fn has_pages(&self) -> bool {
+        !self.pages.is_empty()
+    }
+
+    /// Adds the pages of `other` that this report lacks.
+    pub fn add_pages(&mut self, other: PagerReport) {
+        for (id, page) in other.pages {
+            self.pages.entry(id).or_insert(page);
+        }
+    }
+
     /// Returns the report as JSON. To stay within `bytes_max`, it omits who was paged about the alerts of lowest rank.
     #[must_use]
     pub fn encode(mut self, bytes_max: usize) -> String {
@@ -79,6 +92,7 @@ pub struct Pager {
     composer: Composer,
     schedule: Schedule,
     errors: Report,
+    before_opening: Box<dyn Fn(PagerReport) + Send + Sync>,
 }
 
 impl Pager {
@@ -112,12 +126,24 @@ impl Pager {
             },
             schedule,
             errors,
+            before_opening: Box::new(drop),
         }
     }
 
-    /// Makes the pager only close its pages from now on, because another node has taken over.
-    pub fn step_down(&mut self) {
+    /// Sets a function that receives the state to save before the first attempt to send a page. A successor then closes
+    /// the page even if this process dies during the attempt.
+    #[must_use]
+    pub fn before_opening(self, save: impl Fn(PagerReport) + Send + Sync + 'static) -> Pager {
+        Pager {
+            before_opening: Box::new(save),
+            ..self
+        }
+    }
+
+    /// Makes the pager only close its pages from now on, because another node has taken over and has written `report`.
+    pub fn step_down(&mut self, report: &PagerReport) {
         self.schedule.may_open = false;
+        self.schedule.open_at_successor = report.pages.keys().cloned().collect();
     }
 
     /// Returns whether a page has been sent and not closed.
@@ -182,6 +208,14 @@ impl Pager {
             if recipients.iter().all(|it| it.address != earlier.address) {
                 recipients.push(earlier);
             }
+        }
+
+        if !self.schedule.page(&notice).was_attempted() {
+            let mut report = self.report();
+            if let Some(page) = report.pages.get_mut(&notice.page) {
+                page.count_failure();
+            }
+            (self.before_opening)(report);
         }
 
         let page = self.schedule.page(&notice);
@@ -254,6 +288,9 @@ impl Pager {
             });
         }
 
+        if !self.schedule.has_failures() && results.iter().all(|it| it.error.is_none()) {
+            self.errors.failing = None;
+        }
         results
     }
 

@@ -7,10 +7,13 @@
 //! A node that fails to deliver goes to the back of the queue for that sink, and stays there until the others have failed
 //! too (ADR 0111). The queue is ordered by a Lamport counter, so it needs no clocks.
 //!
+//! The offers also tell a deliverer whether a sibling may have delivered at the same time (ADR 0120).
+//!
 //! For a subscription that a client consumes, the same election selects the node that reports its lateness.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +52,36 @@ pub enum Deliverer {
     Undecided,
 }
 
+/// What a sibling has last said about its runs of a sink.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Standby {
+    /// It has not responded recently, and may be delivering.
+    Absent,
+    /// It is delivering.
+    Running,
+    /// It is not delivering.
+    Idle {
+        /// A number that changes whenever the sibling has delivered the sink, or has restarted.
+        stamp: u64,
+        /// What the sibling has last passed to [`Site::offer_stored`](crate::Site::offer_stored).
+        stored: Arc<str>,
+    },
+}
+
+/// A delivery of a sink by this node, which its siblings learn of. It ends when this value is dropped.
+pub struct Run {
+    shared: Arc<Shared>,
+    name: String,
+}
+
+/// This node's runs of one sink.
+#[derive(Debug, Default)]
+struct Runs {
+    /// The run of a new generation can begin before the previous one has ended.
+    active: usize,
+    ended: u64,
+}
+
 /// A node's version of a sink, and its ability to deliver that version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
@@ -58,6 +91,8 @@ pub(crate) struct Offer {
     /// The node's place in the queue: 0 if it has never handed this version over, and otherwise higher than the place
     /// of every node that did so earlier.
     place: u32,
+    /// See [`Standby::Idle`]. A node offers no stamp while it delivers the sink.
+    stamp: Option<u64>,
 }
 
 /// The offers of one node.
@@ -67,6 +102,8 @@ pub(crate) struct Offers {
     /// The last Raft term in which the node was the leader. Among nodes of equal rank, the latest leader is preferred,
     /// because Raft detects its failure within a second.
     last_leader_term: u64,
+    /// The entries that the node stores. Opaque to this crate.
+    stored: String,
 }
 
 /// A node's claim to a sink. The highest wins, and earlier fields take precedence.
@@ -83,6 +120,8 @@ struct Polls {
     /// This node's offers, each with the time at which it first evaluated that version.
     own: BTreeMap<String, (Offer, Instant)>,
     last_leader_term: u64,
+    stored: String,
+    runs: BTreeMap<String, Runs>,
     siblings: BTreeMap<NodeKey, (Offers, Instant)>,
     /// Whether this node has received offers from enough siblings since it started, or has stopped waiting for them.
     is_ready: bool,
@@ -92,8 +131,30 @@ struct Polls {
 #[derive(Debug, Default)]
 pub(crate) struct Election {
     polls: Mutex<Polls>,
+    /// Makes the stamps of this process differ from those of any earlier one, which may have crashed during a run.
+    stamp_keys: RandomState,
     /// A notification that a poll has completed.
     pub(crate) polled: watch::Sender<()>,
+}
+
+impl Run {
+    pub(crate) fn begin(shared: Arc<Shared>, name: &str) -> Run {
+        let name = name.to_owned();
+        let mut polls = shared.election.polls();
+        polls.runs.entry(name.clone()).or_default().active += 1;
+        drop(polls);
+
+        Run { shared, name }
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        if let Some(runs) = self.shared.election.polls().runs.get_mut(&self.name) {
+            runs.active -= 1;
+            runs.ended += 1;
+        }
+    }
 }
 
 impl Election {
@@ -103,6 +164,10 @@ impl Election {
 
     pub(crate) fn set_last_leader_term(&self, term: u64) {
         self.polls().last_leader_term = term;
+    }
+
+    pub(crate) fn set_stored(&self, stored: String) {
+        self.polls().stored = stored;
     }
 
     pub(crate) fn set_ranks(&self, ranks: BTreeMap<String, (Version, u8)>) {
@@ -118,10 +183,14 @@ impl Election {
                 version,
                 rank: Some(rank),
                 place,
+                stamp: None,
             };
             own.insert(name, (offer, since));
         }
 
+        polls
+            .runs
+            .retain(|name, runs| runs.active > 0 || own.contains_key(name));
         polls.own = own;
     }
 
@@ -154,12 +223,35 @@ impl Election {
                     ..Offer::default()
                 },
             };
-            (name, offer)
+
+            let stamp = match polls.runs.get(&name) {
+                Some(runs) if runs.active > 0 => None,
+                runs => Some(self.stamp_keys.hash_one(runs.map_or(0, |it| it.ended))),
+            };
+            (name, Offer { stamp, ..offer })
         };
 
         Offers {
             sinks: names.into_iter().map(offer).collect(),
             last_leader_term: polls.last_leader_term,
+            stored: polls.stored.clone(),
+        }
+    }
+
+    pub(crate) fn standby(&self, sibling: NodeKey, name: &str) -> Standby {
+        let polls = self.polls();
+        let offers = match polls.siblings.get(&sibling) {
+            Some((offers, received_at)) if received_at.elapsed() < OFFER_LIFETIME => offers,
+            _ => return Standby::Absent,
+        };
+
+        match offers.sinks.get(name).map(|offer| offer.stamp) {
+            None => Standby::Absent,
+            Some(None) => Standby::Running,
+            Some(Some(stamp)) => Standby::Idle {
+                stamp,
+                stored: offers.stored.as_str().into(),
+            },
         }
     }
 

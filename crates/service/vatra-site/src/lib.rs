@@ -63,7 +63,7 @@ mod voters;
 mod tests;
 
 pub use self::confirmations::Confirmation;
-pub use self::election::Deliverer;
+pub use self::election::{Deliverer, Run, Standby};
 pub use self::format::FormatError;
 pub use self::ledger::{LedgerContent, SavedLedger};
 pub use self::log_store::{Row, RowChange, check_rows};

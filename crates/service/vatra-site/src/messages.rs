@@ -49,7 +49,7 @@ pub(crate) enum Packet {
     Request { number: u64, request: Request },
     /// The response to the request with the same ID. A node that cannot serve a request sends nothing.
     Response { number: u64, response: Response },
-    /// The sender's token revocations and quarantine rules.
+    /// State to merge without a quorum: the sender's token revocations and quarantine rules, or the progress of a sink.
     Policy(Box<SiteState>),
     /// What the node knows about the tokens that deliver alarms. Opaque to this crate.
     AlarmSenders(Vec<u8>),

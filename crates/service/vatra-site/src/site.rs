@@ -15,7 +15,7 @@ use vatra_protocol::quarantine::QuarantineRules;
 use vatra_protocol::{Incarnation, NodeKey, WallMs};
 
 use crate::confirmations::{self, Confirmation};
-use crate::election::{self, Deliverer, Election};
+use crate::election::{self, Deliverer, Election, Run, Standby};
 use crate::format::{self, FormatError};
 use crate::ledger::{Ledger, SavedLedger};
 use crate::log_store::{PersistentState, Row, RowChange};
@@ -641,6 +641,12 @@ impl Site {
         }
     }
 
+    /// Sends the progress of a subscription to the linked siblings now, ahead of the group's log. Delivery is not confirmed.
+    pub fn share_progress(&self, name: &str) {
+        let excerpt = self.read(|state| state.excerpt(&Scope::Subscription(name.to_owned())));
+        self.send_to_siblings(&Packet::Policy(Box::new(excerpt)));
+    }
+
     /// Stores a subscription without a quorum. Returns `false` if it has left the generation `based_on`, or at a limit.
     pub fn put_locally(&self, name: &str, based_on: u64, new: Box<Subscription>) -> bool {
         let mut state = self.read(SiteState::clone);
@@ -777,8 +783,12 @@ impl Site {
     /// Sends what this node knows about the tokens that deliver alarms to the linked siblings. Delivery is not confirmed,
     /// so the caller must repeat it.
     pub fn send_alarm_senders(&self, senders: &[u8]) {
+        self.send_to_siblings(&Packet::AlarmSenders(senders.to_vec()));
+    }
+
+    fn send_to_siblings(&self, packet: &Packet) {
         let host = &self.shared.host;
-        let packet = format::encode(&Packet::AlarmSenders(senders.to_vec()));
+        let packet = format::encode(packet);
         for sibling in host.siblings().iter().filter(|it| it.is_linked) {
             host.send(sibling.key, packet.clone());
         }
@@ -877,6 +887,28 @@ impl Site {
     /// cannot deliver the sink. Among the others, one with the highest rank is selected.
     pub fn offer(&self, ranks: BTreeMap<String, (Version, u8)>) {
         self.shared.election.set_ranks(ranks);
+    }
+
+    /// Adds a description of the entries that this node stores to its offers. It must fit into
+    /// [`CURSOR_BYTES_MAX`](crate::CURSOR_BYTES_MAX).
+    pub fn offer_stored(&self, stored: String) {
+        self.shared.election.set_stored(stored);
+    }
+
+    /// Tells the siblings that this node delivers the sink `name`, until the result is dropped.
+    #[must_use]
+    pub fn begin_run(&self, name: &str) -> Run {
+        Run::begin(self.shared.clone(), name)
+    }
+
+    /// Returns what each sibling has said about its runs of the sink `name`. This includes every sibling that this node
+    /// has ever known, until its key is revoked.
+    #[must_use]
+    pub fn standbys(&self, name: &str) -> BTreeMap<NodeKey, Standby> {
+        let siblings = confirmations::all_siblings(&self.shared).into_iter();
+        siblings
+            .map(|key| (key, self.shared.election.standby(key, name)))
+            .collect()
     }
 
     /// Yields the sink `name` to the sibling of the same rank that has gone longest without doing so, if there is one.

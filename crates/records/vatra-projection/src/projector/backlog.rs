@@ -1,15 +1,75 @@
 //! Application of pending changes whose dependencies have arrived.
 
+use std::collections::BTreeSet;
+
 use vatra_protocol::RecordId;
+use vatra_protocol::erasure::DroppedChanges;
 use vatra_record::{ApplyOutcome, MissingDependency, Record};
+use vatra_store::{ReadError, Snapshot};
 
 use super::record_state::{RecordState, UnblockedChange};
 use super::round::Round;
 use super::{CHUNK_UNBLOCKED_MAX, Projector, Reason, inject_faults};
 use crate::Result;
 use crate::pending::{self, ChangeLocation, PendingChange};
+use crate::views::has_position;
 
 impl Projector {
+    /// Returns the pending changes that are expected to get an event, and that a portable cursor must not cover.
+    ///
+    /// This omits those whose dependency a statement or a cutoff may have removed, because they can wait forever. If such
+    /// a dependency is only late, the cursor does not cover it, and another node delivers its record from there on. If it
+    /// is restored, a notice follows.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn awaited_changes(&self, snapshot: &Snapshot) -> Result<Vec<ChangeLocation>, ReadError> {
+        let pending = pending::all(snapshot)?;
+        if pending.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let origins = &self.views.origins;
+        let mut removers = BTreeSet::new();
+        for (member, dropped) in origins.erasure_ledger().iter() {
+            if *dropped != DroppedChanges::default() {
+                removers.insert(member);
+            }
+        }
+
+        // A cutoff can void a log of which this node has never stored an entry, so it counts for every member.
+        let has_cutoffs = origins.has_revocations();
+
+        let mut awaited = Vec::new();
+        for (record, dependency, location) in pending {
+            let may_be_removed = match dependency {
+                // The ID of a record does not reveal its owner. One that exists has a change that waits for its repair.
+                MissingDependency::Create => {
+                    (has_cutoffs || !removers.is_empty()) && self.is_absent(snapshot, record)?
+                }
+                // A change depends only on those of the same member.
+                MissingDependency::Change(_) => {
+                    let author = origins.get(&location.log);
+                    has_cutoffs || author.is_some_and(|author| removers.contains(&author.member))
+                }
+            };
+
+            if !may_be_removed || self.backlog.contains(&(record, dependency)) {
+                awaited.push(location);
+            }
+        }
+
+        Ok(awaited)
+    }
+
+    /// Returns whether `record` is known not to be visible. An unreadable one is not.
+    fn is_absent(&self, snapshot: &Snapshot, record: RecordId) -> Result<bool, ReadError> {
+        if !has_position(snapshot, record)? {
+            return Ok(true);
+        }
+        Ok(matches!(self.views.is_visible(snapshot, record), Ok(false)))
+    }
+
     /// Applies the changes that wait for `dependencies` and, transitively, the changes that wait for those.
     ///
     /// Returns the changes merged into the record, oldest first. Changes that do not fit in this commit stay in the

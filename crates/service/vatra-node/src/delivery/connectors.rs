@@ -27,6 +27,8 @@ const ATTEMPTS_MAX: usize = 5;
 const READY_BONUS: u8 = 2;
 /// What a clock that is not suspect adds to the rank of a ready node. It outweighs such a difference too.
 const CLOCK_BONUS: u8 = 2;
+/// What a store that is not recovering adds to that. A node delivers what it lacks again, once that arrives.
+const RECOVERY_BONUS: u8 = 2;
 /// Prefix of the keys of sources among the site's subscriptions.
 const KEY_PREFIX: &str = "source:";
 /// Remedy for a request that needs the member's sealing key.
@@ -117,8 +119,10 @@ impl Connectors {
             0
         } else if health.has_suspect_clock() {
             READY_BONUS
-        } else {
+        } else if self.context.is_recovering() {
             READY_BONUS + CLOCK_BONUS
+        } else {
+            READY_BONUS + CLOCK_BONUS + RECOVERY_BONUS
         };
 
         for (name, sink, inspection) in &inspected {

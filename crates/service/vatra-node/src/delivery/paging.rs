@@ -1,13 +1,14 @@
 //! The task of a sink that receives attention events.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::{AttentionKind, Failure};
 use vatra_runtime::clock::wall;
 use vatra_sinks::{Attempt, DeskState, Pager, PagerReport, Sink, SinkConfig};
-use vatra_site::{REPORT_BYTES_MAX, StreamPosition};
+use vatra_site::{REPORT_BYTES_MAX, Standby, StreamPosition};
 use vatra_stream::{Filter, Origin};
 
 use super::lateness::PagerProgress;
@@ -18,13 +19,16 @@ use crate::sink_trust::decode_progress;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Time after which a pager continues without the attention list. A read from a hung disk may never return.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a pager must have been the only one before it relies on the site to know its pages. It exceeds the time
+/// that a node needs to notice a split.
+const SHARING_TIME: Duration = Duration::from_secs(5);
 
 impl Subscriptions {
     /// Pages until the future is dropped, and keeps the state of the pages in the sink's report.
     ///
     /// Once another node has taken over, it only closes its own pages. That node may not know them, after a split.
     pub(super) async fn run_pager(
-        &self,
+        self: &Arc<Self>,
         name: &str,
         generation: u64,
         sink: Sink,
@@ -32,16 +36,23 @@ impl Subscriptions {
         filter: Filter,
         turn: &Turn,
     ) -> Infallible {
-        let mut saved = self
-            .connectors
-            .find(name)
-            .map(|known| known.report)
-            .unwrap_or_default();
-
         // `run_sink` does not start a pager whose report is unreadable.
-        let mut pager = self.pager(sink, config, decode_progress(&saved).unwrap_or_default());
+        let mut saved = PagerReport::default();
+        if !turn.is_displaced() {
+            saved = decode_progress(&self.saved_report(name)).unwrap_or_default();
+        }
+        saved.add_pages(turn.open_pages.lock().clone());
 
-        let mut tests = self.context.site().sink_tests(name);
+        let site = self.context.site();
+        let mut run = Some(site.begin_run(name));
+        let mut pager = self.pager(sink, config, saved).before_opening({
+            let subscriptions = self.clone();
+            let name = name.to_owned();
+            move |report| subscriptions.share_pages(&name, generation, report)
+        });
+
+        let mut shared_at = Instant::now() + SHARING_TIME;
+        let mut tests = site.sink_tests(name);
         let mut progress = PagerProgress::default();
         let mut unfinished_read = None;
         let mut desk = DeskState::default();
@@ -84,33 +95,41 @@ impl Subscriptions {
             desk.items
                 .retain(|item| item.kind != AttentionKind::PageFailed || item.title != name);
             if turn.is_displaced() {
-                pager.step_down();
+                run.take();
+                let successors = decode_progress(&self.saved_report(name)).unwrap_or_default();
+                pager.step_down(&successors);
             }
             let explain = |items| self.desk.closings(items);
             let is_busy = pager.step(desk.clone(), explain).await;
+
+            let mut report = pager.report();
+            turn.open_pages.lock().clone_from(&report);
+
+            let is_idle = |standby| matches!(standby, Standby::Idle { .. });
+            if is_busy || turn.is_displaced() || !site.standbys(name).into_values().all(is_idle) {
+                shared_at = Instant::now() + SHARING_TIME;
+            }
+            if site.has_siblings() && Instant::now() < shared_at {
+                self.unshared_pages.set(name, &report);
+            } else {
+                self.unshared_pages.set(name, &PagerReport::default());
+            }
+
             if turn.is_displaced() && !pager.has_open_pages() {
                 drop((test, tests));
                 return std::future::pending().await;
             }
 
-            let mut report = pager.report();
             report.failing = report.failing.or(read_failure.clone());
             if !turn.is_displaced() {
                 progress.finish_step(pager.unsent_pages(), report.failing.is_some());
                 self.lateness.note_pager(name, generation, &progress);
-            }
 
-            let report = report.encode(REPORT_BYTES_MAX);
-            if report != saved && !turn.is_displaced() {
-                let place = StreamPosition {
-                    at: wall(),
-                    ..StreamPosition::default()
-                };
-                self.context
-                    .site()
-                    .advance(name, generation, place, report.clone())
-                    .await;
-                saved = report;
+                // The site may have the report of a sibling that has paged during a split.
+                let report = report.encode(REPORT_BYTES_MAX);
+                if report != self.saved_report(name) {
+                    site.advance(name, generation, place_now(), report).await;
+                }
             }
 
             if let Some(test) = test
@@ -122,6 +141,27 @@ impl Subscriptions {
                 sleep(INTERVAL).await;
             }
         }
+    }
+
+    /// Records `report` and sends it to the siblings. A page waits neither for them nor for the disk.
+    fn share_pages(&self, name: &str, generation: u64, report: PagerReport) {
+        let site = self.context.site();
+        if site.has_siblings() {
+            self.unshared_pages.set(name, &report);
+        }
+
+        site.acknowledge(
+            name,
+            generation,
+            place_now(),
+            report.encode(REPORT_BYTES_MAX),
+        );
+        site.share_progress(name);
+    }
+
+    fn saved_report(&self, name: &str) -> String {
+        let known = self.connectors.find(name);
+        known.map(|known| known.report).unwrap_or_default()
     }
 
     fn pager(&self, sink: Sink, config: &SinkConfig, saved: PagerReport) -> Pager {
@@ -151,5 +191,13 @@ impl Subscriptions {
             Some(tls) if !tls.listen.ip().is_unspecified() => format!("https://{}/", tls.listen),
             _ => format!("http://{}/", api.listen),
         })
+    }
+}
+
+/// Returns the place of a pager, which has no cursor.
+fn place_now() -> StreamPosition {
+    StreamPosition {
+        at: wall(),
+        ..StreamPosition::default()
     }
 }

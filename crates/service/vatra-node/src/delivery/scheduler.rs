@@ -40,8 +40,12 @@ impl Subscriptions {
         let mut running = BTreeMap::<(String, u64), AbortHandle>::new();
         let mut displaced = BTreeMap::<(String, u64), AbortHandle>::new();
         let mut turns = BTreeMap::<(String, u64), Arc<Turn>>::new();
+        tasks.spawn(self.unshared_pages.writer());
+        tasks.spawn(self.clone().offer_stored());
         loop {
             self.pause_after_rollback();
+            self.unshared_pages
+                .retain(|name| self.connectors.find(name).is_ok());
 
             let mut stale = std::mem::take(&mut running);
             let mut earlier_displaced = std::mem::take(&mut displaced);
@@ -53,7 +57,11 @@ impl Subscriptions {
                 let id = (name.clone(), generation);
                 let task = stale.remove(&id).filter(|task| !task.is_finished());
 
-                let turn = earlier_turns.remove(&id).unwrap_or_default();
+                let turn = earlier_turns.remove(&id).unwrap_or_else(|| {
+                    let turn = Turn::default();
+                    *turn.open_pages.lock() = self.unshared_pages.take_inherited(&name);
+                    Arc::new(turn)
+                });
                 turns.insert(id.clone(), turn.clone());
                 if task.is_none() {
                     turn.restart();
@@ -63,24 +71,26 @@ impl Subscriptions {
 
                 let mut closing = earlier_displaced.remove(&id);
                 if !self.is_selected(&name, &inspection, task.is_some()) {
+                    let settings = inspection.settings.sink.as_ref();
+                    let is_sink =
+                        source_name(&name).is_none() && settings.is_some_and(|it| !it.audit);
                     if let Some(task) = task {
                         // Otherwise the job would follow a disk that keeps failing and recovering.
                         if !self.context.health().is_ready() {
                             site.hand_over(&name);
                         }
 
-                        if inspection
-                            .settings
-                            .sink
-                            .as_ref()
-                            .is_some_and(|sink| sink.pager)
-                        {
+                        if is_sink {
                             turn.set_displaced(true);
                             self.audit_stop(name);
                             closing = Some(task);
                         } else {
                             stale.insert(id.clone(), task);
                         }
+                    } else if closing.is_none() && self.must_close_pages(&name, &inspection, &turn)
+                    {
+                        turn.set_displaced(true);
+                        closing = Some(self.spawn_sink(&mut tasks, name, sink, inspection, turn));
                     }
 
                     displaced.extend(closing.map(|task| (id, task)));
@@ -104,14 +114,7 @@ impl Subscriptions {
                             poll_source(name, generation, source.clone(), turn).instrument(span),
                         )
                     }
-                    (None, None) => {
-                        let span = tracing::warn_span!("sink", name);
-                        tasks.spawn(
-                            self.clone()
-                                .run_sink(name, sink, inspection, turn)
-                                .instrument(span),
-                        )
-                    }
+                    (None, None) => self.spawn_sink(&mut tasks, name, sink, inspection, turn),
                 };
                 running.insert(id, task);
             }
@@ -135,6 +138,25 @@ impl Subscriptions {
                 else => return,
             }
         }
+    }
+
+    fn spawn_sink(
+        self: &Arc<Self>,
+        tasks: &mut JoinSet<()>,
+        name: String,
+        sink: Subscription,
+        inspection: Arc<Inspection>,
+        turn: Arc<Turn>,
+    ) -> AbortHandle {
+        let span = tracing::warn_span!("sink", name);
+        let task = self.clone().run_sink(name, sink, inspection, turn);
+        tasks.spawn(task.instrument(span))
+    }
+
+    /// Returns whether this node has left pages open in an earlier process, although a sibling delivers the pager `name`.
+    fn must_close_pages(&self, name: &str, inspection: &Inspection, turn: &Turn) -> bool {
+        let is_sibling = matches!(self.context.site().deliverer(name), Deliverer::Sibling(_));
+        is_sibling && inspection.rank > 0 && turn.open_pages.lock().has_pages()
     }
 
     fn audit_stop(&self, name: String) {

@@ -178,6 +178,7 @@ impl Subscriptions {
         let Report {
             failing,
             dead_letters,
+            ..
         } = report(sink);
         let failing = if summary.audit {
             self.context.audit().sink_failures().get(name).cloned()

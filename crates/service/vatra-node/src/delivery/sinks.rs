@@ -7,12 +7,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use vatra_api_types::ServiceError;
+use vatra_core::StreamPoint;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
-use vatra_sinks::{Attempt, Progress, Sink, SinkConfig, SinkStopReason};
-use vatra_site::Subscription;
+use vatra_sinks::{Attempt, Progress, Report, Sink, SinkConfig, SinkStopReason};
+use vatra_site::{REPORT_BYTES_MAX, Standby, Subscription};
 use vatra_stream::{Filter, PositionSet, Receipts, Start};
 
+use super::repairs::{Decision, RepairSchedule};
 use super::sink_changes::audit_subjects;
 use super::subscriptions::{is_readable, report};
 use super::{Subscriptions, Turn};
@@ -28,6 +31,14 @@ const CHECKPOINTS_PER_SECOND: usize = 20;
 const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before restarting a sink that failed to start or to read events.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Time that a sink has to finish its request when it is handed over, and then to save its progress.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which a successor waits for that. It includes one poll of the offers by each of the two nodes.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum interval at which a sink looks at the runs of its siblings.
+const REPAIR_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Size of the field `settled` in a report, without its value.
+const FIELD_BYTES: usize = r#","settled":"""#.len();
 
 impl Subscriptions {
     /// Runs a sink until it may no longer deliver. Dropping the future stops it.
@@ -46,6 +57,16 @@ impl Subscriptions {
             return;
         };
 
+        let generation = subscription.version.generation;
+        let follows_stream = !config.audit && config.attention.is_none();
+        if follows_stream {
+            self.await_handover(&name).await;
+            match self.connectors.in_generation(&name, generation) {
+                Some(current) => subscription = current,
+                None => return,
+            }
+        }
+
         // Delivery would replace the report, with its dead letters or open pages. A newer sibling may be able to read it.
         while !is_readable(&subscription) {
             turn.record(Attempt {
@@ -54,10 +75,7 @@ impl Subscriptions {
             });
             sleep(RETRY_DELAY).await;
 
-            match self
-                .connectors
-                .in_generation(&name, subscription.version.generation)
-            {
+            match self.connectors.in_generation(&name, generation) {
                 Some(current) => subscription = current,
                 None => return,
             }
@@ -76,34 +94,56 @@ impl Subscriptions {
         }
 
         let start = self.start_at(&subscription.place);
-        let progress = Progress {
-            report: report(&subscription),
-            ..Progress::default()
-        };
         let task = SinkTask {
             subscriptions: &self,
             name: &name,
-            generation: subscription.version.generation,
+            generation,
             config,
             settings: &inspection.settings,
             turn,
             reader: self.catalog.reader(&Caller::of_sink(&name, config.tlp)),
-            saved: Mutex::new(progress.clone()),
-            progress: watch::Sender::new(progress),
+            progress: watch::Sender::new(Progress {
+                report: report(&subscription),
+                ..Progress::default()
+            }),
             receipts: Mutex::default(),
+            sibling_stores: Arc::default(),
         };
 
-        tokio::select! {
-            biased;
-            () = task.checkpoint_progress() => {}
-            () = task.deliver(start) => {}
+        if follows_stream {
+            task.follow_stream(start).await;
+        } else {
+            tokio::select! {
+                () = task.checkpoint_progress() => {}
+                () = task.deliver(start) => {}
+            }
         }
+    }
+
+    /// Lets the sinks finish their requests and pass their progress on. Takes at most two seconds.
+    pub(crate) async fn stop_sinks(&self) {
+        self.is_stopping.send_replace(true);
+        let _ = timeout(2 * FINISH_TIMEOUT, self.is_stopping.closed()).await;
+    }
+
+    /// Gives a sibling that still delivers the sink `name` time to pass its progress on.
+    async fn await_handover(&self, name: &str) {
+        let site = self.context.site();
+        let mut offers = site.offer_changes();
+        let is_running = || {
+            site.standbys(name)
+                .values()
+                .any(|it| *it == Standby::Running)
+        };
+
+        let handover = async { while is_running() && offers.changed().await.is_ok() {} };
+        let _ = timeout(HANDOVER_TIMEOUT, handover).await;
     }
 }
 
 /// One generation of a sink that is running on this node.
 struct SinkTask<'a> {
-    subscriptions: &'a Subscriptions,
+    subscriptions: &'a Arc<Subscriptions>,
     name: &'a str,
     generation: u64,
     config: &'a SinkConfig,
@@ -111,33 +151,50 @@ struct SinkTask<'a> {
     turn: Arc<Turn>,
     reader: RecordReader,
     progress: watch::Sender<Progress>,
-    /// The progress at the last checkpoint.
-    saved: Mutex<Progress>,
     /// The receipts of the latest stream.
     receipts: Mutex<Receipts>,
-}
-
-impl Drop for SinkTask<'_> {
-    /// Records what the receiver has accepted since the last checkpoint, so that an orderly restart does not repeat it.
-    fn drop(&mut self) {
-        let current = self.progress.borrow();
-        if current.delivered == self.saved.lock().delivered {
-            return;
-        }
-
-        // This fails if the sink has been changed, which then resumes from its last checkpoint.
-        let report = serde_json::json!(current.report).to_string();
-        let _ = self.subscriptions.record_progress(
-            self.name,
-            self.generation,
-            self.done(),
-            None,
-            report,
-        );
-    }
+    /// The portable cursors of what the siblings store, while changes may be [settled](Decision::Settle).
+    sibling_stores: Arc<Mutex<Option<Vec<Arc<str>>>>>,
 }
 
 impl SinkTask<'_> {
+    /// Delivers events from `start` until the sink stops or moves, and then passes its progress to the siblings.
+    async fn follow_stream(&self, start: Start) {
+        let site = self.subscriptions.context.site();
+        let run = site.begin_run(self.name);
+        let mut is_stopping = self.subscriptions.is_stopping.subscribe();
+
+        // No new request begins once either is true. See `guarded_sink`.
+        let finish_request = async {
+            tokio::select! {
+                () = self.turn.displaced() => {}
+                _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {}
+            }
+
+            let mut progress = self.progress.subscribe();
+            let _ = timeout(FINISH_TIMEOUT, progress.wait_for(|it| !it.is_sending)).await;
+        };
+        tokio::select! {
+            biased;
+            () = finish_request => {}
+            () = self.checkpoint_progress() => {}
+            () = self.deliver(start) => {}
+        }
+
+        // If this fails, the successor repeats the events since the last checkpoint.
+        if self.progress.borrow().delivered > 0 {
+            let _ = timeout(FINISH_TIMEOUT, self.save_progress()).await;
+            site.share_progress(self.name);
+        }
+        drop(run);
+
+        // The scheduler would start a task that has ended again.
+        if *is_stopping.borrow() {
+            drop(is_stopping);
+            std::future::pending().await
+        }
+    }
+
     /// Delivers events from `start`, and restarts after failures.
     async fn deliver(&self, mut start: Start) {
         loop {
@@ -170,7 +227,7 @@ impl SinkTask<'_> {
     }
 
     async fn deliver_from(&self, start: &Start) -> anyhow::Result<SinkStopReason> {
-        let sink = self.guarded_sink()?;
+        let mut sink = self.guarded_sink()?;
         if self.config.attention.is_some() {
             let paging = self.subscriptions.run_pager(
                 self.name,
@@ -192,8 +249,53 @@ impl SinkTask<'_> {
             events = events.after_failover();
         }
 
+        // People are better served by a stale message than by a repeated one, so all that they get is settled at once.
+        if sink.is_for_people() {
+            *self.sibling_stores.lock() = Some(Vec::new());
+        } else {
+            sink = sink.with_repairs(self.repairs()?);
+        }
+
         let Err(reason) = sink.deliver(events, &self.progress).await;
         Ok(reason)
+    }
+
+    /// Returns the function that opens the replay for a repair, whenever one is due.
+    fn repairs(
+        &self,
+    ) -> anyhow::Result<impl FnMut() -> Option<vatra_stream::Subscription> + use<>> {
+        let site = self.subscriptions.context.site().clone();
+        let name = self.name.to_owned();
+        let reader = self.reader.clone();
+        let filter = self.filter()?;
+        let sibling_stores = self.sibling_stores.clone();
+
+        let mut schedule = RepairSchedule::default();
+        let mut next_check = Instant::now();
+        Ok(move || {
+            let now = Instant::now();
+            if now < next_check {
+                return None;
+            }
+            next_check = now + REPAIR_CHECK_INTERVAL;
+
+            let decision = schedule.decide(&site.standbys(&name), now);
+            *sibling_stores.lock() = match &decision {
+                Decision::Settle(stores) => Some(stores.clone()),
+                Decision::Repair | Decision::Wait => None,
+            };
+            if decision != Decision::Repair {
+                return None;
+            }
+
+            let settled = site.read(|state| settled_cursor(state.subscriptions.get(&name)?))?;
+            let start = Start::After(settled.parse().ok()?);
+            Some(
+                reader
+                    .subscribe_sink(&start, filter.clone())
+                    .after_failover(),
+            )
+        })
     }
 
     /// Builds a sink that audits the restricted records that it sends, and stops as soon as it may no longer deliver.
@@ -205,8 +307,14 @@ impl SinkTask<'_> {
         let connectors = self.subscriptions.connectors.clone();
         let name = self.name.to_owned();
         let generation = self.generation;
+        let is_pager = self.config.attention.is_some();
+        let is_stopping = self.subscriptions.is_stopping.clone();
+        let turn = self.turn.clone();
         let is_permitted = move || {
-            !context.has_unchecked_sinks().load(Ordering::Relaxed)
+            // A pager closes its own pages after a handover.
+            let has_job = is_pager || !(turn.is_displaced() || *is_stopping.borrow());
+            has_job
+                && !context.has_unchecked_sinks().load(Ordering::Relaxed)
                 && connectors
                     .in_generation(&name, generation)
                     .is_some_and(|sink| connectors.inspect(&name, &sink).rank > 0)
@@ -226,13 +334,15 @@ impl SinkTask<'_> {
         Ok(Filter::default().with(&self.settings.filter)?)
     }
 
+    /// Saves the progress whenever the site's state lacks some of it. Never returns.
     async fn checkpoint_progress(&self) {
         let mut progress = self.progress.subscribe();
+        let mut saved = progress.borrow().clone();
         let mut saved_at = Instant::now();
+        let mut saved_stores = None;
+        let mut written = self.saved_state();
 
-        while progress.changed().await.is_ok() {
-            let saved = self.saved.lock().clone();
-
+        loop {
             // A new failure is saved at once, because a handover may end this task.
             let has_new_failure = |current: &Progress| {
                 current.report.failing.is_some() && saved.report.failing.is_none()
@@ -246,23 +356,89 @@ impl SinkTask<'_> {
             let current = progress.borrow_and_update().clone();
             let has_changed =
                 current.delivered != saved.delivered || current.report != saved.report;
-            let is_due =
-                has_changed || (current != saved && saved_at.elapsed() >= IDLE_CHECKPOINT_INTERVAL);
-            if !is_due {
+            let has_skipped = current.position != saved.position
+                && saved_at.elapsed() >= IDLE_CHECKPOINT_INTERVAL;
+
+            // A sibling that has delivered during a split can replace both the cursors and the report. A pager restores
+            // its report itself.
+            let known = self.saved_state();
+            let is_replaced = known != written && self.config.attention.is_none();
+
+            let stores = self.sibling_stores.lock().clone();
+            let is_unsettled = known
+                .as_ref()
+                .is_some_and(|it| report(it).settled.is_some());
+            let may_settle = is_unsettled && stores.is_some() && stores != saved_stores;
+            if !(has_changed || has_skipped || is_replaced || may_settle) {
                 continue;
             }
 
-            // A failed checkpoint is retried after the stream next reports progress.
-            let report = serde_json::json!(current.report).to_string();
-            let result = self
-                .subscriptions
-                .save_progress(self.name, self.generation, self.done(), report)
-                .await;
-            if result.is_ok() {
-                *self.saved.lock() = current;
-                saved_at = Instant::now();
+            if self.save_progress().await.is_err() {
+                sleep(CHECKPOINT_INTERVAL).await;
+                continue;
+            }
+
+            saved = current;
+            saved_at = Instant::now();
+            saved_stores = stores;
+            written = self.saved_state();
+        }
+    }
+
+    fn saved_state(&self) -> Option<Subscription> {
+        let connectors = &self.subscriptions.connectors;
+        connectors.in_generation(self.name, self.generation)
+    }
+
+    async fn save_progress(&self) -> Result<(), ServiceError> {
+        let end = self.subscriptions.context.stream_point().await?;
+
+        // These are read together, so that no event is done whose dead letter the report lacks.
+        let mut report = self.progress.borrow().report.clone();
+        let done = self.done();
+
+        let point = end.clone();
+        let encode_report = |known: &Subscription, portable: Option<&str>| {
+            report.settled = None;
+            let room = REPORT_BYTES_MAX.saturating_sub(encode(&report).len() + FIELD_BYTES);
+            report.settled = self.settle(known, portable, point, room);
+            encode(&report)
+        };
+        self.subscriptions
+            .record_progress(self.name, self.generation, done, end, encode_report)
+    }
+
+    /// Returns the new value of [`Report::settled`], in at most `bytes_max` bytes. `portable` is the cursor that this run
+    /// is about to save in place of that of `known`, if it has one, and `point` is the end of the stream.
+    fn settle(
+        &self,
+        known: &Subscription,
+        portable: Option<&str>,
+        mut point: StreamPoint,
+        bytes_max: usize,
+    ) -> Option<String> {
+        point.carry_over(known.place.portable.as_deref());
+        match (portable, &*self.sibling_stores.lock()) {
+            (Some(_), Some(stores)) if stores.is_empty() => return None,
+            (Some(portable), Some(stores)) => {
+                point.limit_to(portable);
+                for stored in stores {
+                    point.limit_to(stored);
+                }
+            }
+            (None, _) if report(known).settled.is_none() => return None,
+            _ => {
+                // This node may lack entries that are settled, so it encodes the cursor again only if it must.
+                let settled = settled_cursor(known)?;
+                if settled.len() <= bytes_max {
+                    return Some(settled);
+                }
+                point.limit_to(&settled);
             }
         }
+
+        let settled = point.portable_within(bytes_max);
+        settled.filter(|settled| Some(settled.as_str()) != portable)
     }
 
     fn checkpoint_interval(&self) -> Duration {
@@ -274,4 +450,13 @@ impl SinkTask<'_> {
         let factor = u32::try_from(count.div_ceil(CHECKPOINTS_PER_SECOND)).unwrap_or(1);
         CHECKPOINT_INTERVAL * factor.max(1)
     }
+}
+
+/// Returns the portable cursor up to which the changes of `sink` are settled.
+fn settled_cursor(sink: &Subscription) -> Option<String> {
+    report(sink).settled.or_else(|| sink.place.portable.clone())
+}
+
+fn encode(report: &Report) -> String {
+    serde_json::json!(report).to_string()
 }

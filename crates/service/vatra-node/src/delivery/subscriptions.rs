@@ -363,13 +363,12 @@ impl Subscriptions {
                 SubscriptionAction::Resume => new.paused = None,
                 SubscriptionAction::Replay(_) => new.place = place.clone(),
                 SubscriptionAction::Discard { withdrawals } => {
-                    let mut dead_letters = report(known).dead_letters;
-                    dead_letters.retain(|_, failure| failure.withdrawal.is_some() && !withdrawals);
-                    new.report = serde_json::json!(Report {
-                        failing: None,
-                        dead_letters
-                    })
-                    .to_string();
+                    let mut report = report(known);
+                    report.failing = None;
+                    report
+                        .dead_letters
+                        .retain(|_, failure| failure.withdrawal.is_some() && !withdrawals);
+                    new.report = serde_json::json!(report).to_string();
                 }
             }
 
@@ -595,48 +594,39 @@ impl Subscriptions {
         // Idle consumers acknowledge every checkpoint, which must not cause a write.
         let saved = self.usable_progress(&subscription.place);
         if saved.is_none_or(|saved| saved.done != done) {
-            self.save_progress(name, consumer.generation, Some(done), String::new())
-                .await?;
+            let end = self.context.stream_point().await?;
+            let no_report = |_: &Subscription, _: Option<&str>| String::new();
+            self.record_progress(name, consumer.generation, Some(done), end, no_report)?;
         }
 
         Ok(self.describe(name, &self.connectors.find(name)?))
     }
 
-    /// Adds the positions `done` of this store to the progress in the site's state, and replaces the report.
-    pub(super) async fn save_progress(
-        &self,
-        name: &str,
-        generation: u64,
-        done: Option<PositionSet>,
-        report: String,
-    ) -> Result<(), ServiceError> {
-        let point = self.context.stream_point().await?;
-        self.record_progress(name, generation, done, Some(point), report)
-    }
-
-    /// Like [`Subscriptions::save_progress`], while the stream ends at `end`. Without that, the portable cursor stays.
+    /// Adds the positions `done` of this store to the progress in the site's state, while the stream ends at `end`.
+    ///
+    /// `report` returns the new report. It receives the subscription as it was, and its new portable cursor if there is one.
     pub(super) fn record_progress(
         &self,
         name: &str,
         generation: u64,
         done: Option<PositionSet>,
-        end: Option<StreamPoint>,
-        report: String,
+        mut end: StreamPoint,
+        report: impl FnOnce(&Subscription, Option<&str>) -> String,
     ) -> Result<(), ServiceError> {
         // Concurrent acknowledgements must not overwrite each other.
         let _guard = self.opened.lock();
-        let mut place = self.connectors.find(name)?.place;
+        let known = self.connectors.find(name)?;
+        let mut place = known.place.clone();
 
+        let mut portable = None;
         if let Some(mut done) = done {
             if let Some(saved) = self.usable_progress(&place) {
                 done.merge(&saved.done);
             }
 
-            if let Some(mut end) = end {
-                end.carry_over(place.portable.as_deref());
-                let portable = self.cursors.advance(name, done.prefix_end(), end);
-                place.portable = portable.or(place.portable);
-            }
+            end.carry_over(place.portable.as_deref());
+            portable = self.cursors.advance(name, done.prefix_end(), end);
+            place.portable = portable.clone().or(place.portable);
 
             // The two cursors share their space in the site's state.
             let portable_bytes = place.portable.as_ref().map_or(0, String::len);
@@ -645,6 +635,7 @@ impl Subscriptions {
             place.at = wall();
         }
 
+        let report = report(&known, portable.as_deref());
         let site = self.context.site();
         if site.acknowledge(name, generation, place, report) {
             return Ok(());

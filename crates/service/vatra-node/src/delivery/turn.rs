@@ -1,11 +1,11 @@
 //! When a node that fails to deliver a sink, or to poll a source, lets a sibling try (ADR 0111).
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
-use vatra_sinks::Attempt;
+use vatra_sinks::{Attempt, PagerReport};
 
 /// Time for which a node keeps failing before it hands over. It outlasts the restart of a receiver.
 const TURN: Duration = Duration::from_secs(10);
@@ -20,8 +20,10 @@ const REPETITION_WINDOW: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
     failures: Mutex<Failures>,
-    /// Whether another node has the job, while the task of this one closes its pages.
-    is_displaced: AtomicBool,
+    /// Whether another node has the job, while the task of this one saves its progress or closes its pages.
+    is_displaced: watch::Sender<bool>,
+    /// The pages that this node has not closed. The site's report lacks them if a sibling has replaced it.
+    pub(super) open_pages: Mutex<PagerReport>,
 }
 
 #[derive(Debug, Default)]
@@ -65,11 +67,17 @@ impl Turn {
     }
 
     pub(super) fn set_displaced(&self, is_displaced: bool) {
-        self.is_displaced.store(is_displaced, Ordering::Relaxed);
+        self.is_displaced.send_replace(is_displaced);
     }
 
     pub(super) fn is_displaced(&self) -> bool {
-        self.is_displaced.load(Ordering::Relaxed)
+        *self.is_displaced.borrow()
+    }
+
+    /// Waits until another node has the job.
+    pub(super) async fn displaced(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.is_displaced.subscribe().wait_for(|it| *it).await;
     }
 
     /// Forgets the failures of a task that is no longer running.

@@ -6,7 +6,7 @@ use std::path::Path;
 use vatra_api_types::IssueSeverity::{Critical, Warning};
 use vatra_config::layout::{
     ACCEPTED_SINKS_FILE, ALARM_SENDERS_FILE, AUDIT_CURSORS_DIR, ERASURES_FILE, FENCE_FILE,
-    SERVED_FILE, SITE_STATE_FILE,
+    OPEN_PAGES_FILE, SERVED_FILE, SITE_STATE_FILE,
 };
 use vatra_config::state_file::StateFile;
 use vatra_protocol::wire::SITE_BYTES_MAX;
@@ -15,6 +15,7 @@ use vatra_runtime::threads::served::ServedTime;
 use vatra_store::Fence;
 
 use super::{AlarmSenders, Code, FindingExt, Findings, finding};
+use crate::delivery::SavedPages;
 use crate::sink_trust::{AcceptedSinks, UNREADABLE};
 
 /// What this version cannot read. A text without a name is the reason.
@@ -51,6 +52,7 @@ pub(crate) fn unreadable_files(dir: &Path) -> Vec<(String, String)> {
 
     check(ACCEPTED_SINKS_FILE, AcceptedSinks::problem);
     check(ALARM_SENDERS_FILE, AlarmSenders::problem);
+    check(OPEN_PAGES_FILE, SavedPages::problem);
     check(SERVED_FILE, ServedTime::problem);
     check(ERASURES_FILE, erasures_problem);
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::{ImportCounts, SourceConfig, SourceKind};
 use vatra_formats::origin::federation_id;
 use vatra_runtime::audit::AuditEvent;
@@ -19,6 +19,9 @@ use super::source_report::{RETRY_AFTER_MAX, Report};
 use crate::delivery::{Turn, source_name};
 use crate::read::ImportScope;
 use crate::sink_trust::decode_progress;
+
+/// Interval at which a waiting source reads its schedule again.
+const SCHEDULE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the cursor and the report of `source`, or `None` if this version cannot read one of them.
 pub(super) fn progress_of(source: &Subscription) -> Option<(Cursor, Report)> {
@@ -38,15 +41,10 @@ impl Sources {
         let name = source_name(&key).unwrap_or(&key);
         let interval = Duration::from_secs(config.effective_interval_seconds().into());
 
-        while let Some(source) = self.connectors.in_generation(&key, generation) {
+        loop {
             // The schedule continues across restarts and failovers. The bound guards against a wrong clock.
-            if let Some(previous) = Report::of(&source)
-                && let Some(due) = previous.next_poll
-                && previous.generation == generation
-            {
-                let delay = Duration::from_millis(due.0.saturating_sub(wall().0));
-                sleep(delay.min(interval.max(RETRY_AFTER_MAX))).await;
-            }
+            let due = self.await_next_poll(&key, generation);
+            let _ = timeout(interval.max(RETRY_AFTER_MAX), due).await;
 
             let Some(source) = self.connectors.in_generation(&key, generation) else {
                 return;
@@ -90,6 +88,20 @@ impl Sources {
                 started,
                 is_success,
             });
+        }
+    }
+
+    /// Waits until the source's report says that a poll is due.
+    ///
+    /// A sibling that has failed during a split can replace the report. Its failure then ends with the retry that it planned.
+    async fn await_next_poll(&self, key: &str, generation: u64) {
+        while let Some(source) = self.connectors.in_generation(key, generation)
+            && let Some(report) = Report::of(&source)
+            && report.generation == generation
+            && let Some(due) = report.next_poll.filter(|due| *due > wall())
+        {
+            let delay = Duration::from_millis(due.0.saturating_sub(wall().0));
+            sleep(delay.min(SCHEDULE_CHECK_INTERVAL)).await;
         }
     }
 

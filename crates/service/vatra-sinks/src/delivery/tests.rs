@@ -19,7 +19,8 @@ use vatra_schema::enums::{AlertKind, AlertStatus, Severity};
 use vatra_schema::view::Summary;
 use vatra_store::ReadError;
 use vatra_stream::{
-    Doubt, EventBatch, EventProvider, Filter, Hub, HubConfig, Origin, Start, StoreId, StoredEvent,
+    Doubt, EventBatch, EventProvider, Filter, Hub, HubConfig, Origin, ResumePoint, Start, StoreId,
+    StoredEvent,
 };
 
 use super::*;
@@ -28,7 +29,10 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// In a receiver's script, closes the connection without a response.
 const HANG_UP: u16 = 0;
 
-/// A stream in which position `n` creates the alert `record(n)`.
+/// The first position that is an edit.
+const FIRST_EDIT: u64 = 1_001;
+
+/// A stream in which position `n` creates the alert `record(n)`, or edits it from [`FIRST_EDIT`] on.
 struct Alerts(watch::Sender<Position>);
 
 fn record(number: u64) -> RecordId {
@@ -45,7 +49,11 @@ fn origin() -> Origin {
 fn event(number: u64) -> StoredEvent {
     StoredEvent {
         position: Position(number),
-        event_type: EventType::AlertCreated,
+        event_type: if number < FIRST_EDIT {
+            EventType::AlertCreated
+        } else {
+            EventType::AlertUpdated
+        },
         record: record(number),
         change: ChangeId(record(number).0),
         origin: origin(),
@@ -136,6 +144,20 @@ struct Delivery {
 
 impl Delivery {
     fn start(alerts: u64, start: &Start, report: Report) -> Delivery {
+        Delivery::with_hub(alerts, report, |hub| {
+            (
+                hub.subscribe_sink(start, Filter::default(), Tlp::Green),
+                None,
+            )
+        })
+    }
+
+    /// Like [`Delivery::start`]. `subscribe` returns the sink's subscription, and the replay for one repair.
+    fn with_hub(
+        alerts: u64,
+        report: Report,
+        subscribe: impl FnOnce(&Hub) -> (Subscription, Option<Subscription>),
+    ) -> Delivery {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let config = json!({
@@ -152,7 +174,9 @@ impl Delivery {
             origin(),
             HubConfig::default(),
         );
-        let subscription = hub.subscribe_sink(start, Filter::default(), Tlp::Green);
+        let (subscription, mut replay) = subscribe(&hub);
+        let sink = sink.with_repairs(move || replay.take());
+
         let (sender, progress) = watch::channel(Progress {
             report,
             ..Progress::default()
@@ -231,6 +255,7 @@ fn dead_letters(numbers: impl Iterator<Item = u64>) -> Report {
         withdrawal: None,
     };
     Report {
+        settled: None,
         failing: None,
         dead_letters: numbers
             .map(|number| (record(number), failure.clone()))
@@ -415,4 +440,29 @@ fn large_record_keeps_its_text_and_links_to_its_indicators() {
         data(&view, "webhook", "http://a.example"),
         json!({"tlp": "green", "thin": true})
     );
+}
+
+#[tokio::test]
+async fn repair_follows_new_events_and_repeats_neither_them_nor_creations() {
+    let last = FIRST_EDIT + 2;
+    let mut delivery = Delivery::with_hub(last, Report::default(), |hub| {
+        let after = |position| {
+            let start = Start::After(ResumePoint::Cursor(hub.cursor(Position(position))));
+            hub.subscribe_sink(&start, Filter::default(), Tlp::Green)
+        };
+        (after(last - 1), Some(after(FIRST_EDIT - 3)))
+    });
+    delivery.listen(&[]);
+
+    delivery.wait_for(|progress| progress.delivered == 3).await;
+    assert_eq!(delivery.numbers(), [last, FIRST_EDIT, FIRST_EDIT + 1]);
+}
+
+#[tokio::test]
+async fn inherited_failure_ends_if_no_event_waits() {
+    let mut report = Report::default();
+    report.record_failure("inherited");
+
+    let mut delivery = Delivery::start(3, &Start::Now, report);
+    delivery.wait_for(|it| it.report.failing.is_none()).await;
 }

@@ -162,6 +162,8 @@ pub(super) struct Schedule {
     pub(super) may_close_inherited: bool,
     /// Whether pages are opened and escalated.
     pub(super) may_open: bool,
+    /// The IDs of the open pages of the node that has taken over.
+    pub(super) open_at_successor: BTreeSet<String>,
     pages: BTreeMap<String, Page>,
     /// Who has been paged about each alert, and when. The rate of pages bounds its size.
     pub(super) informed: BTreeMap<RecordId, Informed>,
@@ -198,6 +200,7 @@ impl Schedule {
             may_close: true,
             may_close_inherited: true,
             may_open: true,
+            open_at_successor: BTreeSet::new(),
             pages,
             informed: BTreeMap::new(),
             closed: Vec::new(),
@@ -241,8 +244,10 @@ impl Schedule {
                 .filter(|(_, items)| is_full(items))
                 .map(|(id, _)| id),
         );
+
+        // A failed attempt may have arrived. The closing also shows when the gateway works again.
         self.pages.retain(|id, page| {
-            (self.may_open && by_page.contains_key(id))
+            (self.may_open && (by_page.contains_key(id) || page.was_attempted()))
                 || page.sent.is_some()
                 || !page.paged.is_empty()
         });
@@ -258,7 +263,10 @@ impl Schedule {
             let items = by_page.get(id).map_or(&[][..], Vec::as_slice);
             let may_close = self.may_close && (self.may_close_inherited || !page.is_inherited());
             let is_flooded = flooded.contains(page.current_origin());
-            if items.is_empty() && (!may_close || is_flooded) {
+
+            // The successor may have put other items on a shared page.
+            let is_in_use = page.origin == *id && self.open_at_successor.contains(id);
+            if items.is_empty() && (!may_close || is_flooded || is_in_use) {
                 continue;
             }
 
@@ -378,7 +386,7 @@ impl Schedule {
 
         let page = self.page(notice);
         page.attempted_at = now;
-        page.failures = page.failures.saturating_add(1);
+        page.count_failure();
         if is_delivered {
             page.failures = 0;
             page.sent = Some((notice.level, notice.version));
@@ -503,6 +511,14 @@ impl Schedule {
 }
 
 impl Page {
+    pub(super) fn was_attempted(&self) -> bool {
+        self.sent.is_some() || self.failures > 0
+    }
+
+    pub(super) fn count_failure(&mut self) {
+        self.failures = self.failures.saturating_add(1);
+    }
+
     /// Returns whether the page comes from a saved report, and has had no item since.
     fn is_inherited(&self) -> bool {
         self.subjects.is_empty()
@@ -871,6 +887,20 @@ mod tests {
 
         events.sort();
         events
+    }
+
+    #[test]
+    fn page_that_may_have_arrived_is_closed_by_the_node_that_has_the_job() {
+        for has_job in [true, false] {
+            let mut schedule = Schedule::new(10 * MINUTE, BTreeMap::new());
+            events(&mut schedule, &[item(1, "UA", "a")], 1, false);
+
+            let mut schedule = after_failover(&schedule);
+            schedule.may_open = has_job;
+            let closings = events(&mut schedule, &[], 2, true);
+            assert_eq!(closings.len(), usize::from(has_job), "{closings:?}");
+            assert!(!schedule.has_pages());
+        }
     }
 
     #[test]

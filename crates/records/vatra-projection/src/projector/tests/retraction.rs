@@ -217,6 +217,13 @@ fn edit_depending_on_revoked_change_becomes_pending() {
     assert_eq!(fixture.pending_count(record), 1);
     assert_eq!(other.pending_count(record), 1);
 
+    // Only a dependency that is missing holds a portable cursor back.
+    for (node, expected) in [(&fixture, 0), (&other, 1)] {
+        let snapshot = node.store.reader().snapshot().unwrap();
+        let awaited = node.projector.awaited_changes(&snapshot).unwrap();
+        assert_eq!(awaited.len(), expected);
+    }
+
     // The author repeats the edit on top of a valid change.
     let again = fixture.entry(UA, &[title_edit(record, vec![id_of(&created)], "again")]);
     fixture.ingest(vec![again]);

@@ -1,0 +1,154 @@
+//! When a sink repairs its receiver's copy, because a lagging node may have overwritten it (ADR 0120).
+//!
+//! Each partition of a site has its own deliverer, and a node can send an old state just before it yields or dies. A
+//! change is *settled* once it is delivered and every node stores it, because no node can then send a state without it.
+//! The changes beyond that are sent again whenever another run of the sink may have ended.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use vatra_protocol::NodeKey;
+use vatra_site::{Standby, Subscription};
+
+use super::Subscriptions;
+
+/// Time after which a repair begins although a sibling may still be delivering. It doubles with each such repair.
+const ABSENCE_REPAIR_DELAY: Duration = Duration::from_secs(60);
+/// Interval at which the offer of the stored entries is updated.
+const STORED_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What one run of a sink knows about the runs of the siblings.
+#[derive(Default)]
+pub(super) struct RepairSchedule {
+    /// The last stamp of each sibling that a repair has covered, or `None` before the first repair.
+    stamps: Option<BTreeMap<NodeKey, Option<u64>>>,
+    /// While a sibling offers no stamp: the time of the next repair, and the delay before it.
+    timer: Option<(Instant, Duration)>,
+}
+
+/// What a sink does next about its receiver's copy.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// It sends the changes that are not settled again.
+    Repair,
+    /// It settles what it has delivered, as far as each of these portable cursors of the siblings covers it.
+    Settle(Vec<Arc<str>>),
+    /// Neither, because a sibling may be delivering.
+    Wait,
+}
+
+impl RepairSchedule {
+    /// Decides what to do at `now`. Call it again only once a repair that it has asked for is complete.
+    pub(super) fn decide(
+        &mut self,
+        standbys: &BTreeMap<NodeKey, Standby>,
+        now: Instant,
+    ) -> Decision {
+        // The first repair covers the earlier runs of this node.
+        let mut needs_repair = self.stamps.is_none() && !standbys.is_empty();
+
+        let stamps = self.stamps.get_or_insert_default();
+        let known_count = stamps.len();
+        stamps.retain(|key, _| standbys.contains_key(key));
+        needs_repair |= stamps.len() < known_count;
+
+        let mut stores = Vec::new();
+        for (key, standby) in standbys {
+            let known = stamps.entry(*key).or_default();
+            if let Standby::Idle { stamp, stored } = standby {
+                needs_repair |= known.replace(*stamp) != Some(*stamp);
+                stores.push(stored.clone());
+            }
+        }
+
+        let are_all_idle = stores.len() == standbys.len();
+        self.timer = match self.timer {
+            _ if are_all_idle => None,
+            None => Some((now + ABSENCE_REPAIR_DELAY, ABSENCE_REPAIR_DELAY)),
+            Some((due, delay)) if due <= now => {
+                needs_repair = true;
+                Some((now + 2 * delay, 2 * delay))
+            }
+            running => running,
+        };
+
+        if needs_repair {
+            Decision::Repair
+        } else if are_all_idle {
+            Decision::Settle(stores)
+        } else {
+            Decision::Wait
+        }
+    }
+}
+
+impl Subscriptions {
+    /// Keeps the siblings informed of the entries that this node stores, while the site has sinks. Never returns.
+    pub(super) async fn offer_stored(self: Arc<Self>) {
+        let site = self.context.site();
+        let mut offered_at = None;
+        loop {
+            let position = Some(self.context.last_position());
+            let has_sinks =
+                site.read(|state| state.subscriptions.values().any(Subscription::is_sink));
+
+            if position != offered_at
+                && has_sinks
+                && site.has_siblings()
+                && let Ok(point) = self.context.stream_point().await
+            {
+                site.offer_stored(point.portable().unwrap_or_default());
+                offered_at = position;
+            }
+            sleep(STORED_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sink_repairs_after_any_other_run_and_settles_only_while_all_siblings_are_idle() {
+        let idle = |stamp| Standby::Idle {
+            stamp,
+            stored: "stored".into(),
+        };
+        let settle = |count| Decision::Settle(vec!["stored".into(); count]);
+
+        let start = Instant::now();
+        let mut schedule = RepairSchedule::default();
+        for (seconds, standbys, expected) in [
+            (0, vec![idle(1), Standby::Absent], Decision::Repair),
+            (1, vec![idle(1), Standby::Absent], Decision::Wait),
+            (2, vec![idle(1), idle(5)], Decision::Repair),
+            (3, vec![idle(1), idle(5)], settle(2)),
+            // A sibling that returns with the same stamp has not delivered.
+            (4, vec![Standby::Absent, idle(5)], Decision::Wait),
+            (5, vec![idle(1), idle(5)], settle(2)),
+            (6, vec![Standby::Running, idle(5)], Decision::Wait),
+            (7, vec![idle(2), idle(5)], Decision::Repair),
+            // A sibling never returns, and is removed.
+            (10, vec![idle(2), Standby::Absent], Decision::Wait),
+            (70, vec![idle(2), Standby::Absent], Decision::Repair),
+            (189, vec![idle(2), Standby::Absent], Decision::Wait),
+            (190, vec![idle(2), Standby::Absent], Decision::Repair),
+            (191, vec![idle(2)], Decision::Repair),
+            (192, vec![idle(2)], settle(1)),
+        ] {
+            let keys = (0..).map(|number| NodeKey([number; 32]));
+            let standbys = BTreeMap::from_iter(keys.zip(standbys));
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(schedule.decide(&standbys, now), expected, "{seconds} s");
+        }
+    }
+
+    #[test]
+    fn single_node_never_repairs() {
+        let decision = RepairSchedule::default().decide(&BTreeMap::new(), Instant::now());
+        assert_eq!(decision, Decision::Settle(Vec::new()));
+    }
+}
