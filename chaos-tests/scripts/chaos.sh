@@ -8,7 +8,7 @@ options=("$@")
 # Scenarios with a performance target, which need the host to themselves.
 exclusive=(chaos-tests/scenarios/{big-heal,cnw-replay}.toml)
 # Starting the longest scenarios first keeps them from running on their own at the end.
-parallel=(chaos-tests/scenarios/{urgent-first,power-cuts,satellite}.toml)
+parallel=(chaos-tests/scenarios/{site-swarm,urgent-first,power-cuts,satellite}.toml)
 for scenario in chaos-tests/scenarios/*.toml; do
   if [[ " ${exclusive[*]} ${parallel[*]} " != *" $scenario "* ]]; then
     parallel+=("$scenario")

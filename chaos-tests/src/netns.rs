@@ -12,7 +12,10 @@ mod disk;
 mod federation;
 pub mod history;
 mod machine;
+mod officer;
+mod recovery;
 mod run;
+mod sinks;
 mod steps;
 mod support;
 

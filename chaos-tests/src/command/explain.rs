@@ -127,7 +127,7 @@ const KEYS: &[(&str, &str)] = &[
     ),
     (
         "workload.consumers",
-        "compare stateful stream and feed consumers with the lists of real nodes",
+        "check what the consumers, sinks and pagers of real nodes end with",
     ),
     (
         "workload.size",

@@ -27,12 +27,18 @@ pub struct StreamConsumer {
 
 #[derive(Debug, Default)]
 struct State {
+    copy: AlertCopy,
+    error: Option<vatra_client::Error>,
+}
+
+/// The alerts that a consumer of events has, by the rule.
+#[derive(Debug, Default)]
+pub struct AlertCopy {
     alerts: BTreeMap<String, Value>,
     event_ids: BTreeSet<String>,
     /// The alerts without an event since the last reset.
     unconfirmed: BTreeSet<String>,
     is_lossy: bool,
-    error: Option<vatra_client::Error>,
 }
 
 impl StreamConsumer {
@@ -68,7 +74,7 @@ impl StreamConsumer {
 
     /// Makes the consumer ignore withdrawals, which is a defect that a comparison must detect.
     pub fn set_lossy(&self, is_lossy: bool) {
-        self.state.lock().is_lossy = is_lossy;
+        self.state.lock().copy.is_lossy = is_lossy;
     }
 
     /// Returns one line for the state of each alert that the consumer has, and one for the error that has ended it.
@@ -76,7 +82,7 @@ impl StreamConsumer {
     pub fn held(&self) -> BTreeSet<String> {
         let state = self.state.lock();
         let error = state.error.iter().map(|error| format!("failed: {error}"));
-        state.alerts.values().map(describe).chain(error).collect()
+        state.copy.held().into_iter().chain(error).collect()
     }
 
     /// Returns what [`StreamConsumer::held`] must eventually equal, according to a list request by `client`.
@@ -84,12 +90,27 @@ impl StreamConsumer {
     /// # Errors
     /// Fails if the request fails.
     pub fn listed(&self, client: &Client) -> anyhow::Result<BTreeSet<String>> {
-        Ok(client.alerts(self.filter)?.iter().map(describe).collect())
+        AlertCopy::listed(client, self.filter)
     }
 }
 
-impl State {
-    fn apply(&mut self, mut event: Value) {
+impl AlertCopy {
+    /// Returns one line for the state of each alert.
+    #[must_use]
+    pub fn held(&self) -> BTreeSet<String> {
+        self.alerts.values().map(describe).collect()
+    }
+
+    /// Returns what [`AlertCopy::held`] must eventually equal, for a consumer with the clearance of `client`.
+    ///
+    /// # Errors
+    /// Fails if the request fails.
+    pub fn listed(client: &Client, filter: &str) -> anyhow::Result<BTreeSet<String>> {
+        Ok(client.alerts(filter)?.iter().map(describe).collect())
+    }
+
+    /// Applies one CloudEvent.
+    pub fn apply(&mut self, mut event: Value) {
         let kind = text(&event, "type");
         if kind == "vatra.reset" {
             self.event_ids.clear();
@@ -127,7 +148,7 @@ async fn follow(
         let event = event?;
 
         let json = serde_json::from_slice(events.last_line()).unwrap_or_default();
-        state.lock().apply(json);
+        state.lock().copy.apply(json);
         if is_named && event.r#type == "vatra.checkpoint" {
             events.acknowledge(&event).await?;
         }

@@ -2,16 +2,21 @@
 //!
 //! It does not access any node, so a history can be checked again later or on another host.
 
+mod recovery;
+
 use std::collections::{BTreeMap, BTreeSet};
+
+use std::ops::Range;
 
 use anyhow::{Context, bail};
 use vatra_sim::scenario::format::quantity::Span;
 use vatra_sim::scenario::format::{Backend, Scenario};
 use vatra_sim::scenario::timings::Sample;
-use vatra_sim::scenario::verdict::{EffectCheck, INVARIANTS, Outcome, Violation};
+use vatra_sim::scenario::verdict::{EffectCheck, INVARIANTS, Outcome, UNOBSERVABLE, Violation};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::history::{Alert, Comparison, Event, NodeState, Reader, Record, Verb, Write};
+use self::recovery::SiteObservations;
+use super::history::{Alert, Event, NodeState, Reader, Record, Verb, Write};
 use super::machine::METRICS;
 
 /// The invariants whose violation clients can observe, each with the symptom that the checker detects.
@@ -42,6 +47,14 @@ pub const CHECKED: &[(&str, &str)] = &[
     ),
     ("S13", "an erased alert that a node lists at the end"),
     (
+        "S14",
+        "an unchanged alert that a webhook or a chat channel gets again after a time without faults",
+    ),
+    (
+        "S15",
+        "an unanswered extreme alert without a page, a page from a node that had the answer, or a cleared item that returns",
+    ),
+    (
         "L1",
         "a write to an undisturbed node that fails or takes more than 1 s",
     ),
@@ -54,10 +67,15 @@ pub const CHECKED: &[(&str, &str)] = &[
         "more than 20 connection attempts per second by one node, averaged over 5 s",
     ),
     ("L4", "a startup that takes more than 5 s"),
+    (
+        "L5",
+        "a finding that outlasts all faults, or a page that stays open after an officer has cleared the list",
+    ),
     ("O1", "rows that are still corrupt at the end"),
     ("R1", "more than 256 MiB of memory"),
     ("R3", "more than 256 open files"),
     ("O4", "a panic or an unexpected process exit"),
+    ("O5", "a log line that accuses a peer"),
 ];
 /// Scenario counters that the harness maintains. Nodes provide those in `METRICS`; all others exist only in the
 /// simulator.
@@ -82,6 +100,8 @@ struct NodeObservations<'h> {
     marks: BTreeMap<u64, (u64, u64)>,
     /// The latest view of each alert that subscriber 0 received.
     views: BTreeMap<u64, &'h Alert>,
+    /// Times at which subscriber 0 first saw each alert acknowledged by a member, since the store was last destroyed.
+    answered: BTreeMap<(u64, &'h str), u64>,
     /// Event IDs and marks that each reader received.
     read: BTreeMap<Reader, (BTreeSet<&'h str>, BTreeSet<u64>)>,
     /// Time since which the store must retain everything that the node has shown or acknowledged.
@@ -103,6 +123,10 @@ struct Checker<'h> {
     erased: BTreeSet<u64>,
     site_size: usize,
     nodes: Vec<NodeObservations<'h>>,
+    /// The observations about each site that has sinks, by its number.
+    sites: BTreeMap<usize, SiteObservations<'h>>,
+    /// The periods in which faults may affect delivery. See [`recovery::disturbances`].
+    disturbances: Vec<Range<u64>>,
     /// Invariants that the run exercised.
     exercised: BTreeSet<&'static str>,
     outcome: Outcome,
@@ -168,6 +192,8 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         erased: Default::default(),
         site_size: scenario.mesh.nodes_per_site(),
         nodes: nodes.iter().map(|_| NodeObservations::default()).collect(),
+        sites: Default::default(),
+        disturbances: recovery::disturbances(&records),
         exercised: Default::default(),
         outcome,
     };
@@ -272,9 +298,9 @@ impl<'h> Checker<'h> {
 
             let is_checked = CHECKED.iter().any(|(id, _)| *id == invariant.id);
             let reason = if is_checked {
-                "not exercised by this run"
+                "this run did not exercise them"
             } else {
-                "not observable by clients"
+                UNOBSERVABLE
             };
             self.outcome
                 .untested
@@ -416,7 +442,7 @@ impl<'h> Checker<'h> {
                 node,
                 took: latency_us,
             } => self.require("L4", at, *latency_us <= 5 * SECOND, || {
-                format!("node {node} took {} ms to start", latency_us / 1_000)
+                format!("node {node} took {} to start", Span(*latency_us).readable())
             }),
             Event::Ran { node, binary } => {
                 let name = self.outcome.nodes[*node].clone();
@@ -431,6 +457,7 @@ impl<'h> Checker<'h> {
             Event::Destroyed { node } => {
                 self.nodes[*node].intact_since = at + SECOND / 10;
                 self.nodes[*node].views = BTreeMap::new();
+                self.nodes[*node].answered = BTreeMap::new();
             }
             Event::Revoked {
                 node,
@@ -470,12 +497,19 @@ impl<'h> Checker<'h> {
                     });
                 }
             }
-            Event::Compared { node, comparison } => self.check_consumer(at, *node, comparison),
+            Event::Posted { node, sink, alert } => self.check_post(at, *node, sink, *alert),
+            Event::Paged { node, page } => self.check_page(at, *node, page),
+            Event::Recovered { node, recovery } => self.check_recovery(at, *node, recovery),
+            Event::DeskCleared { node } => self.check_pages_closed(at, *node),
+            Event::Accused { node, line } => {
+                self.require("O5", at, false, || format!("node {node} logged {line}"))
+            }
             Event::Leak { file } => self.require("S9", at, false, || {
                 format!("found the plaintext of a sealed alert in {file}")
             }),
             Event::Began { .. }
             | Event::Write(_)
+            | Event::Compared { .. }
             | Event::Deadline { .. }
             | Event::Ended { .. } => {}
         }
@@ -496,25 +530,11 @@ impl<'h> Checker<'h> {
             || matches!((status, write.sealed_for), (404 | 409, _) | (422, Some(_)));
         self.require("L1", at, is_valid_response && latency_us <= SECOND, || {
             format!(
-                "node {node} responded to {:?} mark-{} with status {status} after {} ms",
+                "node {node} responded to {:?} mark-{} with status {status} after {}",
                 write.verb,
                 write.mark,
-                latency_us / 1_000
+                Span(latency_us).readable()
             )
-        });
-    }
-
-    /// Checks that a consumer has ended with exactly what the node lists (S8).
-    fn check_consumer(&mut self, at: u64, node: usize, comparison: &Comparison) {
-        let Comparison {
-            consumer,
-            held,
-            listed,
-        } = comparison;
-        self.require("S8", at, held == listed, || {
-            let extra = Vec::from_iter(held.difference(listed).take(3));
-            let missing = Vec::from_iter(listed.difference(held).take(3));
-            format!("stale: the {consumer} of node {node} has {extra:?} and lacks {missing:?}")
         });
     }
 
@@ -546,6 +566,10 @@ impl<'h> Checker<'h> {
 
         if at >= self.nodes[node].intact_since {
             self.check_monotonicity(at, node, alert);
+            for member in &alert.acknowledged_by {
+                let answered = &mut self.nodes[node].answered;
+                answered.entry((alert.mark, member)).or_insert(at);
+            }
         }
     }
 
@@ -710,6 +734,9 @@ impl<'h> Checker<'h> {
                 marks,
                 until,
             } => self.check_deadline(record.at, nodes, marks, *until),
+            Event::Compared { node, comparison } => {
+                self.check_consumer(record.at, *node, comparison)
+            }
             _ => {}
         }
     }

@@ -6,13 +6,12 @@ use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 use vatra_protocol::Class;
 use vatra_sim::rng::SimRng;
-use vatra_sim::scenario::format::verbs::{Action, Reading, Receiving};
+use vatra_sim::scenario::format::verbs::{Action, Reading};
 use vatra_sim::workload;
 
 use super::history::{Alert, Event, Reader, Verb, Write, mark_in};
 use super::machine::Machine;
 use super::run::Run;
-use crate::lab::receiver::Receiver;
 use crate::lab::{HttpResponse, Start, text};
 
 /// Prefix of the text of every sealed alert, which the leak check searches for.
@@ -27,12 +26,15 @@ fn draft(mark: u64, class: Class, body: &str) -> Value {
     })
 }
 
-/// Returns a severity that moves an alert into or out of the filter of the consumers.
+/// Every update whose mark is a multiple of this raises the label of an unsealed alert, in a workload with consumers.
+const RELABEL_EVERY: u64 = 11;
+
+/// Returns a severity that moves an alert into or out of the filter of the consumers, and that sometimes pages.
 fn severity(mark: u64) -> &'static str {
-    if mark.is_multiple_of(3) {
-        "moderate"
-    } else {
-        "severe"
+    match mark % 5 {
+        0 => "extreme",
+        1 => "severe",
+        _ => "moderate",
     }
 }
 
@@ -97,6 +99,7 @@ impl Machine {
         if run.scenario.workload.consumers {
             alert["severity"] = json!(severity(mark));
             alert["indicators"] = indicators(mark);
+            alert["tlp"] = json!("clear");
         }
         if let Some(reader) = sealed_for {
             alert["tlp"] = json!("amber");
@@ -156,7 +159,7 @@ impl Machine {
             .get(&alert)
             .filter(|(known, _)| !known.is_cancelled)
             .cloned();
-        let Some((Alert { id, .. }, is_own)) = known else {
+        let Some((Alert { id, is_sealed, .. }, is_own)) = known else {
             return false;
         };
 
@@ -180,6 +183,9 @@ impl Machine {
         if verb == Verb::Update && run.scenario.workload.consumers {
             body["severity"] = json!(severity(mark));
             body["indicators"] = indicators(mark);
+            if !is_sealed && mark.is_multiple_of(RELABEL_EVERY) {
+                body["tlp"] = json!("green");
+            }
         }
 
         self.send(
@@ -190,6 +196,19 @@ impl Machine {
             &body,
         );
         true
+    }
+
+    /// Acknowledges the alert with the mark `alert` and the ID `id`.
+    pub(super) fn acknowledge(&self, run: &Run, alert: u64, id: &str) {
+        let mark = run.next_mark();
+        let body = json!({
+            "acknowledged": {"by": "officer"},
+            "sightings": [{"id": format!("mark-{mark}"), "count": 1}],
+        });
+
+        let write = self.attempt(run, Verb::Answer, mark, alert);
+        let path = format!("alerts/{id}/response");
+        self.send(run, write, Method::PUT, &path, &body);
     }
 
     /// Erases up to `count` random alerts of this member.
@@ -203,6 +222,9 @@ impl Machine {
         );
         run.rng(&format!("erasures of {}", self.name))
             .shuffle(&mut own);
+
+        // The erasure of an alert that another member has acknowledged affects that member's log and desk.
+        own.sort_by_key(|(alert, _)| alert.acknowledged_by.is_empty());
 
         for (alert, _) in own.into_iter().take(count) {
             let write = self.attempt(run, Verb::Erase, run.next_mark(), alert.mark);
@@ -253,7 +275,7 @@ impl Machine {
         );
     }
 
-    fn record_read(&self, run: &Run, at: u64, reader: Reader, id: String, alert: Alert) {
+    pub(super) fn record_read(&self, run: &Run, at: u64, reader: Reader, id: String, alert: Alert) {
         let marks = Vec::from_iter(alert.edits.iter().copied().chain([alert.mark]));
         run.record_at(
             at,
@@ -328,52 +350,6 @@ impl Machine {
                 }
             }
         }
-    }
-
-    /// Receives webhooks until the run ends, failing as the active `webhook` step specifies.
-    pub(super) fn receive(&self, run: &Run) -> anyhow::Result<()> {
-        let receiver = Receiver::bind([10, 77, 0, 254].into())?;
-        let mut before = None;
-        receiver.subscribe(&self.client, "hook", &[])?;
-
-        while run.continues_after(50) {
-            let mode = self.state().fault(|action| {
-                if let Action::Webhook { mode, .. } = action {
-                    Some(*mode)
-                } else {
-                    None
-                }
-            });
-            receiver.respond_with(match mode {
-                Some(Receiving::Dead) => |_| 0,
-                Some(Receiving::Refuses) => |_| 500,
-                Some(Receiving::Slow) => |_| {
-                    std::thread::sleep(Duration::from_secs(2));
-                    200
-                },
-                None => |_| 200,
-            });
-
-            // Resume the subscription once the fault ends, as an operator would, instead of waiting for the backoff.
-            if mode.is_some()
-                || (before.is_some()
-                    && self
-                        .client
-                        .post("/api/v1/subscriptions/hook/resume", &json!({}))
-                        .is_ok())
-            {
-                before = mode;
-            }
-
-            for event in receiver.take_events() {
-                let Some(alert) = Alert::of(&event["data"]) else {
-                    continue;
-                };
-                self.record_read(run, run.now(), Reader::Webhook, text(&event, "id"), alert);
-            }
-        }
-
-        Ok(())
     }
 
     /// Polls TAXII every `every_ms` milliseconds for objects added since the previous response.

@@ -1,20 +1,18 @@
 //! Consumers that keep their state and their cursors through all faults, and their final comparison with the node (S8).
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use serde_json::Value;
 use vatra_sim::scenario::format::verbs::{Action, Reading};
 
-use super::history::{Comparison, Event};
+use super::history::Comparison;
 use super::machine::Machine;
 use super::run::Run;
 use crate::lab::feed_consumers::{Firewall, Misp, Platform};
 use crate::lab::stream_consumer::StreamConsumer;
-use crate::lab::system::poll_until;
 use crate::lab::{Client, text};
 
-const FILTER: &str = "status=active&min_severity=severe";
+pub(super) const FILTER: &str = "status=active&min_severity=severe";
 const POLL_INTERVAL_MS: u64 = 1_000;
 
 /// The consumers of one node.
@@ -28,6 +26,8 @@ struct Stream {
     consumer: StreamConsumer,
     /// A client with the consumer's clearance.
     client: Client,
+    /// Whether it can move to a sibling, which does not know of the changes that this node has lost.
+    fails_over: bool,
 }
 
 #[derive(Default)]
@@ -40,8 +40,8 @@ struct Feeds {
 impl Consumers {
     /// Starts the consumers of `machine`. The named ones fail over to the other nodes of its site.
     pub(super) fn start(run: &Run, machine: &Machine) -> anyhow::Result<Consumers> {
-        let green = machine.add_token(run, "green")?;
-        let red = machine.add_token(run, "red")?;
+        let clear = machine.add_token(run, "stream", "clear")?;
+        let red = machine.add_token(run, "stream", "red")?;
 
         let mut urls = vec![machine.client.url()];
         urls.extend(run.siblings(machine).map(|sibling| sibling.client.url()));
@@ -51,7 +51,7 @@ impl Consumers {
         for (name, client, filter, is_named) in [
             ("stream", &red, "", false),
             ("filtered-stream", &red, FILTER, false),
-            ("green-stream", &green, "", false),
+            ("clear-stream", &clear, "", false),
             ("subscription", &red, "", true),
             ("filtered-subscription", &red, FILTER, true),
         ] {
@@ -66,6 +66,7 @@ impl Consumers {
                 name,
                 consumer,
                 client: client.clone(),
+                fails_over: is_named && urls.len() > 1,
             });
         }
 
@@ -75,18 +76,20 @@ impl Consumers {
         })
     }
 
-    fn compare(&mut self, client: &Client) -> anyhow::Result<Vec<Comparison>> {
+    pub(super) fn compare(&mut self, client: &Client) -> anyhow::Result<Vec<Comparison>> {
         let mut comparisons = Vec::new();
         for Stream {
             name,
             consumer,
             client,
+            fails_over,
         } in &self.streams
         {
             comparisons.push(Comparison {
                 consumer: (*name).to_owned(),
                 held: consumer.held(),
                 listed: consumer.listed(client)?,
+                is_reset: !fails_over,
             });
         }
 
@@ -103,6 +106,7 @@ impl Consumers {
                     consumer: format!("{age} {name}"),
                     held,
                     listed: listed.clone(),
+                    is_reset: age == "new",
                 });
             }
         }
@@ -120,6 +124,7 @@ impl Consumers {
             consumer: "search index".to_owned(),
             held: ids("text=mark")?,
             listed: ids("")?,
+            is_reset: true,
         });
         Ok(comparisons)
     }
@@ -157,29 +162,10 @@ impl Machine {
         }
     }
 
-    /// Waits up to `timeout` for the consumers to agree with the node, records what they hold, and stops them.
-    pub(super) fn record_consumers(&self, run: &Run, timeout: Duration) -> anyhow::Result<()> {
-        let Some(mut consumers) = self.consumers.lock().take() else {
-            return Ok(());
-        };
-
-        poll_until(timeout, || {
-            let comparisons = consumers.compare(&self.client);
-            comparisons.is_ok_and(|all| all.iter().all(|it| it.held == it.listed))
-        });
-        for comparison in consumers.compare(&self.client)? {
-            run.record(Event::Compared {
-                node: self.index,
-                comparison,
-            });
-        }
-        Ok(())
-    }
-
     /// Creates a token on this node, and installs its hash on the other nodes of the site.
-    fn add_token(&self, run: &Run, tlp: &str) -> anyhow::Result<Client> {
-        let index = self.index;
-        let add = format!("token add --name {tlp}-{index} --role subscriber --tlp {tlp} --json");
+    pub(super) fn add_token(&self, run: &Run, purpose: &str, tlp: &str) -> anyhow::Result<Client> {
+        let name = format!("{purpose}-{tlp}-{}", self.index);
+        let add = format!("token add --name {name} --role subscriber --tlp {tlp} --json");
         let created = self.vatra(run, &add)?;
         let created: Value = serde_json::from_str(&created)?;
 

@@ -33,7 +33,9 @@ use super::federation::{Federation, public_ip};
 use super::history::{self, Alert, Event, NodeState, Reader};
 use super::machine::Machine;
 use super::machine::MachineIdentity;
+use super::recovery::{clear_desk, record_accusations, record_recovery};
 use super::run::Run;
+use super::sinks::{RECEIVERS_IP, SiteSinks};
 use super::support::Injector;
 use crate::lab::client::links_up_in;
 use crate::lab::system::{Namespace, command, execute, poll_until};
@@ -115,9 +117,9 @@ pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
 
 impl Director {
     fn new(args: &InnerArgs, scenario: Scenario, plan: &Plan) -> anyhow::Result<Director> {
-        execute(command("sh -ec").arg(
-            "ip link set lo up; ip address add 10.77.0.254 dev lo; mount -t tmpfs none /dev/shm",
-        ))?;
+        execute(command("sh -ec").arg(format!(
+            "ip link set lo up; ip address add {RECEIVERS_IP} dev lo; mount -t tmpfs none /dev/shm"
+        )))?;
         let logs = args.report.join("logs");
         let joiners = plan.nodes_of("join");
         let cloned = plan.nodes_of("clone");
@@ -298,8 +300,8 @@ impl Director {
             for number in 0..subscribers {
                 self.add_reader(node, Reader::Subscriber(number));
             }
-            if plan.nodes_of("webhook").contains(name) {
-                self.add_reader(node, Reader::Webhook);
+            if self.has_sinks(plan, &run.machines[node]) {
+                self.add_sinks(node)?;
             }
             if work.readers.interval().is_some() {
                 self.add_reader(node, Reader::Taxii);
@@ -318,6 +320,32 @@ impl Director {
         Ok(())
     }
 
+    /// Returns whether `machine` is the first node of a site that has sinks.
+    fn has_sinks(&self, plan: &Plan, machine: &Machine) -> bool {
+        let run = &self.run;
+        let failing = plan.nodes_of("webhook");
+        let is_first = run
+            .site(machine)
+            .next()
+            .is_some_and(|it| it.index == machine.index);
+        let has_webhook = run.site(machine).any(|it| failing.contains(&it.name));
+        is_first && (has_webhook || SiteSinks::has_desk(run, machine))
+    }
+
+    fn add_sinks(&self, node: usize) -> anyhow::Result<()> {
+        let machine = &self.run.machines[node];
+        let sinks = SiteSinks::start(&self.run, machine)?;
+        machine.sinks.get_or_init(|| sinks);
+        self.add_reader(node, Reader::Webhook);
+
+        spawn(&self.run, node, |run, machine| {
+            if let Some(desk) = &machine.sinks.wait().desk {
+                desk.attend(run, machine);
+            }
+        });
+        Ok(())
+    }
+
     fn add_reader(&self, node: usize, reader: Reader) {
         self.run.machines[node]
             .state()
@@ -326,7 +354,7 @@ impl Director {
             .or_default();
         spawn(&self.run, node, move |run, machine| match reader {
             Reader::Subscriber(_) | Reader::Replay => machine.subscribe(run, reader),
-            Reader::Webhook => run.fail_on(machine.receive(run)),
+            Reader::Webhook => machine.sinks.wait().receive(run, machine),
             Reader::Taxii => {
                 let interval = run.scenario.workload.readers.interval().unwrap_or_default();
                 machine.poll(run, interval.ms() * run.machines.len() as u64)
@@ -362,6 +390,15 @@ impl Director {
         }
 
         let members = Vec::from_iter(run.members().map(|machine| machine.index));
+        let settle = Duration::from_micros(run.scenario.settle.0);
+        if run.scenario.workload.consumers {
+            run.note("all faults have ended".to_owned());
+            self.heal(&members, |_, _| true);
+            self.wait_for(&self.operators)?;
+            self.wait_for(&self.writers)?;
+            self.record_recovery(settle.max(CONVERGE_TIMEOUT))?;
+        }
+
         let core = members
             .iter()
             .copied()
@@ -371,15 +408,36 @@ impl Director {
             self.network_faults.isolate(&mut self.wan, 0, *node);
         }
 
-        let settle = Duration::from_micros(run.scenario.settle.0);
         self.await_convergence(&core, true, settle)?;
         self.await_convergence(&members, false, settle.max(CONVERGE_TIMEOUT))?;
+        if !run.scenario.workload.consumers {
+            self.record_recovery(settle.max(CONVERGE_TIMEOUT))?;
+        }
+
         self.record_final_state(settle.max(CONVERGE_TIMEOUT))?;
         run.record(Event::Ended {
             bitten: step_counters,
             counters: self.counters(),
         });
         self.wait_for(&[])
+    }
+
+    /// Records what the consumers and sinks of the healed nodes end with, and then clears their desks.
+    fn record_recovery(&self, timeout: Duration) -> anyhow::Result<()> {
+        let run = &self.run;
+        let has_consumers =
+            |it: &&Machine| run.scenario.workload.consumers || it.sinks.get().is_some();
+        for machine in run.members().filter(has_consumers) {
+            self.operate(machine.index, move |run, machine| {
+                record_recovery(run, machine, timeout)
+            });
+        }
+        self.wait_for(&self.operators)?;
+
+        for machine in run.members() {
+            clear_desk(run, machine, timeout);
+        }
+        Ok(())
     }
 
     /// Executes each task at its scheduled time, until the scenario's duration and the last deadline have passed.
@@ -504,6 +562,10 @@ impl Director {
                 for switch in cuts {
                     self.schedule(now_ms + switch.after_ms, Task::Switch(fault_id, switch));
                 }
+
+                if matches!(action, Action::Unplug { .. }) {
+                    self.perform(now_ms, fault_id, &nodes, action);
+                }
             }
             (_, Action::Set { link, line }) => {
                 self.network_faults
@@ -565,21 +627,25 @@ impl Director {
                     });
                 }
             }
-            _ => {
-                for node in nodes {
-                    let action = action.clone();
-                    if let Some(after) = action.restart_after() {
-                        self.schedule(now_ms + after.ms(), Task::Start(node));
-                    }
-                    self.operate(node, move |run, machine| {
-                        machine.perform(run, fault_id, &action)
-                    });
-                }
-            }
+            _ => self.perform(now_ms, fault_id, &nodes, action),
         }
 
         if let Some(duration) = step.duration {
             self.schedule(now_ms + duration.ms(), Task::End(fault_id, action.clone()));
+        }
+    }
+
+    /// Starts a step on each of `nodes`, and schedules their restart.
+    fn perform(&mut self, now_ms: u64, fault_id: FaultId, nodes: &[usize], action: &Action) {
+        for &node in nodes {
+            if let Some(after) = action.restart_after() {
+                self.schedule(now_ms + after.ms(), Task::Start(node));
+            }
+
+            let action = action.clone();
+            self.operate(node, move |run, machine| {
+                machine.perform(run, fault_id, &action)
+            });
         }
     }
 
@@ -746,12 +812,11 @@ impl Director {
             last_mark = Some(mark);
         }
 
-        let settle = Duration::from_micros(run.scenario.settle.0);
         for machine in run.members() {
             self.add_reader(machine.index, Reader::Replay);
             self.operate(machine.index, move |run, machine| {
                 record_alerts(run, machine, last_mark, time);
-                machine.record_consumers(run, settle)
+                Ok(())
             });
         }
         self.wait_for(&self.operators)?;
@@ -859,7 +924,7 @@ fn have_readers_received(machine: &Machine, alerts: &[Alert]) -> bool {
     true
 }
 
-/// Searches the log of a node for panics and sealed text.
+/// Searches the log of a node for panics, accusations and sealed text.
 fn search_log(run: &Run, machine: &Machine) -> anyhow::Result<()> {
     let log = machine.node.lock().log()?;
     if let Some(line) = log
@@ -870,6 +935,10 @@ fn search_log(run: &Run, machine: &Machine) -> anyhow::Result<()> {
             node: machine.index,
             how: line.to_owned(),
         });
+    }
+
+    if run.scenario.workload.consumers {
+        record_accusations(run, machine, &log);
     }
 
     if log.contains(SECRET) {

@@ -95,6 +95,20 @@ pub enum Event {
     },
     /// The final state of a consumer of a node.
     Compared { node: usize, comparison: Comparison },
+    /// The receiver of the sink `sink` of the site of `node` accepted a message with the content of an alert.
+    Posted {
+        node: usize,
+        sink: String,
+        alert: u64,
+    },
+    /// The pager of the site of `node` accepted an event from that node.
+    Paged { node: usize, page: Page },
+    /// The state of a node after the faults and the load have ended, before anything else was written.
+    Recovered { node: usize, recovery: Recovery },
+    /// An officer has cleared the list of the site of `node`, and the pager has had time to follow.
+    DeskCleared { node: usize },
+    /// A node logged that a peer has misbehaved.
+    Accused { node: usize, line: String },
     /// A file contains the plaintext of a sealed alert.
     Leak { file: String },
     /// The end of the run, with the counters after the last step (`bitten`) and at the end.
@@ -117,6 +131,11 @@ impl Event {
             | Event::Usage { node, .. }
             | Event::Holds { node, .. }
             | Event::Compared { node, .. }
+            | Event::Posted { node, .. }
+            | Event::Paged { node, .. }
+            | Event::Recovered { node, .. }
+            | Event::DeskCleared { node }
+            | Event::Accused { node, .. }
             | Event::Started { node, .. }
             | Event::Ran { node, .. }
             | Event::Died { node, .. } => vec![*node],
@@ -135,6 +154,43 @@ pub struct Comparison {
     pub consumer: String,
     pub held: BTreeSet<String>,
     pub listed: BTreeSet<String>,
+    /// Whether the consumer is told when a store loses a change. If not, it may keep one that no node has.
+    pub is_reset: bool,
+}
+
+/// An event of a pager.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Page {
+    /// The ID that all events of one page have.
+    pub subject: String,
+    pub is_closed: bool,
+    /// The first line, which has the reference code of the alert even if the pager may not read that.
+    pub headline: String,
+    /// The mark of the alert, if the page announces a new one that the pager may read.
+    pub announces: Option<u64>,
+    /// Whether other items share the page.
+    pub is_shared: bool,
+    /// The member code of the site.
+    pub member: String,
+}
+
+/// What a node reports once it has had time to recover.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Recovery {
+    /// The code and message of each finding that needs action.
+    pub findings: Vec<(String, String)>,
+    /// The reference codes of the extreme alerts that wait for an acknowledgement, if the site has a pager.
+    pub unanswered: BTreeSet<String>,
+    /// The IDs of the alerts whose removal is listed, although the node has the note that clears it.
+    pub uncleared: BTreeSet<String>,
+}
+
+impl Recovery {
+    /// Returns the findings that should have ended. `incarnations-many` reports the restores of a whole day.
+    pub(super) fn needed_actions(&self) -> impl Iterator<Item = &(String, String)> {
+        let findings = self.findings.iter();
+        findings.filter(|(code, _)| code != "incarnations-many")
+    }
 }
 
 /// A write request and its result.
@@ -207,21 +263,31 @@ pub struct Alert {
     pub edits: BTreeSet<u64>,
     /// Whether the alert is cancelled, including a cancellation that a concurrent update disputes.
     pub is_cancelled: bool,
+    /// Whether it is sealed, and so has a label above TLP:GREEN.
     pub is_sealed: bool,
+    /// The members that have acknowledged any version of it.
+    pub acknowledged_by: BTreeSet<String>,
+}
+
+/// Returns the first mark in `text`.
+pub(super) fn first_mark(text: &str) -> Option<u64> {
+    let (_, rest) = text.split_once("mark-")?;
+    rest.split(|c: char| !c.is_ascii_digit())
+        .next()?
+        .parse()
+        .ok()
 }
 
 pub(super) fn mark_in(text: &Value) -> Option<u64> {
-    text.as_str()?.rsplit_once("mark-")?.1.parse().ok()
+    first_mark(text.as_str()?)
 }
 
 impl Alert {
     pub(super) fn of(view: &Value) -> Option<Alert> {
-        let member_responses = view["responses"]
-            .as_object()
-            .into_iter()
-            .flat_map(|responses| responses.values());
-        let sightings = member_responses
-            .filter_map(|response| response["sightings"].as_array())
+        let responses = || view["responses"].as_object().into_iter().flatten();
+        let acknowledged = responses().filter(|(_, response)| response["acknowledged"].is_object());
+        let sightings = responses()
+            .filter_map(|(_, response)| response["sightings"].as_array())
             .flatten()
             .map(|sighting| &sighting["id"]);
         Some(Alert {
@@ -236,7 +302,8 @@ impl Alert {
                 .filter_map(mark_in)
                 .collect(),
             is_cancelled: view["status"] == "cancelled" || view["cancel_disputed"] == true,
-            is_sealed: view["tlp"] != "green",
+            is_sealed: view["tlp"] != "clear" && view["tlp"] != "green",
+            acknowledged_by: acknowledged.map(|(member, _)| member.clone()).collect(),
         })
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -20,6 +20,7 @@ use super::disk::{Disk, Faults};
 use super::federation::{Federation, public_address, public_ip};
 use super::history::{Alert, Event, Reader};
 use super::run::Run;
+use super::sinks::{RECEIVERS_IP, SiteSinks};
 use super::support::Injector;
 use crate::lab::system::{Namespace, command, execute, faketime, poll_until};
 use crate::lab::wan::ROUTING_TABLE;
@@ -56,6 +57,8 @@ pub(super) struct Machine {
     pub node: Mutex<Node>,
     /// The consumers, while the workload has any.
     pub consumers: Mutex<Option<Consumers>>,
+    /// The receivers of the site's sinks, if it has any and this is its first machine.
+    pub sinks: OnceLock<SiteSinks>,
     state: Mutex<State>,
 }
 
@@ -103,7 +106,10 @@ impl State {
         let is_harmless = |action: &Action| {
             matches!(
                 action,
-                Action::Clock { .. } | Action::Subscriber { .. } | Action::Webhook { .. }
+                Action::Clock { .. }
+                    | Action::Subscriber { .. }
+                    | Action::Webhook { .. }
+                    | Action::Unplug { .. }
             )
         };
 
@@ -260,6 +266,7 @@ impl Machine {
             network,
             node: Mutex::new(node),
             consumers: Mutex::default(),
+            sinks: OnceLock::new(),
             state: Mutex::default(),
         })
     }
@@ -482,11 +489,18 @@ impl Machine {
     }
 
     /// Kills the node and deletes its store and fence. Its keys and configuration remain.
+    ///
+    /// A node with siblings also loses the site's state, as with a new volume. A single node would lose its sinks.
     pub(super) fn wipe(&self, run: &Run) -> anyhow::Result<()> {
         self.kill(run)?;
         self.mount()?;
         run.record(Event::Destroyed { node: self.index });
-        execute(command("rm -rf store fence").current_dir(&self.dir)).map(drop)
+
+        let mut remove = command("rm -rf store fence");
+        if run.siblings(self).next().is_some() {
+            remove.args(["erasures", "site-state", "accepted-sinks"]);
+        }
+        execute(remove.current_dir(&self.dir)).map(drop)
     }
 
     /// Applies `change` to the set of active steps, then updates the process, disk and clock to match.
@@ -499,8 +513,17 @@ impl Machine {
         if state.has_fault(|action| matches!(action, Action::Disk { .. })) {
             state.disk_healed = Some(Instant::now());
         }
+
+        let is_unplug = |action: &Action| matches!(action, Action::Unplug { .. });
+        let was_unplugged = state.has_fault(is_unplug);
         change(&mut state.faults);
         state.changes += 1;
+
+        if state.has_fault(is_unplug) != was_unplugged {
+            let verb = if was_unplugged { "del" } else { "add" };
+            let route = format!("ip route {verb} unreachable {RECEIVERS_IP}");
+            execute(self.network.command("sh -ec").arg(route))?;
+        }
 
         let faults = state.disk_faults()?;
         state.apply_limits();

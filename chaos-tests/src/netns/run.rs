@@ -96,6 +96,12 @@ impl Run {
             .filter(|machine| machine.state().is_member)
     }
 
+    /// Returns all nodes of the site of `machine`.
+    pub(super) fn site(&self, machine: &Machine) -> impl Iterator<Item = &Machine> {
+        self.members()
+            .filter(|other| self.is_same_member(other, machine))
+    }
+
     /// Returns the other nodes of the site of `machine`.
     pub(super) fn siblings(&self, machine: &Machine) -> impl Iterator<Item = &Machine> {
         self.members().filter(|other| {

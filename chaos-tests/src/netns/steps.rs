@@ -49,6 +49,7 @@ impl Machine {
                 activate()?;
                 ("pauses", self.is_running())
             }
+            Action::Unplug { .. } => return activate(),
             Action::Clock { .. } => {
                 activate()?;
                 ("clock_changes", true)

@@ -25,11 +25,10 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
     }
 
     let site_size = scenario.mesh.nodes_per_site();
-    let counts = [scenario.mesh.nodes.len(), scenario.node_names().count()];
-    if counts.iter().any(|count| count % site_size != 0) {
+    if !scenario.mesh.observers.is_empty() && !scenario.mesh.nodes.len().is_multiple_of(site_size) {
         return Err(FileError::at(
             "mesh.site_size",
-            "the numbers of nodes and observers must be multiples of it",
+            "with observers, the number of nodes must be a multiple of it",
         ));
     }
 

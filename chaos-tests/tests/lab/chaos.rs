@@ -105,6 +105,20 @@ fn consumers_of_two_sites_end_current() {
 }
 
 #[test]
+fn site_recovers_from_a_short_swarm() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(run) = scenario(dir.path(), &[], "") else {
+        return;
+    };
+
+    let text = include_str!("../../scenarios/site-swarm.toml")
+        .replace("duration = \"5m\"", "duration = \"40s\"")
+        .replace("period = \"1s..35s\"", "period = \"1s..12s\"");
+    fs::write(dir.path().join("smoke.toml"), text).unwrap();
+    expect_exit_code(0, run);
+}
+
+#[test]
 fn consumer_that_loses_withdrawals_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let Some(run) = scenario(dir.path(), &[], "") else {

@@ -1,6 +1,7 @@
 //! A node that cannot do its job says so, and hands the job over.
 
 mod connections;
+mod failover;
 mod lateness;
 mod matrix;
 mod refused_alarms;

@@ -171,6 +171,10 @@ pub enum SwarmKind {
     Retention,
     ReplaceRoot,
     Leave,
+    Stop,
+    Unplug,
+    Outage,
+    Restore,
 }
 
 /// Selection of the core: the nodes that are healed in the liveness phase and must converge.

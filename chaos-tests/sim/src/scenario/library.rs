@@ -60,6 +60,7 @@ library!(
     "root-key-lost",
     "bad-readers",
     "stale-consumers",
+    "site-swarm",
     "limits",
     "power-cuts",
     "big-heal",

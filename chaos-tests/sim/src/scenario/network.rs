@@ -210,7 +210,9 @@ pub fn switches(
                     .all(|node| group.names().contains(&names[*node]))
             })
         }),
-        Action::Isolate { .. } => cut(&|from, to| nodes.contains(&from) || nodes.contains(&to)),
+        Action::Isolate { .. } | Action::Unplug { .. } => {
+            cut(&|from, to| nodes.contains(&from) || nodes.contains(&to))
+        }
         Action::Deaf { .. } => cut(&|_, to| nodes.contains(&to)),
         Action::Mute { .. } => cut(&|from, _| nodes.contains(&from)),
         Action::Ring { .. } => keep_only(&|a, b| (a + 1) % nodes.len() == b),

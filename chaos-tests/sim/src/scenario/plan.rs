@@ -46,7 +46,7 @@ impl Occurrence {
         self.action.brief()
             + &self
                 .duration
-                .map(|duration| format!(" for {duration}"))
+                .map(|duration| format!(" for {}", duration.readable()))
                 .unwrap_or_default()
     }
 

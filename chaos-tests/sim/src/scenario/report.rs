@@ -1,12 +1,16 @@
 //! Reports of a run, as text and as JSON.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use anstyle::{AnsiColor, Style};
 use serde_json::{Value, json};
 
 use super::format::Backend;
-use crate::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict, Violation};
+use super::format::quantity::Span;
+use crate::scenario::verdict::{
+    INVARIANTS, Invariant, InvariantStatus, Outcome, Verdict, Violation,
+};
 
 mod html;
 
@@ -81,7 +85,7 @@ fn duration_summary(outcome: &Outcome) -> String {
     }
 }
 
-/// Formats the text report of a run. If `verbose` is set, it includes the timeline.
+/// Formats the text report of a run, with its verdict and failures first. If `verbose` is set, it includes the timeline.
 #[must_use]
 pub fn text(outcome: &Outcome, verbose: bool) -> String {
     let mut out = String::new();
@@ -105,51 +109,66 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
         binaries(outcome)
     );
 
+    write_failures(&mut out, outcome);
+    if outcome.verdict != Verdict::Pass {
+        let _ = writeln!(out, "\n{BOLD}to reproduce:{BOLD:#} {}", outcome.reproduce);
+    }
+
+    out.push('\n');
+    write_other_invariants(&mut out, outcome);
+    out.push('\n');
+    write_figures(&mut out, outcome);
+
     if verbose {
+        out.push('\n');
         for line in &outcome.timeline {
             let _ = writeln!(out, "  {}", truncate(line, WIDTH - 2));
         }
     }
 
-    out.push('\n');
-    for invariant in INVARIANTS {
-        let status = outcome.status(invariant);
-        let color = match status {
-            InvariantStatus::Pass => GOOD,
-            InvariantStatus::Fail => BAD,
-            InvariantStatus::NotTested => FAINT,
-        };
+    out
+}
+
+/// Returns the invariants that have `status` in a run.
+fn with_status(outcome: &Outcome, status: InvariantStatus) -> Vec<&'static Invariant> {
+    let all = INVARIANTS.iter();
+    all.filter(|it| outcome.status(it) == status).collect()
+}
+
+/// Writes each violated invariant and expectation, with its evidence.
+fn write_failures(out: &mut String, outcome: &Outcome) {
+    for Invariant { id, statement, .. } in with_status(outcome, InvariantStatus::Fail) {
+        let _ = writeln!(out, "\n  {id:<4} {BAD}FAIL{BAD:#} {statement}");
+        write_evidence(out, outcome, id);
+    }
+
+    if outcome.violations.iter().any(|it| it.invariant == "expect") {
         let _ = writeln!(
             out,
-            "  {:<4} {color}{:<10}{color:#} {}",
-            invariant.id,
-            status.as_str(),
-            invariant.statement
+            "\n       {BAD}FAIL{BAD:#} an expectation of the scenario"
         );
+        write_evidence(out, outcome, "expect");
+    }
+}
 
-        if let Some(reason) = outcome
-            .untested
-            .get(invariant.id)
-            .filter(|_| status == InvariantStatus::NotTested)
-        {
-            let _ = writeln!(
-                out,
-                "       {FAINT}{}{FAINT:#}",
-                truncate(reason, WIDTH - 7)
-            );
+/// Writes one line for each invariant that has held, and one for each reason why others were not tested.
+fn write_other_invariants(out: &mut String, outcome: &Outcome) {
+    for Invariant { id, statement, .. } in with_status(outcome, InvariantStatus::Pass) {
+        let _ = writeln!(out, "  {id:<4} {GOOD}pass{GOOD:#} {statement}");
+    }
+
+    let mut by_reason = BTreeMap::<&str, Vec<&str>>::new();
+    for invariant in with_status(outcome, InvariantStatus::NotTested) {
+        let reason = outcome.reason_untested(invariant).unwrap_or_default();
+        by_reason.entry(reason).or_default().push(invariant.id);
+    }
+
+    for (reason, ids) in by_reason {
+        let line = format!("not tested: {} ({reason})", ids.join(", "));
+        for line in wrap_words(&line, WIDTH - 2) {
+            let _ = writeln!(out, "  {FAINT}{line}{FAINT:#}");
         }
-
-        write_evidence(&mut out, outcome, invariant.id);
     }
-
-    write_evidence(&mut out, outcome, "expect");
-    out.push('\n');
-    write_figures(&mut out, outcome);
-    if outcome.verdict != Verdict::Pass {
-        let _ = writeln!(out, "\n{BOLD}to reproduce:{BOLD:#} {}", outcome.reproduce);
-    }
-
-    out
 }
 
 fn write_evidence(out: &mut String, outcome: &Outcome, id: &str) {
@@ -196,40 +215,28 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
         );
     }
 
-    let format_ms = |ms: Option<u64>| {
-        ms.map_or("never".to_owned(), |ms| {
-            format!("{:.2} s", ms as f64 / 1_000.0)
-        })
+    let format_ms = |ms: Option<u64>| match ms {
+        Some(ms) => format!("after {}", Span(ms * 1_000).readable()),
+        None => "never".to_owned(),
     };
 
-    for (index, line) in wrap_words(&node_roles(outcome), WIDTH - 15)
-        .into_iter()
-        .enumerate()
-    {
-        let _ = writeln!(
-            out,
-            "  {:<12} {line}",
-            if index == 0 { "healed" } else { "" }
-        );
-    }
+    let mut converged = format!("all nodes {}", format_ms(outcome.core_converged_ms));
+    if let Some(roles) = node_roles(outcome) {
+        let _ = writeln!(out, "  healed first {}", outcome.core.join(", "));
+        for line in wrap_words(&roles, WIDTH - 15) {
+            let _ = writeln!(out, "  {:<12} {line}", "");
+        }
 
-    let _ = writeln!(
-        out,
-        "  converged    core after {}, all nodes after {}",
-        format_ms(outcome.core_converged_ms),
-        format_ms(outcome.all_converged_ms)
-    );
+        let first = format_ms(outcome.core_converged_ms);
+        let rest = format_ms(outcome.all_converged_ms);
+        converged = format!("those nodes {first}, and the others {rest}");
+    }
+    let _ = writeln!(out, "  converged    {converged}");
 
     for (name, times) in outcome.timings.summary() {
-        let Some([p50, p99, max]) = times.map(|times| times.map(|time| time.seconds() * 1e3))
-        else {
-            continue;
-        };
-        let _ = writeln!(
-            out,
-            "  {:<12} p50 {p50:.0} ms, p99 {p99:.0} ms, max {max:.0} ms",
-            name.replace('_', " ")
-        );
+        if let Some([p50, p99, max]) = times.map(|times| times.map(Span::readable)) {
+            let _ = writeln!(out, "  {name:<12} median {p50}, p99 {p99}, maximum {max}");
+        }
     }
 
     if outcome.backend == Backend::Sim {
@@ -280,25 +287,18 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
     }
 }
 
-/// Describes the role of each node in the liveness phase.
-fn node_roles(outcome: &Outcome) -> String {
-    let list = |names: &[String]| {
-        if names.is_empty() {
-            "none".to_owned()
-        } else {
-            names.join(", ")
-        }
-    };
-    let mut text = format!(
-        "{}; kept broken: {}",
-        list(&outcome.core),
-        list(&outcome.kept_broken)
-    );
+/// Describes the nodes that were not healed first in the liveness phase, if there are any.
+fn node_roles(outcome: &Outcome) -> Option<String> {
+    let mut roles = Vec::new();
+    if !outcome.kept_broken.is_empty() {
+        let names = outcome.kept_broken.join(", ");
+        roles.push(format!("still faulty at that time: {names}"));
+    }
     for (role, names) in &outcome.outside {
-        let _ = write!(text, "; {role}: {}", list(names));
+        roles.push(format!("{role}: {}", names.join(", ")));
     }
 
-    text
+    (!roles.is_empty()).then(|| roles.join("; "))
 }
 
 /// Wraps `text` at word boundaries and indents the continuation lines.

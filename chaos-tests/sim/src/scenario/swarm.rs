@@ -8,7 +8,7 @@ use crate::scenario::format::quantity::{Between, Bytes, Offset, Pace, Share, Spa
 use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::scenario::format::step::{Step, When};
 use crate::scenario::format::text::Count;
-use crate::scenario::format::verbs::{Action, DiskFault, Rows, Unsynced};
+use crate::scenario::format::verbs::{Action, DiskFault, Receiving, Rows, Unsynced};
 use crate::scenario::format::{Backend, Core, Expect, SCHEMA, Scenario, Swarm, SwarmKind};
 use crate::scenario::plan::{sample_span, share_of};
 
@@ -58,6 +58,14 @@ const KINDS: [SwarmKind; 15] = [
     SwarmKind::Byz,
 ];
 
+/// Further kinds of fault that recur. They test sites, so generated scenarios do not have them.
+const SITE_KINDS: [SwarmKind; 4] = [
+    SwarmKind::Stop,
+    SwarmKind::Unplug,
+    SwarmKind::Outage,
+    SwarmKind::Restore,
+];
+
 fn spans(low: u64, high: u64) -> Between<Span> {
     Between {
         low: Span(low),
@@ -71,7 +79,8 @@ pub fn steps(swarm: &Swarm, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> 
     let quiet = share_of(scenario.duration, swarm.quiet);
     let end = Span(scenario.duration.0.saturating_sub(quiet.0));
     let mut steps = Vec::new();
-    for group in [&KINDS[..], &OPERATIONS] {
+    let faults = [&KINDS[..], &SITE_KINDS].concat();
+    for group in [&faults[..], &OPERATIONS] {
         let kinds: Vec<SwarmKind> = swarm
             .kinds
             .iter()
@@ -143,6 +152,18 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
             node,
             restart_after,
         }),
+        SwarmKind::Stop => instant(Action::Stop {
+            node,
+            restart_after,
+        }),
+        // An isolation pages after 30 seconds.
+        SwarmKind::Unplug => lasting(2 * SECOND, 60 * SECOND, Action::Unplug { node }),
+        SwarmKind::Outage => {
+            // A long one makes each node of a site take its turn.
+            let longest = if rng.permille(250) { 120 } else { 20 };
+            let mode = Receiving::Dead;
+            lasting(SECOND, longest * SECOND, Action::Webhook { mode, node })
+        }
         SwarmKind::Pause => lasting(100 * MS, 6 * SECOND, Action::Pause { node }),
         SwarmKind::Power => {
             let node = if rng.permille(150) { Nodes::All } else { node };
@@ -159,7 +180,9 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
         }
         SwarmKind::Clock => typical(random_clock_jump(node, rng)),
         SwarmKind::Disk => typical(random_disk_fault(node, rng)),
-        SwarmKind::Rollback => rollback(at, later(1_000 + rng.below(9_000)), scenario, rng),
+        SwarmKind::Rollback | SwarmKind::Restore => {
+            rollback(kind, at, later(1_000 + rng.below(9_000)), scenario, rng)
+        }
         SwarmKind::Wipe => instant(Action::WipeDisk {
             node,
             restart_after,
@@ -276,8 +299,15 @@ fn random_partition(rng: &mut SimRng) -> Action {
     }
 }
 
-/// Generates a snapshot of a random node's store at `at` and its restoration at `back`.
-fn rollback(at: Span, back: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
+/// Generates a copy of a random node's store at `at` and its restoration at `back`. The copy is a backup if `kind` is
+/// [`SwarmKind::Restore`], and otherwise a snapshot.
+fn rollback(
+    kind: SwarmKind,
+    at: Span,
+    back: Span,
+    scenario: &Scenario,
+    rng: &mut SimRng,
+) -> Vec<Step> {
     let names: Vec<&str> = scenario.node_names().collect();
     let Some(node) = rng.pick(&names).map(|name| Nodes::one(name)) else {
         return Vec::new();
@@ -288,15 +318,33 @@ fn rollback(at: Span, back: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<
 
     // Label the snapshot with its time, because several rollbacks can overlap.
     let name = Some(Label(format!("copy-{}", at.ms())));
-    let copy = Action::SnapshotDisk {
-        name: name.clone(),
-        node: node.clone(),
-    };
-
-    let restore = Action::RestoreDisk {
-        name,
-        node,
-        restart_after: Some(spans(100 * MS, 3 * SECOND)),
+    let restart_after = Some(spans(100 * MS, 3 * SECOND));
+    let (copy, restore) = if kind == SwarmKind::Restore {
+        let backup = Action::Backup {
+            name: name.clone(),
+            node: node.clone(),
+        };
+        (
+            backup,
+            Action::Restore {
+                name,
+                node,
+                restart_after,
+            },
+        )
+    } else {
+        let snapshot = Action::SnapshotDisk {
+            name: name.clone(),
+            node: node.clone(),
+        };
+        (
+            snapshot,
+            Action::RestoreDisk {
+                name,
+                node,
+                restart_after,
+            },
+        )
     };
     vec![step(at, None, copy), step(back, None, restore)]
 }

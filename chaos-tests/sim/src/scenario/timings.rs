@@ -91,7 +91,7 @@ impl Timings {
         [
             ("writes", percentiles(&self.writes)),
             ("propagation", percentiles(&self.deliveries)),
-            ("own_heal", healed),
+            ("after a heal", healed),
         ]
     }
 }

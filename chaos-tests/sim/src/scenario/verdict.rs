@@ -77,6 +77,9 @@ impl Verdict {
     }
 }
 
+/// The reason why an invariant is not tested in any run of a backend.
+pub const UNOBSERVABLE: &str = "this backend cannot test them";
+
 /// Exit code for a failure of the harness itself, such as an invalid file, an unknown key or a panic.
 pub const HARNESS_EXIT_CODE: u8 = 4;
 
@@ -197,11 +200,20 @@ impl Outcome {
             return InvariantStatus::Fail;
         }
 
-        if invariant.checked_by.is_empty() || self.untested.contains_key(invariant.id) {
+        if self.reason_untested(invariant).is_some() {
             return InvariantStatus::NotTested;
         }
 
         InvariantStatus::Pass
+    }
+
+    /// Returns why this run could not have detected a violation of `invariant`, if that is so.
+    #[must_use]
+    pub fn reason_untested(&self, invariant: &Invariant) -> Option<&str> {
+        if self.backend == Backend::Sim && invariant.checked_by.is_empty() {
+            return Some(UNOBSERVABLE);
+        }
+        self.untested.get(invariant.id).map(String::as_str)
     }
 
     /// Checks the `[expect]` table of `scenario`, adds any violations, and computes the verdict.
@@ -239,7 +251,10 @@ impl Outcome {
             if !expected.holds(&elapsed) {
                 self.add_final_violation(
                     "L2",
-                    format!("the core converged {elapsed} after the heal; expected {expected}"),
+                    format!(
+                        "the core converged {} after the heal; expected {expected}",
+                        elapsed.readable()
+                    ),
                 );
             }
         }
@@ -281,7 +296,7 @@ impl Outcome {
                 Some(actual) if expected.holds(&actual) => {}
                 Some(actual) => self.add_final_violation(
                     invariant,
-                    format!("{metric} was {actual}; expected {expected}"),
+                    format!("{metric} was {}; expected {expected}", actual.readable()),
                 ),
                 // An expectation without samples makes the run void instead of passing.
                 None => self.effects.push(EffectCheck {
@@ -393,6 +408,16 @@ pub const INVARIANTS: &[Invariant] = &[
         "the visible alerts of each node against the operations that clients requested",
     ),
     invariant(
+        "S14",
+        "bounded repetition: a sink does not get old alerts again",
+        "",
+    ),
+    invariant(
+        "S15",
+        "paging: an urgent alert pages until it is answered, and no longer",
+        "",
+    ),
+    invariant(
         "L1",
         "availability: a node with a working disk responds to writes",
         "that every write completes within 1 s",
@@ -411,6 +436,11 @@ pub const INVARIANTS: &[Invariant] = &[
         "L4",
         "recovery: a restarted node recovers without operator action",
         "that the first write after each start of a node completes within 5 s",
+    ),
+    invariant(
+        "L5",
+        "health: every finding and every page ends with its cause",
+        "",
     ),
     invariant(
         "O1",
@@ -452,5 +482,10 @@ pub const INVARIANTS: &[Invariant] = &[
         "O4",
         "no panics: the node core never panics",
         "the whole run, for panics",
+    ),
+    invariant(
+        "O5",
+        "no false accusations: no node rejects data from an honest peer",
+        "",
     ),
 ];

@@ -352,8 +352,9 @@ fn report_lists_role_of_every_node() {
     );
 
     let text = report::text(&run(&scenario), false);
-    let line = "  healed       a, b; kept broken: c; hostile: e; no members: d; unlinked: f\n";
-    assert!(text.contains(line), "{text}");
+    let roles = " still faulty at that time: c; hostile: e; no members: d; unlinked: f\n";
+    assert!(text.contains("  healed first a, b\n"), "{text}");
+    assert!(text.contains(roles), "{text}");
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Tests that each check detects a violation injected into a valid history.
 
+use vatra_sim::scenario::timings::StepInterval;
 use vatra_sim::scenario::verdict::Verdict;
 
 use super::*;
+use crate::netns::history::{Comparison, Page, Recovery};
 
 fn alert(mark: u64, edits: &[u64], is_cancelled: bool) -> Alert {
     Alert {
@@ -10,7 +12,7 @@ fn alert(mark: u64, edits: &[u64], is_cancelled: bool) -> Alert {
         mark,
         edits: edits.iter().copied().collect(),
         is_cancelled,
-        is_sealed: false,
+        ..Alert::default()
     }
 }
 
@@ -64,8 +66,13 @@ fn violated_invariants(injected: Vec<Event>, more: &[Alert]) -> Vec<String> {
         counters: BTreeMap::new(),
     });
 
-    let lines = (300_000..)
-        .zip(events)
+    check((300_000..).zip(events).collect())
+}
+
+/// Returns the invariants that a history of `events` with their times violates.
+fn check(events: Vec<(u64, Event)>) -> Vec<String> {
+    let lines = events
+        .into_iter()
         .map(|(at, event)| serde_json::json!(Record { at, event }).to_string() + "\n");
     let (outcome, _) = check_history(&String::from_iter(lines)).expect("valid history");
     assert_eq!(
@@ -216,4 +223,132 @@ fn digests_are_compared_only_within_a_schema() {
 
     states.push(state("new", "c"));
     assert!(!NodeState::have_equal_digests(&states));
+}
+
+/// Like [`check`], for `events` with their times in seconds. They follow the publication of alert 1, which node 0 shows
+/// at the end, with no edits.
+fn check_ending(events: Vec<(u64, Event)>) -> Vec<String> {
+    let began = Event::Began {
+        scenario: "schema = 1\nname = 'x'\nduration = '1s'\nmesh.nodes = 2".to_owned(),
+        nodes: vec!["n1".into(), "n2".into()],
+        reproduce: String::new(),
+    };
+    let holds = Event::Holds {
+        node: 0,
+        alerts: vec![alert(1, &[], false)],
+        readers: Vec::new(),
+        corrupt_rows: 0,
+    };
+    let ended = Event::Ended {
+        bitten: BTreeMap::new(),
+        counters: BTreeMap::new(),
+    };
+
+    let mut all = vec![(0, began), (1, Event::Write(write(Verb::Publish, 1, 1)))];
+    all.extend(events);
+    all.extend([(999, holds), (999, ended)]);
+    check(all.into_iter().map(|(at, it)| (at * SECOND, it)).collect())
+}
+
+#[test]
+fn repetition_is_allowed_only_until_the_site_has_been_calm() {
+    let post = || Event::Posted {
+        node: 0,
+        sink: "chat".to_owned(),
+        alert: 1,
+    };
+
+    for (killed_at, expected) in [(5, &[][..]), (50, &["S14"])] {
+        let kill = Event::Step(StepInterval {
+            description: "kill node=n1".to_owned(),
+            from_ms: killed_at * 1_000,
+            to_ms: Some(60_000),
+            heals: true,
+        });
+        let events = vec![(2, post()), (killed_at, kill), (61, post())];
+        assert_eq!(check_ending(events), expected);
+    }
+}
+
+#[test]
+fn stale_copy_is_excused_only_by_a_change_that_no_node_has() {
+    let compared = |is_reset| {
+        let comparison = Comparison {
+            consumer: "webhook".to_owned(),
+            held: ["mark-1 cancelled".to_owned()].into(),
+            listed: ["mark-1 active".to_owned()].into(),
+            is_reset,
+        };
+        (
+            50,
+            Event::Compared {
+                node: 0,
+                comparison,
+            },
+        )
+    };
+    let lost = || {
+        let cancel = Write {
+            node: 1,
+            ..write(Verb::Cancel, 2, 1)
+        };
+        vec![(1, Event::Write(cancel)), (5, Event::Destroyed { node: 1 })]
+    };
+
+    assert_eq!(check_ending(vec![compared(false)]), ["S8"]);
+    assert_eq!(
+        check_ending([lost(), vec![compared(true)]].concat()),
+        ["S8"]
+    );
+    assert!(check_ending([lost(), vec![compared(false)]].concat()).is_empty());
+}
+
+#[test]
+fn checker_detects_wrong_pages_and_lasting_findings() {
+    let page = |node, is_closed| {
+        let page = Page {
+            is_closed,
+            headline: "TLP:GREEN EXTREME 108M-SBXH".to_owned(),
+            announces: Some(1),
+            member: "UA".to_owned(),
+            ..Page::default()
+        };
+        (20, Event::Paged { node, page })
+    };
+    let acknowledged = Alert {
+        acknowledged_by: ["UA".to_owned()].into(),
+        ..alert(1, &[], false)
+    };
+    let answer = || (2, read(0, Reader::Subscriber(0), "e", acknowledged.clone()));
+
+    let recovered = |recovery| (50, Event::Recovered { node: 0, recovery });
+    let finding = |code: &str| Recovery {
+        findings: vec![(code.to_owned(), String::new())],
+        ..Recovery::default()
+    };
+    let unanswered = || Recovery {
+        unanswered: ["108M-SBXH".to_owned()].into(),
+        ..Recovery::default()
+    };
+    let uncleared = Recovery {
+        uncleared: ["a1".to_owned()].into(),
+        ..Recovery::default()
+    };
+    let cleared = || (60, Event::DeskCleared { node: 0 });
+    let line = String::new();
+
+    for (events, expected) in [
+        (vec![answer(), page(0, false)], &["S15"][..]),
+        (vec![answer(), page(1, false)], &[]),
+        (vec![recovered(unanswered())], &["S15"]),
+        (vec![page(0, false), recovered(unanswered())], &[]),
+        (vec![recovered(uncleared)], &["S15"]),
+        (vec![page(0, false), cleared()], &["L5"]),
+        (vec![page(0, false), page(0, true), cleared()], &[]),
+        (vec![recovered(finding("pager-stopped"))], &["L5"]),
+        (vec![recovered(finding("incarnations-many"))], &[]),
+        (vec![(9, Event::Accused { node: 0, line })], &["O5"]),
+    ] {
+        assert_eq!(check_ending(events.clone()), expected, "{events:?}");
+    }
 }

@@ -1,7 +1,8 @@
 //! No silent failure: within 90 seconds of a fault, an urgent alert reaches the site's subscriber, webhook and pager, or
 //! a page or a shipped Prometheus rule reports that it cannot.
 //!
-//! Each fault strikes the node that delivers. The test also requires the outcome that the manual states for it.
+//! Each fault strikes the node that delivers. The test also requires the outcome that the manual states for it, and then
+//! ends the fault and requires every finding to end too.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -150,7 +151,7 @@ fn observe(size: usize, fault: Fault, expected: &[Outcome], dropped_metrics: &st
     site.wait("the first delivery", || Ok(watchers.have("Before", &first)))?;
 
     let victim = deliverer(&site, "pager")?;
-    let _tracer = match inject(&mut site, victim, fault) {
+    let tracer = match inject(&mut site, victim, fault, &watchers) {
         Err(error) if error.to_string().contains("not permitted to attach") => {
             skip(format_args!(
                 "cannot inject faults on this host ({error:#})"
@@ -200,14 +201,79 @@ fn observe(size: usize, fault: Fault, expected: &[Outcome], dropped_metrics: &st
         "the work took {elapsed:?} to move"
     );
 
-    if is_clock_fault {
-        wrong_clock::check_and_correct(&site, victim, &watchers.pager)?;
+    drop(tracer);
+    let _subscriber = remedy(&mut site, victim, fault, &watchers)?;
+    await_health(&site)
+}
+
+/// Ends `fault` at the node `victim`, as the manual says. Returns the subscriber that this has started, if any.
+fn remedy(
+    site: &mut SiteLab,
+    victim: usize,
+    fault: Fault,
+    watchers: &Watchers,
+) -> Result<Option<StreamConsumer>> {
+    let other = (victim + 1) % site.size;
+    match fault {
+        // These have ended with the tracer, or leave nothing behind.
+        HungDisk | FailingDisk | LostRoute | DeadAddress | Restore => {}
+        FullDisk => set_writable(site.lab.node(victim).pid(), true)?,
+        DeletedStore => {
+            let restore = site.back_up(victim, "rescue")?;
+            site.while_stopped(victim, |site| site.run(victim, &restore).map(drop))?;
+        }
+        FrozenProcess => site.lab.node(victim).resume()?,
+        Isolation => site.client(site.size).heal()?,
+        LostQuorum => {
+            for node in BTreeSet::from([victim, other]) {
+                site.lab.start(node)?;
+            }
+        }
+        ClockAhead => wrong_clock::check_and_correct(site, victim, &watchers.pager)?,
+        ExpiredAlarmToken => drop(site.run(other, "token remove monitoring")?),
+        RemovedToken => {
+            for sink in ["webhook", "pager"] {
+                site.run(victim, &format!("sink resume {sink}"))?;
+            }
+        }
+        SlowWebhook => watchers.webhook.respond_with(|_| 200),
+        AbsentSubscriber => {
+            let subscriber = StreamConsumer::start(&watchers.client, Some("siem"), "");
+            return Ok(Some(subscriber));
+        }
     }
-    Ok(())
+
+    Ok(None)
+}
+
+/// Waits until no node of the site has a finding that needs action.
+fn await_health(site: &SiteLab) -> Result<()> {
+    site.lab
+        .wait_until(GUARANTEE_SECONDS, "the findings to end", || {
+            for node in 0..site.size {
+                let doctor = site
+                    .client(node)
+                    .get("/api/v1/doctor")?
+                    .expect_status(200)?;
+                for finding in doctor["findings"].as_array().context("no findings")? {
+                    ensure!(
+                        finding["severity"] == "note",
+                        "node {node} reports {finding}"
+                    );
+                }
+            }
+            Ok(true)
+        })
+        .map(drop)
 }
 
 /// Injects `fault` at the node `victim`. A fault in system calls lasts until the result is dropped.
-fn inject(site: &mut SiteLab, victim: usize, fault: Fault) -> Result<Option<FailingCalls>> {
+fn inject(
+    site: &mut SiteLab,
+    victim: usize,
+    fault: Fault,
+    watchers: &Watchers,
+) -> Result<Option<FailingCalls>> {
     let pid = site
         .lab
         .node(victim)
@@ -241,9 +307,7 @@ fn inject(site: &mut SiteLab, victim: usize, fault: Fault) -> Result<Option<Fail
         }
         RemovedToken => drop(site.run(victim, "token remove integrator")?),
         SlowWebhook => {
-            let webhook = Receiver::start()?;
-            webhook.respond_with(super::lateness::slowly);
-            site.add_sink(site.client(victim), "sirens", &webhook, "green")?;
+            watchers.webhook.respond_with(super::lateness::slowly);
             for _ in 0..20 {
                 site.client(site.size).publish(&alert("Storm", "green"))?;
             }
@@ -258,6 +322,8 @@ fn inject(site: &mut SiteLab, victim: usize, fault: Fault) -> Result<Option<Fail
 struct Watchers {
     webhook: Receiver,
     pager: Receiver,
+    /// The client of the subscriber.
+    client: vatra_client::Client,
     subscriber: StreamConsumer,
     prometheus: Prometheus,
 }
@@ -290,6 +356,7 @@ impl Watchers {
             webhook,
             pager,
             subscriber: StreamConsumer::start(&client, Some("service"), ""),
+            client,
             prometheus: Prometheus::start(&site.lab, site.size, dropped_metrics)?,
         })
     }

@@ -27,7 +27,7 @@ pub struct Mesh {
     /// The nodes of the members, in order. A count in the file expands to the names `n1`, `n2` and so on.
     #[serde(deserialize_with = "names_or_count")]
     pub nodes: Vec<String>,
-    /// Number of consecutive nodes that form the site of one member (default: 1).
+    /// Number of consecutive nodes that form the site of one member (default: 1). The last site may be smaller.
     pub site_size: Option<Count<1, 5>>,
     /// Members that only read and relay.
     #[serde(default)]
@@ -136,7 +136,8 @@ pub struct Workload {
     pub subscribers: Count<0, 64>,
     /// TAXII polling rate of the whole mesh.
     pub readers: Pace,
-    /// Whether real nodes have consumers that keep a copy of their streams and feeds, which is compared at the end.
+    /// Whether real nodes have consumers that keep a copy of their streams and feeds, which is compared at the end. A
+    /// site of three or more nodes also gets webhooks, a chat channel, a pager and a duty officer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub consumers: bool,
     /// Recorded trace to replay in addition to the other load.

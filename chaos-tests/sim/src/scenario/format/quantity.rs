@@ -188,6 +188,21 @@ impl Span {
     pub fn seconds(self) -> f64 {
         self.0 as f64 / 1_000_000.0
     }
+
+    /// Formats the duration for people, such as `350 ms` or `19.8 s`. Unlike [`fmt::Display`], this rounds.
+    #[must_use]
+    pub fn readable(self) -> String {
+        let (value, unit) = match self.0 {
+            ..1_000_000 => (self.0 as f64 / 1_000.0, "ms"),
+            1_000_000..120_000_000 => (self.seconds(), "s"),
+            _ => (self.seconds() / 60.0, "min"),
+        };
+
+        let decimals = if value < 10.0 { 2 } else { 1 };
+        let number = format!("{value:.decimals$}");
+        let number = number.trim_end_matches('0').trim_end_matches('.');
+        format!("{number} {unit}")
+    }
 }
 
 impl Share {

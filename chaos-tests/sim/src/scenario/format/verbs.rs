@@ -214,6 +214,8 @@ verbs! {
     }
     /// disconnects nodes from all other nodes, including each other
     Isolate = "isolate", May { node: Nodes }
+    /// like isolate, but a real node also cannot reach the receivers of its sinks
+    Unplug = "unplug", May { node: Nodes }
     /// cuts all links except those that form a ring
     Ring = "ring", May { node: Option<Nodes> }
     /// cuts all links except those from each node to the next
@@ -412,7 +414,7 @@ verbs! {
         mode: Reading,
         node: Nodes,
     }
-    /// adds a webhook receiver that fails
+    /// adds a webhook to the node's site, and makes the receivers of that site fail
     Webhook = "webhook", May {
         /// failure mode of the receiver
         mode: Receiving,

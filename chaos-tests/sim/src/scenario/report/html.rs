@@ -4,7 +4,10 @@ use anstream::adapter::strip_str;
 use askama::Template;
 use vatra_timeline::{Band, Timeline};
 
-use super::{duration_summary, headline, write_evidence, write_figures};
+use super::{
+    duration_summary, headline, write_evidence, write_failures, write_figures,
+    write_other_invariants,
+};
 use crate::scenario::timings::StepInterval;
 use crate::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
 
@@ -13,6 +16,8 @@ use crate::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
 struct Page<'a> {
     outcome: &'a Outcome,
     verdict: &'static str,
+    failures: String,
+    invariants: String,
     charts: String,
     figures: String,
     timeline: String,
@@ -69,15 +74,20 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
         writes: &timings.writes,
     };
 
-    let mut figures = String::new();
-    write_figures(&mut figures, outcome);
+    let section = |write: fn(&mut String, &Outcome)| {
+        let mut text = String::new();
+        write(&mut text, outcome);
+        text
+    };
     let verdict = headline(outcome.verdict);
     let timeline = outcome.timeline.join("\n");
     render(&Page {
         outcome,
         verdict,
         charts: charts.to_html(),
-        figures,
+        failures: section(write_failures),
+        invariants: section(write_other_invariants),
+        figures: section(write_figures),
         timeline,
         scenario,
     })

@@ -111,7 +111,7 @@ impl Simulation {
             .collect();
         let core = largest_component(&self.world, &candidates);
         self.log(&format!(
-            "healed: {}; kept broken: {}",
+            "healed: {}; still faulty: {}",
             self.list(&core),
             self.list(&broken)
         ));

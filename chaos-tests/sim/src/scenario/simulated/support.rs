@@ -8,7 +8,7 @@ use crate::scenario::format::quantity::Bytes;
 use crate::scenario::format::selector::Nodes;
 use crate::scenario::format::step::When;
 use crate::scenario::format::verbs::Action;
-use crate::scenario::format::{Backend, Scenario};
+use crate::scenario::format::{Backend, Scenario, SwarmKind};
 use crate::scenario::simulated::counters::{COUNTERS, NODE_COUNTERS};
 
 /// Backends that run real processes.
@@ -100,6 +100,12 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
             "sites of several nodes",
             PROCESS_BACKENDS,
         ));
+    }
+
+    let swarm = scenario.swarm.as_ref();
+    if swarm.is_some_and(|swarm| swarm.kinds.contains(&SwarmKind::Outage)) {
+        let feature = "\"outage\": simulated nodes have no streams";
+        return Err(unsupported_error("swarm.kinds", feature, PROCESS_BACKENDS));
     }
 
     check_workload(scenario)?;

@@ -1,0 +1,234 @@
+//! What receivers and operators are left with after a sink has moved between the nodes of a site.
+
+use std::collections::BTreeSet;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use chaos_tests::lab::faults::FailingCalls;
+use chaos_tests::lab::receiver::Receiver;
+use chaos_tests::lab::stream_consumer::AlertCopy;
+use chaos_tests::lab::text;
+use chaos_tests::prerequisites::has_programs;
+use serde_json::{Value, json};
+use vatra_client::reqwest::Method;
+
+use super::{add_pager, deliverer};
+use crate::site_lab::{SiteLab, alert, has_seen};
+
+fn add_chat(site: &SiteLab) -> Result<Receiver> {
+    let chat = Receiver::start()?;
+    let mut sink = chat.sink();
+    sink["preset"] = json!("slack");
+
+    site.wait("the chat sink", || {
+        let body = json!({"sink": sink});
+        let response = site
+            .client(0)
+            .json(Method::PUT, "/api/v1/subscriptions/chat", &body)?;
+        response.expect_status(200).map(|_| true)
+    })?;
+    Ok(chat)
+}
+
+/// Has the first node acknowledge a new alert of LT, and returns its ID once every node has the response.
+fn acknowledged_alert(site: &SiteLab) -> Result<String> {
+    let id = site
+        .client(site.size)
+        .publish(&alert("Mistake", "green"))?
+        .id;
+    site.wait("the alert", || site.client(0).has_alert(&id))?;
+    site.client(0)
+        .respond(&id, &json!({"acknowledged": {"by": "desk"}}))?;
+
+    for node in 0..=site.size {
+        site.wait("the acknowledgement", || {
+            Ok(site.client(node).alert(&id)?["responses"]["UA"].is_object())
+        })?;
+    }
+    Ok(id)
+}
+
+fn erase(site: &SiteLab, id: &str) -> Result<()> {
+    let path = format!("/api/v1/erasures/{id}");
+    let response = site
+        .client(site.size)
+        .post(&path, &json!({"reason": "test"}))?;
+    response.expect_status(200).map(drop)
+}
+
+fn removals(site: &SiteLab, node: usize) -> Result<Vec<Value>> {
+    let attention = site
+        .client(node)
+        .get("/api/v1/attention")?
+        .expect_status(200)?;
+    let items = attention["items"].as_array().into_iter().flatten();
+    Ok(items
+        .filter(|it| it["kind"] == "removed")
+        .cloned()
+        .collect())
+}
+
+/// Cuts all links of `node`, which still reaches the receivers.
+fn isolate(site: &SiteLab, node: usize) -> Result<()> {
+    site.run(node, "link cut all --for 5m --reason test")
+        .map(drop)
+}
+
+#[test]
+fn orderly_restart_repeats_no_post_even_after_an_erasure() -> Result<()> {
+    let mut site = SiteLab::start(3)?;
+    erase(&site, &acknowledged_alert(&site)?)?;
+    site.wait("the erasure", || Ok(!removals(&site, 0)?.is_empty()))?;
+
+    let chat = add_chat(&site)?;
+    chat.respond_with(|_| {
+        sleep(Duration::from_millis(100));
+        200
+    });
+    let victim = deliverer(&site, "chat")?;
+
+    // These alerts follow the response to the erased one in their log. The node stops before it has saved the last one.
+    for number in 0..20 {
+        let title = format!("Warning {number}.");
+        site.client(0).publish(&alert(&title, "green"))?;
+        site.wait("the post", || Ok(has_seen(&chat, &title)))?;
+    }
+    site.lab.node_mut(victim).stop()?;
+
+    // Only a repetition could still follow this post.
+    site.deliver(&chat, "First", "green")?;
+    let mut last = alert("Last", "green");
+    last["class"] = json!("routine");
+    site.client(site.size).publish(&last)?;
+    site.wait("the last post", || Ok(has_seen(&chat, "Last")))?;
+
+    let posts = chat.events().into_iter().map(|post| post.to_string());
+    assert_eq!(posts.filter(|post| post.contains("Warning")).count(), 20);
+    Ok(())
+}
+
+#[test]
+fn webhook_is_repaired_after_a_lagging_node_has_overwritten_it() -> Result<()> {
+    let mut site = SiteLab::start(3)?;
+    let webhook = Receiver::start()?;
+    site.add_sink(site.client(0), "soar", &webhook, "green")?;
+    let lagging = (deliverer(&site, "soar")? + 1) % site.size;
+
+    let lt = site.client(site.size).clone();
+    let id = site.deliver(&webhook, "Flood", "green")?;
+    site.wait("the alert", || site.client(lagging).has_alert(&id))?;
+
+    // The isolated node responds to an alert that has ended, and delivers the state that it knows.
+    isolate(&site, lagging)?;
+    lt.post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
+        .expect_status(200)?;
+    site.wait("the cancellation", || {
+        Ok(has_seen(&webhook, "alert.cancelled"))
+    })?;
+    site.client(lagging)
+        .respond(&id, &json!({"note": "Stale"}))?;
+    site.wait("the stale state", || Ok(has_seen(&webhook, "Stale")))?;
+
+    // No surviving node has that response, so no event of it can correct the copy.
+    site.lab.node_mut(lagging).kill()?;
+    site.replace_disk(lagging)?;
+    site.lab.start(lagging)?;
+    site.client(lagging).heal()?;
+
+    let mut copy = AlertCopy::default();
+    site.wait("the repair", || {
+        for event in webhook.take_events() {
+            copy.apply(event);
+        }
+        Ok(copy.held() == AlertCopy::listed(&lt, "")?)
+    })
+}
+
+#[test]
+fn failure_of_an_isolated_standby_ends_with_its_isolation() -> Result<()> {
+    if !has_programs(&["strace"]) {
+        return Ok(());
+    }
+
+    let site = SiteLab::start(3)?;
+    let pager = Receiver::start()?;
+    add_pager(&site, site.client(0), &pager)?;
+    let standby = (deliverer(&site, "pager")? + 1) % site.size;
+
+    let pid = site.lab.node(standby).pid().unwrap_or_default();
+    let Ok(lost_route) = FailingCalls::begin(pid, "connect", "error=ENETUNREACH") else {
+        chaos_tests::prerequisites::skip("strace cannot attach");
+        return Ok(());
+    };
+    isolate(&site, standby)?;
+    site.client(standby).publish(&alert("Unsent", "green"))?;
+    site.wait("the failure", || site.reports(standby, "pager-stopped"))?;
+
+    drop(lost_route);
+    site.client(standby).heal()?;
+    site.wait_for_group()?;
+    site.wait("the failure to end", || {
+        let mut cursors = BTreeSet::new();
+        for node in 0..site.size {
+            ensure!(
+                !site.reports(node, "pager-stopped")?,
+                "node {node} reports it"
+            );
+            cursors.insert(text(&site.subscription(node, "pager")?, "at"));
+        }
+        Ok(cursors.len() == 1)
+    })
+}
+
+#[test]
+fn page_of_an_isolated_node_closes_after_its_crash() -> Result<()> {
+    let mut site = SiteLab::start(3)?;
+    let pager = Receiver::start()?;
+    add_pager(&site, site.client(0), &pager)?;
+    let standby = (deliverer(&site, "pager")? + 1) % site.size;
+
+    isolate(&site, standby)?;
+    site.client(standby).publish(&alert("Unsent", "green"))?;
+    site.wait("the page", || Ok(has_seen(&pager, "attention.opened")))?;
+    let subject = text(&pager.events()[0], "subject");
+
+    // The siblings write their report more often, so theirs is the one that survives.
+    for number in 0..3 {
+        site.deliver(&pager, &format!("Warning {number}."), "green")?;
+    }
+    site.lab.node_mut(standby).kill()?;
+    site.lab.start(standby)?;
+    site.client(standby).heal()?;
+
+    site.wait("the closing", || {
+        let last = pager
+            .events()
+            .into_iter()
+            .rfind(|it| it["subject"] == subject);
+        Ok(last.is_some_and(|event| event["data"]["action"] == "closed"))
+    })
+}
+
+#[test]
+fn cleared_removal_stays_cleared_at_a_node_that_returns_or_has_a_new_disk() -> Result<()> {
+    let mut site = SiteLab::start(3)?;
+    let id = acknowledged_alert(&site)?;
+    site.lab.node_mut(2).stop()?;
+    erase(&site, &id)?;
+
+    site.wait("the item", || Ok(!removals(&site, 0)?.is_empty()))?;
+    site.run(0, "duty clear")?;
+    let last = site.client(0).publish(&alert("Last", "green"))?.id;
+
+    site.lab.start(2)?;
+    site.while_stopped(1, |site| site.replace_disk(1))?;
+    for node in 0..site.size {
+        site.wait("the node to catch up", || {
+            let client = site.client(node);
+            Ok(client.has_alert(&last)? && client.digest()? == site.client(0).digest()?)
+        })?;
+        assert_eq!(removals(&site, node)?, Vec::<Value>::new(), "node {node}");
+    }
+    Ok(())
+}
