@@ -64,7 +64,7 @@ pub enum Reject {
     /// A charter failed verification or does not extend ours.
     #[error("charter rejected: {0}")]
     Charter(String),
-    /// A message is not allowed at this point, such as one before the hello or a second hello.
+    /// A message is not allowed at this point, such as a second hello.
     #[error("protocol violation: unexpected {0}")]
     Unexpected(&'static str),
 }

@@ -6,7 +6,7 @@ use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_protocol::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message};
 use vatra_protocol::{MemberCode, MonoMs, NodeKey, WallMs};
 
-use super::{AHEAD_OF_REQUEST, Peer};
+use super::Peer;
 use crate::gossip::Cost;
 use crate::input::{Effect, Event, Now, Reject};
 use crate::refusals::UnreadCharter;
@@ -172,14 +172,9 @@ impl Replica {
                 let reason = reason.chars().filter(|c| !c.is_control()).collect();
                 effects.push(Effect::Event(Event::RejectedByPeer { peer, reason }));
             }
-            // It completes no request, and may overtake the hello because it uses another lane.
-            Message::Done {
-                request: AHEAD_OF_REQUEST,
-                ..
-            } => {}
-            _ if !state.greeted && !is_awaited => {
-                return Err(Reject::Unexpected("message before hello"));
-            }
+            // The peer is not at fault. Other lanes can overtake its hello, and messages of a link that this one has replaced
+            // may still have been queued.
+            _ if !state.greeted && !is_awaited => {}
             Message::WantCharter { after } => {
                 if self.trust.charter().current().epoch > after {
                     effects.push(Effect::Send {

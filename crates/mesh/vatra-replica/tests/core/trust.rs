@@ -179,7 +179,7 @@ fn hello_with_wrong_certificate_closes_link() {
 }
 
 #[test]
-fn messages_before_hello_are_rejected() {
+fn messages_before_hello_have_no_effect_and_accuse_nobody() {
     let mut node = Node::new(0);
     node.act([Input::LinkUp {
         peer: key(1),
@@ -193,22 +193,7 @@ fn messages_before_hello_are_rejected() {
     ]);
     assert_eq!(node.replica.own_log(), log);
 
-    let unexpected = |event: &Event| {
-        matches!(
-            event,
-            Event::Rejected {
-                reject: Reject::Unexpected(_),
-                ..
-            }
-        )
-    };
-    assert_eq!(
-        events(&effects)
-            .iter()
-            .filter(|event| unexpected(event))
-            .count(),
-        2
-    );
+    assert!(events(&effects).is_empty(), "{effects:?}");
 }
 
 /// A new member's entries may arrive before the charter that lists it, and their descriptor is sent only once.
@@ -343,16 +328,7 @@ fn hello_with_newer_epoch_waits_for_charter() {
     let output = send_hello(&mut node, &renewed_root);
     assert!(requests_charter(&output) && !closes(&output) && !joined(&output));
     let too_early = events(&node.act([message(2, Message::Have { heights: vec![] })]));
-    assert!(
-        matches!(
-            too_early[..],
-            [Event::Rejected {
-                reject: Reject::Unexpected(_),
-                ..
-            }]
-        ),
-        "{too_early:?}"
-    );
+    assert!(too_early.is_empty(), "{too_early:?}");
 
     let output = node.act([message(
         2,
