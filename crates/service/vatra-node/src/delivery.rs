@@ -21,9 +21,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub(crate) use self::connectors::{
-    Connectors, USE_READING_NODE, Update, forbidden, source_key, source_name, successor,
-};
+pub(crate) use self::connectors::{Connectors, USE_READING_NODE, Update, forbidden, successor};
 pub use self::subscriptions::{AcknowledgeError, OpenedSubscription, SubscriptionAction};
 pub(crate) use self::turn::Turn;
 pub(crate) use self::unshared_pages::SavedPages;

@@ -46,6 +46,18 @@ pub(crate) const ROLLED_BACK: &str =
 
 /// The reason why this node does not run a subscription, sink or source that another version has written.
 pub(crate) const UNREADABLE: &str = "this version cannot read its settings or its progress";
+/// Prefix of the keys of sources among the site's subscriptions.
+const SOURCE_KEY_PREFIX: &str = "source:";
+
+/// Returns the key of the source `name` in the site's state.
+pub(crate) fn source_key(name: &str) -> String {
+    format!("{SOURCE_KEY_PREFIX}{name}")
+}
+
+/// Returns the name of the source that has this key in the site's state, or `None` for a subscription or sink.
+pub(crate) fn source_name(key: &str) -> Option<&str> {
+    key.strip_prefix(SOURCE_KEY_PREFIX)
+}
 
 /// The settings of a subscription that every node of the site can read. An unknown field might be a restriction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

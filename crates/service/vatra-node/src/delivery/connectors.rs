@@ -19,7 +19,9 @@ use vatra_site::{
 };
 
 use crate::context::{Context, outcome_error};
-use crate::sink_trust::{Connector, Inspection, Settings, SinkAuthority, SinkInspector};
+use crate::sink_trust::{
+    Connector, Inspection, Settings, SinkAuthority, SinkInspector, source_name,
+};
 
 /// Number of attempts to change a subscription that other clients are changing at the same time.
 const ATTEMPTS_MAX: usize = 5;
@@ -29,8 +31,6 @@ const READY_BONUS: u8 = 2;
 const CLOCK_BONUS: u8 = 2;
 /// What a store that is not recovering adds to that. A node delivers what it lacks again, once that arrives.
 const RECOVERY_BONUS: u8 = 2;
-/// Prefix of the keys of sources among the site's subscriptions.
-const KEY_PREFIX: &str = "source:";
 /// Remedy for a request that needs the member's sealing key.
 pub(crate) const USE_READING_NODE: &str =
     "send the request to a node of this site that has the member's current sealing key";
@@ -305,16 +305,6 @@ impl Connectors {
 
         Err(conflict_error(name))
     }
-}
-
-/// Returns the key of the source `name` in the site's state.
-pub(crate) fn source_key(name: &str) -> String {
-    format!("{KEY_PREFIX}{name}")
-}
-
-/// Returns the name of the source that has this key in the site's state, or `None` for a subscription or sink.
-pub(crate) fn source_name(key: &str) -> Option<&str> {
-    key.strip_prefix(KEY_PREFIX)
 }
 
 /// Returns `known`, or a subscription that starts at `place`, as the basis of a new `version`.

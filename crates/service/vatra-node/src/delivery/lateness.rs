@@ -22,11 +22,10 @@ use vatra_stream::{
 };
 
 use super::Subscriptions;
-use super::connectors::source_name;
 use super::subscriptions::report;
 use crate::health::DeliveryDelay;
 use crate::read::StoredLogs;
-use crate::sink_trust::{Settings, SinkSummary};
+use crate::sink_trust::{Settings, SinkSummary, source_name};
 
 /// Minimum interval between measurements. Each request for the status runs a health check.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);

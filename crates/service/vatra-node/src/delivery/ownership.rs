@@ -6,10 +6,8 @@ use vatra_runtime::caller::Caller;
 use vatra_site::Subscription;
 
 use super::Subscriptions;
-use super::connectors::{
-    USE_READING_NODE, Update, forbidden, not_found_error, source_name, successor,
-};
-use crate::sink_trust::SinkSummary;
+use super::connectors::{USE_READING_NODE, Update, forbidden, not_found_error, successor};
+use crate::sink_trust::{SinkSummary, source_name};
 
 impl Subscriptions {
     /// Makes `caller` the creator of the sinks and sources of the token `token`, whose hash is `sha256`, except those that

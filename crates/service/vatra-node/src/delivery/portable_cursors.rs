@@ -37,6 +37,11 @@ impl PortableCursors {
 
         points.insert(reader.to_owned(), now)?.portable()
     }
+
+    /// Drops the point of `reader`, because another node has served it since. The point would move its cursor back.
+    pub(crate) fn forget(&self, reader: &str) {
+        self.0.lock().remove(reader);
+    }
 }
 
 #[cfg(test)]
@@ -95,5 +100,9 @@ mod tests {
             cursors.advance("siem", Position(20), point(20, 15)),
             portable(15)
         );
+
+        assert_eq!(cursors.advance("siem", Position(21), point(25, 17)), None);
+        cursors.forget("siem");
+        assert_eq!(cursors.advance("siem", Position(80), point(90, 70)), None);
     }
 }

@@ -15,9 +15,8 @@ use vatra_api_types::SourceConfig;
 use vatra_runtime::audit::AuditEvent;
 use vatra_site::{Deliverer, Subscription};
 
-use super::connectors::source_name;
 use super::{Subscriptions, Turn};
-use crate::sink_trust::{Inspection, ROLLED_BACK, SinkSummary};
+use crate::sink_trust::{Inspection, ROLLED_BACK, SinkSummary, source_name};
 
 impl Subscriptions {
     /// Starts and stops sinks and sources as they change and as nodes come and go. Never returns; dropping the future

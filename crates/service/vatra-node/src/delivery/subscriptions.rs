@@ -15,8 +15,8 @@ use vatra_stream::{
 };
 
 use super::Subscriptions;
-use super::connectors::{Update, not_found_error, source_name, successor};
-use crate::sink_trust::{Settings, UNREADABLE, decode_progress};
+use super::connectors::{Update, not_found_error, successor};
+use crate::sink_trust::{Settings, UNREADABLE, decode_progress, source_name};
 
 /// A named subscription that has been opened for consumption.
 pub struct OpenedSubscription {
@@ -620,8 +620,9 @@ impl Subscriptions {
 
         let mut portable = None;
         if let Some(mut done) = done {
-            if let Some(saved) = self.usable_progress(&place) {
-                done.merge(&saved.done);
+            match self.usable_progress(&place) {
+                Some(saved) => done.merge(&saved.done),
+                None => self.cursors.forget(name),
             }
 
             end.carry_over(place.portable.as_deref());

@@ -23,8 +23,8 @@ use super::pipeline::{Import, Mode, Provenance};
 use super::plan::{ABSENT, Doubt};
 use super::source_report::Report;
 use super::{Sources, add_left_out, admit};
-use crate::delivery::source_name;
 use crate::read::ImportScope;
+use crate::sink_trust::source_name;
 
 /// Maximum number of alerts that one poll cancels as absent without a review.
 const ABSENT_ALERTS_MAX: usize = 10;

@@ -16,9 +16,9 @@ use vatra_sources::{Cursor, Inventory, PollError, Source};
 use super::Sources;
 use super::intake::Intake;
 use super::source_report::{RETRY_AFTER_MAX, Report};
-use crate::delivery::{Turn, source_name};
+use crate::delivery::Turn;
 use crate::read::ImportScope;
-use crate::sink_trust::decode_progress;
+use crate::sink_trust::{decode_progress, source_name};
 
 /// Interval at which a waiting source reads its schedule again.
 const SCHEDULE_CHECK_INTERVAL: Duration = Duration::from_secs(5);

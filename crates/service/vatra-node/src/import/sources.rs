@@ -19,12 +19,10 @@ use super::polling::progress_of;
 use super::source_report::Report;
 use super::{Imports, Inbox};
 use crate::context::Context;
-use crate::delivery::{
-    Connectors, USE_READING_NODE, Update, forbidden, source_key, source_name, successor,
-};
+use crate::delivery::{Connectors, USE_READING_NODE, Update, forbidden, successor};
 use crate::read::Catalog;
 use crate::records::Records;
-use crate::sink_trust::{Connector, ConnectorKind, Settings, UNREADABLE};
+use crate::sink_trust::{Connector, ConnectorKind, Settings, UNREADABLE, source_key, source_name};
 
 /// The sources that the site polls for alerts. Changes require a quorum, but listing and polling do not.
 pub struct Sources {

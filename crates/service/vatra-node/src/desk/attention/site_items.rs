@@ -11,12 +11,11 @@ use vatra_schema::view::ContactView;
 
 use super::diff::truncated;
 use super::{Situation, cause_of};
-use crate::delivery::source_key;
 use crate::desk::Desk;
 use crate::desk::notes::ClearedTopics;
 use crate::desk::roster::{COVERAGE_MS, MemberRoster};
 use crate::health::{ISOLATED_AFTER_MS, prevents_storing};
-use crate::sink_trust::SinkSummary;
+use crate::sink_trust::{SinkSummary, source_key};
 
 /// Time for which a node may fail to store without an item. A sibling takes over its pagers in less.
 const NODE_FAILURE_GRACE_MS: u64 = 10_000;

@@ -19,10 +19,10 @@ use super::Inbox;
 use super::storage::InboxStorage;
 use super::submissions::{Parsed, Proposal, read_items};
 use super::targets::Targets;
-use crate::delivery::source_key;
 use crate::import::pipeline::Mode;
 use crate::import::plan::{ABSENT, Plan, Step};
 use crate::read::ImportScope;
+use crate::sink_trust::source_key;
 
 impl Inbox {
     /// Lists the submissions within the caller's clearance, oldest first.
