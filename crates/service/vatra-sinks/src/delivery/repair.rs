@@ -11,7 +11,7 @@ pub(super) struct Repair {
     replay: Subscription,
     /// The event of the replay that is sent once no new event waits.
     next: Option<Arc<EncodedEvent>>,
-    /// The records that have had a new event since the repair began. They need no other, and `next` may be older.
+    /// The records that have had an event since the repair began. They need no other, and `next` may be older.
     current: BTreeSet<RecordId>,
     is_complete: bool,
 }
@@ -40,6 +40,8 @@ impl Repair {
             }
 
             if let Some(event) = self.next.take().filter(|event| self.is_needed(event)) {
+                // Every event has the present state of its record.
+                self.current.extend(event.record());
                 return Ok(Some(Item::Event(event)));
             }
 

@@ -434,10 +434,14 @@ impl Schedule {
         self.pages.values().any(|page| page.failures > 0)
     }
 
-    /// Returns up to `count_max` pages, preferring urgent ones.
+    /// Returns up to `count_max` pages, preferring urgent ones. Those that have been delivered come first, because
+    /// they would otherwise stay open, while a successor opens the others again.
     pub(super) fn saved(&self, count_max: usize) -> BTreeMap<String, Page> {
         let mut pages = Vec::from_iter(self.pages.clone());
-        pages.sort_by_key(|(_, page)| Reverse((page.is_urgent, page.is_extreme, page.opened_at)));
+        pages.sort_by_key(|(_, page)| {
+            let importance = (page.is_urgent, page.is_extreme, page.opened_at);
+            Reverse((page.sent.is_some(), importance))
+        });
         pages.into_iter().take(count_max).collect()
     }
 
