@@ -232,3 +232,20 @@ fn cleared_removal_stays_cleared_at_a_node_that_returns_or_has_a_new_disk() -> R
     }
     Ok(())
 }
+
+#[test]
+fn every_quarantine_is_a_new_removal() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    let id = acknowledged_alert(&site)?;
+
+    for _ in 0..2 {
+        site.run(0, "quarantine add LT --since 1h --reason test")?;
+        site.wait("the item", || Ok(!removals(&site, 0)?.is_empty()))?;
+        site.run(0, "duty clear")?;
+        site.wait("the clearing", || Ok(removals(&site, 0)?.is_empty()))?;
+
+        site.run(0, "quarantine release LT")?;
+        site.wait("the alert", || site.client(0).has_alert(&id))?;
+    }
+    Ok(())
+}

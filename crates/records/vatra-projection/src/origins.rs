@@ -213,14 +213,14 @@ impl Origins {
     }
 
     /// Returns the time of the erasure or the quarantine that has removed `record` of `owner`, by the clock of its author.
-    /// `retraction` is the stream row that reports the removal. A removal by the charter has no time.
+    /// `row` is the stream row of its creation, or any other of its rows. A removal by the charter has no time.
     pub fn removed_at(
         &self,
         record: RecordId,
         owner: MemberCode,
-        retraction: &StreamRow,
+        row: &StreamRow,
     ) -> Option<WallMs> {
-        let StreamRow { log, seq, .. } = *retraction;
+        let StreamRow { log, seq, .. } = *row;
         let writer = self.get(&log)?;
         let ledger = self.erasure_ledger();
         let hidden = ledger.for_member(owner);

@@ -253,26 +253,27 @@ impl<'a> VisibleRecords<'a> {
         )
     }
 
-    /// Returns a time that identifies the removal of the hidden record of `row`, and is the same on all nodes of `own`.
-    ///
-    /// It is that of the erasure or the quarantine. For any other removal, it is that of the last response of `own`.
-    pub(crate) fn removed_at(&self, row: &ListRow, own: MemberCode) -> WallMs {
-        let Ok(snapshot) = self.snapshot() else {
-            return WallMs(0);
-        };
+    /// Returns the time of the erasure or the quarantine that has removed the record of `row`, which is the same on all
+    /// nodes of a site. Any other removal has none.
+    pub(crate) fn removed_at(&self, row: &ListRow) -> Option<WallMs> {
+        let snapshot = self.snapshot().ok()?;
+
+        // The row of the creation has the writer that a quarantine names, but an erasure may have deleted it.
+        let mut stored = [row.created, row.latest].into_iter();
+        let first = stored.find_map(|position| snapshot.stream_row(position).ok()?)?;
 
         let origins = &self.views.origins;
-        if let Ok(Some(retraction)) = snapshot.stream_row(row.latest)
-            && let Some(at) = origins.removed_at(row.record, row.summary.owner, &retraction)
-        {
-            return at;
-        }
+        origins.removed_at(row.record, row.summary.owner, &first)
+    }
 
-        let changes = self.views.changes_of(&snapshot, row.record);
-        let entries = changes.iter().flatten().map(|(entry, _)| entry);
-        let responses = entries.filter(|entry| entry.origin.member == own);
-        let times = responses.map(|entry| entry.change_ref(0).written);
-        times.max().unwrap_or_default()
+    /// Returns the time of the last change that `member` has made to `record`, by the clock of its author.
+    pub(crate) fn last_changed_by(&self, record: RecordId, member: MemberCode) -> Option<WallMs> {
+        let snapshot = self.snapshot().ok()?;
+        let changes = self.views.changes_of(&snapshot, record).ok()?;
+
+        let entries = changes.iter().map(|(entry, _)| entry);
+        let own = entries.filter(|entry| entry.origin.member == member);
+        own.map(|entry| entry.change_ref(0).written).max()
     }
 
     /// Returns the time at which this node stored the record of `row`.

@@ -44,6 +44,8 @@ pub(in crate::desk) struct Derived {
     ends_at: Option<WallMs>,
     /// The time since which its content has been known, by the clock of its author.
     known_since: WallMs,
+    /// If it has been removed, the time of our last response.
+    responded_at: Option<WallMs>,
     /// The period in which it is valid by the clock of another member, its author, if it arrived as expired.
     missed_validity: Option<Range<WallMs>>,
     /// The name of its exercise.
@@ -312,6 +314,7 @@ impl Evaluation<'_> {
             deliveries: rules.deliveries(&readers),
             ends_at,
             known_since,
+            responded_at: None,
             missed_validity: missed_validity(&alert, rules.received_at)
                 .filter(|_| alert.owner != self.own),
             exercise: alert.exercise.as_ref().map(|it| it.name.clone()),
@@ -329,8 +332,8 @@ impl Evaluation<'_> {
             return Derived::default();
         }
 
-        let removed_at = self.records.removed_at(row, self.own);
-        let key = format!("{}={}", removal_topic(row), removed_at.0);
+        let cause = self.records.removed_at(row).map(|at| at.0.to_string());
+        let key = format!("{}={}", removal_topic(row), cause.unwrap_or_default());
         let mut item = AttentionItem {
             alert: Some(row.record),
             code: row.record.code(),
@@ -349,6 +352,7 @@ impl Evaluation<'_> {
             deliveries: Vec::new(),
             ends_at: Some(row.latest_at),
             known_since: row.latest_at,
+            responded_at: self.records.last_changed_by(row.record, self.own),
             missed_validity: None,
             exercise: None,
         }
@@ -377,7 +381,9 @@ impl Evaluation<'_> {
         let is_over = self.is_expired(row, derived) || row.summary.status.is_terminal();
         derived.items.retain(|item| match item.kind {
             AttentionKind::New => !(is_old && is_over),
-            AttentionKind::Removed => !is_old && !is_removal_cleared(item, cleared),
+            AttentionKind::Removed => {
+                !is_old && !is_removal_cleared(item, derived.responded_at, cleared)
+            }
             AttentionKind::Overdue => !row.summary.is_expired,
             _ => true,
         });
@@ -495,10 +501,22 @@ pub(super) fn removal_topic(row: &ListRow) -> String {
     format!("removed:{}", row.record)
 }
 
-/// Returns whether the desk has cleared the removal that `item` reports, or a later one.
-fn is_removal_cleared(item: &AttentionItem, cleared: &ClearedTopics) -> bool {
-    let latest = cleared.get(item.topic()).and_then(|it| it.causes.last());
-    latest.is_some_and(|latest| Some(*latest) >= cause_of(item))
+/// Returns whether the desk has cleared the removal that `item` reports.
+///
+/// A removal by the charter has nothing that identifies it. It counts as cleared unless we have responded again since.
+fn is_removal_cleared(
+    item: &AttentionItem,
+    responded_at: Option<WallMs>,
+    cleared: &ClearedTopics,
+) -> bool {
+    let Some(cleared) = cleared.get(item.topic()) else {
+        return false;
+    };
+
+    match cause_of(item) {
+        Some(cause) => cleared.causes.contains(&cause),
+        None => responded_at.is_none_or(|at| at <= cleared.at),
+    }
 }
 
 fn is_change_of_place(item: &AttentionItem) -> bool {
