@@ -89,8 +89,10 @@ impl SiteSinks {
             }
             checked_at = Instant::now();
 
-            let response = machine.client.get(&format!("/api/v1/subscriptions/{HOOK}"));
-            response.is_ok_and(|it| it.status == 200 && it.json()["paused"].is_string())
+            let response = machine.client.get("/api/v1/subscriptions");
+            let list = response.map(|it| it.json()).unwrap_or_default();
+            let mut all = list["items"].as_array().into_iter().flatten();
+            all.any(|it| it["name"] == HOOK && it["paused"].is_string())
         };
 
         let mut has_failed = false;

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use vatra_sim::scenario::format::quantity::Span;
 
-use super::{Checker, SECOND};
+use super::{Checker, NodeObservations, SECOND};
 use crate::netns::history::{Comparison, Event, Page, Record, Recovery, Verb, Write, first_mark};
 
 /// Time that a site without faults may take to deliver a change, and to record that at all its nodes.
@@ -14,6 +14,8 @@ const RECORDING_TIME: u64 = 10 * SECOND;
 const RECOVERY_TIME: u64 = 10 * SECOND;
 /// The same after attempts to deliver have failed. It includes the longest backoff of a sink.
 const RETRY_TIME: u64 = 45 * SECOND;
+/// Age of a change at which its delivery shows that a sink has a backlog.
+const LATE_TIME: u64 = 5 * SECOND;
 /// Time after which a pager knows of an answer that its node has.
 const ANSWER_TIME: u64 = 3 * SECOND;
 /// The verbs that disturb no delivery.
@@ -87,7 +89,9 @@ impl<'h> Checker<'h> {
 
         let is_required = |line: &&String| {
             let write = first_mark(line).and_then(|mark| self.writes.get(&mark));
-            *is_reset || !write.is_some_and(|(write, _)| self.has_lost_change(write.alert))
+            let is_excused =
+                |write: &Write| self.has_lost_change(write.alert) || self.is_lost(write);
+            *is_reset || !write.is_some_and(|(write, _)| is_excused(write))
         };
         let extra = Vec::from_iter(held.difference(listed).filter(is_required));
         let missing = Vec::from_iter(listed.difference(held).filter(is_required));
@@ -105,6 +109,20 @@ impl<'h> Checker<'h> {
             }
             message
         });
+    }
+
+    /// Returns whether the edit `write` was destroyed with its store before another node had it. Not even an erasure of its
+    /// alert can then withdraw the indicator that it has added.
+    fn is_lost(&self, write: &Write) -> bool {
+        let intact_since = self.nodes[write.node].intact_since;
+        let has_survived = |(index, node): (usize, &NodeObservations<'_>)| {
+            let seen = node.marks.get(&write.mark);
+            seen.is_some_and(|(_, last)| index != write.node || *last >= intact_since)
+        };
+
+        write.verb == Verb::Update
+            && write.began < intact_since
+            && !self.nodes.iter().enumerate().any(has_survived)
     }
 
     /// Returns whether a change to `alert` may have existed only in a store that was destroyed.
@@ -133,12 +151,24 @@ impl<'h> Checker<'h> {
     pub(super) fn check_post(&mut self, at: u64, node: usize, sink: &'h str, alert: u64) {
         let site = self.site(node);
         let previous = site.posts.insert((sink, alert), at);
-        let Some(previous) = previous.filter(|_| !site.has_recovered) else {
+        if site.has_recovered {
             return;
-        };
+        }
 
         let writes = self.writes_to(alert).map(|write| write.began);
         let changed_at = writes.filter(|began| *began < at).max().unwrap_or(0);
+
+        // A fault has an effect for as long as a sink works off the backlog that it has left.
+        let is_disturbed = |period: &&mut Range<u64>| period.contains(&at);
+        if at - changed_at > LATE_TIME
+            && let Some(period) = self.disturbances.iter_mut().find(is_disturbed)
+        {
+            period.end = period.end.max(at + LATE_TIME);
+        }
+
+        let Some(previous) = previous else {
+            return;
+        };
         let recorded_at = self.end_of_first_calm(previous.max(changed_at));
 
         self.require("S14", at, at < recorded_at, || {
