@@ -262,7 +262,7 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
             let revision = merger.unreported(|merger| merger.register(group, counter, as_text));
             view.revision = revision.unwrap_or(0);
         }
-        "issued_at" | "modified_at" => {}
+        "issued_at" | "modified_at" => merger.check_time(group),
         _ => merger.note(Reading::Unreadable),
     }
 }

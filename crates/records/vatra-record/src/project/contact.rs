@@ -117,7 +117,7 @@ fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]
         "rfc2350" => view.rfc2350 = merger.register(group, url, as_text),
         "security_txt" => view.security_txt = merger.register(group, url, as_text),
         "note" => view.note = merger.register(group, long_text::<NOTE_BYTES_MAX>, as_text),
-        "issued_at" | "modified_at" => {}
+        "issued_at" | "modified_at" => merger.check_time(group),
         _ => merger.note(Reading::Unreadable),
     }
 }

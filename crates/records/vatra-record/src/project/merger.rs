@@ -65,6 +65,11 @@ impl Merger {
         value
     }
 
+    /// Notes whether the values of a field that dates its change are times. The view does not show the field itself.
+    pub(super) fn check_time(&mut self, group: &[Cell<'_>]) {
+        self.unreported(|merger| merger.register(group, time, as_text));
+    }
+
     /// Returns the value of a register that the rule of its field selects.
     ///
     /// Returns `None` if the register is cleared, or if the causal graph applies its rule.

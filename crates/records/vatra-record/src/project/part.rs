@@ -58,7 +58,10 @@ pub(super) fn read(
             });
         }
         // These fields are metadata and do not appear in the view.
-        Some(field) if matches!(field.name, "issued_at" | "modified_at" | "source_states") => {}
+        Some(field) if matches!(field.name, "issued_at" | "modified_at") => {
+            merger.check_time(group)
+        }
+        Some(field) if field.name == "source_states" => {}
         _ => merger.note(Reading::Unreadable),
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'
             view.answered =
                 merger.register_by(group, structured, as_json, |a, b| key(a).cmp(&key(b)));
         }
-        ("modified_at", None) => {}
+        ("modified_at", None) => merger.check_time(group),
         ("assessment", None) => {
             view.assessment = merger.register(group, enum_value(Assessment::find), as_text)
         }

@@ -460,3 +460,19 @@ proptest! {
         prop_assert!(view.conflicts.is_empty());
     }
 }
+
+#[test]
+fn unreadable_time_leaves_the_known_one_in_place() {
+    let dated = vec![set("title", "Dated"), set_int("modified_at", 5_000)];
+    let mut changes = vec![
+        create(1, 0, alert_ops()),
+        edit(2, "UA", 9, &[1], dated.clone()),
+    ];
+    let known = alert_of(&changes).modified_at.to_ms();
+
+    let later = [dated, vec![set("modified_at", "in a later form")]].concat();
+    changes[1] = edit(2, "UA", 9, &[1], later);
+    let view = alert_of(&changes);
+    assert_eq!(view.modified_at.to_ms(), known);
+    assert!(view.newer_than_node);
+}
