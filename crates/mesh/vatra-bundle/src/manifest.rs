@@ -6,7 +6,9 @@
 use std::fmt;
 
 use minicbor::{Decoder, Encoder};
-use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, CertificateError, SignedCertificate};
+use vatra_protocol::certificate::{
+    CertificateError, LATER_CERTIFICATE_BYTES_MAX, SignedCertificate,
+};
 use vatra_protocol::keys::LABEL_BUNDLE;
 use vatra_protocol::{
     ChangeError, EntryHash, LogId, MemberCode, Public, Secret, Sha256, SignatureBytes, VerifyError,
@@ -155,7 +157,7 @@ impl Manifest {
         }
 
         let founding = cbor::fixed(&mut d, "founding hash")?;
-        let certificate = cbor::bytes(&mut d, "certificate", CERTIFICATE_BYTES_MAX)?.to_vec();
+        let certificate = cbor::bytes(&mut d, "certificate", LATER_CERTIFICATE_BYTES_MAX)?.to_vec();
         let created = WallMs(cbor::unsigned(&mut d, "created")?);
         let charter_hash = cbor::fixed(&mut d, "charter hash")?;
         let software = cbor::line(&mut d, "software", SOFTWARE_BYTES_MAX)?.to_owned();

@@ -4,7 +4,7 @@
 //! format without that information. See `docs/reference/protocol.md`, section 12.1.
 
 use minicbor::{Decoder, Encoder};
-use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
+use vatra_protocol::certificate::{LATER_CERTIFICATE_BYTES_MAX, SignedCertificate};
 use vatra_protocol::keys::LABEL_RECEIPT;
 use vatra_protocol::{EntryHash, Frontier, Head, LogId, Public, Secret, WallMs, cbor};
 
@@ -121,7 +121,7 @@ impl Receipt {
         let appended = begin_body(&mut d, "receipt", 5)?;
 
         let founding = cbor::fixed(&mut d, "founding hash")?;
-        let certificate = cbor::bytes(&mut d, "certificate", CERTIFICATE_BYTES_MAX)?.to_vec();
+        let certificate = cbor::bytes(&mut d, "certificate", LATER_CERTIFICATE_BYTES_MAX)?.to_vec();
         let issued = WallMs(cbor::unsigned(&mut d, "time")?);
         let mut frontier = Frontier::default();
         let mut last = None;

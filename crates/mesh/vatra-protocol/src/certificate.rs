@@ -13,6 +13,8 @@ use crate::{ChangeError, cbor};
 
 /// Maximum size of an encoded certificate in bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 512;
+/// Maximum size of the certificate of a later version, in bytes. Such a certificate is refused by name, and never stored.
+pub const LATER_CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 /// Maximum length of a site or node name in bytes.
 pub const NODE_NAME_BYTES_MAX: usize = 64;
 /// The lowest number of an extension that a node may ignore.
@@ -153,32 +155,43 @@ impl NodeCertificate {
         bytes
     }
 
-    fn decode_body(bytes: &[u8]) -> Result<NodeCertificate, CertificateError> {
+    /// Decodes the body of a certificate that has `total_bytes` with its signature.
+    fn decode_body(bytes: &[u8], total_bytes: usize) -> Result<NodeCertificate, CertificateError> {
         let mut d = Decoder::new(bytes);
-        let fields = cbor::array(&mut d, "body", CERTIFICATE_BYTES_MAX)?;
+        let fields = cbor::array(&mut d, "body", LATER_CERTIFICATE_BYTES_MAX)?;
         if fields < 6 {
             return Err(CertificateError::Malformed { what: "body" });
         }
 
         let member = cbor::text(&mut d, "member", 8)?;
-        let certificate = NodeCertificate {
+        let mut certificate = NodeCertificate {
             member: member
                 .parse()
                 .map_err(|_| CertificateError::Malformed { what: "member" })?,
             site: cbor::text(&mut d, "site", NODE_NAME_BYTES_MAX)?.to_owned(),
             node: cbor::text(&mut d, "node", NODE_NAME_BYTES_MAX)?.to_owned(),
             key: NodeKey(cbor::fixed(&mut d, "node key")?),
-            not_before: WallMs(cbor::unsigned(&mut d, "not-before")?),
-            serial: cbor::unsigned(&mut d, "serial")?,
-            is_relay: fields > 6
-                && d.bool()
-                    .map_err(|_| CertificateError::Malformed { what: "relay" })?,
+            not_before: WallMs(0),
+            serial: 0,
+            is_relay: false,
         };
 
         // The errors below repeat the node's name.
         check_name("site", &certificate.site)?;
         check_name("node", &certificate.node)?;
 
+        // A later version keeps only the items up to here.
+        if total_bytes > CERTIFICATE_BYTES_MAX {
+            return Err(certificate.newer(format!("a size of {total_bytes} bytes")));
+        }
+
+        certificate.not_before = WallMs(cbor::unsigned(&mut d, "not-before")?);
+        certificate.serial = cbor::unsigned(&mut d, "serial")?;
+        if fields > 6 {
+            let is_relay = d.bool();
+            certificate.is_relay =
+                is_relay.map_err(|_| CertificateError::Malformed { what: "relay" })?;
+        }
         if fields > 7 {
             certificate.check_extensions(&mut d)?;
         }
@@ -257,7 +270,7 @@ impl SignedCertificate {
     /// Returns a [`CertificateError`] if the encoding or a name is invalid, if there are trailing bytes, or if the
     /// certificate needs a later version.
     pub fn decode(bytes: &[u8]) -> Result<SignedCertificate, CertificateError> {
-        if bytes.len() > CERTIFICATE_BYTES_MAX {
+        if bytes.len() > LATER_CERTIFICATE_BYTES_MAX {
             return Err(CertificateError::Malformed { what: "too long" });
         }
 
@@ -273,7 +286,7 @@ impl SignedCertificate {
             .bytes()
             .map_err(|_| CertificateError::Malformed { what: "body" })?
             .to_vec();
-        let certificate = NodeCertificate::decode_body(&body)?;
+        let certificate = NodeCertificate::decode_body(&body, bytes.len())?;
         if items > 2 {
             return Err(certificate.newer("an item after the signature".to_owned()));
         }
@@ -367,11 +380,14 @@ mod tests {
         let mut third_item = extended(certificate(), &[], &root);
         third_item[0] += 1;
         third_item.push(0);
+        let optional_key = [&[0xa1, 0x18, 200, 0x59, 0x07, 0xa0][..], &[7; 1952]].concat();
+        let large = extended(certificate(), &[&optional_key], &root);
 
         for (bytes, name) in [
             (critical, "extension 127"),
             (ninth_item, "9 items"),
             (third_item, "after the signature"),
+            (large, "a size of 2"),
         ] {
             let error = SignedCertificate::decode(&bytes).expect_err("the addition is refused");
             assert!(matches!(error, CertificateError::Newer { .. }), "{error}");

@@ -10,7 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use toml::Spanned;
 use vatra_egress::allowlist::Destination;
 use vatra_formats::export::blocklist::{self, ValueSet};
-use vatra_protocol::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
+use vatra_protocol::certificate::{LATER_CERTIFICATE_BYTES_MAX, SignedCertificate};
 use vatra_protocol::charter::Charter;
 use vatra_protocol::{MemberCode, NodeKey};
 use vatra_transport::{DialAddress, Proxy};
@@ -735,9 +735,9 @@ impl ConfigFile {
 /// Decodes a certificate from base64 text.
 pub fn decode_certificate(text: &str) -> Result<SignedCertificate, String> {
     // Bound the input before decoding. A factor of 2 covers base64's four characters per three bytes.
-    if text.len() > CERTIFICATE_BYTES_MAX * 2 {
+    if text.len() > LATER_CERTIFICATE_BYTES_MAX * 2 {
         return Err(format!(
-            "certificate exceeds the limit of {CERTIFICATE_BYTES_MAX} bytes"
+            "certificate exceeds the limit of {LATER_CERTIFICATE_BYTES_MAX} bytes"
         ));
     }
     let bytes = BASE64_STANDARD

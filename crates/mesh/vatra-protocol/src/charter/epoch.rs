@@ -470,7 +470,7 @@ impl CharterEpoch {
 }
 
 /// Reads the header of an array of `min` to `max` items. A longer one is of a later version.
-fn open_array(
+pub(super) fn open_array(
     d: &mut Decoder<'_>,
     what: &'static str,
     min: usize,
@@ -503,6 +503,20 @@ pub(super) fn decode_sealing_key(d: &mut Decoder<'_>) -> Result<SealingPublicKey
         addition: format!("a sealing key of {} bytes", bytes.len()),
     })?;
     Ok(SealingPublicKey::new(key))
+}
+
+/// Decodes the signature of a root key. A longer one belongs to a later suite.
+pub(super) fn decode_signature(d: &mut Decoder<'_>) -> Result<SignatureBytes, CharterError> {
+    let what = "signature";
+    let bytes = cbor::bytes(d, what, CHARTER_BYTES_MAX)?;
+    if bytes.len() > size_of::<SignatureBytes>() {
+        let addition = format!("a signature of {} bytes", bytes.len());
+        return Err(CharterError::Newer { addition });
+    }
+
+    bytes
+        .try_into()
+        .map_err(|_| CharterError::Malformed { what })
 }
 
 pub(super) fn decode_code(d: &mut Decoder<'_>) -> Result<MemberCode, CharterError> {
@@ -763,7 +777,7 @@ impl SignedEpoch {
         let mut d = Decoder::new(next);
         open_array(&mut d, "signed epoch", 2, CHARTER_BYTES_MAX)?;
         let body = cbor::bytes(&mut d, "body", CHARTER_BYTES_MAX)?;
-        let signatures = decode_signatures(&mut d)?;
+        let signatures = decode_known_signatures(&mut d)?;
 
         // Without these two items, anybody could present an earlier epoch as a later one.
         let mut d = Decoder::new(body);
@@ -776,6 +790,18 @@ impl SignedEpoch {
 
         let (have, need) = count_votes(number, body, &signatures, &self.epoch)?;
         Ok(have >= need)
+    }
+
+    /// Decodes `next`, which claims to follow this epoch. If it cannot be decoded although a majority has signed it, it needs
+    /// a later version.
+    pub(super) fn decode_next(&self, next: &[u8]) -> Result<SignedEpoch, CharterError> {
+        match SignedEpoch::decode(next) {
+            Err(CharterError::Malformed { what }) if self.is_followed_by(next) == Ok(true) => {
+                let addition = format!("an epoch with an unknown form of this part: {what}");
+                Err(CharterError::Newer { addition })
+            }
+            decoded => decoded,
+        }
     }
 
     /// Encodes the epoch and its signatures as CBOR: `[body, [[root, signature], ..]]`.
@@ -835,6 +861,23 @@ fn decode_signatures(
             RootKey(cbor::fixed(d, "root key")?),
             cbor::fixed(d, "signature")?,
         );
+    }
+
+    Ok(signatures)
+}
+
+/// Decodes the signatures of an epoch, except those whose key or value has the length of a later suite.
+fn decode_known_signatures(
+    d: &mut Decoder<'_>,
+) -> Result<BTreeMap<RootKey, SignatureBytes>, CharterError> {
+    let mut signatures = BTreeMap::new();
+    for _ in 0..cbor::array(d, "signatures", MEMBERS_MAX)? {
+        expect_array(d, "signature", 2)?;
+        let root = cbor::bytes(d, "root key", CHARTER_BYTES_MAX)?;
+        let signature = cbor::bytes(d, "signature", CHARTER_BYTES_MAX)?;
+        if let (Ok(root), Ok(signature)) = (root.try_into(), signature.try_into()) {
+            signatures.insert(RootKey(root), signature);
+        }
     }
 
     Ok(signatures)

@@ -79,7 +79,8 @@ impl Charter {
         let mut charter = Charter::from_first_epoch(SignedEpoch::decode(first)?)?;
 
         for next in epochs {
-            charter.extend(SignedEpoch::decode(next)?)?;
+            let next = charter.last().decode_next(next)?;
+            charter.extend(next)?;
         }
         if let Some(error) = parts.unread {
             return Err(error);
@@ -200,7 +201,7 @@ impl Charter {
         };
         let known = charter.epochs.len();
         for next in theirs.iter().skip(known) {
-            match SignedEpoch::decode(next) {
+            match charter.last().decode_next(next) {
                 Err(error @ CharterError::Newer { .. }) => {
                     *unread = Some(error);
                     break;

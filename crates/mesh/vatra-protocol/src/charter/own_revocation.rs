@@ -9,10 +9,9 @@ use std::cmp::Ordering;
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
 
-use super::epoch::{CharterMember, Revocation, decode_code, expect_array};
+use super::epoch::{CharterMember, Revocation, decode_code, decode_signature, expect_array};
 use super::{CharterError, OWN_REVOCATIONS_BYTES_MAX, OWN_REVOCATIONS_MAX, encoded};
 use crate::Sha256;
-use crate::cbor;
 use crate::ids::MemberCode;
 use crate::keys::{LABEL_REVOCATION, Public, Secret, SignatureBytes};
 
@@ -124,11 +123,7 @@ impl OwnRevocation {
             .check()
             .map_err(|problem| CharterError::Own { member, problem })?;
 
-        Ok(OwnRevocation::new(
-            member,
-            revocation,
-            cbor::fixed(d, "signature")?,
-        ))
+        Ok(OwnRevocation::new(member, revocation, decode_signature(d)?))
     }
 }
 

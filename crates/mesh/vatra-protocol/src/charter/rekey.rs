@@ -7,7 +7,7 @@
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
 
-use super::epoch::{decode_code, decode_sealing_key, expect_array};
+use super::epoch::{decode_code, decode_sealing_key, decode_signature, expect_array};
 use super::{Charter, CharterError, CharterMember, REKEYS_MAX, SealingPublicKey};
 use crate::cbor;
 use crate::ids::MemberCode;
@@ -166,7 +166,7 @@ impl Rekey {
             member: decode_code(d)?,
             number: cbor::unsigned(d, "key rotation number")?,
             sealing: decode_sealing_key(d)?,
-            signature: cbor::fixed(d, "signature")?,
+            signature: decode_signature(d)?,
         })
     }
 }

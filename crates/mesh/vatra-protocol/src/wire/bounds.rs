@@ -6,7 +6,7 @@ use super::{
     EntriesFrame, MESSAGE_LOGS_MAX, Message, PULSE_BYTES_MAX, PULSES_MAX, REJECT_REASON_BYTES_MAX,
     SITE_BYTES_MAX,
 };
-use crate::certificate::CERTIFICATE_BYTES_MAX;
+use crate::certificate::LATER_CERTIFICATE_BYTES_MAX;
 use crate::limits::{
     BEACON_BYTES_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, MESSAGE_STRAYS_MAX, WANT_STRAYS_MAX,
 };
@@ -33,7 +33,7 @@ impl Message {
         match self {
             Message::Hello(hello) => check_limit(
                 "certificate bytes",
-                CERTIFICATE_BYTES_MAX,
+                LATER_CERTIFICATE_BYTES_MAX,
                 hello.certificate.len(),
             ),
             Message::Charter { bytes } | Message::CharterPart(CharterPart { bytes, .. }) => {
@@ -51,7 +51,7 @@ impl Message {
             Message::Entries(frame) => check_entries(frame),
             Message::Fork(proof) => check_limit(
                 "certificate bytes",
-                CERTIFICATE_BYTES_MAX,
+                LATER_CERTIFICATE_BYTES_MAX,
                 proof.log.certificate.len(),
             ),
             Message::StrayList(list) => {
@@ -93,7 +93,7 @@ fn check_entries(frame: &EntriesFrame) -> Result<(), MessageTooLarge> {
     for log in &frame.logs {
         check_limit(
             "certificate bytes",
-            CERTIFICATE_BYTES_MAX,
+            LATER_CERTIFICATE_BYTES_MAX,
             log.certificate.len(),
         )?;
     }
@@ -246,7 +246,11 @@ mod tests {
         type Case = (&'static str, usize, Box<dyn Fn(usize) -> Message>);
 
         let cases: Vec<Case> = vec![
-            ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(hello)),
+            (
+                "certificate bytes",
+                LATER_CERTIFICATE_BYTES_MAX,
+                Box::new(hello),
+            ),
             ("charter bytes", CHARTER_PART_BYTES_MAX, Box::new(charter)),
             ("frontier logs", MESSAGE_LOGS_MAX, Box::new(frontier)),
             ("beacon bytes", BEACON_BYTES_MAX, Box::new(beacon)),
@@ -258,10 +262,14 @@ mod tests {
             ),
             (
                 "certificate bytes",
-                CERTIFICATE_BYTES_MAX,
+                LATER_CERTIFICATE_BYTES_MAX,
                 Box::new(|n| frame(1, n, 0, 0, 0)),
             ),
-            ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(fork)),
+            (
+                "certificate bytes",
+                LATER_CERTIFICATE_BYTES_MAX,
+                Box::new(fork),
+            ),
             (
                 "site message bytes",
                 SITE_BYTES_MAX,

@@ -170,3 +170,54 @@ fn unreadable_epoch_is_believed_only_with_a_majority_and_in_its_place() {
     let misplaced = CharterEpoch { previous, ..second };
     assert_eq!(unread_epoch(misplaced, &[1, 2], false), None);
 }
+
+#[test]
+fn longer_root_key_needs_a_later_version_only_if_a_majority_has_signed_it() {
+    let first = first_charter();
+    let mut later = signed(second_epoch(&first), &[]);
+    let key = root(3).root_key().0;
+    let start = later.body.windows(key.len()).position(|it| it == key);
+    let start = start.expect("the body has the key");
+    later.body[start - 1] = 57;
+    later.body.splice(start..start, [7; 25]);
+
+    for signers in [&[1, 2][..], &[1]] {
+        later.signatures.clear();
+        for signer in signers {
+            later.sign(&root(*signer));
+        }
+
+        let epoch = encoded(|e| {
+            e.array(2)?
+                .bytes(&later.body)?
+                .array(1 + signers.len() as u64)?;
+            e.array(2)?.bytes(&[7; 57])?.bytes(&[7; 114])?;
+            for (root, signature) in &later.signatures {
+                e.array(2)?.bytes(&root.0)?.bytes(signature)?;
+            }
+            Ok(())
+        });
+        let bytes = encoded(|e| {
+            e.array(3)?
+                .bytes(&first.epochs()[0].encode())?
+                .bytes(&epoch)?;
+
+            // The member with the new key has revoked a node.
+            e.array(3)?.str("PL")?;
+            revocation_of(51).encode(e)?;
+            e.bytes(&[7; 114])?;
+            Ok(())
+        });
+
+        let merged = first.merged(&bytes);
+        if signers.len() == 2 {
+            assert_eq!(merged.expect("the rest is valid").unread_epoch, Some(2));
+            assert_eq!(
+                Charter::decode_readable(&bytes).expect("it is valid").0,
+                first
+            );
+        } else {
+            assert!(matches!(merged, Err(CharterError::Malformed { .. })));
+        }
+    }
+}
