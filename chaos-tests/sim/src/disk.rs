@@ -467,12 +467,14 @@ impl Image {
 
     /// Returns the sequence number and hash of the entries at and past a fork, from both the log's rows and its strays.
     fn stray_keys(&self, log: &LogId, fork_seq: u64) -> impl Iterator<Item = (u64, EntryHash)> {
-        let main = self
-            .entries
-            .range((*log, fork_seq)..=(*log, u64::MAX))
-            .map(|(_, entry)| entry);
-        main.chain(self.strays_of(log))
-            .map(|entry| (entry.header().seq.0, entry.hash()))
+        let entries = self.entries_from(log, fork_seq);
+        entries.map(|entry| (entry.header().seq.0, entry.hash()))
+    }
+
+    /// Returns the log's rows from the sequence number `from`, and all its strays.
+    fn entries_from(&self, log: &LogId, from: u64) -> impl Iterator<Item = &Arc<CheckedEntry>> {
+        let main = self.entries.range((*log, from)..=(*log, u64::MAX));
+        main.map(|(_, entry)| entry).chain(self.strays_of(log))
     }
 
     /// Returns the member and origin node of `log`, according to its descriptor.

@@ -2,16 +2,23 @@
 //!
 //! Every write acknowledged on either branch is kept, all nodes converge, and the fork is reported.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, LabConfig, Topology};
+use chaos_tests::lab::{Client, Lab, LabConfig, Topology, text};
 use serde_json::Value;
 
+use crate::cutoffs::{sign, vatra};
+
 const SECONDS_MAX: u64 = 30;
+const UA: usize = 0;
+const LT: usize = 1;
+const PL: usize = 2;
+const REVOKE: &str = "node revoke ua-1 --member @members/ua --dir @lt-1";
 
 /// Copies a directory recursively, even while its node is running.
 fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
@@ -100,6 +107,211 @@ fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
     ids.extend(lab.publish(&corpus, 1, 600..605)?);
     lab.wait_alert_count(90, SECONDS_MAX)?;
     lab.check_everywhere(&ids)
+}
+
+/// Runs two copies of UA's disk, the first beside PL and the second beside LT, and leaves all nodes stopped.
+///
+/// Returns the IDs of UA's alerts: one before the fork, one of the first copy, and two of the second.
+fn forked_lab() -> anyhow::Result<(Lab, [String; 4])> {
+    let corpus = Corpus::load()?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let mut ids = lab.publish(&corpus, UA, 0..1)?;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
+    for node in [UA, LT, PL] {
+        lab.node_mut(node).stop()?;
+    }
+
+    let snapshot = Snapshot::take(&lab, UA)?;
+    for (witness, numbers) in [(PL, 1..2), (LT, 2..4)] {
+        snapshot.restore(&lab, UA)?;
+        lab.start(UA)?;
+        lab.start(witness)?;
+
+        let replicate = |from: usize, to: usize, number| {
+            let id = lab.client(from).publish(&corpus.alert(number))?.id;
+            lab.wait_until(SECONDS_MAX, "the alert", || lab.client(to).has_alert(&id))?;
+            anyhow::Ok(id)
+        };
+
+        // A node continues its log only once a peer has confirmed that it has all of it.
+        replicate(witness, UA, 100 + numbers.start)?;
+        for number in numbers {
+            ids.push(replicate(UA, witness, number)?);
+        }
+
+        lab.node_mut(UA).stop()?;
+        lab.node_mut(witness).stop()?;
+    }
+
+    Ok((lab, ids.try_into().expect("there are four alerts")))
+}
+
+#[test]
+fn rotation_keeps_both_branches_even_for_a_node_with_a_new_store() -> anyhow::Result<()> {
+    let (mut lab, ids) = forked_lab()?;
+    lab.start_all()?;
+    lab.wait_alert_count(6, SECONDS_MAX)?;
+
+    lab.node_mut(UA).stop()?;
+    let rotated = vatra(
+        &lab,
+        "node rotate-key --force --dir @ua-1 --member @members/ua",
+    )?;
+    assert!(
+        rotated.stderr.contains("all its branches remain valid"),
+        "{}",
+        rotated.stderr
+    );
+
+    lab.node_mut(PL).stop()?;
+    fs::remove_dir_all(lab.node(PL).dir().join("store"))?;
+    lab.start(UA)?;
+    lab.start(PL)?;
+    lab.publish(&Corpus::load()?, UA, 4..5)?;
+    lab.wait_alert_count(7, SECONDS_MAX)?;
+    lab.check_everywhere(&ids)?;
+
+    for node in [UA, LT, PL] {
+        assert_eq!(fork_finding(lab.client(node))?, Value::Null);
+    }
+    Ok(())
+}
+
+/// Returns the `fork` finding of a node, or null.
+fn fork_finding(client: &Client) -> anyhow::Result<Value> {
+    let doctor = client.get("/api/v1/doctor")?.expect_status(200)?;
+    let mut findings = doctor["findings"].as_array().context("no findings")?.iter();
+    Ok(findings
+        .find(|it| it["code"] == "fork")
+        .cloned()
+        .unwrap_or_default())
+}
+
+/// A federation in which a revoked key of UA has a branch that its cutoff does not pin. Only LT and PL run.
+struct RetiredKey {
+    lab: Lab,
+    /// The IDs of the alerts before the fork, at it and after it on the branch of the cutoff, and on the other branch.
+    before: String,
+    genuine: [String; 2],
+    forged: String,
+    log: String,
+    /// The value of `--keep` that the finding recommends.
+    below_fork: String,
+}
+
+impl RetiredKey {
+    fn start() -> anyhow::Result<RetiredKey> {
+        let (mut lab, [before, forged, at_fork, after_fork]) = forked_lab()?;
+        lab.start(LT)?;
+        vatra(&lab, &format!("{REVOKE} --force"))?;
+        lab.start(PL)?;
+        for node in [LT, PL] {
+            lab.wait_until(SECONDS_MAX, "the critical finding", || {
+                let finding = fork_finding(lab.client(node))?;
+                let records = finding["records"].as_array().into_iter().flatten();
+                let named = BTreeSet::from_iter(records.filter_map(Value::as_str));
+                Ok(finding["severity"] == "critical" && named == [&*forged, &*at_fork].into())
+            })?;
+        }
+
+        let finding = fork_finding(lab.client(LT))?;
+        let remedy = text(&finding, "remedy");
+        let (_, keep) = remedy.split_once("--keep ").context("no remedy")?;
+        Ok(RetiredKey {
+            log: text(&finding, "subject"),
+            below_fork: keep.split('`').next().unwrap_or_default().to_owned(),
+            lab,
+            before,
+            genuine: [at_fork, after_fork],
+            forged,
+        })
+    }
+
+    /// Waits until the finding has ended at both nodes, and they show exactly these alerts of UA.
+    fn expect_resolved(&self, shown: &[&String]) -> anyhow::Result<()> {
+        for node in [LT, PL] {
+            let client = self.lab.client(node);
+            self.lab
+                .wait_until(SECONDS_MAX, "the end of the finding", || {
+                    let alerts = client.alerts("owner=UA")?;
+                    let ids = BTreeSet::from_iter(alerts.iter().map(|alert| text(alert, "id")));
+                    Ok(fork_finding(client)?.is_null()
+                        && ids.iter().eq(BTreeSet::from_iter(shown.iter().copied())))
+                })?;
+        }
+        self.lab.wait_converged(&[LT, PL], SECONDS_MAX).map(drop)
+    }
+
+    /// Installs an epoch that the subcommand `edit` of `vatra charter` has drafted. Returns the command's warnings.
+    fn amend(&self, name: &str, edit: &str) -> anyhow::Result<String> {
+        let draft = format!("@{name}");
+        vatra(&self.lab, &format!("charter new --dir @lt-1 --out {draft}"))?;
+        let edit = edit.replace("DRAFT", &draft);
+        let output = vatra(&self.lab, &format!("charter {edit} --dir @lt-1"))?;
+        sign(&self.lab, &draft, &["lt", "pl"])?;
+        vatra(&self.lab, &format!("charter verify {draft} --dir @lt-1"))?;
+        Ok(output.stderr)
+    }
+}
+
+#[test]
+fn unpinned_branch_is_retracted_with_keep_and_never_accepted_by_a_plain_revocation()
+-> anyhow::Result<()> {
+    let key = RetiredKey::start()?;
+    let plain = vatra(&key.lab, &format!("{REVOKE} --force")).expect_err("it changes nothing");
+    assert!(
+        format!("{plain:#}").contains("already revoked"),
+        "{plain:#}"
+    );
+
+    // The pinned end of the log shows which branch is genuine.
+    let logs = key.lab.client(LT).get("/api/v1/logs")?.expect_status(200)?;
+    let mut logs = logs["logs"].as_array().context("no logs")?.iter();
+    let last = &logs.find(|log| log["log"] == key.log).context("no log")?["ranges"][0]["last"];
+
+    let output = vatra(
+        &key.lab,
+        &format!("{REVOKE} --force --keep {}:{last}", key.log),
+    )?;
+    assert!(output.stderr.contains(&key.forged), "{}", output.stderr);
+    key.expect_resolved(&[&key.before, &key.genuine[0], &key.genuine[1]])
+}
+
+#[test]
+fn unpinned_branch_outlasts_the_removal_of_its_member_until_the_log_is_cut_below_it()
+-> anyhow::Result<()> {
+    let key = RetiredKey::start()?;
+    key.amend("removal", "remove DRAFT UA")?;
+    assert_eq!(fork_finding(key.lab.client(LT))?["severity"], "critical");
+
+    let warnings = key.amend(
+        "cut",
+        &format!("revoke DRAFT ua-1 --keep {}", key.below_fork),
+    )?;
+    for part in ["ALSO THE GENUINE ENTRIES", &key.genuine[1]] {
+        assert!(warnings.contains(part), "{warnings}");
+    }
+    key.expect_resolved(&[&key.before])
+}
+
+#[test]
+fn unpinned_branch_is_accepted_on_request() -> anyhow::Result<()> {
+    let key = RetiredKey::start()?;
+    let output = vatra(
+        &key.lab,
+        &format!("{REVOKE} --force --keep {}:all", key.log),
+    )?;
+    assert!(
+        output.stderr.contains("ACCEPTS SEVERAL BRANCHES"),
+        "{}",
+        output.stderr
+    );
+
+    let all = [&key.before, &key.genuine[0], &key.genuine[1], &key.forged];
+    key.expect_resolved(&all)?;
+
+    key.amend("removal", "remove DRAFT UA")?;
+    key.expect_resolved(&all)
 }
 
 /// Copies the directory of a running node and gives the clone its own listen addresses. If `peer` is set, the clone

@@ -150,7 +150,9 @@ pub(crate) fn retracted_by(
         .durable()
         .entry_keys()
         .into_iter()
-        .find(|(log, seq, _)| logs.contains(log) && !cutoff.end_of(log).contains(Seq(*seq)))?;
+        .find(|(log, seq, hash)| {
+            logs.contains(log) && !cutoff.end_of(log).covers(Seq(*seq), *hash)
+        })?;
 
     Some(format!(
         "the cut drafted at node {via} retracts the delivered entry {log}/{seq} (S1)"

@@ -14,6 +14,7 @@ use vatra_protocol::charter::LogEnd;
 use vatra_protocol::erasure::{ChangeRef, ErasureLedger, Pruned};
 use vatra_protocol::pack::Packer;
 use vatra_protocol::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public, Seq};
+use vatra_replica::AheadRow;
 use vatra_store::{MemoryDisk, Salvage};
 
 use crate::disk::{Disk, Image};
@@ -107,8 +108,18 @@ impl Image {
     pub(crate) fn stored_ranges(&self, log: &LogId) -> LogEnd {
         let nothing = Pruned::default();
         let head = self.trunk(log);
-        let later = self.stray_keys(log, head.height).collect();
-        cutoff::ranges_of(*log, head, later, self.pruned_of(log).unwrap_or(&nothing))
+        let later = self.entries_from(log, head.height).map(|entry| AheadRow {
+            seq: entry.header().seq.0,
+            hash: entry.hash(),
+            prev: entry.header().prev,
+        });
+
+        let pruned = self.pruned_of(log).unwrap_or(&nothing);
+        let stored = cutoff::ranges_of(*log, head, later.collect(), pruned);
+        match self.end_of(log) {
+            Some(end) => stored.without_new_pins(&end),
+            None => stored,
+        }
     }
 
     /// Returns the pruned ranges of the member that owns `log`, if any of them concerns that log.

@@ -171,6 +171,7 @@ pub enum SwarmKind {
     Retention,
     ReplaceRoot,
     Leave,
+    Clone,
     Stop,
     Unplug,
     Outage,

@@ -23,6 +23,9 @@ const INDEX_ROT_PERMILLE: u32 = 300;
 /// Probability, in thousandths, that a generated scenario includes operations as well as faults.
 const OPERATIONS_PERMILLE: u32 = 500;
 
+/// Probability, in thousandths, that a host is cloned in a generated scenario that allows it.
+const CLONE_PERMILLE: u32 = 600;
+
 /// The operations on records and keys that recur. They have their own schedule, so that they do not displace faults.
 const OPERATIONS: [SwarmKind; 4] = [
     SwarmKind::Import,
@@ -32,11 +35,12 @@ const OPERATIONS: [SwarmKind; 4] = [
 ];
 
 /// The kinds that occur only once per run, so that the federation does not run out of members.
-const ONCE: [SwarmKind; 4] = [
+const ONCE: [SwarmKind; 5] = [
     SwarmKind::Revoke,
     SwarmKind::Retention,
     SwarmKind::ReplaceRoot,
     SwarmKind::Leave,
+    SwarmKind::Clone,
 ];
 
 /// The kinds of fault that recur. Their order determines which scenario a seed generates.
@@ -95,8 +99,8 @@ pub fn steps(swarm: &Swarm, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> 
     }
 
     for kind in ONCE.into_iter().filter(|kind| swarm.kinds.contains(kind)) {
-        // Retention starts early, so that there is time to prune.
-        let (first, last) = if kind == SwarmKind::Retention {
+        // These start early, so that there is time to prune, or for the steps that follow.
+        let (first, last) = if matches!(kind, SwarmKind::Retention | SwarmKind::Clone) {
             (0, 1)
         } else {
             (1, 4)
@@ -207,6 +211,7 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
         SwarmKind::Leave => instant(Action::Leave {
             node: suspect(scenario, rng),
         }),
+        SwarmKind::Clone => clone_and_retire(at, scenario, rng),
         SwarmKind::Retention => {
             let grace = rng.permille(700).then_some(spans(SECOND, 10 * SECOND));
             let period = spans(2 * SECOND, 15 * SECOND);
@@ -244,6 +249,36 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
             vec![step(at, None, export), step(later(500), None, import)]
         }
     }
+}
+
+/// Generates a clone of a host that forks its log, then the rotation of its key, the removal of its member, or both.
+fn clone_and_retire(at: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
+    let names: Vec<&str> = scenario.node_names().collect();
+    let Some(name) = rng.pick(&names) else {
+        return Vec::new();
+    };
+    let node = || Nodes::one(name);
+    let later = |seconds: u64| Span(at.0 + seconds * SECOND);
+
+    // The peers link to the clone only while the original is down.
+    let lifetime = Some(spans(5 * SECOND, 6 * SECOND));
+    let kill = Action::Kill {
+        node: node(),
+        restart_after: Some(spans(2 * SECOND, 3 * SECOND)),
+    };
+    let mut steps = vec![
+        step(at, lifetime, Action::Clone { node: node() }),
+        step(later(2), None, kill),
+    ];
+
+    let rotates = rng.permille(750);
+    if rotates {
+        steps.push(step(later(9), None, Action::RotateKey { node: node() }));
+    }
+    if !rotates || rng.permille(600) {
+        steps.push(step(later(11), None, Action::Leave { node: node() }));
+    }
+    steps
 }
 
 /// Generates a jump of a minute, an hour or 400 days, in either direction.
@@ -382,6 +417,16 @@ pub fn scenario(seed: u64) -> Scenario {
     };
     let quiet = Share(rng.below(4) * 100_000);
     kinds.extend(random_operation_kinds(&mesh, &mut rng));
+
+    // The sequence can remove a member. At least two must remain, and it must not be the only path between them.
+    let removals = [SwarmKind::Revoke, SwarmKind::ReplaceRoot, SwarmKind::Leave];
+    let may_clone = mesh.topology == Topology::Full
+        && mesh.nodes.len() >= 3
+        && mesh.byzantine.is_empty()
+        && !kinds.iter().any(|kind| removals.contains(kind));
+    if may_clone && rng.permille(CLONE_PERMILLE) {
+        kinds.push(SwarmKind::Clone);
+    }
 
     Scenario {
         schema: SCHEMA,

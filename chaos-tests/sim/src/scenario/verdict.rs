@@ -394,8 +394,8 @@ pub const INVARIANTS: &[Invariant] = &[
     ),
     invariant(
         "S11",
-        "revocation: entries that a key wrote after its revocation are not visible",
-        "effective changes against the last valid entry of their logs",
+        "revocation: entries outside the cutoff of a revoked key are not visible",
+        "effective changes against the cutoffs of their logs",
     ),
     invariant(
         "S12",

@@ -218,6 +218,9 @@ impl World {
 
         let gaps = cutoff.logs.values().flat_map(LogEnd::gaps).count();
         self.tally.count_faults("cutoff_gaps", gaps as u64);
+        let forks = cutoff.logs.values().filter_map(LogEnd::first_kept_fork);
+        self.tally
+            .count_faults("cutoff_forks", forks.count() as u64);
         if let Some(violation) = s1_acknowledged::retracted_by(self, via, &logs, &cutoff) {
             self.violation(violation);
         }

@@ -4,7 +4,7 @@
 //! do, so an entry counts if the `prev` fields lead to it from one of them. A bundle may list entries in any order,
 //! which is why their headers are collected first and the chains are followed afterwards.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_protocol::charter::{Charter, LogEnd};
 use vatra_protocol::{CheckedEntry, EntryHash, LogId, Seq};
@@ -160,31 +160,32 @@ impl Chains {
 }
 
 impl EndedLog {
-    /// Marks the links that chain to the hash of their range. No chain crosses the gap between two ranges.
+    /// Marks the links that are pinned, or that chain to a pinned entry. No chain crosses a gap or a pinned number.
     fn mark_chains<E>(
         &mut self,
         mut stored_prev: impl FnMut(Seq, EntryHash) -> Result<Option<EntryHash>, E>,
     ) -> Result<(), E> {
-        for range in self.end.ranges() {
-            // The chain is of no interest below the bundle's first entry in this range.
-            let first = self
+        for pins in self.end.pins().chunk_by(|a, b| a.seq == b.seq) {
+            let top = pins[0].seq;
+            let mut expected = BTreeSet::from_iter(pins.iter().map(|pin| pin.hash));
+
+            // The chain is of no interest below the bundle's first entry.
+            let lowest = self
                 .links
-                .partition_point(|link| link.position.0 < range.first);
-            let Some((lowest, _)) = self.links.get(first).map(|link| link.position) else {
-                break;
-            };
-
-            let mut expected = range.hash;
-            for seq in (lowest.0..=range.last.0).rev().map(Seq) {
-                let prev = match mark(&mut self.links, (seq, expected)) {
-                    Some(prev) => Some(prev),
-                    None => stored_prev(seq, expected)?,
-                };
-                let Some(prev) = prev else {
+                .first()
+                .map_or(u64::MAX, |link| link.position.0.0);
+            for seq in (lowest..=top.0).rev().map(Seq) {
+                let is_open = seq == top || (self.end.contains(seq) && !self.end.is_pinned(seq));
+                if expected.is_empty() || !is_open {
                     break;
-                };
+                }
 
-                expected = prev;
+                for hash in std::mem::take(&mut expected) {
+                    match mark(&mut self.links, (seq, hash)) {
+                        Some(prev) => drop(expected.insert(prev)),
+                        None => expected.extend(stored_prev(seq, hash)?),
+                    }
+                }
             }
         }
 

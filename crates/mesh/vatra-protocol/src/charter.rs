@@ -26,7 +26,7 @@ use crate::wire::VERSION_REMEDY;
 use crate::{ChangeError, Sha256};
 pub use cutoff::{Cutoff, MemberCutoff, StoredHead};
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
-pub use log_end::{LogEnd, PinnedRange};
+pub use log_end::{LogEnd, PinnedEntry, PinnedRange};
 pub use merge::MergeOutcome;
 pub use own_revocation::OwnRevocation;
 pub use quota::{Quota, QuotaTier, charged_bytes, format_bytes};

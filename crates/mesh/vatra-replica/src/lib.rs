@@ -108,6 +108,7 @@
 //! assert_eq!(replica.head(&replica.own_log()).height, 2);
 //! ```
 
+pub mod branches;
 mod replica;
 
 mod input;

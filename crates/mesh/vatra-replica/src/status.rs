@@ -145,6 +145,8 @@ pub struct LogStatus {
     pub forked: Option<u64>,
     /// Number of entries at or after the fork point.
     pub strays: usize,
+    /// The first sequence number at which the log has [branches that its cutoff does not pin](crate::branches::unpinned).
+    pub unpinned_fork: Option<u64>,
 }
 
 /// The delivery state of an entry: the nodes that are known to have it.
@@ -358,6 +360,7 @@ impl Replica {
             ahead: state.ahead_count(),
             forked: state.fork.as_ref().map(|fork| fork.seq),
             strays: state.fork.as_ref().map_or(0, crate::log::Fork::stray_count),
+            unpinned_fork: state.unpinned_fork(),
         };
         logs.map(status).collect()
     }

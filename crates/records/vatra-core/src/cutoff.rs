@@ -1,11 +1,12 @@
-//! The ranges of a log that a store has, which a revocation, a key rotation or a member's removal then keeps (ADR 0070).
+//! The ranges of a log that a store has, which a revocation, a key rotation or a member's removal then keeps (ADRs 0070 and 0121).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_projection::strays;
-use vatra_protocol::charter::{LogEnd, PinnedRange};
+use vatra_protocol::charter::{LogEnd, PinnedEntry, PinnedRange};
 use vatra_protocol::erasure::Pruned;
 use vatra_protocol::{EntryHash, Head, LogId, Seq};
+use vatra_replica::{AheadRow, branches};
 use vatra_store::Reader;
 
 use crate::CoreError;
@@ -21,23 +22,53 @@ pub fn stored_ranges(
     head: Head,
     pruned: &Pruned,
 ) -> Result<LogEnd, CoreError> {
-    let mut rows = rows_from(reader, log, head.height, u64::MAX, &mut BTreeSet::new())?;
-    rows.extend(strays::listed(reader, log)?);
-
-    let later = rows.iter().map(|row| (row.seq, row.hash)).collect();
-    Ok(ranges_of(log, head, later, pruned))
+    let rows = stored_rows(reader, log, head.height)?;
+    Ok(ranges_of(log, head, rows, pruned))
 }
 
-/// Returns the ranges that consist of the entries up to `head` and the `later` ones, given by sequence number and hash.
+/// Returns the stored entries of `log` on all branches, from the sequence number `from` or from the first stray.
 ///
-/// If a range ends in several branches, it pins the entry that is listed first.
-pub fn ranges_of(
-    log: LogId,
-    head: Head,
-    mut later: Vec<(u64, EntryHash)>,
-    pruned: &Pruned,
-) -> LogEnd {
-    later.sort_by_key(|(seq, _)| *seq);
+/// # Errors
+/// Fails if the store cannot be read.
+pub fn stored_rows(reader: &Reader, log: LogId, from: u64) -> Result<Vec<AheadRow>, CoreError> {
+    // A fork may have been found since the caller chose `from`.
+    let strays = strays::listed(reader, log)?;
+    let from = strays.iter().map(|row| row.seq).fold(from, u64::min);
+
+    let mut rows = rows_from(reader, log, from, u64::MAX, &mut BTreeSet::new())?;
+    rows.extend(strays);
+    Ok(rows)
+}
+
+/// Returns the pins that keep only the branch which leads to the entry `last`, as far down as `rows` shows its chain.
+pub fn branch_to(last: PinnedEntry, rows: &[AheadRow]) -> Vec<PinnedEntry> {
+    let ambiguous = branches::ambiguous(rows.iter().copied());
+    let prevs = BTreeMap::from_iter(rows.iter().map(|row| ((row.seq, row.hash), row.prev)));
+
+    let mut pins = Vec::new();
+    let mut hash = last.hash;
+    for seq in (0..=last.seq.0).rev() {
+        let Some(prev) = prevs.get(&(seq, hash)) else {
+            break;
+        };
+
+        if ambiguous.contains(&seq) {
+            pins.push(PinnedEntry {
+                seq: Seq(seq),
+                hash,
+            });
+        }
+        hash = *prev;
+    }
+
+    pins
+}
+
+/// Returns the ranges that consist of the entries up to `head` and the `later` ones.
+///
+/// All entries are pinned at the end of each range, and wherever they are [ambiguous](branches::ambiguous).
+pub fn ranges_of(log: LogId, head: Head, mut later: Vec<AheadRow>, pruned: &Pruned) -> LogEnd {
+    later.sort_by_key(|row| row.seq);
 
     let mut ranges = Vec::new();
     if let Some(last) = head.height.checked_sub(1) {
@@ -49,7 +80,7 @@ pub fn ranges_of(
     }
 
     let mut next = head.height;
-    for (seq, hash) in later {
+    for &AheadRow { seq, hash, .. } in &later {
         // Pruned entries stay in the range, so that they return if their checkpoint becomes void.
         let first = if pruned.next_kept(log, next) >= seq {
             next.min(seq)
@@ -64,5 +95,23 @@ pub fn ranges_of(
         next = next.max(seq.saturating_add(1));
     }
 
-    LogEnd::from_iter(ranges)
+    // A head that has skipped pruned entries does not have the hash of the last one.
+    if let Some(seq) = head.height.checked_sub(1)
+        && !pruned.has_entry(log, seq)
+        && later.first().is_some_and(|row| row.seq == head.height)
+    {
+        later.push(AheadRow {
+            seq,
+            hash: head.head,
+            prev: EntryHash::ZERO,
+        });
+    }
+
+    let end = LogEnd::from_iter(ranges);
+    let ambiguous = branches::ambiguous(later.iter().copied());
+    let pinned = later.iter().filter(|row| ambiguous.contains(&row.seq));
+    end.with_pins(pinned.map(|row| PinnedEntry {
+        seq: Seq(row.seq),
+        hash: row.hash,
+    }))
 }

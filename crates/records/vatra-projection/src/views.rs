@@ -354,7 +354,7 @@ impl Views {
         match self.origins.end_of(&row.log) {
             // The sequence number decides, even if the entry is unreadable.
             Some(end) if !end.contains(row.seq) => Ok(true),
-            Some(end) if end.pin(row.seq).is_none() => Ok(false),
+            Some(end) if !end.is_pinned(row.seq) => Ok(false),
             None if self.origins.get(&row.log).is_some() => Ok(false),
             // For a pinned sequence number and for strays, the entry's hash decides.
             _ => match self.entry(snapshot, row.log, row.seq) {

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use vatra_protocol::exercise::NAME_PATTERN;
 use vatra_protocol::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
-use vatra_protocol::{Class, LogId, MemberCode, NodeKey, Position, RecordId, RecordPrefix, WallMs};
+use vatra_protocol::{
+    Class, EntryHash, LogId, MemberCode, NodeKey, Position, RecordId, RecordPrefix, WallMs,
+};
 use vatra_schema::draft::audience::AUDIENCE_NAME_BYTES_MAX;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_schema::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
@@ -115,6 +117,7 @@ parsed_scalars! {
     RecordId: "Record id", Schemas::request::<RecordId>;
     MemberCode: "Member code", Schemas::request::<MemberCode>;
     NodeKey: "Node key", Schemas::request::<NodeKey>;
+    EntryHash: "Entry hash", Schemas::request::<EntryHash>;
     LogId: "Log id", Schemas::request::<LogId>;
     Tlp: "", Schemas::request::<Tlp>;
     IndicatorCursor: "The `next` value of the previous page", Schemas::request::<IndicatorCursorText>;

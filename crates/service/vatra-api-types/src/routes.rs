@@ -6,7 +6,7 @@
 //! `describe` adds what the types do not express.
 
 use serde_json::json;
-use vatra_protocol::{LogId, MemberCode, NodeKey, RecordId, RecordPrefix, WallMs};
+use vatra_protocol::{EntryHash, LogId, MemberCode, NodeKey, RecordId, RecordPrefix, WallMs};
 use vatra_schema::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::ContactView;
@@ -405,6 +405,8 @@ routes! {
         from: Option<u64>,
         /// Stop counting before this sequence number
         to: Option<u64>,
+        /// Count only the entry with this hash
+        hash: Option<EntryHash>,
     } -> Logs => node::logs;
 
     /// List the changes of a member's contacts, for an erasure by the charter

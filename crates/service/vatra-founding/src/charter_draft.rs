@@ -29,6 +29,8 @@ use super::{MemberKeys, PublicMember, fingerprint_of, read_named, replace_file, 
 
 /// Maximum size of a draft file in bytes, which allows for a charter and an epoch in base64 plus the plain-text fields.
 const DRAFT_BYTES_MAX: usize = 4 * CHARTER_BYTES_MAX;
+/// Size that a charter may exceed only to end somebody's access, in bytes. A full charter could not stop a thief.
+const ORDINARY_BYTES_MAX: usize = CHARTER_BYTES_MAX - (1 << 20);
 
 /// Proposed next epoch of a charter, with the signatures collected so far.
 #[derive(Debug)]
@@ -342,6 +344,10 @@ impl CharterDraft {
         );
 
         signed.sign(&member.root.secret());
+        if let Some(Ok(next)) = self.previous.as_ref().map(|it| it.preview(signed.clone())) {
+            self.check_size(&next)?;
+        }
+
         self.signed = Some(signed);
         self.votes()
     }
@@ -431,7 +437,7 @@ impl CharterDraft {
             Some(previous) => {
                 let mut charter = previous.clone();
                 charter.extend(signed)?;
-                encode_within_limit(&charter)?;
+                self.check_size(&charter)?;
                 Ok(charter)
             }
         }
@@ -499,6 +505,28 @@ impl CharterDraft {
             self.certificates.push(signed);
         }
         Ok(())
+    }
+
+    /// Fails if `next`, the charter with this epoch, is too large.
+    fn check_size(&self, next: &Charter) -> anyhow::Result<()> {
+        let bytes = encode_within_limit(next)?.len();
+        anyhow::ensure!(
+            bytes <= ORDINARY_BYTES_MAX || self.ends_access(),
+            "the charter would have {bytes} bytes, but the space beyond {ORDINARY_BYTES_MAX} is reserved for epochs that \
+             revoke a key, replace a root key, or remove or demote a member; found a new federation for other changes"
+        );
+        Ok(())
+    }
+
+    /// Returns whether the epoch ends a right to write that is still in force, or shortens a log.
+    fn ends_access(&self) -> bool {
+        let Some(previous) = &self.previous else {
+            return false;
+        };
+
+        let in_force = previous.own_revocations_for_epoch();
+        let cut_off = self.epoch().members_to_cut_off(previous.current());
+        !cut_off.is_empty() || self.revocations.iter().any(|it| !in_force.contains(it))
     }
 
     fn ensure_unsigned(&self) -> anyhow::Result<()> {

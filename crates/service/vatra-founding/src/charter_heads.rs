@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use vatra_config::decode_certificate;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{
-    Charter, CharterEpoch, Cutoff, LogEnd, MemberCutoff, PinnedRange, Revocation, StoredHead,
-    Writer,
+    Charter, CharterEpoch, Cutoff, LogEnd, MemberCutoff, PinnedEntry, PinnedRange, Revocation,
+    StoredHead, Writer,
 };
 use vatra_protocol::{ChangeId, EntryHash, LogId, MemberCode, Seq};
 
@@ -43,6 +43,9 @@ pub(crate) struct DraftEntry {
     first: Seq,
     seq: Seq,
     hash: EntryHash,
+    /// The further entries that the range pins, because the log is forked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pins: Vec<PinnedEntry>,
 }
 
 impl DraftEntry {
@@ -55,6 +58,7 @@ impl DraftEntry {
                     first: range.first,
                     seq: range.last,
                     hash: range.hash,
+                    pins: end.branch_pins_of(range),
                 });
             }
         }
@@ -77,7 +81,9 @@ impl DraftEntry {
             ..Cutoff::default()
         };
         for (log, ranges) in by_log {
-            cutoff.keep(log, LogEnd::from_iter(ranges));
+            let of_log = entries.iter().filter(|entry| entry.log == log);
+            let pins = of_log.flat_map(|entry| entry.pins.iter().copied());
+            cutoff.keep(log, LogEnd::from_iter(ranges).with_pins(pins));
         }
 
         cutoff
@@ -103,13 +109,12 @@ impl NodeHeads {
                 .is_none()
         };
 
-        let nothing = Cutoff::default();
         let open = heads.iter().filter(is_open);
         let without_logs = certificates
             .iter()
-            .map(|certificate| (certificate, &nothing));
+            .map(|certificate| (certificate, Cutoff::default()));
         for (certificate, cutoff) in open
-            .map(|head| (&head.certificate, &head.cutoff))
+            .map(|head| (&head.certificate, head.cutoff_under(charter)))
             .chain(without_logs)
         {
             let node = || NodeHeads {
@@ -120,7 +125,7 @@ impl NodeHeads {
                 .entry(certificate.encode())
                 .or_insert_with(node)
                 .cutoff
-                .append(cutoff);
+                .append(&cutoff);
         }
 
         nodes

@@ -13,7 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use vatra_config::FileKind;
-use vatra_protocol::charter::{CHARTER_BYTES_MAX, Charter, Cutoff, LogEnd, PinnedRange};
+use vatra_protocol::charter::{CHARTER_BYTES_MAX, Charter, Cutoff, LogEnd};
 use vatra_protocol::{MemberCode, NodeKey};
 
 pub use super::draft_sections::DraftRevocation;
@@ -164,13 +164,8 @@ impl SigningResponse {
 
 /// Returns the number of entries that `cutoff` keeps valid.
 pub fn kept_entries(cutoff: &Cutoff) -> u64 {
-    count_entries(cutoff.logs.values().flat_map(LogEnd::ranges))
-}
-
-/// Returns the total length of `ranges`.
-pub fn count_entries<'a>(ranges: impl Iterator<Item = &'a PinnedRange>) -> u64 {
-    let lengths = ranges.map(|range| range.last.0.saturating_sub(range.first.0).saturating_add(1));
-    lengths.fold(0, u64::saturating_add)
+    let counts = cutoff.logs.values().map(LogEnd::entry_count);
+    counts.fold(0, u64::saturating_add)
 }
 
 fn read<T: DeserializeOwned>(path: &Path, expected: &str) -> anyhow::Result<T> {

@@ -7,8 +7,8 @@ use vatra_config::directory::{
 };
 use vatra_config::keys::Purpose;
 use vatra_config::{NodeConfig, PeerDiscovery};
-use vatra_protocol::charter::{Charter, MemberRole};
-use vatra_protocol::{MemberCode, WallMs};
+use vatra_protocol::charter::{Charter, Cutoff, MemberRole, Revocation};
+use vatra_protocol::{ChangeId, MemberCode, NodeKey, WallMs};
 
 use super::*;
 
@@ -154,6 +154,43 @@ fn next_epoch_is_signed_by_previous_epoch_members() {
     let charter = second.finish().unwrap();
     assert_eq!(charter.current().epoch, 2);
     assert_eq!(charter.current().members.len(), 3);
+}
+
+#[test]
+fn last_mebibyte_of_the_charter_is_only_for_ending_access() {
+    let home = tempfile::tempdir().unwrap();
+    let keys = members(home.path(), &["UA", "LT"]);
+    let mut first = CharterDraft::first("test");
+    first.add(&keys[0].public, MemberRole::Member).unwrap();
+    first.add(&keys[1].public, MemberRole::Observer).unwrap();
+    first.sign(&keys[0]).unwrap();
+
+    // Each statement takes 17 bytes.
+    let statements = (0..(7 << 20) / 17).map(|number: u128| ChangeId(number.to_be_bytes()));
+    let revocation = Revocation {
+        key: NodeKey([1; 32]),
+        name: String::new(),
+        only_of: None,
+        cutoff: Cutoff {
+            statements: statements.collect(),
+            ..Cutoff::default()
+        },
+    };
+    let mut second = CharterDraft::after(first.finish().unwrap());
+    second.revoke(revocation, &[]).unwrap();
+    second.sign(&keys[0]).unwrap();
+
+    let mut third = CharterDraft::after(second.finish().unwrap());
+    third.set_grace(Some(60)).unwrap();
+    let error = third.sign(&keys[0]).unwrap_err().to_string();
+    assert!(
+        error.contains("is reserved for epochs that revoke"),
+        "{error}"
+    );
+
+    third.remove(code("LT")).unwrap();
+    third.sign(&keys[0]).unwrap();
+    third.finish().unwrap();
 }
 
 #[test]

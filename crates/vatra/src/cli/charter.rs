@@ -613,12 +613,20 @@ fn cutoffs_json(cutoffs: &[MemberCutoff]) -> Vec<Value> {
 }
 
 fn last_valid_json(cutoff: &Cutoff) -> Vec<Value> {
-    cutoff
-        .logs
-        .iter()
-        .flat_map(|(log, end)| end.ranges().iter().map(move |range| (log, range)))
-.map(|(log, range)| json!({"log": log, "first": range.first, "seq": range.last, "hash": range.hash}))
-        .collect()
+    let mut ranges = Vec::new();
+    for (log, end) in &cutoff.logs {
+        for range in end.ranges() {
+            let mut item =
+                json!({"log": log, "first": range.first, "seq": range.last, "hash": range.hash});
+            let pins = end.branch_pins_of(range);
+            if !pins.is_empty() {
+                item["pins"] = json!(pins);
+            }
+            ranges.push(item);
+        }
+    }
+
+    ranges
 }
 
 pub(super) fn print_members(members: &[CharterMember], out: &mut Printer) -> anyhow::Result<()> {

@@ -165,6 +165,16 @@ fn retire_key(config: &NodeConfig, force: bool) -> anyhow::Result<Option<Revocat
         return Ok(None);
     }
 
+    for (log, end) in &cutoff.logs {
+        if let Some(seq) = end.first_kept_fork() {
+            print::warning(&format!(
+                "log {log} is forked from entry {seq}, and all its branches remain valid; if you do not know who wrote \
+                 one of them, retract it with `vatra node revoke {} --keep`",
+                old.key
+            ));
+        }
+    }
+
     Ok(Some(Revocation {
         key: old.key,
         name: format!("{} of {}, before key rotation", old.node, old.member),

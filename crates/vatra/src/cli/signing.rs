@@ -343,6 +343,14 @@ fn describe(
 0 => format!("drops none of the {stored} entries that the requesting node says it stores"),
 dropped => format!("DROPS {dropped} of the {stored} entries that the requesting node says it stores; their alerts and edits are retracted at every member"),
 });
+
+        for (log, end) in &revocation.cutoff.logs {
+            if let Some(seq) = end.first_kept_fork() {
+                effects.push(format!(
+                    "ACCEPTS SEVERAL BRANCHES of log {log} from entry {seq}; a thief may have written one of them"
+                ));
+            }
+        }
     }
 
     if request.rekey {

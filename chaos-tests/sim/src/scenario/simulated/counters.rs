@@ -175,6 +175,10 @@ pub const COUNTERS: &[Counter] = &[
     own!("left", "members that left"),
     own!("revoked", "keys that were revoked"),
     fault!(
+        "cutoff_forks",
+        "forked logs of which a cutoff keeps several branches"
+    ),
+    fault!(
         "cutoff_gaps",
         "gaps between the ranges of entries that a cutoff keeps"
     ),

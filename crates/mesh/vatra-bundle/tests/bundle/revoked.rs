@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use vatra_bundle::{BundleItem, BundleReader, BundleWriter, ChainFinder, Chains, ReadError};
 use vatra_protocol::charter::{
-    Charter, CharterEpoch, Cutoff, MemberCutoff, MemberRole, PinnedRange, Revocation,
+    Charter, CharterEpoch, Cutoff, MemberCutoff, MemberRole, PinnedEntry, PinnedRange, Revocation,
     SealingPublicKey,
 };
 use vatra_protocol::{Entry, ForkProof, Seq, SignedHeader};
@@ -111,6 +111,27 @@ fn archive_outlives_the_node_key_the_root_key_and_the_membership() {
     for local in [revoking(kept()), removed, new_root] {
         assert_eq!(yielded(&entries, &local, &[]), expected);
     }
+}
+
+#[test]
+fn every_pinned_branch_is_chained_and_no_other() {
+    let own = log(0, &texts(6));
+    let clone = forged_from(2, 4);
+    let forged = forged_from(1, 5);
+
+    let pins = own[2..4]
+        .iter()
+        .chain(&clone[2..])
+        .map(|entry| PinnedEntry {
+            seq: entry.header.seq,
+            hash: entry.header.hash(),
+        });
+    let mut kept = cutoff(&own, &[(0, 5)]);
+    kept.keep(log_of(0), kept.end_of(&log_of(0)).with_pins(pins));
+
+    let genuine = [&own[..], &clone[2..]].concat();
+    let entries = [&genuine[..], &forged[1..]].concat();
+    assert_eq!(yielded(&entries, &revoking(kept), &[]), genuine);
 }
 
 #[test]

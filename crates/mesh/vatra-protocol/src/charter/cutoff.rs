@@ -5,8 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
 
-use super::epoch::{decode_code, expect_array};
-use super::{CHARTER_BYTES_MAX, CharterError, LogEnd, PinnedRange, TRUSTED_NODES_MAX};
+use super::epoch::{decode_code, expect_array, open_array};
+use super::log_end::Tie;
+use super::{
+    CHARTER_BYTES_MAX, Charter, CharterError, LogEnd, PinnedEntry, PinnedRange, TRUSTED_NODES_MAX,
+    Writer,
+};
 use crate::cbor;
 use crate::certificate::{CertificateError, SignedCertificate};
 use crate::ids::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, Seq};
@@ -42,6 +46,22 @@ pub struct MemberCutoff {
     pub cutoff: Cutoff,
 }
 
+impl StoredHead {
+    /// Returns the cutoff to draft. If `charter` has already ended the log, it [pins no new branch](LogEnd::without_new_pins).
+    #[must_use]
+    pub fn cutoff_under(&self, charter: &Charter) -> Cutoff {
+        let writer = Writer::new(self.certificate.certificate(), self.incarnation);
+
+        let mut cutoff = self.cutoff.clone();
+        for (log, stored) in &mut cutoff.logs {
+            if let Some(end) = charter.log_end(writer, log) {
+                *stored = stored.without_new_pins(&end);
+            }
+        }
+        cutoff
+    }
+}
+
 impl FromIterator<(LogId, Seq, EntryHash)> for Cutoff {
     /// Builds a cutoff that keeps each log up to the given entry, and keeps no statements.
     fn from_iter<I: IntoIterator<Item = (LogId, Seq, EntryHash)>>(logs: I) -> Cutoff {
@@ -72,16 +92,12 @@ impl Cutoff {
 
     /// Removes everything that `other` does not keep. See [`LogEnd::intersection`].
     pub fn intersect(&mut self, other: &Cutoff) {
-        self.intersect_by(other, EntryHash::min);
+        self.intersect_by(other, Tie::LowerHashes);
     }
 
-    pub(super) fn intersect_by(
-        &mut self,
-        other: &Cutoff,
-        choose: fn(EntryHash, EntryHash) -> EntryHash,
-    ) {
+    pub(super) fn intersect_by(&mut self, other: &Cutoff, tie: Tie) {
         for (log, end) in std::mem::take(&mut self.logs) {
-            self.keep(log, end.intersection_by(&other.end_of(&log), choose));
+            self.keep(log, end.intersection_by(&other.end_of(&log), tie));
         }
         self.statements.retain(|id| other.statements.contains(id));
     }
@@ -102,7 +118,7 @@ impl Cutoff {
         }) && self.statements.is_subset(&other.statements)
     }
 
-    /// Encodes `[[[log, [[first, last, hash], ..]], ..], [statement, ..]]`.
+    /// Encodes `[[[log, [[first, last, hash, pins], ..]], ..], [statement, ..]]`, omitting `pins` if it is empty.
     pub(super) fn encode<W: Write>(
         &self,
         e: &mut Encoder<W>,
@@ -113,10 +129,18 @@ impl Cutoff {
                 .bytes(&log.0)?
                 .array(end.ranges().len() as u64)?;
             for range in end.ranges() {
-                e.array(3)?
+                let pins = end.branch_pins_of(range);
+                e.array(3 + u64::from(!pins.is_empty()))?
                     .u64(range.first.0)?
                     .u64(range.last.0)?
                     .bytes(&range.hash.0)?;
+
+                if !pins.is_empty() {
+                    e.array(pins.len() as u64)?;
+                }
+                for pin in pins {
+                    e.array(2)?.u64(pin.seq.0)?.bytes(&pin.hash.0)?;
+                }
             }
         }
 
@@ -211,13 +235,18 @@ fn decode_trusted(d: &mut Decoder<'_>) -> Result<SignedCertificate, CharterError
 
 fn decode_ranges(d: &mut Decoder<'_>) -> Result<LogEnd, CharterError> {
     let mut ranges = Vec::new();
+    let mut pins = Vec::new();
     for _ in 0..cbor::array(d, "ranges of a cut", CHARTER_BYTES_MAX)? {
-        expect_array(d, "range of a cut", 3)?;
-        ranges.push(PinnedRange {
+        let items = open_array(d, "range of a cut", 3, 4)?;
+        let range = PinnedRange {
             first: Seq(cbor::unsigned(d, "first valid seq")?),
             last: Seq(cbor::unsigned(d, "last valid seq")?),
             hash: EntryHash(cbor::fixed(d, "last valid hash")?),
-        });
+        };
+        if items == 4 {
+            pins.extend(decode_pins(d, &range)?);
+        }
+        ranges.push(range);
     }
 
     let end = LogEnd::from_iter(ranges.iter().copied());
@@ -227,5 +256,30 @@ fn decode_ranges(d: &mut Decoder<'_>) -> Result<LogEnd, CharterError> {
         });
     }
 
-    Ok(end)
+    Ok(end.with_pins(pins))
+}
+
+/// Decodes the further pins of `range`. They have only one encoding, because a member's revocation is signed as it is
+/// encoded again.
+fn decode_pins(d: &mut Decoder<'_>, range: &PinnedRange) -> Result<Vec<PinnedEntry>, CharterError> {
+    let mut pins = Vec::new();
+    for _ in 0..cbor::array(d, "pins of a cut", CHARTER_BYTES_MAX)? {
+        expect_array(d, "pin of a cut", 2)?;
+        pins.push(PinnedEntry {
+            seq: Seq(cbor::unsigned(d, "pinned seq")?),
+            hash: EntryHash(cbor::fixed(d, "pinned hash")?),
+        });
+    }
+
+    let is_in_range = |pin: &PinnedEntry| {
+        (range.first..range.last).contains(&pin.seq)
+            || (pin.seq == range.last && pin.hash > range.hash)
+    };
+    if pins.is_empty() || !pins.is_sorted_by(|a, b| a < b) || !pins.iter().all(is_in_range) {
+        return Err(CharterError::Malformed {
+            what: "the pins of a range must be sorted, lie in it, and follow its hash at its last entry",
+        });
+    }
+
+    Ok(pins)
 }

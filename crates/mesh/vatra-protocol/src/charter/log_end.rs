@@ -1,5 +1,7 @@
-//! The entries of one log that a cutoff keeps (ADR 0070).
+//! The entries of one log that a cutoff keeps (ADRs 0070 and 0121).
 
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -28,38 +30,159 @@ pub struct PinnedRange {
     pub first: Seq,
     /// Sequence number of the last entry, inclusive.
     pub last: Seq,
-    /// Hash of the last entry.
+    /// Hash of the last entry. If several entries with that number are pinned, it is the lowest.
     pub hash: EntryHash,
+}
+
+/// An entry that a cutoff names by its hash.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    bincode::Encode,
+    bincode::Decode,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+)]
+pub struct PinnedEntry {
+    /// Sequence number of the entry.
+    pub seq: Seq,
+    /// Hash of the entry.
+    pub hash: EntryHash,
+}
+
+/// Which of two cutoffs applies if they pin equally many entries with one sequence number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tie {
+    LowerHashes,
+    First,
 }
 
 /// The ranges that remain valid of a log that has ended. The default keeps nothing.
 ///
 /// Urgent entries overtake others, so a log can end with gaps that nobody can fill. Entries in a gap or after the last
-/// range have no effect, and neither does a different entry in the place of a pinned one (guarantee S11 in
-/// `docs/concepts/guarantees.md`). Cloning is cheap.
+/// range have no effect. At a *pinned* sequence number, only the pinned entries do, and at any other, every entry does
+/// (guarantee S11 in `docs/concepts/guarantees.md`). The last number of each range is pinned. Cloning is cheap.
 #[derive(
     Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, bincode::Encode, bincode::Decode,
 )]
-pub struct LogEnd(Arc<[PinnedRange]>);
+pub struct LogEnd {
+    ranges: Arc<[PinnedRange]>,
+    /// All pinned entries, in ascending order.
+    pins: Arc<[PinnedEntry]>,
+}
+
+impl PinnedRange {
+    fn last_entry(&self) -> PinnedEntry {
+        PinnedEntry {
+            seq: self.last,
+            hash: self.hash,
+        }
+    }
+}
 
 impl LogEnd {
     /// Keeps all entries up to and including the entry `last`, which has `hash`.
     pub fn after(last: Seq, hash: EntryHash) -> LogEnd {
-        LogEnd(Arc::new([PinnedRange {
-            first: Seq(0),
-            last,
-            hash,
-        }]))
+        let first = Seq(0);
+        LogEnd::from_iter([PinnedRange { first, last, hash }])
+    }
+
+    /// Combines separate, ascending `ranges` with those of `pins` that lie in them. A range whose last number is among the
+    /// pins takes its hash from them.
+    fn new(mut ranges: Vec<PinnedRange>, mut pins: BTreeSet<PinnedEntry>) -> LogEnd {
+        for range in &mut ranges {
+            let seq = range.last;
+            let lowest = PinnedEntry {
+                seq,
+                hash: EntryHash::ZERO,
+            };
+            match pins.range(lowest..).next().filter(|pin| pin.seq == seq) {
+                Some(pin) => range.hash = pin.hash,
+                None => drop(pins.insert(range.last_entry())),
+            }
+        }
+
+        let mut end = LogEnd {
+            ranges: ranges.into(),
+            pins: Arc::default(),
+        };
+        end.pins = pins
+            .into_iter()
+            .filter(|pin| end.contains(pin.seq))
+            .collect();
+        end
+    }
+
+    /// Returns this end with those of `pins` that lie in its ranges, in addition to its own.
+    #[must_use]
+    pub fn with_pins(&self, pins: impl IntoIterator<Item = PinnedEntry>) -> LogEnd {
+        let all = self.pins.iter().copied().chain(pins);
+        LogEnd::new(self.ranges.to_vec(), all.collect())
     }
 
     /// Returns the kept ranges in ascending order. They neither overlap nor touch.
     pub fn ranges(&self) -> &[PinnedRange] {
-        &self.0
+        &self.ranges
+    }
+
+    /// Returns all pinned entries in ascending order, including the last of each range.
+    pub fn pins(&self) -> &[PinnedEntry] {
+        &self.pins
+    }
+
+    /// Returns the pinned entries with the sequence number `seq`, in ascending order.
+    pub fn pins_at(&self, seq: Seq) -> &[PinnedEntry] {
+        self.pins_between(seq, seq)
+    }
+
+    /// Returns the pinned entries in `range` other than the one that it names. Only a forked log has any.
+    pub fn branch_pins_of(&self, range: &PinnedRange) -> Vec<PinnedEntry> {
+        let mut pins = self.pins_between(range.first, range.last).to_vec();
+        pins.retain(|pin| *pin != range.last_entry());
+        pins
+    }
+
+    /// Returns the [branch pins](Self::branch_pins_of) of all ranges.
+    pub fn branch_pins(&self) -> impl Iterator<Item = PinnedEntry> {
+        self.ranges
+            .iter()
+            .flat_map(|range| self.branch_pins_of(range))
+    }
+
+    /// Returns the lowest sequence number at which more than one entry is pinned.
+    pub fn first_kept_fork(&self) -> Option<Seq> {
+        let fork = self.pins.windows(2).find(|pair| pair[0].seq == pair[1].seq);
+        fork.map(|pair| pair[0].seq)
+    }
+
+    /// Returns the number of kept entries, including the pinned ones of every branch.
+    pub fn entry_count(&self) -> u64 {
+        let rivals = self
+            .pins
+            .windows(2)
+            .filter(|pair| pair[0].seq == pair[1].seq);
+        let lengths = self
+            .ranges
+            .iter()
+            .map(|range| (range.last.0 - range.first.0).saturating_add(1));
+        lengths.fold(rivals.count() as u64, u64::saturating_add)
+    }
+
+    /// Returns the sequence number below which every entry is valid, whatever its hash.
+    pub fn first_restricted(&self) -> Seq {
+        let first_pin = self.pins.first().filter(|_| self.prefix().is_some());
+        first_pin.map_or(Seq(0), |pin| pin.seq)
     }
 
     /// Returns the sequence number and hash of the last valid entry, or `None` if there are no valid entries.
     pub fn last(&self) -> Option<(Seq, EntryHash)> {
-        self.0.last().map(|range| (range.last, range.hash))
+        self.ranges.last().map(|range| (range.last, range.hash))
     }
 
     /// Returns the first sequence number past the end of the log.
@@ -69,12 +192,15 @@ impl LogEnd {
 
     /// Returns the range that starts at entry 0, if there is one.
     pub fn prefix(&self) -> Option<&PinnedRange> {
-        self.0.first().filter(|range| range.first == Seq(0))
+        self.ranges.first().filter(|range| range.first == Seq(0))
     }
 
     /// Returns the sequence numbers before the end that are not kept, in ascending order.
     pub fn gaps(&self) -> impl Iterator<Item = SeqRange> {
-        let after_ranges = self.0.iter().map(|range| range.last.0.saturating_add(1));
+        let after_ranges = self
+            .ranges
+            .iter()
+            .map(|range| range.last.0.saturating_add(1));
         std::iter::once(0)
             .chain(after_ranges)
             .zip(self.ranges())
@@ -108,16 +234,14 @@ impl LogEnd {
         self.next_range(seq).is_some_and(|range| range.first <= seq)
     }
 
-    /// Returns the hash that the entry `seq` must have, if it is the last of a range.
-    pub fn pin(&self, seq: Seq) -> Option<EntryHash> {
-        self.next_range(seq)
-            .filter(|range| range.last == seq)
-            .map(|range| range.hash)
+    /// Returns whether the hash of an entry with the sequence number `seq` decides whether it is valid.
+    pub fn is_pinned(&self, seq: Seq) -> bool {
+        !self.pins_at(seq).is_empty()
     }
 
-    /// Returns whether a range pins another entry than this one at `seq`.
+    /// Returns whether only other entries than this one are pinned at `seq`.
     pub fn contradicts(&self, seq: Seq, hash: EntryHash) -> bool {
-        self.pin(seq).is_some_and(|pinned| pinned != hash)
+        self.is_pinned(seq) && self.pins.binary_search(&PinnedEntry { seq, hash }).is_err()
     }
 
     /// Returns whether the entry with this sequence number and hash remains valid.
@@ -125,11 +249,20 @@ impl LogEnd {
         self.contains(seq) && !self.contradicts(seq, hash)
     }
 
-    /// Returns whether `next`, the end under a later charter, keeps sequence numbers that this end does not.
+    /// Returns whether `next`, the end under a later charter, keeps entries that this end does not.
     ///
     /// This happens if a unilateral revocation lapses, an epoch extends a cutoff, or a rival epoch replaces the newest one.
     pub fn is_raised_by(&self, next: Option<&LogEnd>) -> bool {
-        next.is_none_or(|next| next.0.iter().any(|range| self.enclosing(range).is_none()))
+        let Some(next) = next else {
+            return true;
+        };
+
+        let is_unpinned = |pin: &PinnedEntry| next.contains(pin.seq) && !next.is_pinned(pin.seq);
+        next.ranges
+            .iter()
+            .any(|range| self.enclosing(range).is_none())
+            || next.pins.iter().any(|pin| !self.covers(pin.seq, pin.hash))
+            || self.pins.iter().any(is_unpinned)
     }
 
     /// Returns whether an intersection with `other` would leave this end unchanged.
@@ -137,39 +270,84 @@ impl LogEnd {
         self.intersection(other) == *self
     }
 
-    /// Returns the entries that both ends keep. If they pin different entries in one place, the lower hash wins.
+    /// Returns the sequence numbers that both ends keep. Where both pin a number, the end with fewer pins applies, and then
+    /// the one with the lower hashes.
     #[must_use]
     pub fn intersection(&self, other: &LogEnd) -> LogEnd {
-        self.intersection_by(other, EntryHash::min)
+        self.intersection_by(other, Tie::LowerHashes)
     }
 
-    /// Returns the entries that both ends keep. `choose` selects between our pin and theirs in the same place.
-    pub(super) fn intersection_by(
-        &self,
-        other: &LogEnd,
-        choose: fn(EntryHash, EntryHash) -> EntryHash,
-    ) -> LogEnd {
+    pub(super) fn intersection_by(&self, other: &LogEnd, tie: Tie) -> LogEnd {
         let mut ranges = Vec::new();
         for ours in self.ranges() {
-            let start = other.0.partition_point(|theirs| theirs.last < ours.first);
-            for theirs in other.0[start..]
+            let start = other
+                .ranges
+                .partition_point(|theirs| theirs.last < ours.first);
+            for theirs in other.ranges[start..]
                 .iter()
                 .take_while(|theirs| theirs.first <= ours.last)
             {
-                let hash = match ours.last.cmp(&theirs.last) {
-                    std::cmp::Ordering::Less => ours.hash,
-                    std::cmp::Ordering::Equal => choose(ours.hash, theirs.hash),
-                    std::cmp::Ordering::Greater => theirs.hash,
-                };
+                // One of the two ends pins the last number, which supplies the hash.
                 ranges.push(PinnedRange {
                     first: ours.first.max(theirs.first),
                     last: ours.last.min(theirs.last),
-                    hash,
+                    hash: EntryHash::ZERO,
                 });
             }
         }
 
-        LogEnd(ranges.into())
+        let mut pins = BTreeSet::new();
+        let numbers = self.pins.iter().chain(other.pins()).map(|pin| pin.seq);
+        for seq in BTreeSet::from_iter(numbers) {
+            let ours = self.pins_at(seq);
+            let theirs = other.pins_at(seq);
+            let applicable = match ours.len().cmp(&theirs.len()) {
+                _ if ours.is_empty() => theirs,
+                _ if theirs.is_empty() => ours,
+                Ordering::Less => ours,
+                Ordering::Greater => theirs,
+                Ordering::Equal if tie == Tie::First => ours,
+                Ordering::Equal => ours.min(theirs),
+            };
+            pins.extend(applicable);
+        }
+
+        LogEnd::new(ranges, pins)
+    }
+
+    /// Removes the pins of the numbers that `end`, the present end of the log, keeps without a pin.
+    ///
+    /// A retired key may have added a branch there. A new cutoff that pinned it would accept it without a decision.
+    #[must_use]
+    pub fn without_new_pins(&self, end: &LogEnd) -> LogEnd {
+        let is_last = |seq| self.next_range(seq).is_some_and(|range| range.last == seq);
+        let is_kept = |pin: &PinnedEntry| {
+            is_last(pin.seq) || !end.contains(pin.seq) || end.is_pinned(pin.seq)
+        };
+
+        let pins = self.pins.iter().copied().filter(is_kept);
+        LogEnd::new(self.ranges.to_vec(), pins.collect())
+    }
+
+    /// Returns an end that keeps the entries of this one and of `stored`. It [pins no new branch](Self::without_new_pins).
+    #[must_use]
+    pub fn extended_by(&self, stored: &LogEnd) -> LogEnd {
+        let ranges = self.ranges.iter().chain(stored.ranges());
+        let union = LogEnd::from_iter(ranges.copied());
+
+        // The end of a range needs no pin once the range continues, unless the log has branches there.
+        let reasons = self.branch_pins().chain(stored.branch_pins());
+        let numbers = BTreeSet::from_iter(reasons.map(|pin| pin.seq));
+        let pins = self.pins.iter().chain(stored.pins()).copied();
+        union
+            .with_pins(pins.filter(|pin| numbers.contains(&pin.seq)))
+            .without_new_pins(self)
+    }
+
+    fn pins_between(&self, first: Seq, last: Seq) -> &[PinnedEntry] {
+        let from = self.pins.partition_point(|pin| pin.seq < first);
+        let to = self.pins.partition_point(|pin| pin.seq <= last);
+        &self.pins[from..to.max(from)]
     }
 
     fn enclosing(&self, range: &PinnedRange) -> Option<&PinnedRange> {
@@ -179,7 +357,8 @@ impl LogEnd {
 
     /// Returns the first range that ends at or after `seq`.
     fn next_range(&self, seq: Seq) -> Option<&PinnedRange> {
-        self.0.get(self.0.partition_point(|range| range.last < seq))
+        self.ranges
+            .get(self.ranges.partition_point(|range| range.last < seq))
     }
 }
 
@@ -201,7 +380,7 @@ impl FromIterator<PinnedRange> for LogEnd {
         }
 
         merged.reverse();
-        LogEnd(merged.into())
+        LogEnd::new(merged, BTreeSet::new())
     }
 }
 
@@ -209,16 +388,23 @@ impl fmt::Display for LogEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const RANGES_SHOWN_MAX: usize = 8;
 
-        if self.0.is_empty() {
+        if self.ranges.is_empty() {
             return f.write_str("none");
         }
 
-        for (index, range) in self.0.iter().take(RANGES_SHOWN_MAX).enumerate() {
+        for (index, range) in self.ranges.iter().take(RANGES_SHOWN_MAX).enumerate() {
             let separator = if index == 0 { "" } else { ", " };
             write!(f, "{separator}{} to {}", range.first, range.last)?;
         }
-        if self.0.len() > RANGES_SHOWN_MAX {
-            write!(f, " and {} more ranges", self.0.len() - RANGES_SHOWN_MAX)?;
+        if self.ranges.len() > RANGES_SHOWN_MAX {
+            write!(
+                f,
+                " and {} more ranges",
+                self.ranges.len() - RANGES_SHOWN_MAX
+            )?;
+        }
+        if let Some(seq) = self.first_kept_fork() {
+            write!(f, " (SEVERAL BRANCHES from {seq})")?;
         }
 
         Ok(())
@@ -247,7 +433,45 @@ mod tests {
             .collect()
     }
 
+    /// Returns an end of up to six numbers, each with some of three branches pinned.
+    fn forked_end() -> impl Strategy<Value = LogEnd> {
+        let seqs = prop::collection::btree_set(0..6_u64, 0..6);
+        let pins = prop::collection::vec((0..6_u64, 0..3_u64), 0..6);
+        (seqs, pins).prop_map(|(seqs, pins)| {
+            let pins = pins.into_iter().map(|(seq, branch)| PinnedEntry {
+                seq: Seq(seq),
+                hash: hash(seq + branch),
+            });
+            keeping(&seqs).with_pins(pins)
+        })
+    }
+
+    /// Returns the valid entries, including those of a branch that no cutoff knows.
+    fn valid(end: &LogEnd) -> BTreeSet<(u64, u64)> {
+        let all = (0..6).flat_map(|seq| (0..4).map(move |branch| (seq, branch)));
+        all.filter(|(seq, branch)| end.covers(Seq(*seq), hash(seq + branch)))
+            .collect()
+    }
+
     proptest! {
+        #[test]
+        fn forked_ends_intersect_in_any_order(a in forked_end(), b in forked_end(), c in forked_end()) {
+            prop_assert_eq!(a.intersection(&a), a.clone());
+            prop_assert_eq!(a.intersection(&b), b.intersection(&a));
+            prop_assert_eq!(a.intersection(&b).intersection(&c), a.intersection(&b.intersection(&c)));
+            prop_assert_eq!(a.is_raised_by(Some(&b)), !valid(&b).is_subset(&valid(&a)));
+
+            let ranges = LogEnd::from_iter(a.ranges().iter().copied());
+            prop_assert_eq!(ranges.with_pins(a.branch_pins()), a);
+        }
+
+        #[test]
+        fn extension_keeps_every_valid_entry(end in forked_end(), stored in forked_end()) {
+            let extended = end.extended_by(&stored);
+            prop_assert!(end.is_within(&extended));
+            prop_assert!(valid(&end).is_subset(&valid(&extended)));
+        }
+
         #[test]
         fn ranges_behave_like_sets_of_entries(
             ours in prop::collection::btree_set(0..16_u64, 0..14),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::log_end::Tie;
 use super::{Cutoff, Revocation};
 use crate::ids::{MemberCode, NodeKey};
 
@@ -24,8 +25,8 @@ impl RevokedKeys {
                 .entry((*key, *only_of))
                 .or_insert_with(|| cutoff.clone());
 
-            // If two epochs give different hashes for the same sequence number, the earlier epoch wins.
-            known.intersect_by(cutoff, |earlier, _| earlier);
+            // If two epochs pin equally many entries with one sequence number, the earlier epoch wins.
+            known.intersect_by(cutoff, Tie::First);
         }
     }
 

@@ -100,17 +100,23 @@ impl Forks {
         }
     }
 
-    /// Drops the suspects that a revocation invalidates, and queues a lookup of the last valid entry if one is needed.
-    pub(crate) fn end_log(&mut self, log: &LogId, end: &LogEnd, lookup: Option<Seq>) {
+    /// Drops the suspects that a revocation invalidates, and queues lookups of the entries that may contradict its pins.
+    pub(crate) fn end_log(&mut self, log: &LogId, end: &LogEnd, state: &LogState) {
         self.suspects
             .retain(|(of, seq, hash), _| of != log || end.covers(Seq(*seq), *hash));
-        if let Some(last) = lookup {
+        if let Some(last) = state.unresolved_end() {
             self.queue_pair_lookup(*log, last);
         }
 
-        // No hash chain crosses a gap in the cutoff, so the last entry before each gap needs a check of its own.
-        for range in end.ranges().iter().rev().skip(1) {
-            self.queue_pair_lookup(*log, range.last);
+        // The head shows only whether the last entry is pinned. The hashes of the strays are in memory.
+        let strays_from = state.fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
+        let unchecked = ..strays_from.min(end.height().saturating_sub(1));
+        for pin in end
+            .pins()
+            .iter()
+            .filter(|pin| unchecked.contains(&pin.seq.0))
+        {
+            self.queue_pair_lookup(*log, pin.seq);
         }
     }
 

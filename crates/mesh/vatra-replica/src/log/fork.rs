@@ -9,6 +9,7 @@ use vatra_protocol::limits::STRAYS_MAX;
 use vatra_protocol::{CheckedEntry, EntryHash, ForkProof, LogId, Seq};
 
 use super::{AheadRow, InsertOutcome};
+use crate::branches;
 use crate::input::Reject;
 
 /// Maximum number of entries buffered while the store is scanned for the strays of a new fork.
@@ -196,6 +197,16 @@ impl Fork {
             .iter()
             .filter(|(_, stray)| stray.is_durable)
             .map(|(id, _)| id)
+    }
+
+    /// Returns the first sequence number at which the strays have [branches that `end` does not pin](branches::unpinned).
+    pub(crate) fn first_unpinned(&self, end: &LogEnd) -> Option<u64> {
+        let rows = self.strays.iter().map(|(&(seq, hash), stray)| AheadRow {
+            seq,
+            hash,
+            prev: stray.prev,
+        });
+        branches::first_unpinned(self.seq, &Vec::from_iter(rows), end)
     }
 
     /// Returns a durable stray at the fork point whose `prev` is not `trunk`. Such a stray proves an earlier fork.

@@ -98,7 +98,6 @@ impl Replica {
         if !self.logs.end_at(log, &end) {
             return;
         }
-        let lookup = self.logs.get(log).and_then(LogState::unresolved_end);
 
         self.writes
             .retain_of(log, |entry| end.covers(entry.header().seq, entry.hash()));
@@ -113,7 +112,9 @@ impl Replica {
             }
         }
 
-        self.forks.end_log(log, &end, lookup);
+        if let Some(state) = self.logs.get(log) {
+            self.forks.end_log(log, &end, state);
+        }
         self.cap_peer_heights(log, end.height());
     }
 
@@ -157,7 +158,7 @@ impl Replica {
         self.forks.check_broken_chain(&log, &mut self.logs);
     }
 
-    /// Compares stored `headers` with the pins before the gaps of a log's cutoff.
+    /// Compares stored `headers` with the pins of a log's cutoff.
     pub(crate) fn check_pins(&mut self, log: LogId, headers: &[SignedHeader]) {
         if self.logs.get(&log).and_then(LogState::cutoff).is_none() {
             return;

@@ -38,10 +38,12 @@ impl Logs {
 
             // The head may have skipped gaps whose entries are now needed.
             let head = match old.end.prefix() {
-                Some(prefix) if !old.is_unresolved => Head {
-                    height: prefix.last.0.saturating_add(1),
-                    head: prefix.hash,
-                },
+                Some(prefix) if !old.is_unresolved && old.end.pins_at(prefix.last).len() == 1 => {
+                    Head {
+                        height: prefix.last.0.saturating_add(1),
+                        head: prefix.hash,
+                    }
+                }
                 _ => Head::EMPTY,
             };
             state.lower_head(head);
@@ -100,6 +102,11 @@ impl LogState {
         self.cutoff().is_none_or(|end| end.covers(Seq(seq), hash))
     }
 
+    /// Returns the first sequence number at which the log has branches that its cutoff does not pin.
+    pub(crate) fn unpinned_fork(&self) -> Option<u64> {
+        self.fork.as_ref()?.first_unpinned(self.cutoff()?)
+    }
+
     /// Returns the last valid sequence number while its store lookup is pending.
     pub(crate) fn unresolved_end(&self) -> Option<Seq> {
         self.revocation
@@ -129,14 +136,14 @@ impl LogState {
         self.closing.retain(|seq| *seq < end_seq);
         self.broken = self.broken.filter(|broken| *broken < end_seq);
 
-        let named = end.last().map_or(Head::EMPTY, |(_, hash)| Head {
-            height: end_seq,
-            head: hash,
-        });
+        let is_final = |head: &Head| match end.last() {
+            Some((last, _)) => head.height == end_seq && end.covers(last, head.head),
+            None => *head == Head::EMPTY,
+        };
 
         let mut is_open = false;
         for head in [&mut self.accepted, &mut self.durable] {
-            if head.height >= end_seq && *head != named {
+            if head.height >= end_seq && !is_final(head) {
                 // Use a placeholder hash until the store lookup completes.
                 *head = Head {
                     height: end_seq,
@@ -168,10 +175,10 @@ impl LogState {
         }
     }
 
-    /// Moves the head back if a `stored` entry before a gap is not the pinned one. Returns whether it did.
+    /// Moves the head back if a `stored` entry before the last is not a pinned one. Returns whether it did.
     ///
-    /// No hash chain crosses a gap, so equal heads would not reveal the difference. The pinned entry is then fetched, and
-    /// proves the fork.
+    /// Equal heads would not reveal the difference, because no hash chain crosses a gap. The pinned entry is then fetched,
+    /// and proves the fork.
     pub(super) fn check_pin(&mut self, stored: &AheadRow) -> bool {
         let is_other = self.cutoff().is_some_and(|end| {
             stored.seq.saturating_add(1) < end.height()
@@ -216,18 +223,18 @@ impl LogState {
         };
 
         revocation.is_unresolved = false;
-        let Some((last, named)) = revocation.end.last() else {
+        let Some((last, _)) = revocation.end.last() else {
             return;
         };
 
         let end_seq = revocation.end.height();
         let at = |seq: Option<u64>| stored.iter().find(|row| Some(row.seq) == seq);
         let left = match (at(Some(last.0)), at(last.0.checked_sub(1))) {
-            (Some(row), _) if row.hash == named => {
+            (Some(row), _) if revocation.end.covers(last, row.hash) => {
                 revocation.conflict.take_if(|seq| *seq == last.0);
                 Head {
                     height: end_seq,
-                    head: named,
+                    head: row.hash,
                 }
             }
             // The store has another branch. End before it, so that the named entry is fetched and proves the fork.

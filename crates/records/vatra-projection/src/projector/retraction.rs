@@ -95,8 +95,7 @@ impl LogScan {
         let raised_from = lowest.filter(|lowest| lowest.is_raised_by(Some(&end)));
         let unaffected = end.intersection(raised_from.as_ref().unwrap_or(&end));
 
-        // Include the last entry of the prefix, because the stored one may not have the hash that the cutoff pins.
-        let first = unaffected.prefix().map_or(0, |prefix| prefix.last.0);
+        let Seq(first) = unaffected.first_restricted();
         LogScan {
             end,
             next: Some(first.min(quarantine_from.unwrap_or(u64::MAX))),

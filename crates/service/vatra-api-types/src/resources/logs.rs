@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_protocol::charter::PinnedRange;
+use vatra_protocol::charter::{PinnedEntry, PinnedRange};
 use vatra_protocol::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
 
 /// What this node stores of a log.
@@ -30,6 +30,15 @@ pub struct LogHead {
     pub ended: Option<u64>,
     /// All entries that are stored, including those beyond a gap, a fork or a cutoff.
     pub ranges: Vec<PinnedRange>,
+    /// The further entries that a cutoff of these ranges pins, because the log is forked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pins: Vec<PinnedEntry>,
+    /// Those of the pinned entries that lead to the requested entry. Present only if `seq` was given.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub branch: Vec<PinnedEntry>,
+    /// First sequence number at which the log has valid branches that its cutoff does not pin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unpinned_fork: Option<Seq>,
     /// The valid erasures and checkpoints in the log.
     pub statements: Vec<LogStatement>,
     /// The erasures and checkpoints in the log that have no effect, usually because a cutoff has voided them.

@@ -109,6 +109,13 @@ pub struct ForkStatus {
     pub strays: u64,
     /// Whether the node is known to have switched to a new log.
     pub settled: bool,
+    /// Whether a cutoff has ended the log.
+    #[serde(default)]
+    pub ended: bool,
+    /// First sequence number at which the ended log has valid branches that its cutoff does not pin. A retired key may
+    /// have signed one of them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unpinned_seq: Option<u64>,
 }
 
 /// A suppressed change, which is stored but not applied.

@@ -45,6 +45,7 @@ pub(crate) async fn logs(
         seq,
         from,
         to,
+        hash,
     }: ListLogs,
 ) -> Handled<Logs> {
     match (log, seq.or(from)) {
@@ -68,6 +69,7 @@ pub(crate) async fn logs(
         entry: log.zip(seq.map(Seq)),
         count_from: log.zip(from.map(Seq)),
         count_to: to.map(Seq),
+        count_hash: hash,
     };
     let admin = call.node().admin();
 

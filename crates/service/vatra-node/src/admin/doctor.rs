@@ -76,6 +76,16 @@ impl Admin {
                     }
                 }
 
+                for fork in &facts.forks {
+                    // The finding must not depend on whether the entries can be read.
+                    if let Some(from) = fork.unpinned_seq
+                        && let Ok(mut changed) = admin.logs.count_unpinned(fork.log, from)
+                    {
+                        changed.ids.retain(|id| records.row(*id).is_some());
+                        facts.forked_records.insert(fork.log, changed.ids);
+                    }
+                }
+
                 facts.contacts = own_contacts(records, member)?;
                 facts.records_near_limit = records.near_limit(member)?;
                 facts.newer_records = records.newer_than_node()?;
@@ -154,6 +164,7 @@ impl Admin {
             foreign_incarnations: incarnations.foreign,
             next_incarnation: None,
             forks: self.mesh.forks(replica),
+            forked_records: Default::default(),
             revoked: Vec::new(),
             members: self.mesh.members(replica),
             peers: self.mesh.wanted_peers(),

@@ -6,12 +6,12 @@ use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use vatra_api_types::{LogEntry, LogHead, ServiceError, ServiceErrorKind, UnconfirmedMembers};
-use vatra_core::cutoff::stored_ranges;
+use vatra_core::cutoff::{branch_to, stored_ranges, stored_rows};
 use vatra_projection::entry_codec::unpack_header;
 use vatra_protocol::certificate::SignedCertificate;
-use vatra_protocol::charter::PinnedRange;
+use vatra_protocol::charter::{LogEnd, PinnedEntry};
 use vatra_protocol::{EntryHash, Head, LogId, NodeKey, Seq};
-use vatra_replica::LogStatus;
+use vatra_replica::{LogStatus, Replica};
 use vatra_runtime::errors::read_store;
 use vatra_runtime::maintenance::heads::statements_by_log;
 use vatra_store::ReadError;
@@ -30,6 +30,8 @@ pub struct LogsQuery {
     pub count_from: Option<(LogId, Seq)>,
     /// The sequence number before which the count stops.
     pub count_to: Option<Seq>,
+    /// Restricts the count to the entry with this hash.
+    pub count_hash: Option<EntryHash>,
 }
 
 impl Admin {
@@ -66,10 +68,8 @@ impl Admin {
             .collect();
         if let Some((log, seq)) = query.entry {
             let height = requested.first().map_or(0, |status| status.head.height);
-            let is_stored = self
-                .context
-                .query_replica(move |replica| replica.has_entry(&log, seq))
-                .await?;
+            let fork = requested.first().and_then(|status| status.forked);
+            let is_stored = self.has_entry(log, seq, fork).await?;
             if seq.0 >= height && !is_stored {
                 let detail = format!(
                     "entry {seq} of log {log} is beyond this node's height for that log ({height} contiguous entries)"
@@ -104,6 +104,26 @@ impl Admin {
         })
         .await
     }
+
+    /// Returns whether this node has an entry `seq` of `log` on any branch. `fork` is the log's fork point.
+    async fn has_entry(
+        &self,
+        log: LogId,
+        seq: Seq,
+        fork: Option<u64>,
+    ) -> Result<bool, ServiceError> {
+        let Some(fork) = fork.filter(|fork| *fork <= seq.0) else {
+            let has_entry = move |replica: &Replica| replica.has_entry(&log, seq);
+            return self.context.query_replica(has_entry).await;
+        };
+
+        let store = self.logs.clone();
+        read_store(move || {
+            let rows = stored_rows(&store.reader, log, fork)?;
+            Ok(rows.iter().any(|row| row.seq == seq.0))
+        })
+        .await
+    }
 }
 
 /// Describes one log and its last entry, or the requested entry, without its statements.
@@ -119,19 +139,20 @@ fn head(
     };
     let signed = SignedCertificate::decode(&descriptor.certificate)?;
 
-    let last = match query.entry {
-        Some((_, seq)) => Some(LogEntry {
-            seq,
-            hash: stored_hash(store, status.log, seq)?,
-        }),
-        None => last_entry(store, status)?,
+    let (last, branch) = match query.entry {
+        Some((_, seq)) => {
+            let (hash, branch) = entry_with_branch(store, status, seq)?;
+            (Some(LogEntry { seq, hash }), branch)
+        }
+        None => (last_entry(store, status)?, Vec::new()),
     };
 
     let ended = store.origins.end_of(&status.log).map(|end| end.height());
-    let ranges = ranges(store, status)?;
+    let stored = ranges(store, status)?;
     let contents = match query.count_from {
         Some((log, from)) => {
-            Some(store.count_contents(log, from..query.count_to.unwrap_or(Seq(u64::MAX)))?)
+            let to = query.count_to.unwrap_or(Seq(u64::MAX));
+            Some(store.count_contents(log, from..to, query.count_hash)?)
         }
         None => None,
     };
@@ -146,7 +167,10 @@ fn head(
         entries: status.head.height,
         last,
         ended,
-        ranges,
+        ranges: stored.ranges().to_vec(),
+        pins: stored.branch_pins().collect(),
+        branch,
+        unpinned_fork: status.unpinned_fork.map(Seq),
         statements: Vec::new(),
         void_statements: Vec::new(),
         contents,
@@ -154,7 +178,7 @@ fn head(
 }
 
 /// Returns all stored ranges of a log. A member cutoff needs void entries too, because it can make them valid again.
-fn ranges(store: &StoredLogs, status: &LogStatus) -> anyhow::Result<Vec<PinnedRange>> {
+fn ranges(store: &StoredLogs, status: &LogStatus) -> anyhow::Result<LogEnd> {
     let end = store.origins.end_of(&status.log).unwrap_or_default();
     let last = if end.gaps().any(|gap| gap.from < status.head.height) {
         end.prefix().map(|prefix| (prefix.last, prefix.hash))
@@ -168,8 +192,27 @@ fn ranges(store: &StoredLogs, status: &LogStatus) -> anyhow::Result<Vec<PinnedRa
 
     let ledger = store.origins.erasure_ledger();
     let pruned = &ledger.for_member(status.member).pruned;
-    let stored = stored_ranges(&store.reader, status.log, head, pruned)?;
-    Ok(stored.ranges().to_vec())
+    Ok(stored_ranges(&store.reader, status.log, head, pruned)?)
+}
+
+/// Returns the hash of the entry `seq` and the pins of its branch. Of several valid entries, it selects the first stored.
+fn entry_with_branch(
+    store: &StoredLogs,
+    status: &LogStatus,
+    seq: Seq,
+) -> anyhow::Result<(EntryHash, Vec<PinnedEntry>)> {
+    if let Some(fork) = status.forked {
+        let rows = stored_rows(&store.reader, status.log, fork)?;
+        let end = store.origins.end_of(&status.log);
+        let is_valid = |hash: &EntryHash| end.as_ref().is_none_or(|end| end.covers(seq, *hash));
+
+        let rivals = rows.iter().filter(|row| row.seq == seq.0);
+        if let Some(hash) = rivals.map(|row| row.hash).find(is_valid) {
+            return Ok((hash, branch_to(PinnedEntry { seq, hash }, &rows)));
+        }
+    }
+
+    Ok((stored_hash(store, status.log, seq)?, Vec::new()))
 }
 
 /// Returns the last entry of a log, or `None` if the log is empty.

@@ -1,6 +1,6 @@
 //! Input of the diagnostic rules: plain data collected from a running node or from a node directory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use vatra_config::{Change, NodeConfig, NotAdmitted};
 use vatra_projection::incarnations::IncarnationInfo;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::charter::CharterError;
-use vatra_protocol::{Incarnation, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_protocol::{Incarnation, LogId, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_runtime::disk::directory_size;
 use vatra_runtime::maintenance::damaged::DamagedStore;
 use vatra_runtime::maintenance::revoked::RevokedEntries;
@@ -43,6 +43,8 @@ pub(crate) struct Facts {
     pub store: StoreFacts,
     /// Logs that are known to be forked.
     pub forks: Vec<ForkStatus>,
+    /// Records that the caller sees and that the unpinned branches of each ended log have changed. The list may be partial.
+    pub forked_records: BTreeMap<LogId, Vec<RecordId>>,
     /// Entries from revoked keys that are kept as evidence.
     pub revoked: Vec<RevokedEntries>,
     /// Status of each member as seen by this node. Empty for a stopped node.

@@ -9,6 +9,7 @@ use vatra_api_types::{
 use vatra_config::is_sibling;
 use vatra_projection::incarnations::REVEALED;
 use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::limits::STRAYS_MAX;
 use vatra_protocol::wire::VERSION_REMEDY;
 use vatra_protocol::{LogId, MemberCode};
 use vatra_runtime::maintenance::revoked::RevokedEntries;
@@ -332,6 +333,16 @@ fn revocation_remedy(facts: &Facts, old: &NodeCertificate) -> String {
 
 fn check_forks(facts: &Facts, findings: &mut Findings) {
     for fork in &facts.forks {
+        // Whoever has signed a cutoff has accepted the branches that it pins.
+        if fork.ended {
+            if let Some(seq) = fork.unpinned_seq {
+                findings.add(unpinned_branch(facts, fork, seq));
+            } else if is_full(fork) {
+                findings.add(incomplete_branches(fork));
+            }
+            continue;
+        }
+
         let is_own = fork.node == facts.node;
         let owner = if is_own {
             "this node's".to_owned()
@@ -391,6 +402,74 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
                 .about(fork.log)
                 .since(since),
         );
+    }
+}
+
+/// Returns whether a forked log has more entries than a node accepts from its fork point on.
+fn is_full(fork: &ForkStatus) -> bool {
+    fork.strays >= STRAYS_MAX as u64
+}
+
+/// Returns the finding about the ended log of `fork`, which has reached the limit of strays.
+fn incomplete_branches(fork: &ForkStatus) -> Finding {
+    let ForkStatus {
+        log,
+        name,
+        member,
+        seq,
+        ..
+    } = fork;
+    let message = format!(
+        "the ended log {log} of {member}/{name} is forked at entry {seq}, and a node accepts only {STRAYS_MAX} entries \
+         from there on, so nodes may show different records"
+    );
+    let remedy = format!(
+        "{member} revokes the key again with `--keep` below that entry, and publishes the retracted alerts again"
+    );
+    finding(Warning, Code::Fork, message, remedy).about(log)
+}
+
+/// Returns the finding about the ended log of `fork`, whose cutoff does not pin the branches that begin at `seq`.
+fn unpinned_branch(facts: &Facts, fork: &ForkStatus, seq: u64) -> Finding {
+    let ForkStatus {
+        log,
+        node,
+        name,
+        member,
+        ..
+    } = fork;
+    let records = facts.forked_records.get(log).cloned().unwrap_or_default();
+
+    let mut message = format!(
+        "a retired key of {member}/{name} may be in use: its ended log {log} has a branch at entry {seq} that its cutoff \
+         does not name, and both branches are in effect"
+    );
+    if is_full(fork) {
+        message.push_str(&format!(
+            "; a node accepts only {STRAYS_MAX} entries from there on, so nodes may differ until the log is cut below it"
+        ));
+    }
+    if !records.is_empty() {
+        let named = records
+            .iter()
+            .take(LISTED_RECORDS_MAX)
+            .map(ToString::to_string);
+        let named = Vec::from_iter(named).join(", ");
+        message.push_str(&format!("; the records that they change include {named}"));
+    }
+
+    let below = seq
+        .checked_sub(1)
+        .map_or("none".to_owned(), |seq| seq.to_string());
+    let remedy = format!(
+        "verify these records with {member} by telephone; if one is forged, {member} runs `vatra node revoke {node} --keep \
+         {log}:{below}`, which also retracts the later genuine entries; if both branches are genuine, it uses `--keep \
+         {log}:all`; for a removed member, use `vatra charter revoke` instead"
+    );
+
+    Finding {
+        records,
+        ..finding(Critical, Code::Fork, message, remedy).about(log)
     }
 }
 

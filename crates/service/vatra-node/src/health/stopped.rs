@@ -173,6 +173,7 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
             old_copies: old_copies(&config.store.path),
         },
         forks: stored.forks,
+        forked_records: Default::default(),
         revoked: stored.revoked,
         members: Vec::new(),
         peers: config.peer_keys().collect(),

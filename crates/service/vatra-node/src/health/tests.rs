@@ -145,6 +145,7 @@ fn healthy() -> Facts {
         delays: Vec::new(),
         sources: Vec::new(),
         alarm_senders: Default::default(),
+        forked_records: Default::default(),
         tokens: Default::default(),
     }
 }
@@ -195,6 +196,8 @@ fn fork(key: NodeKey, settled: bool) -> ForkStatus {
         seq: 4,
         strays: 2,
         settled,
+        ended: false,
+        unpinned_seq: None,
     }
 }
 
@@ -814,6 +817,29 @@ fn lag_is_reported_after_one_minute() {
         |facts| facts.members[0].behind = behind(60),
         &[(Warning, Code::Behind)],
     );
+}
+
+#[test]
+fn fork_of_an_ended_log_is_critical_until_its_branches_are_pinned() {
+    fn ended(unpinned_seq: Option<u64>) -> Vec<ForkStatus> {
+        vec![ForkStatus {
+            ended: true,
+            unpinned_seq,
+            ..fork(PEER, false)
+        }]
+    }
+
+    check(
+        |facts| facts.forks = ended(Some(4)),
+        &[(Critical, Code::Fork)],
+    );
+    check(|facts| facts.forks = ended(None), &[]);
+
+    let too_long = |facts: &mut Facts| {
+        facts.forks = ended(None);
+        facts.forks[0].strays = 10_000;
+    };
+    check(too_long, &[(Warning, Code::Fork)]);
 }
 
 #[test]

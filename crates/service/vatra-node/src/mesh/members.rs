@@ -9,6 +9,7 @@ use vatra_api_types::{
     ServiceError,
 };
 use vatra_protocol::certificate::NodeCertificate;
+use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::CharterMember;
 use vatra_protocol::wire::VERSION_REMEDY;
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
@@ -191,7 +192,6 @@ impl MeshView {
 
     /// Returns the forked logs, whose origin signed two different entries with the same sequence number.
     pub(crate) fn forks(&self, replica: &ReplicaStatus) -> Vec<ForkStatus> {
-        let trust = self.context.trust();
         let current = |node: NodeKey| match node == replica.node {
             true => Some(replica.incarnation),
             false => replica
@@ -203,14 +203,18 @@ impl MeshView {
 
         let forks = replica.logs.iter().filter_map(|log| {
             let seq = log.forked?;
-            let name = trust
-                .node(&log.origin)
-                .map_or_else(|| log.origin.short(), |node| node.node.clone());
-            let forked = self
-                .context
-                .origins()
-                .descriptor(&log.log)
-                .map(|descriptor| descriptor.incarnation);
+
+            // The descriptor also names a node whose key has been revoked.
+            let descriptor = self.context.origins().descriptor(&log.log);
+            let signed = descriptor
+                .as_ref()
+                .map(|it| SignedCertificate::decode(&it.certificate));
+            let name = match signed {
+                Some(Ok(signed)) => signed.certificate().node.clone(),
+                _ => log.origin.short(),
+            };
+
+            let forked = descriptor.map(|descriptor| descriptor.incarnation);
             let settled = current(log.origin)
                 .zip(forked)
                 .is_some_and(|(current, forked)| current != forked);
@@ -222,6 +226,8 @@ impl MeshView {
                 seq,
                 strays: log.strays as u64,
                 settled,
+                ended: self.context.origins().end_of(&log.log).is_some(),
+                unpinned_seq: log.unpinned_fork,
             })
         });
         forks.collect()

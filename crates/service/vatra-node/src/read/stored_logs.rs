@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use vatra_api_types::LogContents;
+use vatra_core::cutoff::stored_rows;
 use vatra_core::quarantine::heights_at;
 use vatra_projection::lineage::Lineage;
 use vatra_projection::origins::Origins;
@@ -12,7 +13,8 @@ use vatra_projection::strays;
 use vatra_projection::views::Views;
 use vatra_protocol::fork::stray_log;
 use vatra_protocol::quarantine::KeptEntries;
-use vatra_protocol::{LogId, Seq, WallMs};
+use vatra_protocol::{EntryHash, LogId, RecordId, Seq, WallMs};
+use vatra_replica::branches;
 use vatra_schema::{Change, RecordKind, SectionId, record_id};
 use vatra_site::QuarantinedOrigin;
 use vatra_store::{PageLimits, ReadError, Reader};
@@ -26,6 +28,14 @@ const PAGE: PageLimits = PageLimits {
     rows_max: 512,
     bytes_max: 16 << 20,
 };
+
+/// The entries of a range whose changes are counted.
+enum Selection {
+    /// All, or only the one with this hash.
+    Range { hash: Option<EntryHash> },
+    /// Those with these sequence numbers. The count lists every record that they change, even by a response.
+    Branches(BTreeSet<u64>),
+}
 
 /// Read access to log entries and their writers, without the means to project them into records.
 #[derive(Clone)]
@@ -67,11 +77,30 @@ impl StoredLogs {
         self.views.count_withheld(origin, kept, count_max)
     }
 
-    /// Counts the changes in the valid entries of `log` in `range`, including strays.
+    /// Counts the changes in the valid entries of `log` in `range`, including strays. `hash` selects a single entry.
     pub(crate) fn count_contents(
         &self,
         log: LogId,
         range: Range<Seq>,
+        hash: Option<EntryHash>,
+    ) -> anyhow::Result<LogContents> {
+        self.count_selected(log, range, &Selection::Range { hash })
+    }
+
+    /// Counts the changes in the [branches that the cutoff of `log` does not pin](branches::unpinned), which begin at `from`.
+    pub(crate) fn count_unpinned(&self, log: LogId, from: u64) -> anyhow::Result<LogContents> {
+        let end = self.origins.end_of(&log).unwrap_or_default();
+        let numbers = branches::unpinned(stored_rows(&self.reader, log, from)?, &end);
+
+        let range = Seq(from)..Seq(numbers.last().map_or(from, |last| last.saturating_add(1)));
+        self.count_selected(log, range, &Selection::Branches(numbers))
+    }
+
+    fn count_selected(
+        &self,
+        log: LogId,
+        range: Range<Seq>,
+        selection: &Selection,
     ) -> anyhow::Result<LogContents> {
         let snapshot = self.reader.snapshot()?;
         let mut contents = LogContents::default();
@@ -93,11 +122,16 @@ impl StoredLogs {
         entries.extend(strays.map(|stray| (stray_log(log, stray.hash), Seq(stray.seq))));
 
         entries.retain(|(_, seq)| range.contains(seq));
+        if let Selection::Branches(numbers) = selection {
+            entries.retain(|(_, seq)| numbers.contains(&seq.0));
+        }
 
         let mut ids = BTreeSet::new();
         for (stored, seq) in entries {
             let entry = self.views.entry(&snapshot, stored, seq)?;
-            if entry.entry.header.is_announcement() {
+            let is_other =
+                matches!(selection, Selection::Range { hash: Some(hash) } if *hash != entry.hash);
+            if entry.entry.header.is_announcement() || is_other {
                 continue;
             }
 
@@ -106,7 +140,12 @@ impl StoredLogs {
                     continue;
                 }
 
-                match entry.change(index) {
+                let change = entry.change(index);
+                if let (Selection::Branches(_), Ok(change)) = (selection, &change) {
+                    ids.extend(changed_record(change));
+                }
+
+                match change {
                     Ok(Change::Create(create)) if create.kind != RecordKind::Part => {
                         contents.records += 1;
                         ids.insert(record_id(entry.origin.member, &create));
@@ -124,5 +163,15 @@ impl StoredLogs {
 
         contents.ids = ids.into_iter().take(LISTED_IDS_MAX).collect();
         Ok(contents)
+    }
+}
+
+/// Returns the existing record that `change` refers to.
+fn changed_record(change: &Change) -> Option<RecordId> {
+    match change {
+        Change::Edit(edit) => Some(edit.record),
+        Change::Tombstone(tombstone) => Some(tombstone.record),
+        Change::Withdrawal(withdrawal) => Some(withdrawal.record),
+        Change::Create(_) | Change::Open(_) | Change::Unknown { .. } => None,
     }
 }

@@ -50,11 +50,12 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cutoff
         check_own_logs(config, &reader, remedy)?;
     }
 
+    let charter = vatra_core::boot::newest_charter(&reader, &config.charter)?;
     let mut cutoff = Cutoff::default();
     for head in super::heads::heads_of(&reader)? {
         let writer = head.certificate.certificate();
         if writer.member == me.member && writer.key == me.key {
-            cutoff.append(&head.cutoff);
+            cutoff.append(&head.cutoff_under(&charter));
         }
     }
 

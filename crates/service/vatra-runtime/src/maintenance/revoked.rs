@@ -85,7 +85,7 @@ fn past_end(
     origin: &NodeCertificate,
 ) -> anyhow::Result<RevokedEntries> {
     let mut evidence = Evidence::new(origin.member);
-    let mut next = end.prefix().map_or(Seq(0), |prefix| prefix.last);
+    let mut next = end.first_restricted();
     let mut read = 0;
     loop {
         let page = reader.entries(log, next, Seq(u64::MAX), PAGE)?;

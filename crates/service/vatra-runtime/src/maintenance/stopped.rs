@@ -11,7 +11,9 @@ use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
 use vatra_projection::newer;
 use vatra_projection::rows::{SCHEMA, current_incarnation, stored_erasure_ledger, stored_state};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
+use vatra_protocol::charter::{Charter, Writer};
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
+use vatra_replica::branches;
 use vatra_replica::{RestoredLog, UnreadCharter};
 use vatra_store::{Fence, FenceState, Health, OpenError, ReadOnlyReason, Reader, StoreLock};
 
@@ -86,7 +88,7 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
             Health::ReadOnly { reason, .. } => Some(reason),
         },
         corrupt_rows: reader.corrupt_count(),
-        forks: forks(&stored.logs),
+        forks: forks(&stored.logs, &current),
         hlc_time: stored_state(&reader)?.hlc.wall(),
         charter_epoch: current.current().epoch,
         unread_charter: stored_refusals(&reader).unread_charter(&current),
@@ -128,7 +130,7 @@ pub fn not_admitted(config: &NodeConfig) -> anyhow::Result<Option<NotAdmitted>> 
 }
 
 /// Returns the status of each forked log. A fork is settled if the same node also has a log that is not forked.
-fn forks(logs: &[RestoredLog]) -> Vec<ForkStatus> {
+fn forks(logs: &[RestoredLog], charter: &Charter) -> Vec<ForkStatus> {
     let origin = |log: &RestoredLog| certificate(&log.row.descriptor.certificate);
     let unforked = logs
         .iter()
@@ -143,6 +145,9 @@ fn forks(logs: &[RestoredLog]) -> Vec<ForkStatus> {
         let seq = log.fork.as_ref()?.fork_point(id).ok()?;
         let strays = log.strays.len() as u64;
         let settled = unforked_nodes.contains(&(origin.member, origin.key));
+
+        let end = charter.log_end(Writer::new(&origin, descriptor.incarnation), &id);
+        let unpinned = |end| branches::first_unpinned(seq, &log.strays, end);
         Some(ForkStatus {
             log: id,
             node: origin.key,
@@ -151,6 +156,8 @@ fn forks(logs: &[RestoredLog]) -> Vec<ForkStatus> {
             seq,
             strays,
             settled,
+            ended: end.is_some(),
+            unpinned_seq: end.as_ref().and_then(unpinned),
         })
     };
     logs.iter().filter_map(fork).collect()

@@ -1,8 +1,8 @@
 //! The logs that the selected node stores, from which cutoffs are drafted and against which they are reviewed.
 
 use anyhow::Context;
+use vatra_api_types::LogHead;
 use vatra_api_types::routes::ListLogs;
-use vatra_api_types::{LogEntry, LogHead};
 use vatra_config::{NodeConfig, decode_certificate};
 use vatra_founding::CharterDraft;
 use vatra_protocol::certificate::SignedCertificate;
@@ -21,6 +21,7 @@ pub(super) const ALL_LOGS: ListLogs = ListLogs {
     seq: None,
     from: None,
     to: None,
+    hash: None,
 };
 
 /// A log that the node stores, with its decoded certificate.
@@ -49,7 +50,7 @@ impl ListedLog {
 
     /// Returns all entries that the node stores, on any branch.
     pub(super) fn stored(&self) -> LogEnd {
-        self.head.ranges.iter().copied().collect()
+        stored_entries(&self.head)
     }
 
     fn to_head(&self) -> StoredHead {
@@ -67,21 +68,24 @@ impl ListedLog {
     }
 }
 
-/// Fetches the entry `seq` of `log`.
-pub(super) fn entry_at(
-    api: &Api,
-    log: LogId,
-    seq: Seq,
-) -> Result<Option<LogEntry>, vatra_client::Error> {
-    Ok(api
-        .call(ListLogs {
-            log: Some(log),
-            seq: Some(seq.0),
-            ..ALL_LOGS
-        })?
-        .logs
-        .first()
-        .and_then(|head| head.last))
+/// Returns all entries that the node stores of a log, on any branch.
+pub(super) fn stored_entries(head: &LogHead) -> LogEnd {
+    LogEnd::from_iter(head.ranges.iter().copied()).with_pins(head.pins.iter().copied())
+}
+
+/// Returns an end that keeps the entry `seq` of `log` and the branch that leads to it.
+pub(super) fn end_after(api: &Api, log: LogId, seq: Seq) -> Result<LogEnd, vatra_client::Error> {
+    let listed = api.call(ListLogs {
+        log: Some(log),
+        seq: Some(seq.0),
+        ..ALL_LOGS
+    })?;
+
+    let end = listed.logs.into_iter().next().and_then(|head| {
+        let last = head.last?;
+        Some(LogEnd::after(last.seq, last.hash).with_pins(head.branch))
+    });
+    Ok(end.unwrap_or_default())
 }
 
 /// Returns the cutoff that removed or demoted `member`, extended to the later entries and statements that the selected
@@ -105,8 +109,8 @@ pub(super) fn extended_cutoff(
             continue;
         }
         let end = earlier.cutoff.end_of(&log.head.log);
-        let both = end.ranges().iter().chain(&log.head.ranges);
-        extended.cutoff.keep(log.head.log, both.copied().collect());
+        let stored = log.to_head().cutoff_under(charter).end_of(&log.head.log);
+        extended.cutoff.keep(log.head.log, end.extended_by(&stored));
         for statement in &log.head.void_statements {
             if !end.contains(statement.seq) {
                 extended.cutoff.statements.insert(statement.id);

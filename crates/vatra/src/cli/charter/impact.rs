@@ -11,12 +11,14 @@ use vatra_protocol::charter::LogEnd;
 use vatra_protocol::{NodeKey, SeqRange};
 
 use super::codes;
-use super::heads::ALL_LOGS;
+use super::heads::{ALL_LOGS, stored_entries};
 use crate::cli::api::Api;
 use crate::cli::print;
 
 /// Maximum number of retracted records that are named.
 const RECORDS_SHOWN_MAX: usize = 50;
+/// Maximum number of entries of dropped branches whose changes are counted per log. Each takes a request.
+const BRANCH_ENTRIES_MAX: usize = 200;
 /// Time for which the queried node may catch up before a cutoff is compared with its logs.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between queries while the node catches up.
@@ -54,6 +56,32 @@ impl Voided {
                 ..ALL_LOGS
             })?;
             for contents in counted.logs.into_iter().filter_map(|log| log.contents) {
+                self.add_contents(contents);
+            }
+        }
+
+        Ok(total.saturating_add(self.add_branches(api, log, end)?))
+    }
+
+    /// Adds the changes of the stored entries in whose place `end` pins others. Returns the number of these entries.
+    fn add_branches(&mut self, api: &Api, log: &LogHead, end: &LogEnd) -> anyhow::Result<u64> {
+        let mut dropped = stored_entries(log).pins().to_vec();
+        dropped.retain(|pin| end.contradicts(pin.seq, pin.hash));
+        self.0.truncated |= dropped.len() > BRANCH_ENTRIES_MAX;
+
+        let mut total = 0;
+        for pin in dropped.into_iter().take(BRANCH_ENTRIES_MAX) {
+            let counted = api.call(ListLogs {
+                log: Some(log.log),
+                from: Some(pin.seq.0),
+                to: pin.seq.next().map(|next| next.0),
+                hash: Some(pin.hash),
+                ..ALL_LOGS
+            })?;
+
+            // An entry that is already void has no changes.
+            for contents in counted.logs.into_iter().filter_map(|log| log.contents) {
+                total += u64::from(contents != LogContents::default());
                 self.add_contents(contents);
             }
         }
@@ -142,6 +170,33 @@ pub(super) fn wait_for_catch_up(
         spinner.tick();
         std::thread::sleep(CATCH_UP_POLL);
     }
+}
+
+/// Returns a warning if `end` decides about the branches of the stored `log`, or leaves them undecided.
+pub(super) fn branch_warning(log: &LogHead, end: &LogEnd) -> Option<String> {
+    let id = log.log;
+    if let Some(seq) = log.unpinned_fork {
+        if !end.contains(seq) {
+            return Some(format!(
+                "the cut retracts both branches of log {id} from entry {seq}, and ALSO THE GENUINE ENTRIES after them; \
+                 publish the genuine alerts again"
+            ));
+        }
+        if !end.is_pinned(seq) {
+            return Some(format!(
+                "log {id} has a branch at entry {seq} that a retired key may have signed; it stays in effect, and \
+                 `vatra doctor` shows how to retract or accept it"
+            ));
+        }
+    }
+
+    let accepted_now = log.unpinned_fork.filter(|seq| end.pins_at(*seq).len() > 1);
+    let seq = accepted_now.or(end.first_kept_fork())?;
+    Some(format!(
+        "the cut ACCEPTS SEVERAL BRANCHES of log {id} from entry {seq}; this is right only if {} has confirmed the alerts \
+         that are marked `forked`",
+        log.member
+    ))
 }
 
 /// Returns warnings about the members that have not confirmed the entries of `subject`.

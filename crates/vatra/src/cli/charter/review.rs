@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use vatra_api_types::routes::ReadStatus;
-use vatra_api_types::{LogEntry, LogStatement, Status};
+use vatra_api_types::{LogStatement, Status};
 use vatra_config::{ConfigFile, decode_certificate};
 use vatra_founding::CharterDraft;
 use vatra_founding::charter_changes::{abbreviate, revoked_nodes};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
-use vatra_protocol::charter::{Charter, CharterEpoch, Cutoff, PinnedRange, Revocation};
+use vatra_protocol::charter::{Charter, CharterEpoch, Cutoff, PinnedEntry, Revocation};
 use vatra_protocol::erasure::ChangeRef;
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
 
-use super::heads::{ListedLog, entry_at};
+use super::heads::{ListedLog, end_after};
 use super::holder::selected_charter;
 use super::impact::{self, CATCH_UP_TIMEOUT, Voided};
 use crate::cli::api::Api;
@@ -172,6 +172,9 @@ impl Witness {
             if entries > 0 {
                 *retracted.entry(writer.key).or_default() += entries;
             }
+            review
+                .warnings
+                .extend(impact::branch_warning(&log.head, &end));
             review_statements(log, &next, review);
         }
 
@@ -220,45 +223,34 @@ impl Witness {
         Ok(())
     }
 
-    /// Returns a warning if the node does not store all the last valid entries of `cutoff`, the cutoff of `subject`.
+    /// Returns a warning if the node does not store all the pinned entries of `cutoff`, the cutoff of `subject`.
     fn check_ends(
         &self,
         api: &Api,
         cutoff: &Cutoff,
         subject: &str,
     ) -> anyhow::Result<Option<String>> {
-        let stored: BTreeMap<_, _> = self
-            .logs
-            .iter()
-            .map(|log| (log.head.log, &log.head))
-            .collect();
+        let stored = BTreeMap::from_iter(self.logs.iter().map(|log| (log.head.log, log.stored())));
 
         let mut unknown = Vec::new();
-        let ranges = cutoff
-            .logs
-            .iter()
-            .flat_map(|(log, end)| end.ranges().iter().map(move |range| (log, range)));
-        for (
-            log,
-            range @ PinnedRange {
-                last: seq, hash, ..
-            },
-        ) in ranges
-        {
-            let named = Some(LogEntry {
-                seq: *seq,
-                hash: *hash,
-            });
-            let is_stored = match stored.get(log) {
-                None => false,
-                Some(head) if head.last == named || head.ranges.contains(range) => true,
-                Some(_) => match entry_at(api, *log, *seq) {
-                    Err(error) if error.status() == Some(404) => false,
-                    entry => entry? == named,
-                },
-            };
-            if !is_stored {
-                unknown.push(format!("log {log} of {subject} up to entry {seq}"));
+        for (log, end) in &cutoff.logs {
+            for &PinnedEntry { seq, hash } in end.pins() {
+                let is_stored = match stored.get(log) {
+                    None => false,
+                    Some(stored) if stored.is_pinned(seq) || !stored.contains(seq) => {
+                        stored.covers(seq, hash)
+                    }
+                    Some(_) => match end_after(api, *log, seq) {
+                        Err(error) if error.status() == Some(404) => false,
+                        found => found?.last() == Some((seq, hash)),
+                    },
+                };
+
+                // The first one suffices, and a forked log can have thousands.
+                if !is_stored {
+                    unknown.push(format!("log {log} of {subject} up to entry {seq}"));
+                    break;
+                }
             }
         }
 

@@ -11,13 +11,12 @@ use clap::Args;
 use vatra_api_types::routes::ReadStatus;
 use vatra_api_types::{LogHead, LogStatement, StatementKind, UnconfirmedMembers};
 use vatra_founding::node_register::NodeRegister;
-use vatra_founding::signing_request::count_entries;
 use vatra_founding::{CharterDraft, PublicMember};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
-use vatra_protocol::charter::{Charter, Cutoff, LogEnd, Revocation};
+use vatra_protocol::charter::{Charter, Cutoff, LogEnd, PinnedEntry, Revocation};
 use vatra_protocol::{ChangeId, LogId, MemberCode, NodeKey, Seq};
 
-use super::heads::{ListedLog, entry_at};
+use super::heads::{ListedLog, end_after, stored_entries};
 use super::holder::CharterHolder;
 use super::impact::{self, CATCH_UP_TIMEOUT, Voided};
 use super::print_draft;
@@ -47,15 +46,24 @@ pub(crate) struct RevokeArgs {
 pub(in crate::cli) struct RevokedNode {
     /// Node name, such as lt-2, or node key.
     node: String,
-    /// Keep a log valid only up to and including sequence number SEQ. LOG:none invalidates the whole log.
+    /// Keep a log valid only up to and including sequence number SEQ, on the branch that leads to it. LOG:none invalidates
+    /// the whole log. LOG:all accepts the branches that have appeared since the log was ended.
     #[arg(long = "keep", value_name = "LOG:SEQ", value_parser = parse_keep)]
-    keep: Vec<(LogId, Option<Seq>)>,
+    keep: Vec<(LogId, Keep)>,
     /// Keep an erasure or pruning checkpoint valid although its grace period has not ended. `all` keeps all of them.
     #[arg(long, value_name = "ID", value_parser = parse_statement)]
     keep_statement: Vec<StatementSelector>,
     /// Void an erasure or pruning checkpoint although its records are already deleted or an earlier revocation kept it.
     #[arg(long, value_name = "ID")]
     void_statement: Vec<ChangeId>,
+}
+
+/// What `--keep` keeps of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Keep {
+    Nothing,
+    UpTo(Seq),
+    AllBranches,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,17 +82,20 @@ fn parse_statement(text: &str) -> Result<StatementSelector, String> {
     }
 }
 
-fn parse_keep(text: &str) -> Result<(LogId, Option<Seq>), String> {
-    let (log, seq) = text.split_once(':').ok_or("expected LOG:SEQ or LOG:none")?;
+fn parse_keep(text: &str) -> Result<(LogId, Keep), String> {
+    let (log, seq) = text
+        .split_once(':')
+        .ok_or("expected LOG:SEQ, LOG:none or LOG:all")?;
     let log = log
         .parse()
         .map_err(|error| format!("invalid log ID {log:?}: {error}"))?;
     match seq {
-        "none" => Ok((log, None)),
+        "none" => Ok((log, Keep::Nothing)),
+        "all" => Ok((log, Keep::AllBranches)),
         seq => match seq.parse() {
-            Ok(seq) => Ok((log, Some(Seq(seq)))),
+            Ok(seq) => Ok((log, Keep::UpTo(Seq(seq)))),
             Err(_) => Err(format!(
-                "invalid sequence number {seq:?}: expected a number or `none`"
+                "invalid sequence number {seq:?}: expected a number, `none` or `all`"
             )),
         },
     }
@@ -180,7 +191,7 @@ pub(in crate::cli) fn plan_revocation(
     let mut plan = resolve_node(&api, &scope, &key.to_string())?;
     plan.unconfirmed = unconfirmed;
 
-    for (log, seq) in &args.keep {
+    for (log, keep) in &args.keep {
         let Some(entry) = plan
             .logs
             .iter_mut()
@@ -191,12 +202,18 @@ pub(in crate::cli) fn plan_revocation(
                 args.node
             )));
         };
-        let last = match seq {
-            Some(seq) => entry_at(&api, *log, *seq)?,
-            None => None,
+        let limit = match keep {
+            Keep::Nothing => LogEnd::default(),
+            // This is the remedy for an unpinned branch. It must not drop those that were accepted earlier.
+            Keep::UpTo(seq) if entry.head.unpinned_fork.is_some_and(|fork| *seq < fork) => {
+                let last = end_after(&api, *log, *seq)?;
+                let ranges = LogEnd::from_iter(last.ranges().iter().copied());
+                ranges.with_pins(entry.kept.pins().iter().copied())
+            }
+            Keep::UpTo(seq) => end_after(&api, *log, *seq)?,
+            Keep::AllBranches => stored_entries(&entry.head),
         };
-        let limit = last.map(|last| LogEnd::after(last.seq, last.hash));
-        entry.kept = entry.kept.intersection(&limit.unwrap_or_default());
+        entry.kept = entry.kept.intersection(&limit);
     }
 
     for selector in &args.keep_statement {
@@ -211,8 +228,23 @@ pub(in crate::cli) fn plan_revocation(
     for planned in &plan.logs {
         let cutoff = &mut plan.revocation.cutoff;
         cutoff.keep(planned.head.log, planned.kept.clone());
+
+        // A statement must not outlast its entry, and the node does not say on which branch it is.
+        let stored = stored_entries(&planned.head);
+        let loses_branch = |seq| {
+            let is_dropped = |pin: &PinnedEntry| !planned.kept.covers(seq, pin.hash);
+            args.keep
+                .iter()
+                .any(|(log, keep)| *log == planned.head.log && *keep != Keep::AllBranches)
+                && stored.pins_at(seq).iter().any(is_dropped)
+        };
+
         for statement in &planned.head.statements {
+            let is_named = args
+                .keep_statement
+                .contains(&StatementSelector::One(statement.id));
             if planned.kept.contains(statement.seq)
+                && (is_named || !loses_branch(statement.seq))
                 && is_statement_kept(args, statement, planned.head.ended.is_some())
             {
                 cutoff.statements.insert(statement.id);
@@ -266,7 +298,11 @@ fn is_statement_kept(args: &RevokedNode, statement: &LogStatement, is_log_ended:
 impl RevocationPlan {
     /// Returns the number of entries of the key that the queried node stores.
     pub(in crate::cli) fn stored_entries(&self) -> u64 {
-        count_entries(self.logs.iter().flat_map(|planned| &planned.head.ranges))
+        let counts = self
+            .logs
+            .iter()
+            .map(|planned| stored_entries(&planned.head).entry_count());
+        counts.fold(0, u64::saturating_add)
     }
 
     /// Returns the stored changes that the revocation retracts, and warnings about them and about unconfirmed members.
@@ -277,6 +313,9 @@ impl RevocationPlan {
         }
 
         let mut warnings = voided.warnings(api);
+        for planned in &self.logs {
+            warnings.extend(impact::branch_warning(&planned.head, &planned.kept));
+        }
         warnings.extend(impact::unconfirmed_warnings(&self.unconfirmed, "this key"));
         Ok((voided, warnings))
     }
@@ -385,9 +424,15 @@ fn resolve_node(api: &Api, scope: &Scope, node: &str) -> anyhow::Result<Revocati
     let mut cutoffs = Vec::new();
     for log in &logs {
         if log.writer().key == key {
+            // The node also stores void entries, and branches that nobody has accepted.
+            let mut kept = log.stored();
+            if let Some(end) = scope.charter.log_end(log.writer(), &log.head.log) {
+                kept = kept.without_new_pins(&end).intersection(&end);
+            }
+
             cutoffs.push(PlannedLog {
                 head: log.head.clone(),
-                kept: log.stored(),
+                kept,
             });
         }
     }
@@ -477,10 +522,17 @@ mod tests {
     }
 
     #[test]
-    fn keep_accepts_sequence_number_or_none() {
+    fn keep_accepts_sequence_number_none_or_all() {
         let log = LogId([7; 16]);
-        assert_eq!(parse_keep(&format!("{log}:12")), Ok((log, Some(Seq(12)))));
-        assert_eq!(parse_keep(&format!("{log}:none")), Ok((log, None)));
+        assert_eq!(
+            parse_keep(&format!("{log}:12")),
+            Ok((log, Keep::UpTo(Seq(12))))
+        );
+        assert_eq!(parse_keep(&format!("{log}:none")), Ok((log, Keep::Nothing)));
+        assert_eq!(
+            parse_keep(&format!("{log}:all")),
+            Ok((log, Keep::AllBranches))
+        );
 
         for wrong in [
             log.to_string(),

@@ -399,3 +399,47 @@ proptest! {
         prop_assert!(both == reversed && both.is_within(&one) && both.is_within(&other));
     }
 }
+
+#[test]
+fn pins_have_one_encoding_and_leave_an_unforked_log_unchanged() {
+    let encoding = |pins: &[(u8, u8)]| {
+        encoded(|e| {
+            e.array(2)?.array(1)?.array(2)?.bytes(&LOG.0)?.array(1)?;
+            e.array(3 + u64::from(!pins.is_empty()))?
+                .u8(0)?
+                .u8(9)?
+                .bytes(&[2; 32])?;
+            if !pins.is_empty() {
+                e.array(pins.len() as u64)?;
+            }
+            for (seq, hash) in pins {
+                e.array(2)?.u8(*seq)?.bytes(&[*hash; 32])?;
+            }
+            e.array(0).map(drop)
+        })
+    };
+    let decode = |bytes: &[u8]| Cutoff::decode(&mut minicbor::Decoder::new(bytes));
+
+    assert_eq!(encoded(|e| cutoff_at(9).encode(e)), encoding(&[]));
+
+    let bytes = encoding(&[(4, 1), (4, 7), (9, 3)]);
+    let forked = decode(&bytes).expect("the pins are valid");
+    assert_eq!(encoded(|e| forked.encode(e)), bytes);
+
+    let end = forked.end_of(&LOG);
+    for (seq, valid) in [(3, vec![1, 2, 3, 7]), (4, vec![1, 7]), (9, vec![2, 3])] {
+        let mut hashes = vec![1, 2, 3, 7];
+        hashes.retain(|hash| end.covers(Seq(seq), EntryHash([*hash; 32])));
+        assert_eq!(hashes, valid, "entry {seq}");
+    }
+
+    for invalid in [
+        &[(4, 7), (4, 1)][..],
+        &[(4, 1), (4, 1)],
+        &[(9, 2)],
+        &[(9, 1)],
+        &[(10, 3)],
+    ] {
+        assert!(decode(&encoding(invalid)).is_err(), "{invalid:?}");
+    }
+}

@@ -1,0 +1,90 @@
+//! The sequence numbers at which the stored entries of a log do not form one chain (ADR 0121).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vatra_protocol::Seq;
+use vatra_protocol::charter::LogEnd;
+use vatra_protocol::limits::STRAYS_MAX;
+
+use crate::AheadRow;
+
+/// Returns the numbers at which `rows` has several entries, or one that an entry with the next number does not name.
+pub fn ambiguous(rows: impl IntoIterator<Item = AheadRow>) -> BTreeSet<u64> {
+    let rows = Vec::from_iter(rows);
+    let hashes = BTreeMap::from_iter(rows.iter().map(|row| (row.seq, row.hash)));
+
+    let mut numbers = BTreeSet::new();
+    for row in &rows {
+        if hashes[&row.seq] != row.hash {
+            numbers.insert(row.seq);
+        }
+
+        if let Some(below) = row.seq.checked_sub(1)
+            && hashes.get(&below).is_some_and(|hash| *hash != row.prev)
+        {
+            numbers.insert(below);
+        }
+    }
+
+    numbers
+}
+
+/// Returns the numbers at which the valid ones among `rows` are [`ambiguous`], but which `end` does not pin.
+///
+/// The drafter of the cutoff did not have these branches, so the key may have signed one after it was retired.
+pub fn unpinned(rows: impl IntoIterator<Item = AheadRow>, end: &LogEnd) -> BTreeSet<u64> {
+    let is_valid = |row: &AheadRow| end.covers(Seq(row.seq), row.hash);
+    let mut numbers = ambiguous(rows.into_iter().filter(is_valid));
+    numbers.retain(|seq| !end.is_pinned(Seq(*seq)));
+    numbers
+}
+
+/// Returns the first [`unpinned`] number of a log that is forked at `fork_seq` and has these `strays`.
+///
+/// A node that has reached the limit of strays may lack the second branch, or not know all that it stores. The fork proof then
+/// suffices.
+pub fn first_unpinned(fork_seq: u64, strays: &[AheadRow], end: &LogEnd) -> Option<u64> {
+    let is_open = end.contains(Seq(fork_seq)) && !end.is_pinned(Seq(fork_seq));
+    if is_open && strays.len() >= STRAYS_MAX {
+        return Some(fork_seq);
+    }
+
+    unpinned(strays.iter().copied(), end).pop_first()
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_protocol::EntryHash;
+    use vatra_protocol::charter::PinnedEntry;
+
+    use super::*;
+
+    fn row(seq: u64, branch: u8) -> AheadRow {
+        AheadRow {
+            seq,
+            hash: EntryHash([branch; 32]),
+            prev: EntryHash([1; 32]),
+        }
+    }
+
+    #[test]
+    fn second_branch_is_reported_until_it_is_pinned() {
+        let end = LogEnd::after(Seq(9), EntryHash([1; 32]));
+        let rows = [row(4, 1), row(5, 1), row(5, 2)];
+        assert_eq!(first_unpinned(4, &rows[..2], &end), None);
+        assert_eq!(first_unpinned(4, &rows, &end), Some(5));
+
+        let pins = rows.map(|row| PinnedEntry {
+            seq: Seq(row.seq),
+            hash: row.hash,
+        });
+        assert_eq!(first_unpinned(4, &rows, &end.with_pins(pins)), None);
+    }
+
+    #[test]
+    fn limit_of_strays_does_not_hide_a_fork() {
+        let end = LogEnd::after(Seq(20_000), EntryHash([1; 32]));
+        let rows = Vec::from_iter((2..).take(STRAYS_MAX).map(|seq| row(seq, 1)));
+        assert_eq!(first_unpinned(2, &rows, &end), Some(2));
+    }
+}
