@@ -145,17 +145,7 @@ def write_records(history, out):
     shown = {view["id"] for view in records["alerts"] + records["contacts"]}
     assert shown.isdisjoint(history.absent), shown.intersection(history.absent)
 
-    for node in history.lab.running():
-        node.stop()
-
-    reader = history.lab.adopt("reader")
-    reader.cli(
-        *["node", "init", "--member", keys_of(READER), "--site", "archive"],
-        *["--node", reader.name, "--charter", out / "charter.vatra"],
-        *["--mesh", f"127.0.0.1:{reader.mesh_port}"],
-        *["--api", f"127.0.0.1:{reader.api_port}"],
-    )
-    reader.start()
+    reader = history.lab.replace_with_reader(READER, out / "charter.vatra")
     reader.cli("bundle", "import", "history.bundle", "--receipt", "history.receipt")
     wait_until("the same records at a new node", lambda: records_at(reader) == records)
 

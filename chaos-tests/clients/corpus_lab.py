@@ -1,4 +1,4 @@
-"""Runs the real nodes that write the frozen corpus, through their CLI and HTTP API only. Imported by corpus.py."""
+"""Runs the real nodes that write the frozen corpus, through their CLI and HTTP API only. Imported by its generators."""
 
 import contextlib
 import http.client
@@ -56,6 +56,21 @@ class Lab:
         """Adds a node with the next pair of ports."""
         self.nodes[name] = Node(self, name, self.base_port + 2 * len(self.nodes))
         return self.nodes[name]
+
+    def replace_with_reader(self, member, charter):
+        """Stops all nodes, and starts a new one of `member` that has no peers."""
+        for node in self.running():
+            node.stop()
+
+        reader = self.adopt("reader")
+        reader.cli(
+            *["node", "init", "--member", keys_of(member), "--site", "archive"],
+            *["--node", reader.name, "--charter", charter],
+            *["--mesh", f"127.0.0.1:{reader.mesh_port}"],
+            *["--api", f"127.0.0.1:{reader.api_port}"],
+        )
+        reader.start()
+        return reader
 
     def vatra(self, *arguments):
         command = [self.binary, *map(str, arguments)]

@@ -41,7 +41,7 @@ from corpus_encoding import (
 )
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-DICTIONARY = REPOSITORY / "crates/mesh/vatra-protocol/dict/alert-1.zdict"
+DICTIONARY = REPOSITORY / "corpus/1/alert-1.zdict"
 
 LOG = log_id()
 FIRST = opening()

@@ -116,9 +116,9 @@ fn check_views(client: &Client, kind: &str, expected: &Value) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the only node of `lab` serves exactly the expected records and files, once it has decrypted them.
-fn check_records(lab: &Lab) -> Result<()> {
-    let expected: Value = serde_json::from_slice(&fs::read(frozen("records.json"))?)?;
+/// Checks that the only node of `lab` serves exactly the records in the file `name`, which it returns.
+fn check_records_of(lab: &Lab, name: &str) -> Result<Value> {
+    let expected: Value = serde_json::from_slice(&fs::read(frozen(name))?)?;
     let client = lab.client(0);
 
     lab.wait_until(SECONDS_MAX, "the expected records", || {
@@ -126,6 +126,13 @@ fn check_records(lab: &Lab) -> Result<()> {
         check_views(client, "contacts", &expected["contacts"])?;
         Ok(true)
     })?;
+    Ok(expected)
+}
+
+/// Checks that the only node of `lab` serves exactly the expected records and files, once it has decrypted them.
+fn check_records(lab: &Lab) -> Result<()> {
+    let expected = check_records_of(lab, "records.json")?;
+    let client = lab.client(0);
 
     ensure!(!items(&expected["files"]).is_empty());
     for file in items(&expected["files"]) {
@@ -139,10 +146,10 @@ fn check_records(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-/// Copies the keys of UA to `to`. Git does not keep the permissions that a key file needs.
-fn copy_keys(to: &Path) -> Result<()> {
+/// Copies the keys in `from` to `to`. Git does not keep the permissions that a key file needs.
+fn copy_keys(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir(to)?;
-    for file in fs::read_dir(frozen("keys/ua"))? {
+    for file in fs::read_dir(from)? {
         let file = file?;
         let copy = to.join(file.file_name());
         fs::copy(file.path(), &copy)?;
@@ -157,12 +164,16 @@ fn import_at_new_node(name: &str) -> Result<(Lab, Value)> {
     let mut lab = Lab::empty(1, None)?;
     let (mesh, api) = lab.addresses(0);
     let [keys, dir, receipt] = ["keys", "reader", "receipt"].map(|it| lab.dir().join(it));
-    copy_keys(&keys)?;
+
+    // Each history has a federation of its own.
+    let bundle = frozen(name);
+    let beside = |name| Path::new(&bundle).with_file_name(name);
+    copy_keys(&beside("keys/ua"), &keys)?;
 
     let options = [
         ["--member", &keys.display().to_string()],
         ["--dir", &dir.display().to_string()],
-        ["--charter", &frozen("charter.vatra")],
+        ["--charter", &beside("charter.vatra").display().to_string()],
         ["--mesh", &mesh.to_string()],
         ["--api", &api.to_string()],
         ["--site", "archive"],
@@ -174,7 +185,6 @@ fn import_at_new_node(name: &str) -> Result<(Lab, Value)> {
     lab.adopt("new-reader", "UA", &dir)?;
     lab.start(0)?;
 
-    let bundle = frozen(name);
     let receipt = receipt.display().to_string();
     let import = ["bundle", "import", &bundle, "--receipt", &receipt, "--json"];
     let imported = lab.cli(0).run(import)?.expect_code(0)?.json()?;
@@ -240,6 +250,12 @@ fn frozen_bundle_gives_expected_records_and_matches_its_receipt() -> Result<()> 
     }
 
     Ok(())
+}
+
+#[test]
+fn frozen_forks_give_expected_records() -> Result<()> {
+    let (lab, _) = import_at_new_node("forks/history.bundle")?;
+    check_records_of(&lab, "forks/records.json").map(drop)
 }
 
 #[test]
