@@ -70,7 +70,8 @@ class History:
 
     def replaced_root(self):
         ua, lt = self.ua, self.lt
-        self.fork(lt, "Replaced root key: both branches of a trusted node, without a cutoff")
+        title = "Replaced root key: both branches of a trusted node, without a cutoff"
+        self.fork(lt, title)
 
         keys = keys_of("LT-new")
         self.lab.vatra("member", "new", "--code", "LT", "--name", "LT", "--out", keys)
