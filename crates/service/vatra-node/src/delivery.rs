@@ -13,7 +13,6 @@ mod sinks;
 mod subscriptions;
 mod test_pages;
 mod turn;
-mod unshared_pages;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,13 +23,12 @@ use tokio::sync::watch;
 pub(crate) use self::connectors::{Connectors, USE_READING_NODE, Update, forbidden, successor};
 pub use self::subscriptions::{AcknowledgeError, OpenedSubscription, SubscriptionAction};
 pub(crate) use self::turn::Turn;
-pub(crate) use self::unshared_pages::SavedPages;
-use self::unshared_pages::UnsharedPages;
 use crate::context::Context;
 use crate::delivery::lateness::Lateness;
 use crate::delivery::portable_cursors::PortableCursors;
 use crate::desk::Desk;
 use crate::read::Catalog;
+use crate::unshared_pages::UnsharedPages;
 
 /// The site's named subscriptions and sinks. Changes require a quorum, but listing and consuming do not.
 pub struct Subscriptions {

@@ -46,6 +46,7 @@
 
 // Each module uses only the groups above its own, which `chaos-tests/tests/repository/workspace.rs` checks.
 mod sink_trust;
+mod unshared_pages;
 
 pub mod health;
 

@@ -15,8 +15,8 @@ use vatra_runtime::threads::served::ServedTime;
 use vatra_store::Fence;
 
 use super::{AlarmSenders, Code, FindingExt, Findings, finding};
-use crate::delivery::SavedPages;
 use crate::sink_trust::{AcceptedSinks, UNREADABLE};
+use crate::unshared_pages::SavedPages;
 
 /// What this version cannot read. A text without a name is the reason.
 #[derive(Clone, Debug, Default)]

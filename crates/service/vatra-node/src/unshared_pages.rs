@@ -26,7 +26,7 @@ impl StateFile for SavedPages {
     }
 }
 
-pub(super) struct UnsharedPages {
+pub(crate) struct UnsharedPages {
     path: PathBuf,
     /// What the previous process has left, until its pagers have started.
     inherited: Mutex<SavedPages>,
@@ -35,7 +35,7 @@ pub(super) struct UnsharedPages {
 
 impl UnsharedPages {
     /// Reads the file in the node directory `dir`.
-    pub(super) fn load(dir: &Path) -> UnsharedPages {
+    pub(crate) fn load(dir: &Path) -> UnsharedPages {
         let path = dir.join(OPEN_PAGES_FILE);
         let saved = SavedPages::read_or_log(&path).unwrap_or_default();
         UnsharedPages {
@@ -46,12 +46,12 @@ impl UnsharedPages {
     }
 
     /// Returns the pages of the pager `name` that the previous process has left. Later calls return none.
-    pub(super) fn take_inherited(&self, name: &str) -> PagerReport {
+    pub(crate) fn take_inherited(&self, name: &str) -> PagerReport {
         self.inherited.lock().0.remove(name).unwrap_or_default()
     }
 
     /// Replaces the pages of the pager `name` with those of `report`. It does not wait for the disk.
-    pub(super) fn set(&self, name: &str, report: &PagerReport) {
+    pub(crate) fn set(&self, name: &str, report: &PagerReport) {
         let mut pages = PagerReport::default();
         pages.add_pages(report.clone());
 
@@ -66,7 +66,7 @@ impl UnsharedPages {
     }
 
     /// Forgets the pagers for whose names `exists` returns `false`.
-    pub(super) fn retain(&self, exists: impl Fn(&str) -> bool) {
+    pub(crate) fn retain(&self, exists: impl Fn(&str) -> bool) {
         self.current.send_if_modified(|saved| {
             let count = saved.0.len();
             saved.0.retain(|name, _| exists(name));
@@ -75,7 +75,7 @@ impl UnsharedPages {
     }
 
     /// Returns a task that writes each change to the file.
-    pub(super) fn writer(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn writer(&self) -> impl Future<Output = ()> + use<> {
         let path = self.path.clone();
         let mut changes = self.current.subscribe();
         async move {
