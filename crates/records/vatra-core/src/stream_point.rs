@@ -52,16 +52,48 @@ impl StreamPoint {
 
     /// Lowers the heights to those that the `portable` cursor covers too. A cursor that cannot be parsed covers nothing.
     pub fn limit_to(&mut self, portable: &str) {
-        let covered = match portable.parse() {
+        let shared = match portable.parse() {
             // The other parts are carried over for sealing keys that their node lacks.
-            Ok(ResumePoint::Portable(parts)) => parts.first().map(|it| self.lineage.expand(it)),
+            Ok(ResumePoint::Portable(parts)) => parts.first().map(|it| self.shared_heights(it)),
             _ => None,
         };
-        let covered = covered.unwrap_or_default();
+        self.heights = shared.unwrap_or_default();
+    }
 
-        for (log, height) in &mut self.heights {
+    /// Returns the `portable` cursor without the entries beyond this point, or `None` if it cannot be parsed. Each of
+    /// its parts keeps its sealing keys.
+    pub fn cap(&self, portable: &str) -> Option<String> {
+        let Ok(ResumePoint::Portable(parts)) = portable.parse() else {
+            return None;
+        };
+        let (first, carried) = parts.split_first()?;
+
+        let cap_part = |part: &CursorPart| {
+            let heights = self.shared_heights(part);
+            CursorPart {
+                keys: part.keys.clone(),
+                ..self.lineage.compress(&heights, CURSOR_LOGS_MAX)
+            }
+        };
+        let capped = StreamPoint {
+            position: self.position,
+            heights: self.shared_heights(first),
+            lineage: self.lineage.clone(),
+            keys: first.keys.clone().unwrap_or_default(),
+            carried: carried.iter().map(cap_part).collect(),
+        };
+        capped.portable()
+    }
+
+    /// Returns the heights that both this point and `part` cover.
+    fn shared_heights(&self, part: &CursorPart) -> BTreeMap<LogId, u64> {
+        let covered = self.lineage.expand(part);
+
+        let mut heights = self.heights.clone();
+        for (log, height) in &mut heights {
             *height = covered.get(log).map_or(0, |covered| *covered.min(height));
         }
+        heights
     }
 
     /// Encodes the point as a portable cursor.
@@ -129,6 +161,26 @@ mod tests {
 
         point.limit_to("");
         assert_eq!(point.portable(), point_at(BTreeMap::new()).portable());
+    }
+
+    #[test]
+    fn cap_lowers_every_part_and_keeps_its_keys() {
+        let log = LogId([1; 16]);
+        let cursor = |heights: [u64; 3]| {
+            let parts = heights
+                .into_iter()
+                .zip(1..)
+                .map(|(height, key)| CursorPart {
+                    heights: [(log, height)].into(),
+                    checksum: None,
+                    keys: Some([KeyTag::of(&[key; 32])].into()),
+                });
+            ResumePoint::Portable(parts.collect()).to_string()
+        };
+
+        let point = point_at([(log, 5)].into());
+        assert_eq!(point.cap(&cursor([9, 7, 3])), Some(cursor([5, 5, 3])));
+        assert_eq!(point.cap(""), None);
     }
 
     #[test]
