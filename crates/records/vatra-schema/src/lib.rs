@@ -66,6 +66,7 @@ pub mod part;
 pub mod draft;
 pub mod event;
 pub mod foreign;
+pub mod keyword;
 pub mod urgent;
 pub mod view;
 

@@ -16,6 +16,7 @@ use vatra_protocol::{Class, MemberCode};
 use vatra_schema::change::RecordKind;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 pub use vatra_schema::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
+use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::view::Summary;
 
 use crate::Doubt;
@@ -97,8 +98,8 @@ enum Condition {
     /// Bit 0 selects real operations and bit 1 selects exercises.
     Realm(u32),
     Exercise(Exercise),
-    /// Countries and ISO 3166-2 subdivisions.
-    Place(Vec<String>),
+    /// The wanted countries, and [`Keyword::Anywhere`].
+    Place(Vec<Keyword>),
 }
 
 impl Condition {
@@ -111,6 +112,24 @@ impl Condition {
                 | Condition::ExternalId(_)
                 | Condition::Awaiting(_)
         )
+    }
+
+    fn on_keywords(&self) -> Option<KeywordCondition> {
+        Some(match self {
+            Condition::Place(places) => KeywordCondition::Any(places.clone()),
+            Condition::Exercise(exercise) => {
+                KeywordCondition::Any(vec![Keyword::Exercise(exercise.clone())])
+            }
+            Condition::ExternalId(id) => match id.strip_suffix('*') {
+                Some(prefix) => KeywordCondition::Prefix(Keyword::ExternalId(prefix.to_owned())),
+                None => KeywordCondition::Any(vec![Keyword::ExternalId(id.clone())]),
+            },
+            Condition::Awaiting(members) => {
+                let acknowledgements = members.iter().copied().map(Keyword::AcknowledgedBy);
+                KeywordCondition::NotAll(acknowledgements.collect())
+            }
+            _ => return None,
+        })
     }
 
     /// Returns whether the current view can be used to evaluate this condition for the `earlier` state of the record.
@@ -270,6 +289,13 @@ impl Filter {
             .map(Condition::key)
     }
 
+    /// Returns the conditions with which an index decides [`Filter::matches_view`] for an alert, except for `text`.
+    #[must_use]
+    pub fn keyword_conditions(&self) -> Vec<KeywordCondition> {
+        let conditions = self.conditions.iter();
+        conditions.filter_map(Condition::on_keywords).collect()
+    }
+
     /// Removes the `text` conditions and returns their values in lower case, for a caller that uses a search index.
     pub fn take_text(&mut self) -> Vec<String> {
         let texts = self
@@ -398,7 +424,7 @@ impl Filter {
 
         selected.all(|condition| match condition {
             Condition::Exercise(wanted) => fields.exercise.as_ref() == Some(wanted),
-            Condition::Place(wanted) => wanted.iter().any(|place| fields.may_affect(place)),
+            Condition::Place(wanted) => fields.places().iter().any(|place| wanted.contains(place)),
             Condition::Text(wanted) => fields.contains_text(wanted),
             Condition::ExternalId(wanted) => fields.has_external_id(wanted),
             Condition::Awaiting(members) => members
@@ -473,18 +499,9 @@ struct ResponseFields {
 }
 
 impl ViewFields<'_> {
-    /// Returns `false` only if the record is known to concern other countries than `country`.
-    fn may_affect(&self, country: &str) -> bool {
-        let mut subdivisions = self.areas.iter().flat_map(|area| &area.codes);
-        if subdivisions.any(|code| code.starts_with(country)) {
-            return true;
-        }
-        if !self.countries.is_empty() {
-            return self.countries.iter().any(|listed| listed == country);
-        }
-
-        // An area without a code can be anywhere.
-        self.areas.is_empty() || self.areas.iter().any(|area| area.codes.is_empty())
+    fn places(&self) -> Vec<Keyword> {
+        let areas = Vec::from_iter(self.areas.iter().map(|area| &area.codes[..]));
+        Keyword::of_places(&self.countries, &areas)
     }
 
     fn has_external_id(&self, wanted: &str) -> bool {
@@ -543,12 +560,13 @@ fn parse_condition(field: &'static str, value: &str) -> Result<Condition, Filter
         "sector" => Condition::Sector(parse_bit_set::<Sector>(field, value, |word| word as u8)?),
         "owner" => Condition::Owner(parse_members(field, value)?),
         "awaiting" => Condition::Awaiting(parse_members(field, value)?),
-        "place" => Condition::Place(
-            value
-                .split(',')
-                .map(parse_place)
-                .collect::<Result<_, _>>()?,
-        ),
+        "place" => {
+            let mut places = vec![Keyword::Anywhere];
+            for country in value.split(',') {
+                places.push(Keyword::Place(parse_place(country)?));
+            }
+            Condition::Place(places)
+        }
         "external_id" => Condition::ExternalId(value.to_owned()),
         "kind" => Condition::Kind(parse_bit_set::<AlertKind>(field, value, |word| word as u8)?),
         "status" => Condition::Status(parse_statuses(value)?),
