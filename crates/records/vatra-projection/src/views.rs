@@ -13,7 +13,7 @@ pub mod tombstones;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use vatra_protocol::erasure::{ChangeRef, ErasedRange, Statement};
@@ -78,6 +78,7 @@ pub struct Views {
     items: Mutex<ItemCache>,
     records: Mutex<RecordCache>,
     may_have_tombstones: AtomicBool,
+    load_count: AtomicU64,
 }
 
 /// A record together with its parts, which users see as a single record.
@@ -136,7 +137,19 @@ impl Views {
             records: Mutex::default(),
             // Lookups may be skipped only once `check_for_tombstones` has found none.
             may_have_tombstones: true.into(),
+            load_count: AtomicU64::default(),
         }
+    }
+
+    /// Returns the number of views that have been loaded so far, for tests of what a request costs.
+    ///
+    /// It includes the hits in the cache of list items, which would hide a scan of a small store.
+    pub fn load_count(&self) -> u64 {
+        self.load_count.load(Ordering::Relaxed)
+    }
+
+    fn count_load(&self) {
+        self.load_count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Loads the CRDT state of `record`, or returns `None` if the record is unknown.
@@ -171,6 +184,8 @@ impl Views {
         record: RecordId,
         detail: Detail,
     ) -> Result<Option<View>> {
+        self.count_load();
+
         let view = self
             .read_view(snapshot, record, detail)
             .and_then(|view| {
@@ -746,7 +761,8 @@ impl Views {
 
         match self.user_view(snapshot, row.record)? {
             Some(view) => {
-                let now = expiry::summary(&view, watermark);
+                let summary = current_summary(snapshot, row, &view)?;
+                let now = expiry::apply_watermark(summary, Expiry::of(&view), watermark);
                 let event = decoded.event(
                     row,
                     Some(now),
@@ -771,6 +787,24 @@ impl Views {
             None => Ok(None),
         }
     }
+}
+
+/// Returns the summary of `view`. Computing it hashes the text, so an alert whose only event is `row` has the stored one.
+fn current_summary(snapshot: &Snapshot, row: &StreamRow, view: &View) -> Result<Summary> {
+    let is_only_event = snapshot.id(row.record)?.is_some_and(|id| {
+        id.created == row.position && id.latest == row.position && id.flags[0] & FLAG_EDITED == 0
+    });
+
+    // A tombstone or the charter can end an alert before that has an event.
+    if is_only_event
+        && let Some(alert) = view.as_alert()
+        && let Some(stored) = Summary::from_bytes(&row.summary)
+        && (stored.status, stored.tlp) == (alert.status, alert.tlp)
+    {
+        return Ok(stored);
+    }
+
+    Ok(view.summary())
 }
 
 fn read_parts(

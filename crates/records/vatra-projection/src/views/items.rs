@@ -174,6 +174,7 @@ impl Views {
     ) -> Result<Option<Arc<ListItem>>> {
         let forks = self.origins.forks();
         if let Some(item) = self.items.lock().find(&forks, &record, latest) {
+            self.count_load();
             return Ok(Some(item));
         }
         let Some(item) = self.current_item(snapshot, record)?.map(Arc::new) else {
