@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use vatra_protocol::{ChangeId, Class, MemberCode, NodeKey, Position, RecordId, Sha256, WallMs};
+use vatra_protocol::{ChangeId, Class, MemberCode, NodeKey, Position, RecordId, WallMs};
 use vatra_schema::change::RecordKind;
 use vatra_schema::event::DeliveredType;
 pub use vatra_schema::event::EventType;
@@ -412,7 +412,8 @@ impl EncodedEvent {
 /// node that lags can return a subscriber to an older state, and the event that corrects this must not look like a
 /// duplicate.
 fn state_tag(presentation: Presentation, event: &StoredEvent, store: StoreId, replay: u64) -> u64 {
-    let mut hash = Sha256::new();
+    // A writer controls the view, so the hash must be cryptographic. SHA-256 would dominate the cost of a replay.
+    let mut hash = blake3::Hasher::new();
     if presentation.has_view() {
         hash.update(&event.view);
     }
@@ -422,13 +423,13 @@ fn state_tag(presentation: Presentation, event: &StoredEvent, store: StoreId, re
         EventType::AlertCreated | EventType::ContactCreated
     );
     if !is_creation || event.is_notice || presentation != Presentation::Plain {
-        hash.update(store.0);
-        hash.update(event.position.0.to_be_bytes());
-        hash.update(replay.to_be_bytes());
+        hash.update(&store.0);
+        hash.update(&event.position.0.to_be_bytes());
+        hash.update(&replay.to_be_bytes());
     }
 
     let hash = hash.finalize();
-    u64::from_be_bytes(std::array::from_fn(|index| hash[index]))
+    u64::from_be_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
 }
 
 /// Starts the JSON object of an event with its `specversion`, `id`, `type` and, if it has one, `cause`.
@@ -563,7 +564,7 @@ mod tests {
         let value: Value = serde_json::from_slice(&line).unwrap();
         let expected = json!({
             "specversion": "1.0",
-            "id": "04".repeat(16) + ".b8b3719ed7028a33",
+            "id": "04".repeat(16) + ".9146bbebfbafb69a",
             "source": format!("vatra://LT/{}", "02".repeat(32)),
             "type": "vatra.alert.created",
             "subject": "03".repeat(16),
@@ -593,7 +594,7 @@ mod tests {
             serde_json::from_slice(&EncodedEvent::new(&retracted, STORE).line()).unwrap();
         assert_eq!(
             value["id"],
-            json!(format!("{}.f2deea6d2ff33fd5.retracted", "04".repeat(16)))
+            json!(format!("{}.b2f10bee5c573521.retracted", "04".repeat(16)))
         );
         assert_eq!(value["type"], json!("vatra.alert.retracted"));
         assert_eq!(
