@@ -118,6 +118,53 @@ fn subscriber_recovers_from_a_visit_to_a_sibling_without_a_quorum() -> Result<()
 }
 
 #[test]
+fn progress_that_arrives_late_does_not_skip_what_a_lagging_node_has_overwritten() -> Result<()> {
+    let site = SiteLab::start(3)?;
+    let clients = site.token_on(&[0, 1], "service", "subscriber", "green")?;
+    site.run(0, "subscription add siem --for service --from-start")?;
+    let id = site.client(3).publish(&alert("Outage", "green"))?.id;
+    site.wait("the sibling", || {
+        Ok(site.client(1).has_alert(&id)? && site.subscription(1, "siem")?.is_object())
+    })?;
+
+    // This generation overrules any that the lagging node creates.
+    site.run(1, "link cut all --for 5m --reason test")?;
+    site.wait("a new generation", || {
+        site.run(0, "subscription replay siem --from-start")?;
+        Ok(true)
+    })?;
+
+    cancel(site.client(3), &id)?;
+    let mut events = clients[0].typed()?.follow(named(100));
+    site.wait("the acknowledgement", || {
+        let (event, _) = next(&mut events)?;
+        Ok(wait(events.acknowledge(&event))? && event.r#type == "vatra.alert.cancelled")
+    })?;
+
+    let lagging = clients[1].typed()?;
+    let (stale, data) = next(&mut lagging.follow(named(100)))?;
+    assert_eq!(data["status"], "active");
+
+    site.run(1, "link heal")?;
+    let later = site.client(3).publish(&minor("Later"))?.id;
+    site.wait("the node to catch up", || {
+        let cursor = site.subscription(0, "siem")?["cursor"].take();
+        Ok(site.client(1).has_alert(&later)?
+            && site.client(1).alert(&id)?["status"] == "cancelled"
+            && site.subscription(1, "siem")?["cursor"] == cursor)
+    })?;
+
+    let mut events = lagging.follow(StreamParameters {
+        from: None,
+        cursor: Some(stale.cursor),
+        ..named(100)
+    });
+    let statuses = [next(&mut events)?, next(&mut events)?].map(|(_, data)| text(&data, "status"));
+    assert!(statuses.contains(&"cancelled".to_owned()), "{statuses:?}");
+    Ok(())
+}
+
+#[test]
 fn installed_token_works_without_a_quorum_and_stays_revoked() -> Result<()> {
     let mut site = SiteLab::start(3)?;
     let (client, token) = site_client(&site)?;

@@ -10,6 +10,7 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_sinks::{PagerReport, Report};
 use vatra_site::{CURSOR_BYTES_MAX, StreamPosition, Subscription, Version};
+use vatra_store::StreamRow;
 use vatra_stream::{
     Cursor, CursorError, KeyTag, PositionSet, Receipts, ResumePoint, SavedProgress, Start,
 };
@@ -190,7 +191,7 @@ impl Subscriptions {
         name: String,
         start: Start,
     ) -> Result<OpenedSubscription, ServiceError> {
-        let mut subscription = self.find_or_subscribe(caller, &name, &start).await?;
+        let subscription = self.find_or_subscribe(caller, &name, &start).await?;
         let settings = check_owner(caller, &name, &subscription)?;
         if let Some(reason) = &subscription.paused {
             let detail = format!("subscription {name} is paused: {reason}");
@@ -199,21 +200,7 @@ impl Subscriptions {
         }
 
         let site = self.context.site().clone();
-        let replacement = self.place_after_reset(&subscription.place, &start);
-        let has_failed_over = !self.is_local(&subscription.place);
-
-        // This node may return the consumer to older states. In the next generation, its progress overrules that of the
-        // siblings once they meet, so they send the newer states again. Any change by an operator still wins.
-        if replacement.is_some() || (has_failed_over && site.is_cut_off()) {
-            let based_on = subscription.version.generation;
-            subscription.version = Version::after(based_on, WallMs(0));
-            if let Some(place) = replacement {
-                subscription.place = place;
-            }
-
-            site.put_locally(&name, based_on, Box::new(subscription));
-            subscription = self.connectors.find(&name)?;
-        }
+        let subscription = self.record_arrival(&name, subscription, &start).await?;
 
         let generation = subscription.version.generation;
         let has_siblings = site.has_siblings();
@@ -260,6 +247,77 @@ impl Subscriptions {
             incomplete,
             receipts,
             has_siblings,
+        })
+    }
+
+    /// Records that this node may return the consumer to older states, so that whichever node it follows next sends the
+    /// newer ones again. Returns the subscription with its new place.
+    async fn record_arrival(
+        &self,
+        name: &str,
+        mut subscription: Subscription,
+        presented: &Start,
+    ) -> Result<Subscription, ServiceError> {
+        let site = self.context.site();
+        let place = &subscription.place;
+        let has_failed_over = !self.is_local(place) || self.is_foreign(presented);
+
+        let after_reset = self.place_after_reset(place, presented);
+        let needs_generation = after_reset.is_some() || (has_failed_over && site.is_cut_off());
+        let replacement = match after_reset {
+            Some(place) => Some(place),
+            None => self.place_after_failover(place, presented).await,
+        };
+
+        // In the next generation, this node's progress overrules that of the siblings once they meet. Any change by an
+        // operator still wins.
+        let based_on = subscription.version.generation;
+        if needs_generation {
+            subscription.version = Version::after(based_on, WallMs(0));
+            subscription.place = replacement.unwrap_or(subscription.place);
+            if !site.put_locally(name, based_on, Box::new(subscription.clone())) {
+                let detail = format!("subscription {name} has changed while it was being opened");
+                return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail));
+            }
+        } else if let Some(place) = replacement {
+            // If the generation has changed, the stream ends at once, and the consumer reconnects.
+            site.acknowledge(name, based_on, place.clone(), String::new());
+            site.share_progress(name);
+            subscription.place = place;
+        }
+
+        Ok(subscription)
+    }
+
+    /// Returns a sibling's `place` without the changes that a state from this node may lack, or `None` if it stays.
+    async fn place_after_failover(
+        &self,
+        place: &StreamPosition,
+        presented: &Start,
+    ) -> Option<StreamPosition> {
+        if self.is_local(place) || !self.context.site().has_siblings() {
+            return None;
+        }
+        let portable = place.portable.as_deref()?;
+
+        // A node with a failing disk still serves the events that it can read.
+        let mut point = self.context.stream_point().await.ok()?;
+
+        // The consumer was last here, so the sibling's progress is older than its visit, and has only just arrived.
+        if let Start::After(ResumePoint::Cursor(cursor)) = presented
+            && !self.is_foreign(presented)
+            && !place.cursor.is_empty()
+        {
+            let seen_to = cursor.position;
+            let is_unseen = move |row: &StreamRow| row.position > seen_to;
+            point = self.catalog.rewind(point, is_unseen).await.ok()?;
+        }
+
+        // The sibling's own cursor would skip those changes if the consumer returned before its next acknowledgement.
+        Some(StreamPosition {
+            cursor: String::new(),
+            portable: Some(point.cap(portable)?),
+            at: place.at,
         })
     }
 
@@ -411,6 +469,12 @@ impl Subscriptions {
             end.0.saturating_sub(saved.done.count())
         });
 
+        let cursor = match (saved, &portable) {
+            (Some(saved), _) => saved.cursor.to_string(),
+            (None, Some(portable)) if cursor.is_empty() => portable.clone(),
+            (None, _) => cursor,
+        };
+
         let paused = if is_readable(subscription) {
             hold.flatten().or_else(|| subscription.paused.clone())
         } else {
@@ -425,7 +489,7 @@ impl Subscriptions {
             sink,
             paused,
             late: self.is_late(name),
-            cursor: saved.map_or(cursor, |saved| saved.cursor.to_string()),
+            cursor,
             portable_cursor: portable,
             at,
             behind,
@@ -498,7 +562,8 @@ impl Subscriptions {
         };
 
         let end = self.context.stream_point().await?;
-        self.catalog.rewind(end, since).await
+        let is_later = move |row: &StreamRow| row.received >= since;
+        self.catalog.rewind(end, is_later).await
     }
 
     /// Returns the position at which a new subscription starts.

@@ -13,7 +13,7 @@ use vatra_runtime::errors::read_store;
 use vatra_runtime::threads::driver::{DriverHandle, UnscopedRecords};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::{Summary, View};
-use vatra_store::PAGE_ROWS_MAX;
+use vatra_store::{PAGE_ROWS_MAX, StreamRow};
 use vatra_stream::{Hub, HubConfig, HubStats, Origin};
 
 use super::blocklist_index::BlocklistIndex;
@@ -177,11 +177,11 @@ impl Catalog {
         self.hub.close();
     }
 
-    /// Moves `point` back to just before the first event that was received at `since` or later.
+    /// Moves `point` back to the last event for which `is_later` returns `false`.
     pub(crate) async fn rewind(
         &self,
         point: StreamPoint,
-        since: WallMs,
+        is_later: impl Fn(&StreamRow) -> bool + Send + 'static,
     ) -> Result<StreamPoint, ServiceError> {
         let store = self.unscoped.views.reader.clone();
 
@@ -192,11 +192,11 @@ impl Catalog {
             loop {
                 let end = Position(point.position.0 + 1);
                 let rows = snapshot.stream_before(Some(end), PAGE_ROWS_MAX)?.rows;
-                if rows.first().is_none_or(|row| row.received < since) {
+                if !rows.first().is_some_and(&is_later) {
                     return Ok(point);
                 }
 
-                for row in rows.iter().take_while(|row| row.received >= since) {
+                for row in rows.iter().take_while(|row| is_later(row)) {
                     point.position = Position(row.position.0 - 1);
                     if let Some(height) = point.heights.get_mut(&row.log) {
                         *height = row.seq.0.min(*height);
