@@ -9,6 +9,7 @@ use tantivy::schema::{
 use vatra_formats::indicators::observables;
 use vatra_protocol::MemberCode;
 use vatra_schema::alert_elements::Indicator;
+use vatra_schema::keyword::Keyword;
 use vatra_schema::observable::Observable;
 use vatra_schema::response_elements::Sighting;
 use vatra_schema::view::AlertView;
@@ -18,7 +19,7 @@ use crate::words::normalize;
 
 /// Name of the analyser. It is part of the schema, so raising its number rebuilds existing indexes. Raise it with every
 /// change to the terms of a document.
-pub(crate) const ANALYZER: &str = "vatra-3";
+pub(crate) const ANALYZER: &str = "vatra-4";
 
 pub(crate) const KEY_NAME: &str = "key";
 pub(crate) const VERSION_NAME: &str = "version";
@@ -35,6 +36,8 @@ pub(crate) const CONTAINERS: Field = Field::from_field_id(4);
 pub(crate) const CONTEXT: Field = Field::from_field_id(5);
 /// The terms of those fields that come from an indicator with a sighting.
 pub(crate) const SIGHTED: Field = Field::from_field_id(6);
+/// The text form of each [`Keyword`].
+pub(crate) const KEYWORDS: Field = Field::from_field_id(7);
 
 pub(crate) fn schema() -> Schema {
     let mut schema = Schema::builder();
@@ -46,7 +49,7 @@ pub(crate) fn schema() -> Schema {
         .set_fieldnorms(false)
         .set_index_option(IndexRecordOption::WithFreqsAndPositions);
     schema.add_text_field("text", TextOptions::default().set_indexing_options(words));
-    for name in ["values", "containers", "context", "sighted"] {
+    for name in ["values", "containers", "context", "sighted", "keywords"] {
         schema.add_bytes_field(name, BytesOptions::default().set_indexed());
     }
 
@@ -99,6 +102,11 @@ pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> (TantivyDocume
     }
 
     let mut bytes = 0;
+    for keyword in Keyword::of_alert(alert) {
+        let term = keyword.to_string();
+        bytes += term.len();
+        document.add_bytes(KEYWORDS, term.as_bytes());
+    }
     for ((field, term), usage) in terms {
         bytes += 2 * term.len();
         document.add_bytes(field, &term);

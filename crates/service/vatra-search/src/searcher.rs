@@ -9,15 +9,16 @@ use ipnet::IpNet;
 use tantivy::columnar::Column;
 use tantivy::postings::{Postings as _, TermInfo};
 use tantivy::query::{
-    BooleanQuery, EnableScoring, InvertedIndexRangeQuery, PhraseQuery, Query as EngineQuery,
-    TermQuery, TermSetQuery,
+    AllQuery, BooleanQuery, EnableScoring, InvertedIndexRangeQuery, Occur, PhraseQuery,
+    Query as EngineQuery, TermQuery, TermSetQuery,
 };
 use tantivy::schema::{Field, IndexRecordOption};
 use tantivy::{DocId, DocSet as _, InvertedIndexReader, SegmentReader, TERMINATED, Term};
+use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::observable::Observable;
 
 use crate::document::{
-    CONTAINERS, CONTEXT, KEY, KEY_NAME, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified,
+    CONTAINERS, CONTEXT, KEY, KEY_NAME, KEYWORDS, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified,
 };
 use crate::index::guarded;
 use crate::query::Clause;
@@ -87,21 +88,44 @@ impl Searcher {
                 .0
                 .iter()
                 .map(|clause| self.translate(clause, &mut lookup));
-            let query = BooleanQuery::intersection(clauses.collect::<Result<_, _>>()?);
-            let weight = query.weight(EnableScoring::disabled_from_searcher(&self.0))?;
-            let mut keys = Vec::new();
-            for segment in &lookup.segments {
-                weight.for_each_no_score(segment.reader, &mut |documents| {
-                    keys.extend(
-                        documents
-                            .iter()
-                            .filter_map(|document| segment.key_of(*document)),
-                    );
-                })?;
-            }
-
-            Ok(keys)
+            let clauses = clauses.collect::<Result<_, _>>()?;
+            self.keys_matching(clauses, &lookup)
         })
+    }
+
+    /// Returns the keys of the alerts that meet all `conditions`, in no particular order. There must be a condition.
+    ///
+    /// # Errors
+    /// Fails if the index is unreadable or corrupt.
+    pub fn find_by_keywords(
+        &self,
+        conditions: &[KeywordCondition],
+    ) -> Result<Vec<u64>, IndexError> {
+        let lookup = self.lookup()?;
+        let clauses = conditions.iter().map(keyword_query).collect();
+        guarded(|| self.keys_matching(clauses, &lookup))
+    }
+
+    fn keys_matching(
+        &self,
+        clauses: Vec<Box<dyn EngineQuery>>,
+        lookup: &Lookup<'_>,
+    ) -> Result<Vec<u64>, IndexError> {
+        let query = BooleanQuery::intersection(clauses);
+        let weight = query.weight(EnableScoring::disabled_from_searcher(&self.0))?;
+
+        let mut keys = Vec::new();
+        for segment in &lookup.segments {
+            weight.for_each_no_score(segment.reader, &mut |documents| {
+                keys.extend(
+                    documents
+                        .iter()
+                        .filter_map(|document| segment.key_of(*document)),
+                );
+            })?;
+        }
+
+        Ok(keys)
     }
 
     /// Starts a lookup of indicator values.
@@ -231,6 +255,33 @@ fn between(first: Term, last: Term) -> Box<dyn EngineQuery> {
         Bound::Included(first),
         Bound::Included(last),
     ))
+}
+
+fn keyword_query(condition: &KeywordCondition) -> Box<dyn EngineQuery> {
+    let term = |keyword: &Keyword| Term::from_field_bytes(KEYWORDS, keyword.to_string().as_bytes());
+    let any = |keywords: &[Keyword]| Box::new(TermSetQuery::new(keywords.iter().map(term)));
+
+    match condition {
+        KeywordCondition::Any(keywords) => any(keywords),
+        KeywordCondition::None(keywords) => complement(any(keywords)),
+        KeywordCondition::NotAll(keywords) => {
+            let each = keywords.iter().map(|keyword| phrase(vec![term(keyword)]));
+            complement(Box::new(BooleanQuery::intersection(each.collect())))
+        }
+        KeywordCondition::Prefix(keyword) => {
+            // No byte of UTF-8 is that high, so this bound follows every continuation.
+            let mut last = keyword.to_string().into_bytes();
+            last.push(u8::MAX);
+            between(term(keyword), Term::from_field_bytes(KEYWORDS, &last))
+        }
+    }
+}
+
+fn complement(query: Box<dyn EngineQuery>) -> Box<dyn EngineQuery> {
+    Box::new(BooleanQuery::new(vec![
+        (Occur::Must, Box::new(AllQuery)),
+        (Occur::MustNot, query),
+    ]))
 }
 
 /// Returns the query for one or more adjacent terms.

@@ -82,6 +82,16 @@ impl SearchIndex {
         }
     }
 
+    /// Returns the searchers, and a position up to which they reflect every change. Returns `None` while the index is
+    /// being built or has a [problem](Self::problem).
+    pub fn complete_part(&self) -> Option<([Searcher; 2], Position)> {
+        let state = self.state.lock();
+        if state.problem.is_some() {
+            return None;
+        }
+        Some((state.searchers.clone()?, state.indexed_to?))
+    }
+
     /// Schedules a rebuild after a search has failed.
     pub fn report_failure(&self, error: IndexError) {
         tracing::warn!(
