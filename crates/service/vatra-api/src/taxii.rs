@@ -284,8 +284,10 @@ async fn serve_collection(
                 &collection.alias,
                 selection,
             )?;
+
+            let _guard = archive.begin_request();
             blocking(move || {
-                slot.while_held(objects::read_page(&archive, &contents, query, resource))
+                slot.while_held(objects::read_page(archive, &contents, query, resource))
             })
             .await
         }

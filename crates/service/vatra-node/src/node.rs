@@ -324,6 +324,12 @@ impl NodeHandle {
         self.0.catalog.reader(caller)
     }
 
+    /// Returns the number of views that the node has loaded for any purpose, for tests of what a request costs.
+    #[must_use]
+    pub fn view_load_count(&self) -> u64 {
+        self.0.catalog.view_load_count()
+    }
+
     /// Returns the writer of alerts, responses and contacts.
     #[must_use]
     pub fn records(&self) -> &Records {

@@ -10,6 +10,7 @@
 
 mod alarms;
 mod archive;
+mod audience_totals;
 mod blocklist_index;
 mod blocklists;
 mod budget_watch;
@@ -21,9 +22,11 @@ mod grouping;
 mod history;
 mod imported_alerts;
 mod indicators;
+mod keywords;
 mod lists;
 mod query;
 mod reader;
+mod request;
 mod search;
 mod statistics;
 mod stored_logs;
@@ -43,6 +46,7 @@ pub use self::query::{
 };
 pub(crate) use self::reader::Disclosed;
 pub use self::reader::RecordReader;
+pub use self::request::RequestGuard;
 pub(crate) use self::stored_logs::StoredLogs;
 pub use self::visibility::Realm;
 pub(crate) use self::visible_records::VisibleRecords;

@@ -46,6 +46,9 @@ impl Renderer {
                     FeedFile::MispManifest | FeedFile::MispHashes => {
                         self.append_index(export, &entry, &mut text)?
                     }
+                    FeedFile::CsafIndex | FeedFile::CsafChanges => {
+                        self.append_csaf_line(export, &entry, &mut text)?
+                    }
                     _ => export.include(&entry, |record| self.append_record(record, &mut text))?,
                 }
 
@@ -76,6 +79,26 @@ impl Renderer {
         }
 
         Ok(icalendar::calendar(&contacts))
+    }
+
+    /// Appends an alert's line of `index.txt` or `changes.csv`.
+    fn append_csaf_line(
+        &self,
+        export: &mut Export<'_>,
+        entry: &ArchiveEntry,
+        text: &mut String,
+    ) -> Result<(), Problem> {
+        let times = export.include_times(entry, self.tlp)?.unwrap_or_default();
+        let (Some(first), Some(last)) = (times.first(), times.last()) else {
+            return Ok(());
+        };
+
+        let path = csaf::path(entry.record, *first);
+        match self.file {
+            FeedFile::CsafChanges => text.push_str(&csaf::changes_csv_line(&path, *last)),
+            _ => text.extend([&path, "\n"]),
+        }
+        Ok(())
     }
 
     /// Appends an alert's part of the MISP manifest or hash list.
@@ -183,8 +206,6 @@ impl Renderer {
             }
             FeedFile::CapFeed(_) => cap::entry(alert?, &self.cap_url),
             FeedFile::CapMessage(_) => cap::message(alert?),
-            FeedFile::CsafIndex => csaf::path(alert?) + "\n",
-            FeedFile::CsafChanges => csaf::changes_csv_line(alert?),
             FeedFile::CsafDocument(_) => csaf::document(alert?).to_string(),
             FeedFile::Roster(_) => vcard::card(
                 current_contact(exported)?,
@@ -194,6 +215,8 @@ impl Renderer {
             FeedFile::Shifts(_)
             | FeedFile::MispManifest
             | FeedFile::MispHashes
+            | FeedFile::CsafIndex
+            | FeedFile::CsafChanges
             | FeedFile::CsafMetadata => {
                 return None;
             }

@@ -15,6 +15,7 @@ use vatra_formats::export::{Publisher, stix};
 use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportedRecord};
 use vatra_protocol::{Audience, Position, RecordId, WallMs};
 use vatra_schema::RecordKind;
+use vatra_schema::keyword::Keyword;
 use vatra_schema::view::WallUs;
 
 use super::query::{ObjectPosition, Query, version_of};
@@ -39,10 +40,21 @@ pub(super) enum CollectionKind {
 }
 
 impl CollectionKind {
+    /// Returns the keyword without which an alert has no object in the collection.
+    fn keyword(&self) -> Option<Keyword> {
+        match self {
+            CollectionKind::Alerts(audience) => audience.clone().map(Keyword::Audience),
+            CollectionKind::Sightings => Some(Keyword::Sighted),
+            CollectionKind::Responses | CollectionKind::Roster => None,
+        }
+    }
+
     fn may_contain(&self, entry: &ArchiveEntry) -> bool {
         match self {
             CollectionKind::Alerts(Some(_)) => entry.summary.is_sealed,
-            CollectionKind::Responses | CollectionKind::Sightings => entry.is_edited,
+            CollectionKind::Responses | CollectionKind::Sightings => {
+                entry.summary.contents.has_responses
+            }
             _ => true,
         }
     }
@@ -204,7 +216,7 @@ impl RecordPages for Export<'_> {
 
 /// Reads one page of a collection. Blocks on the disk.
 pub(super) fn read_page(
-    archive: &Archive,
+    mut archive: Archive,
     contents: &CollectionKind,
     mut query: Query,
     resource: Resource,
@@ -215,7 +227,11 @@ pub(super) fn read_page(
         Resource::Versions => "readTaxiiVersions",
     };
 
-    query.replace_invalid_cursors(archive);
+    if let Some(keyword) = contents.keyword() {
+        archive = archive.narrowed_to(keyword);
+    }
+
+    query.replace_invalid_cursors(&archive);
     archive.export(action, |export| {
         page(export, &archive.publisher(), contents, &query, resource)
     })

@@ -61,6 +61,8 @@ impl Federation {
 
     fn with_quota(quota: Quota) -> Federation {
         let members = ["LT", "UA"].map(Member::new);
+        let codes = Vec::from_iter(members.iter().map(|member| member.code));
+        let partners = codes.try_into().unwrap();
         let epoch = CharterEpoch {
             epoch: 1,
             previous: [0; 32],
@@ -68,7 +70,7 @@ impl Federation {
             members: members.iter().map(Member::charter_entry).collect(),
             revocations: Vec::new(),
             cutoffs: Vec::new(),
-            groups: Default::default(),
+            groups: [("partners".to_owned(), partners)].into(),
             retention: None,
             grace_seconds: None,
             erasures: Default::default(),

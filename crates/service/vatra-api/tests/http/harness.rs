@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use vatra_api::{Api, ApiConfig, ApiMetrics, ServerConfig, Token, serve};
 use vatra_api_types::Role;
 use vatra_config::{NodeConfig, PeerConfig, TokenConfig};
-use vatra_node::Node;
+use vatra_node::{Node, NodeHandle};
 use vatra_protocol::Sha256;
 use vatra_schema::enums::Tlp;
 use vatra_stream::HubConfig;
@@ -77,6 +77,7 @@ pub(crate) struct Server {
 }
 
 struct Running {
+    node: NodeHandle,
     runtime: Runtime,
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
@@ -152,6 +153,7 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel();
+        let handle = node.handle();
         let task = runtime.spawn(async move {
             let stopped = async { stopped.await.unwrap_or_default() };
             serve(api, listener, None, server_config, stopped)
@@ -165,6 +167,7 @@ impl Server {
             panics,
             node_config,
             running: Some(Running {
+                node: handle,
                 runtime,
                 stop,
                 task,
@@ -209,6 +212,11 @@ impl Server {
         serde_json::from_value(self.status()["alerts"].take()).unwrap()
     }
 
+    /// Returns the number of views that the node has loaded so far.
+    pub(crate) fn view_load_count(&self) -> u64 {
+        self.running.as_ref().unwrap().node.view_load_count()
+    }
+
     /// Returns the store ID with which the node's cursors start.
     pub(crate) fn store_id(&self) -> String {
         let checkpoint = self.admin().follow("/api/v1/stream", &[]).next().unwrap();
@@ -248,6 +256,7 @@ impl Server {
     /// Stops the server and its node, and waits for them to exit.
     pub(crate) fn stop(&mut self) {
         let Some(Running {
+            node,
             runtime,
             stop,
             task,
@@ -256,6 +265,7 @@ impl Server {
             return;
         };
 
+        drop(node);
         drop(stop);
         let outcome = runtime.block_on(task);
         runtime.shutdown_timeout(Duration::from_secs(1));

@@ -17,6 +17,7 @@ mod feeds;
 mod harness;
 mod lists;
 mod panics;
+mod request_cost;
 mod roles;
 mod server;
 mod streams;

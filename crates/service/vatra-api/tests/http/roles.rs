@@ -16,13 +16,13 @@ use crate::harness::{Server, TestConfig, wait_until};
 const ATTACHMENT: &[u8] = b"A file";
 
 /// The records that a test refers to in paths.
-struct Records {
+pub(crate) struct Records {
     alert: String,
     contact: String,
     erased: String,
 }
 
-fn path_of(route: &Route, records: &Records) -> String {
+pub(crate) fn path_of(route: &Route, records: &Records) -> String {
     let id = if route.path.contains("contacts") {
         &records.contact
     } else if route.path.contains("erasures") {
@@ -37,7 +37,7 @@ fn path_of(route: &Route, records: &Records) -> String {
         .replace("{sha256}", &hex::encode(Sha256::digest(ATTACHMENT)))
 }
 
-fn create_records(server: &Server) -> Records {
+pub(crate) fn create_records(server: &Server) -> Records {
     let admin = server.admin();
 
     let alert = admin.publish("An alert");

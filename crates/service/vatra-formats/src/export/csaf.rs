@@ -3,7 +3,7 @@
 //! Uses the base profile, because an alert has no product tree, which the other profiles require.
 
 use serde_json::{Value, json};
-use vatra_protocol::{MemberCode, WallMs};
+use vatra_protocol::{MemberCode, RecordId, WallMs};
 
 use super::{
     Publication, Publisher, encode_uri, is_cve, strip_empty, timestamp_prefix, tlp_label,
@@ -11,26 +11,13 @@ use super::{
 };
 
 /// Returns the document's path in a directory-based distribution, `<year>/<id>.json` (section 7.1.11).
-pub fn path(publication: Publication<'_>) -> String {
-    let first = publication
-        .history
-        .revisions
-        .first()
-        .unwrap_or(&publication.history.created);
-    format!(
-        "{}/{}.json",
-        timestamp_prefix(4, *first),
-        publication.alert.id
-    )
+pub fn path(alert: RecordId, first_revision: WallMs) -> String {
+    format!("{}/{alert}.json", timestamp_prefix(4, first_revision))
 }
 
-/// Returns the document's line in `changes.csv` (section 7.1.13).
-pub fn changes_csv_line(publication: Publication<'_>) -> String {
-    format!(
-        "\"{}\",\"{}\"\n",
-        path(publication),
-        publication.history.last_revision()
-    )
+/// Returns the line in `changes.csv` (section 7.1.13) of the document at `path`.
+pub fn changes_csv_line(path: &str, last_revision: WallMs) -> String {
+    format!("\"{path}\",\"{last_revision}\"\n")
 }
 
 /// Returns `provider-metadata.json` (section 7.1.7) for the feed of `member`.
@@ -148,7 +135,10 @@ mod tests {
 
     #[test]
     fn change_list_has_path_and_time_of_last_revision() {
-        let line = changes_csv_line(Fixture::active().publication());
+        let fixture = Fixture::active();
+        let Publication { alert, history, .. } = fixture.publication();
+        let path = path(alert.id, history.revisions[0]);
+        let line = changes_csv_line(&path, history.last_revision());
         assert_eq!(
             line,
             "\"2026/00b9f2c8be789e8c58668518f530fdac.json\",\"2026-11-24T03:00:00.000Z\"\n"

@@ -55,10 +55,6 @@ impl Desk {
 
     /// Lists the audiences of the sealed records within the caller's clearance.
     pub async fn audiences(&self, caller: &Caller) -> Result<Audiences, ServiceError> {
-        let config = self.context.config();
-        self.catalog
-            .reader(caller)
-            .read_unaudited(move |records| records.audience_totals(&config.sealing.keys))
-            .await
+        self.catalog.reader(caller).audience_totals().await
     }
 }

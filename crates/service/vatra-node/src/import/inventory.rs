@@ -50,7 +50,7 @@ impl Sources {
         };
         let reader = self.catalog.fully_cleared_reader();
         let items = reader
-            .scan_imported(scope, marked_item)
+            .scan_imported(scope, Vec::new(), marked_item)
             .await
             .map_err(PollError::temporary)?;
 

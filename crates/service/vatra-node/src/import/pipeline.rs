@@ -21,6 +21,7 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::foreign::alert_id;
+use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::view::AlertView;
 
 use super::alarm_watch::AlarmWatch;
@@ -601,6 +602,11 @@ impl Import<'_> {
         released: Option<WallMs>,
         listed: Vec<String>,
     ) -> Result<(), ServiceError> {
+        let conditions = vec![
+            KeywordCondition::Prefix(Keyword::ExternalId(prefix.clone())),
+            KeywordCondition::None(listed.iter().cloned().map(Keyword::ExternalId).collect()),
+        ];
+
         let listed = BTreeSet::from_iter(listed);
         let delisted_item = move |alert: &AlertView| {
             let item = identity::item_of(alert)?;
@@ -612,7 +618,7 @@ impl Import<'_> {
 
         for external_id in BTreeSet::from_iter(
             self.reader
-                .scan_imported(ImportScope::All, delisted_item)
+                .scan_imported(ImportScope::All, conditions, delisted_item)
                 .await?,
         ) {
             let name = ItemName {

@@ -5,6 +5,7 @@
 
 mod export;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use vatra_api_types::Problem;
@@ -16,11 +17,14 @@ use vatra_runtime::clock::wall;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::{RECORD_PREFIX_BYTES, Uuid};
+use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::view::Summary;
 use vatra_stream::Filter;
 
 pub use self::export::{Export, ExportedRecord};
+use super::keywords::KeywordMatches;
 use super::reader::RecordReader;
+use super::request::RequestGuard;
 use super::visibility::{Realm, Scope};
 
 /// One caller's records in one realm, ordered by the time of their last change on this node. Cheap to clone.
@@ -30,6 +34,8 @@ use super::visibility::{Realm, Scope};
 pub struct Archive {
     reader: RecordReader,
     realm: Realm,
+    /// See [`Archive::narrowed_to`].
+    matches: Arc<KeywordMatches>,
 }
 
 /// Query for [`Archive::select`].
@@ -98,6 +104,7 @@ impl RecordReader {
         Ok(Archive {
             reader: self.clone(),
             realm,
+            matches: Arc::default(),
         })
     }
 
@@ -125,6 +132,19 @@ impl Archive {
     pub fn limited_to(mut self, clearance: Tlp) -> Archive {
         self.reader.caller = self.reader.caller.limited_to(clearance);
         self
+    }
+
+    /// Omits the alerts that are known to lack `keyword`. Placeholders and recently changed alerts remain. Blocks.
+    #[must_use]
+    pub fn narrowed_to(mut self, keyword: Keyword) -> Archive {
+        let condition = KeywordCondition::Any(vec![keyword]);
+        self.matches = Arc::new(self.reader.records().match_indexed(&[condition]));
+        self
+    }
+
+    /// Makes the exports of this archive stop once the result is dropped.
+    pub fn begin_request(&mut self) -> RequestGuard {
+        self.reader.begin_request()
     }
 
     /// Returns the realm of the records.
@@ -186,6 +206,7 @@ impl Archive {
             let is_candidate = row.summary.record_kind == query.kind
                 && self.realm.contains(row)
                 && records.scope.has_shown_row(row)
+                && !(self.matches.excludes(row) && records.scope.shows_row(row))
                 && query
                     .filter
                     .is_none_or(|filter| filter.accepts_owner(row.summary.owner));

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use vatra_api_types::{Blocking, Problem, ServiceError, ServiceErrorKind, ValueListing};
 use vatra_formats::export::blocklist::{Decision, File, Format, Policy, Reason, Selection};
 use vatra_projection::listing::ListRow;
-use vatra_protocol::{RecordId, WallMs};
+use vatra_protocol::WallMs;
+use vatra_schema::RecordKind;
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::Observable;
@@ -16,6 +17,7 @@ use vatra_search::{Hit, Relation};
 use vatra_stream::Filter;
 
 use super::blocklist_index::{Age, BlocklistIndex, FILE_WAIT, is_indexed, segment_of};
+use super::keywords::ViewFilter;
 use super::reader::RecordReader;
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
@@ -98,7 +100,7 @@ impl BlocklistSnapshot {
     /// Prepares the file with the alerts that match `filter`.
     ///
     /// # Errors
-    /// Fails if the filter needs an alert that cannot be read.
+    /// Fails if the filter needs an alert, and the disk cannot be read.
     pub async fn file(self, filter: Filter) -> Result<Blocklist, ServiceError> {
         let BlocklistSnapshot {
             reader,
@@ -108,8 +110,19 @@ impl BlocklistSnapshot {
         } = self;
         let file = reader
             .read_unaudited(move |records| {
+                let view_filter = ViewFilter::new(records, &filter, RecordKind::Alert);
+                let is_candidate = |row: &ListRow| {
+                    filter.matches_summary(&row.summary) && !view_filter.excludes(row)
+                };
+
                 File::new(selection.clone(), format, records.expiry_time, |alert| {
-                    is_match(records, &filter, alert)
+                    if filter.is_empty() {
+                        return Ok(true);
+                    }
+                    match records.row(alert).filter(is_candidate) {
+                        Some(row) => view_filter.confirms(&row),
+                        None => Ok(false),
+                    }
                 })
             })
             .await?;
@@ -336,26 +349,4 @@ fn reason_for_absence(hit: &Hit, row: &ListRow) -> String {
     } else {
         Reason::UnsupportedType.to_string()
     }
-}
-
-fn is_match(
-    records: &VisibleRecords<'_>,
-    filter: &Filter,
-    alert: RecordId,
-) -> anyhow::Result<bool> {
-    if filter.is_empty() {
-        return Ok(true);
-    }
-    if !records
-        .row(alert)
-        .is_some_and(|row| filter.matches_summary(&row.summary))
-    {
-        return Ok(false);
-    }
-    if !filter.needs_view() {
-        return Ok(true);
-    }
-
-    let view = records.view(alert)?;
-    Ok(view.is_some_and(|view| filter.matches_view(&view.canonical_bytes())))
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use vatra_api_types::ServiceError;
 use vatra_core::{StreamPoint, laxer_versions_of};
 use vatra_protocol::{Audience, LogId, Position, RecordId, WallMs};
@@ -16,11 +17,13 @@ use vatra_schema::view::{Summary, View};
 use vatra_store::{PAGE_ROWS_MAX, StreamRow};
 use vatra_stream::{Hub, HubConfig, HubStats, Origin};
 
+use super::audience_totals::Contributions;
 use super::blocklist_index::BlocklistIndex;
 use super::budget_watch::BudgetWatch;
 use super::event_provider::NodeEvents;
 use super::imported_alerts::ImportIndex;
 use super::reader::RecordReader;
+use super::request::Request;
 use crate::context::Context;
 
 /// The records of this node. Only `read` can reach them through its fields.
@@ -31,6 +34,7 @@ pub(crate) struct Catalog {
     pub(crate) blocklists: Arc<BlocklistIndex>,
     pub(crate) budgets: Arc<BudgetWatch>,
     pub(super) imports: ImportIndex,
+    pub(super) contributions: Mutex<Contributions>,
 }
 
 impl Catalog {
@@ -60,6 +64,7 @@ impl Catalog {
             unscoped,
             hub,
             imports: ImportIndex::default(),
+            contributions: Mutex::default(),
         }
     }
 
@@ -68,6 +73,7 @@ impl Catalog {
         RecordReader {
             catalog: self.clone(),
             caller: caller.clone(),
+            request: Request::default(),
         }
     }
 
@@ -158,6 +164,10 @@ impl Catalog {
     /// Returns why the search index is unusable, if it is.
     pub(crate) fn search_problem(&self) -> Option<String> {
         self.unscoped.search.problem()
+    }
+
+    pub(crate) fn view_load_count(&self) -> u64 {
+        self.unscoped.views.load_count()
     }
 
     pub(crate) fn stream_stats(&self) -> HubStats {

@@ -13,6 +13,7 @@ use vatra_formats::import::alertmanager;
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{MemberCode, Position, RecordId};
 use vatra_schema::enums::AlertKind;
+use vatra_schema::keyword::KeywordCondition;
 use vatra_schema::view::{AlertView, View};
 
 use super::reader::RecordReader;
@@ -187,22 +188,29 @@ impl RecordReader {
         .await
     }
 
-    /// Applies `select` to each active alert that this member has imported. Reads all of them, without an audit.
+    /// Applies `select` to each active alert that this member has imported, unless it is known to fail one of
+    /// `conditions`. The reads are not audited.
     pub(crate) async fn scan_imported<T: Send + 'static>(
         &self,
         scope: ImportScope,
+        conditions: Vec<KeywordCondition>,
         select: impl Fn(&AlertView) -> Option<T> + Send + 'static,
     ) -> Result<Vec<T>, ServiceError> {
         let member = self.catalog.context.member;
         self.read_unaudited(move |records| {
-            let active = records.newest(usize::MAX, |row| {
+            let is_candidate = |row: &ListRow| {
                 is_imported(row, member)
                     && !row.summary.status.is_terminal()
                     && (scope == ImportScope::All || is_warning(row))
+            };
+            let matches = records.match_keywords(&conditions, is_candidate);
+            let active = records.newest(usize::MAX, |row| {
+                is_candidate(row) && !matches.excludes(row)
             });
 
             let mut selected = Vec::new();
             for record in active {
+                records.request.check()?;
                 selected.extend(load(records, record)?.and_then(|alert| select(&alert)));
             }
 

@@ -10,11 +10,12 @@ use vatra_schema::RecordKind;
 use vatra_schema::view::Summary;
 
 use super::grouping::SeenItems;
+use super::keywords::ViewFilter;
 use super::query::{ListQuery, Page, ViewJson};
 use super::visible_records::VisibleRecords;
 
-/// Maximum number of views that one request reads when its filter cannot be evaluated from summaries. This bounds the
-/// time of a search with few matches.
+/// Maximum number of candidates that one request examines when its filter cannot be evaluated from summaries. This bounds
+/// its time while the search index is unavailable.
 const VIEWS_READ_MAX: usize = 50_000;
 /// Upper bound of [`urgency`].
 const URGENCY_RANKS: usize = 16;
@@ -48,6 +49,7 @@ impl VisibleRecords<'_> {
             kind,
             query: &query,
             only,
+            view_filter: ViewFilter::new(self, &query.filter, kind),
         };
         let mut page = if query.filter.needs_view() {
             list.page_by_views(VIEWS_READ_MAX)?
@@ -73,6 +75,7 @@ pub(super) struct List<'a> {
     pub(super) query: &'a ListQuery,
     /// The positions at which the only candidates were created, newest first.
     only: Option<&'a [Position]>,
+    view_filter: ViewFilter<'a>,
 }
 
 impl List<'_> {
@@ -122,9 +125,9 @@ impl List<'_> {
         Ok(Page::new(self.group(items)?, next, total))
     }
 
-    /// Builds a page for a filter that must be evaluated on full views.
+    /// Builds a page for a filter that summaries cannot decide.
     ///
-    /// If there are more than `views_max` candidates, only that many are read, starting at the cursor. The total then
+    /// If there are more than `views_max` candidates, only that many are examined, starting at the cursor. The total then
     /// counts only their matches, and the next page continues after them.
     fn page_by_views(&self, views_max: usize) -> anyhow::Result<Page<PageItem>> {
         let query = self.query;
@@ -138,10 +141,7 @@ impl List<'_> {
         let mut last = None;
         let mut next = None;
         for row in &rows {
-            let Some(item) = self.load(row)? else {
-                continue;
-            };
-            if !query.filter.matches_view(&item.view.json) || !seen.is_new(item.view.summary.item) {
+            if !self.view_filter.confirms(row)? || !seen.is_new(row.summary.item) {
                 continue;
             }
 
@@ -151,9 +151,15 @@ impl List<'_> {
             }
 
             if items.len() < query.limit && bytes < query.bytes_max {
-                bytes += item.view.json.len();
-                items.push(item);
                 last = Some(row.created);
+
+                // The record may have changed since it was judged.
+                if let Some(item) = self.load(row)?
+                    && query.filter.matches_view(&item.view.json)
+                {
+                    bytes += item.view.json.len();
+                    items.push(item);
+                }
             } else {
                 next = last;
                 if !query.wants_total {
@@ -169,7 +175,7 @@ impl List<'_> {
         Ok(Page::new(self.group(items)?, next, total))
     }
 
-    /// Returns the rows whose views must be read, and whether more than `views_max` rows follow the cursor `before`.
+    /// Returns the rows that may match, and whether more than `views_max` rows follow the cursor `before`.
     fn candidates(&self, before: Position, views_max: usize) -> (Vec<ListRow>, bool) {
         let mut all = Vec::new();
         let mut older = Vec::new();
@@ -246,7 +252,8 @@ impl List<'_> {
                     .query
                     .since
                     .is_none_or(|since| since.includes(row.latest, row.latest_at))
-                && self.query.matches_summary(row.record, &row.summary);
+                && self.query.matches_summary(row.record, &row.summary)
+                && !self.view_filter.excludes(row);
 
             if is_match {
                 visit(row)

@@ -14,6 +14,7 @@ use vatra_schema::view::{AlertView, with_field};
 
 use super::catalog::Catalog;
 use super::query::{HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson};
+use super::request::{Request, RequestGuard};
 use super::visible_records::VisibleRecords;
 
 /// Reads the records that one caller may see. Cheap to clone.
@@ -27,6 +28,7 @@ use super::visible_records::VisibleRecords;
 pub struct RecordReader {
     pub(super) catalog: Arc<Catalog>,
     pub(super) caller: Caller,
+    pub(super) request: Request,
 }
 
 /// The result of a read, with the ID and label of each record that it reveals.
@@ -266,12 +268,23 @@ impl RecordReader {
         &self,
         work: impl Fn(&VisibleRecords<'_>) -> anyhow::Result<T> + Send + 'static,
     ) -> Result<T, ServiceError> {
-        let reader = self.clone();
+        let mut reader = self.clone();
+        let _guard = reader.begin_request();
         read_store(move || work(&reader.records())).await
     }
 
+    /// Makes the scans of this reader stop once the result is dropped.
+    pub(super) fn begin_request(&mut self) -> RequestGuard {
+        let (request, guard) = Request::begin();
+        self.request = request;
+        guard
+    }
+
     pub(super) fn records(&self) -> VisibleRecords<'_> {
-        VisibleRecords::new(&self.catalog.unscoped, &self.caller)
+        VisibleRecords {
+            request: self.request.clone(),
+            ..VisibleRecords::new(&self.catalog.unscoped, &self.caller)
+        }
     }
 
     /// Audits the restricted records among `records`, which the caller is about to receive.

@@ -23,6 +23,7 @@ use vatra_schema::view::{AlertView, View};
 use vatra_store::{ReadError, Snapshot};
 
 use super::query::ViewJson;
+use super::request::Request;
 use super::visibility::Scope;
 
 /// Number of rows scanned before the listing's read lock is released, so that a long scan does not block the driver.
@@ -35,6 +36,7 @@ pub(crate) struct VisibleRecords<'a> {
     pub(super) listing: &'a RwLock<Listing>,
     pub(super) listing_changes: &'a AtomicU64,
     pub(super) search: &'a SearchIndex,
+    pub(super) request: Request,
     /// The time by which records expire for this read. Use it instead of the wall clock, which may be suspect.
     pub(crate) expiry_time: WallMs,
     /// Taken on first use, and again after the listing has been read, so that it is never older than a row.
@@ -60,6 +62,7 @@ impl<'a> VisibleRecords<'a> {
             listing: &unscoped.listing,
             listing_changes: &unscoped.listing_changes,
             search: &unscoped.search,
+            request: Request::default(),
             expiry_time: unscoped.clock.expiry_time(),
             snapshot: RefCell::default(),
         }

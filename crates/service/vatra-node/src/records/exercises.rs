@@ -8,6 +8,7 @@ use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::AlertKind;
 use vatra_schema::exercise::ANNOUNCEMENT;
+use vatra_schema::keyword::{Keyword, KeywordCondition};
 
 use super::{Records, probes};
 use crate::read::{Disclosed, RecordReader, VisibleRecords};
@@ -194,8 +195,13 @@ async fn exercises_of(reader: &RecordReader) -> Result<Vec<ExerciseStatus>, Serv
 pub(crate) fn announced_exercises(
     records: &VisibleRecords<'_>,
 ) -> anyhow::Result<Disclosed<Vec<ExerciseStatus>>> {
+    // Publications wait for this list, so it does not wait for the index.
+    let announcement = Keyword::ExternalId(ANNOUNCEMENT.to_owned());
+    let matches = records.match_indexed(&[KeywordCondition::Any(vec![announcement])]);
     let advisories = records.newest(ANNOUNCEMENT_SCAN_MAX, |row| {
-        row.summary.is_exercise && row.summary.alert_kind == Some(AlertKind::Advisory)
+        row.summary.is_exercise
+            && row.summary.alert_kind == Some(AlertKind::Advisory)
+            && !matches.excludes(row)
     });
 
     let mut exercises = Disclosed {

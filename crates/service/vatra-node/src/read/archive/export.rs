@@ -118,15 +118,7 @@ impl Export<'_> {
         detail: Detail,
         render: impl FnOnce(&ExportedRecord) -> bool,
     ) -> Result<(), ServiceError> {
-        let record = match load(&self.archive.reader.records(), entry, detail) {
-            Ok(record) => record,
-            Err(error) if disk_error(&error).is_some() => return Err(store_read_error(&error)),
-            Err(error) => {
-                tracing::error!(record = %entry.record, error = format!("{error:#}"), "failed to export record");
-                None
-            }
-        };
-
+        let record = self.read(entry, |records| load(records, entry, detail))?;
         if let Some(record) = record
             && render(&record)
         {
@@ -134,6 +126,47 @@ impl Export<'_> {
         }
 
         Ok(())
+    }
+
+    /// Returns [`History::revisions`] without loading the record, for a document that has only its ID and these times.
+    ///
+    /// Returns `None` if the record has been pruned, or if it would state a label above `label_max`.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be read.
+    pub fn include_times(
+        &mut self,
+        entry: &ArchiveEntry,
+        label_max: Tlp,
+    ) -> Result<Option<Vec<WallMs>>, ServiceError> {
+        let Some((label, times)) = self.read(entry, |records| load_times(records, entry))? else {
+            return Ok(None);
+        };
+        if label.min(self.archive.clearance()) > label_max {
+            return Ok(None);
+        }
+
+        self.include_cached(entry.record, label);
+        Ok(Some(times))
+    }
+
+    /// Runs `load`, and treats a corrupt record as absent.
+    fn read<T>(
+        &self,
+        entry: &ArchiveEntry,
+        load: impl FnOnce(&VisibleRecords<'_>) -> anyhow::Result<Option<T>>,
+    ) -> Result<Option<T>, ServiceError> {
+        let records = self.archive.reader.records();
+        records.request.check()?;
+
+        match load(&records) {
+            Ok(loaded) => Ok(loaded),
+            Err(error) if disk_error(&error).is_some() => Err(store_read_error(&error)),
+            Err(error) => {
+                tracing::error!(record = %entry.record, error = format!("{error:#}"), "failed to export record");
+                Ok(None)
+            }
+        }
     }
 
     /// Notes that the document contains text that an earlier export has rendered from `record`.
@@ -226,6 +259,32 @@ fn load(
     }))
 }
 
+/// Returns the current label of a record, and the times of its revisions.
+fn load_times(
+    records: &VisibleRecords<'_>,
+    entry: &ArchiveEntry,
+) -> anyhow::Result<Option<(Tlp, Vec<WallMs>)>> {
+    let row = records.lock_listing().get_any(entry.record).copied();
+    let (Some(row), Some((revisions, corrections))) = (row, revisions_of(records, entry)) else {
+        return Ok(None);
+    };
+
+    let snapshot = records.snapshot()?;
+    let stored = StoredRecord {
+        records,
+        snapshot: &snapshot,
+        entry,
+        view: None,
+        content: None,
+        revisions: &revisions,
+        corrections: &corrections,
+    };
+
+    let residue = stored.residue(records.scope.shows_row(&row))?;
+    let times = stored.revision_times(&stored.revision_rows()?, residue.as_ref());
+    Ok(Some((row.summary.tlp, times)))
+}
+
 /// Returns the label of `view`. The summary of an alert is costly, because it hashes the text.
 fn label_of(view: &View) -> Tlp {
     match view {
@@ -274,12 +333,7 @@ impl StoredRecord<'_> {
             entry,
             ..
         } = *self;
-        let has_past = self.revisions.len() > 1 || !is_visible;
-        let residue = if has_past {
-            records.views.residue(snapshot, entry.record)?
-        } else {
-            None
-        };
+        let residue = self.residue(is_visible)?;
         let rows = self.revision_rows()?;
 
         let mut history = History {
@@ -312,7 +366,7 @@ impl StoredRecord<'_> {
             history.salt = records.views.salt(snapshot, content)?;
 
             // This fails if the sealing key is unavailable, so that such a record is not mistaken for a retracted one.
-            if has_past {
+            if self.has_past(is_visible) {
                 history.inventory =
                     records
                         .views
@@ -337,6 +391,21 @@ impl StoredRecord<'_> {
         }
 
         Ok(history)
+    }
+
+    /// Returns whether a consumer may have an earlier version of the record.
+    fn has_past(&self, is_visible: bool) -> bool {
+        self.revisions.len() > 1 || !is_visible
+    }
+
+    fn residue(&self, is_visible: bool) -> anyhow::Result<Option<Residue>> {
+        if !self.has_past(is_visible) {
+            return Ok(None);
+        }
+        Ok(self
+            .records
+            .views
+            .residue(self.snapshot, self.entry.record)?)
     }
 
     fn revision_rows(&self) -> anyhow::Result<Vec<RevisionRow>> {

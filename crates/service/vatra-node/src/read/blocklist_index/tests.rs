@@ -65,6 +65,7 @@ impl History {
         let listing = RwLock::new(Listing::load(&self.fixture.projector.views).unwrap());
         with_records(&self.fixture, &listing, Tlp::Red, |records| {
             work(&VisibleRecords {
+                request: records.request.clone(),
                 scope: records.scope,
                 expiry_time: now,
                 snapshot: records.snapshot.clone(),

@@ -14,6 +14,7 @@ use vatra_store::{Commit, EntryRow};
 use vatra_stream::Filter;
 
 use super::*;
+use crate::read::request::Request;
 use crate::read::visibility::Scope;
 
 /// Runs `work` on the records of `fixture` that a caller with `clearance` sees.
@@ -32,6 +33,7 @@ pub(in crate::read) fn with_records<T>(
         listing,
         listing_changes: &AtomicU64::default(),
         search: &SearchIndex::default(),
+        request: Request::default(),
         expiry_time: vatra_runtime::clock::wall(),
         snapshot: RefCell::default(),
     })
@@ -54,6 +56,7 @@ fn alerts<'a>(records: &'a VisibleRecords<'a>, query: &'a ListQuery) -> List<'a>
         kind: RecordKind::Alert,
         query,
         only: None,
+        view_filter: ViewFilter::new(records, &query.filter, RecordKind::Alert),
     }
 }
 
@@ -224,6 +227,37 @@ fn truncated_search_continues_on_next_page() {
         read_all_pages(query(Some("none like it"), 4), read(3)),
         (vec![0; 4], vec![0; 4])
     );
+}
+
+#[test]
+fn scan_caches_nothing_and_stops_when_its_request_has_ended() {
+    let (fixture, listing) = store_with_alerts(10);
+    let views = &fixture.projector.views;
+    let query = query(Some("none like it"), 4);
+
+    with_records(&fixture, &listing, Tlp::Green, |records| {
+        let (request, guard) = Request::begin();
+        let records = VisibleRecords {
+            request,
+            snapshot: RefCell::default(),
+            ..*records
+        };
+        let scan = || alerts(&records, &query).page_by_views(VIEWS_READ_MAX);
+        assert_eq!(scan().expect("readable").total, 0);
+
+        // Only the cache could find a record in the snapshot of another store.
+        let empty = ProjectorFixture::new();
+        let snapshot = empty.projector.views.reader.snapshot().expect("readable");
+        for row in listing.read().all() {
+            let cached = views.list_item(&snapshot, row.record, row.latest);
+            assert!(cached.expect("readable").is_none());
+        }
+
+        drop(guard);
+        let load_count = views.load_count();
+        assert!(scan().is_err());
+        assert_eq!(views.load_count(), load_count);
+    });
 }
 
 #[test]
