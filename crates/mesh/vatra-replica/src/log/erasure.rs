@@ -153,7 +153,7 @@ impl Logs {
             }
 
             let deleted = &self.removals.deleted(state.member()).pruned;
-            let has_bytes = deleted.next_kept(log, 0) < state.accepted.height;
+            let has_bytes = deleted.next_kept(log, 0) < state.accepted.height.max(1);
             if has_bytes {
                 self.dormant.insert(log, state);
             }

@@ -168,8 +168,7 @@ impl Logs {
             self.usage.check_log(owner)?;
         }
 
-        // A dormant log is still counted.
-        if !self.dormant.contains_key(&checked.id) {
+        if !self.is_counted_while_dormant(&checked.id) {
             let stored = self.usage.stored.get(&checked.id).copied().unwrap_or(0);
             self.usage
                 .add(owner, signed(self.usage.quota.log_bytes() + stored));
@@ -181,6 +180,18 @@ impl Logs {
             LogState::new(checked, Head::EMPTY, &self.removals),
         );
         Ok(())
+    }
+
+    /// Returns whether `log` is fully pruned, but the store still has its entries or its row.
+    fn is_counted_while_dormant(&self, log: &LogId) -> bool {
+        let Some(state) = self.dormant.get(log) else {
+            return false;
+        };
+
+        // The row of a log without entries stays until the first grace period has ended.
+        let deleted = &self.removals.deleted(state.member()).pruned;
+        let has_row = !state.unsaved && deleted.next_kept(*log, 0) == 0;
+        has_row || self.usage.stored.contains_key(log)
     }
 
     /// Checks that a received entry fits its origin's quota, and blocks the origin if it does not.
@@ -276,6 +287,9 @@ impl Replica {
 
     /// Recomputes the totals, after the charter or the set of logs has changed.
     pub(crate) fn recount_usage(&mut self) {
+        let mut counted = BTreeSet::from_iter(self.logs.dormant().map(|(log, _)| *log));
+        counted.retain(|log| self.logs.is_counted_while_dormant(log));
+
         let Logs {
             logs,
             dormant,
@@ -286,11 +300,7 @@ impl Replica {
         usage.nodes.clear();
         usage.members.clear();
 
-        // A fully pruned log counts until its bytes are deleted.
-        let is_kept = |(log, _): &(&LogId, &LogState)| {
-            !logs.contains_key(log) && usage.stored.contains_key(log)
-        };
-        let kept = Vec::from_iter(dormant.iter().filter(is_kept));
+        let kept = dormant.iter().filter(|(log, _)| counted.contains(log));
         for (log, state) in logs.iter().chain(kept) {
             if state.is_void() {
                 continue;
