@@ -135,6 +135,10 @@ fn forked_lab() -> anyhow::Result<(Lab, [String; 4])> {
 
         // A node continues its log only once a peer has confirmed that it has all of it.
         replicate(witness, UA, 100 + numbers.start)?;
+
+        // The branches change the first alert only by a response.
+        let response = serde_json::json!({"note": format!("Copy {witness}")});
+        lab.client(UA).respond(&ids[0], &response)?;
         for number in numbers {
             ids.push(replicate(UA, witness, number)?);
         }
@@ -153,6 +157,11 @@ fn rotation_keeps_both_branches_even_for_a_node_with_a_new_store() -> anyhow::Re
     lab.wait_alert_count(6, SECONDS_MAX)?;
 
     lab.node_mut(UA).stop()?;
+    copy_dir(lab.node(UA).dir(), &lab.dir().join("lab/copy"))?;
+    vatra(&lab, "node rotate-key --force --dir @copy --request @req")?;
+    let effects = vatra(&lab, "member sign @req --member @members/ua --out @signed")?.stderr;
+    assert!(effects.contains("ACCEPTS SEVERAL BRANCHES"), "{effects}");
+
     let rotated = vatra(
         &lab,
         "node rotate-key --force --dir @ua-1 --member @members/ua",
@@ -210,7 +219,8 @@ impl RetiredKey {
                 let finding = fork_finding(lab.client(node))?;
                 let records = finding["records"].as_array().into_iter().flatten();
                 let named = BTreeSet::from_iter(records.filter_map(Value::as_str));
-                Ok(finding["severity"] == "critical" && named == [&*forged, &*at_fork].into())
+                let changed = BTreeSet::from([&*before, &*forged, &*at_fork]);
+                Ok(finding["severity"] == "critical" && named == changed)
             })?;
         }
 
@@ -309,6 +319,13 @@ fn unpinned_branch_is_accepted_on_request() -> anyhow::Result<()> {
 
     let all = [&key.before, &key.genuine[0], &key.genuine[1], &key.forged];
     key.expect_resolved(&all)?;
+
+    // A cut at the fork keeps only one of its entries.
+    let (_, below) = key.below_fork.split_once(':').context("no number")?;
+    let fork = below.parse::<u64>()? + 1;
+    let cut = format!("{REVOKE} --dry-run --keep {}:{fork}", key.log);
+    let warnings = vatra(&key.lab, &cut)?.stderr;
+    assert!(warnings.contains("AN ACCEPTED BRANCH"), "{warnings}");
 
     key.amend("removal", "remove DRAFT UA")?;
     key.expect_resolved(&all)

@@ -250,7 +250,7 @@ pub(super) fn revoke(
         return signing::write_request(&request, file, out);
     }
 
-    if !args.force && !warnings.is_empty() {
+    if args.node.accepts_branches() || (!args.force && !warnings.is_empty()) {
         signing::confirm_if_attended("Sign this revocation?")?;
     }
 

@@ -345,9 +345,16 @@ dropped => format!("DROPS {dropped} of the {stored} entries that the requesting 
 });
 
         for (log, end) in &revocation.cutoff.logs {
-            if let Some(seq) = end.first_kept_fork() {
+            // The first fork alone would hide a new one behind one that the signer has already verified.
+            let by_number = end.pins().chunk_by(|a, b| a.seq == b.seq);
+            let forks = Vec::from_iter(by_number.filter(|pins| pins.len() > 1).flatten());
+            if let [first, .., last] = forks[..] {
                 effects.push(format!(
-                    "ACCEPTS SEVERAL BRANCHES of log {log} from entry {seq}; a thief may have written one of them"
+                    "ACCEPTS SEVERAL BRANCHES of log {log}, with {} entries numbered {} to {}; a thief may have \
+                     written one of them",
+                    forks.len(),
+                    first.seq,
+                    last.seq
                 ));
             }
         }

@@ -271,7 +271,8 @@ fn resolve(trust: &Trust, text: &str) -> Result<QuarantinedOrigin, ServiceError>
         [] => Err(origin_error(
             ServiceErrorKind::NotFound,
             "origin is neither a member nor a node that this node knows".to_owned(),
-            "use a member code, a node name or a node key from `vatra status`",
+            "use a member code, a node name or a node key from `vatra status`; for a revoked or rotated key, \
+             quarantine its member with --since",
         )),
         _ => Err(origin_error(
             ServiceErrorKind::Conflict,

@@ -464,7 +464,9 @@ fn unpinned_branch(facts: &Facts, fork: &ForkStatus, seq: u64) -> Finding {
     let remedy = format!(
         "verify these records with {member} by telephone; if one is forged, {member} runs `vatra node revoke {node} --keep \
          {log}:{below}`, which also retracts the later genuine entries; if both branches are genuine, it uses `--keep \
-         {log}:all`; for a removed member, use `vatra charter revoke` instead"
+         {log}:all`; for a removed member, use `vatra charter revoke` instead; this finding names at most \
+         {LISTED_RECORDS_MAX} records, and none that you cannot read or that is in quarantine, so {member} must check all \
+         alerts that are marked `forked`, with TLP:RED clearance, before it accepts the branches"
     );
 
     Finding {

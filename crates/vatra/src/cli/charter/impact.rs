@@ -7,8 +7,8 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 use vatra_api_types::routes::{ListLogs, ReadAlert};
 use vatra_api_types::{LogContents, LogHead, UnconfirmedMembers};
-use vatra_protocol::charter::LogEnd;
-use vatra_protocol::{NodeKey, SeqRange};
+use vatra_protocol::charter::{LogEnd, PinnedEntry};
+use vatra_protocol::{LogId, NodeKey, SeqRange};
 
 use super::codes;
 use super::heads::{ALL_LOGS, stored_entries};
@@ -179,7 +179,7 @@ pub(super) fn branch_warning(log: &LogHead, end: &LogEnd) -> Option<String> {
         if !end.contains(seq) {
             return Some(format!(
                 "the cut retracts both branches of log {id} from entry {seq}, and ALSO THE GENUINE ENTRIES after them; \
-                 publish the genuine alerts again"
+                 publish the genuine alerts again, and repeat any erasures among them, because the erased records return"
             ));
         }
         if !end.is_pinned(seq) {
@@ -196,6 +196,20 @@ pub(super) fn branch_warning(log: &LogHead, end: &LogEnd) -> Option<String> {
         "the cut ACCEPTS SEVERAL BRANCHES of log {id} from entry {seq}; this is right only if {} has confirmed the alerts \
          that are marked `forked`",
         log.member
+    ))
+}
+
+/// Returns a warning if `end` keeps only some of the branches that `previous` keeps at one sequence number.
+pub(super) fn dropped_branch_warning(
+    log: LogId,
+    previous: &LogEnd,
+    end: &LogEnd,
+) -> Option<String> {
+    let is_dropped = |pin: &&PinnedEntry| end.contains(pin.seq) && !end.covers(pin.seq, pin.hash);
+    let seq = previous.pins().iter().find(is_dropped)?.seq;
+    Some(format!(
+        "the cut RETRACTS AN ACCEPTED BRANCH of log {log} from entry {seq}; to resolve a later fork and keep this branch, \
+         use a node that still reports that fork"
     ))
 }
 

@@ -58,6 +58,13 @@ pub(in crate::cli) struct RevokedNode {
     void_statement: Vec<ChangeId>,
 }
 
+impl RevokedNode {
+    /// Returns whether `--keep LOG:all` was given.
+    pub(in crate::cli) fn accepts_branches(&self) -> bool {
+        self.keep.iter().any(|(_, keep)| *keep == Keep::AllBranches)
+    }
+}
+
 /// What `--keep` keeps of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keep {
@@ -126,6 +133,8 @@ struct Scope {
 struct PlannedLog {
     head: LogHead,
     kept: LogEnd,
+    /// The end that an earlier cutoff has set.
+    previous: Option<LogEnd>,
 }
 
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -315,6 +324,10 @@ impl RevocationPlan {
         let mut warnings = voided.warnings(api);
         for planned in &self.logs {
             warnings.extend(impact::branch_warning(&planned.head, &planned.kept));
+            if let Some(previous) = &planned.previous {
+                let log = planned.head.log;
+                warnings.extend(impact::dropped_branch_warning(log, previous, &planned.kept));
+            }
         }
         warnings.extend(impact::unconfirmed_warnings(&self.unconfirmed, "this key"));
         Ok((voided, warnings))
@@ -426,13 +439,15 @@ fn resolve_node(api: &Api, scope: &Scope, node: &str) -> anyhow::Result<Revocati
         if log.writer().key == key {
             // The node also stores void entries, and branches that nobody has accepted.
             let mut kept = log.stored();
-            if let Some(end) = scope.charter.log_end(log.writer(), &log.head.log) {
-                kept = kept.without_new_pins(&end).intersection(&end);
+            let previous = scope.charter.log_end(log.writer(), &log.head.log);
+            if let Some(end) = &previous {
+                kept = kept.without_new_pins(end).intersection(end);
             }
 
             cutoffs.push(PlannedLog {
                 head: log.head.clone(),
                 kept,
+                previous,
             });
         }
     }
