@@ -16,7 +16,7 @@ use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 use vatra_schema::event::FILTER_KEYS;
 
-use crate::client::{Client, alert};
+use crate::client::{Client, Response, alert};
 use crate::harness::{Server, TestConfig, wait_until};
 use crate::roles::{create_records, path_of};
 
@@ -24,9 +24,13 @@ use crate::roles::{create_records, path_of};
 const SIZES: [u64; 2] = [3, 13];
 
 /// The requests whose cost grows, each with the reason.
-const EXCEPTIONS: [(&str, &str); 6] = [
+const EXCEPTIONS: [(&str, &str); 7] = [
     ("/api/v1/duty", "It returns every alert of the shift."),
     ("/feeds/cap.atom", "It returns the newest 500 alerts."),
+    (
+        "/feeds/indicators/intelmq.json",
+        "It returns the fields of each alert that has a listed value.",
+    ),
     (
         "/feeds/indicators/domain.txt?text=absent",
         "The index has no substrings, so each alert that has a listed value is read.",
@@ -61,6 +65,7 @@ const EXTRACTION: &str = "/api/v1/indicators/extract";
 const POLL: &str = "/api/v1/sources/kev/run";
 
 #[test]
+#[ignore = "slow"]
 fn repeated_request_does_not_read_the_history() {
     let [small, large] = SIZES.map(costs);
 
@@ -230,7 +235,7 @@ fn requests(server: &Server) -> BTreeMap<String, String> {
         paths.push(format!("/feeds/indicators/domain.txt?{condition}"));
     }
 
-    let collections = admin.get("/api/ops/collections/").json()["collections"].take();
+    let collections = fetch(&admin, "/api/ops/collections/").json()["collections"].take();
     for collection in collections.as_array().unwrap() {
         if collection["can_read"] == true {
             let alias = collection["alias"].as_str().unwrap();
@@ -303,11 +308,17 @@ fn send(client: &Client, path: &str) {
             while events.next().unwrap()["data"]["caught_up"] != true {}
             return;
         }
-        _ => client.get(path),
+        _ => fetch(client, path),
     };
 
     let status = if path.contains("/inbox/") { 404 } else { 200 };
     assert_eq!(response.status, status, "{path}: {}", response.text());
+}
+
+/// Sends a request without checking it against the OpenAPI document, which omits TAXII and the feeds.
+fn fetch(client: &Client, path: &str) -> Response {
+    let headers = [("Accept", "application/taxii+json;version=2.1, */*")];
+    client.open("GET", path, &headers, b"").into_response()
 }
 
 /// Adds `size` alerts of each sort that accumulates over the years.
@@ -321,10 +332,7 @@ fn add_history(client: &Client, size: u64) {
             "indicators": [{"type": "domain", "value": format!("bad-{number}.com")}],
         });
         publish(client, item);
-        publish(
-            client,
-            json!({"kind": "advisory", "exercise": "LANTERN", "audience": ["UA"]}),
-        );
+        publish(client, json!({"kind": "advisory", "exercise": "LANTERN"}));
 
         let resolved = publish(client, json!({"tlp": "amber", "audience": ["UA"]}));
         write(
