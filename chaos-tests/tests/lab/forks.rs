@@ -139,6 +139,10 @@ fn forked_lab() -> anyhow::Result<(Lab, [String; 4])> {
         // The branches change the first alert only by a response.
         let response = serde_json::json!({"note": format!("Copy {witness}")});
         lab.client(UA).respond(&ids[0], &response)?;
+        lab.wait_until(SECONDS_MAX, "the response", || {
+            Ok(lab.client(witness).alert(&ids[0])?["responses"]["UA"].is_object())
+        })?;
+
         for number in numbers {
             ids.push(replicate(UA, witness, number)?);
         }
@@ -223,6 +227,11 @@ impl RetiredKey {
                 Ok(finding["severity"] == "critical" && named == changed)
             })?;
         }
+
+        // One entry of the other branch is enough for the finding.
+        lab.wait_until(SECONDS_MAX, "the whole branch", || {
+            Ok(lab.client(LT).digest()? == lab.client(PL).digest()?)
+        })?;
 
         let finding = fork_finding(lab.client(LT))?;
         let remedy = text(&finding, "remedy");

@@ -188,6 +188,12 @@ pub(super) fn branch_warning(log: &LogHead, end: &LogEnd) -> Option<String> {
                  `vatra doctor` shows how to retract or accept it"
             ));
         }
+        if end.pins_at(seq).len() == 1 {
+            return Some(format!(
+                "the cut keeps ONLY ONE BRANCH of log {id} at entry {seq}; to accept both, use --keep {id}:all at a \
+                 node that has received both"
+            ));
+        }
     }
 
     let accepted_now = log.unpinned_fork.filter(|seq| end.pins_at(*seq).len() > 1);
