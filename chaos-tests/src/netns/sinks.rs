@@ -106,10 +106,11 @@ impl SiteSinks {
             self.respond_as(mode);
 
             // A short scenario cannot wait for the backoff, so it resumes the webhook as an operator would. So must the
-            // operator of a single node after a restore. The sinks of a desk must recover by themselves.
+            // operator of a single node after a restore, once the node has recovered. The sinks of a desk must recover by
+            // themselves.
             if mode.is_some() {
                 has_failed = self.desk.is_none();
-            } else if has_failed || (is_single && is_paused(machine)) {
+            } else if (has_failed || (is_single && is_paused(machine))) && !is_recovering(machine) {
                 let path = format!("/api/v1/subscriptions/{HOOK}/resume");
                 has_failed = machine.client.post(&path, &json!({})).is_err();
             }
@@ -152,6 +153,14 @@ impl SiteSinks {
 
         Ok(comparisons)
     }
+}
+
+fn is_recovering(machine: &Machine) -> bool {
+    let response = machine.client.get("/api/v1/doctor");
+    let doctor = response.map(|it| it.json()).unwrap_or_default();
+
+    let mut findings = doctor["findings"].as_array().into_iter().flatten();
+    findings.any(|finding| finding["code"] == "recovering")
 }
 
 impl Webhook {
