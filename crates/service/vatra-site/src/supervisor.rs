@@ -427,7 +427,13 @@ impl Supervisor {
             .filter(|id| !self.is_gone(monitor, **id, members.get_node(id)))
             .count();
         let can_reach_quorum = remaining * 2 > voters.len();
-        if !can_reach_quorum {
+
+        // A node that joins passes through earlier memberships, whose voters may be long gone. Its leader has the present
+        // one, and takes another ID if that group dissolves.
+        let mut sibling_ids = monitor.ids.values();
+        let has_leader = sibling_ids.any(|id| metrics.current_leader == Some(*id));
+        let is_joining = has_leader && members.get_node(&monitor.member.id).is_none();
+        if !can_reach_quorum && !is_joining {
             return Some("the group has permanently lost its quorum");
         }
 

@@ -35,6 +35,8 @@ struct World {
     /// The time until which all links are being replaced.
     replaces_links_until: Mutex<Option<Instant>>,
     fails_to_save_ledgers: Mutex<bool>,
+    /// The time that a message takes in addition to one millisecond.
+    extra_latency: Mutex<Duration>,
     /// A node that receives the messages which contain [`NEWER`] in the next site format.
     outdated: Mutex<Option<NodeKey>>,
 }
@@ -150,8 +152,9 @@ impl Host for TestHost {
 
         let world = self.world.clone();
         let me = self.me;
+        let latency = Duration::from_millis(1) + *world.extra_latency.lock();
         tokio::spawn(async move {
-            sleep(Duration::from_millis(1)).await;
+            sleep(latency).await;
             let site = world.sites.lock().get(&node).and_then(Weak::upgrade);
             if let Some(site) = site.filter(|_| world.is_linked(&me, &node)) {
                 let is_newer = *world.outdated.lock() == Some(node)
@@ -584,6 +587,30 @@ async fn node_with_lost_disk_rejoins_as_new_member() {
     );
 
     drop((two, three));
+}
+
+#[tokio::test(start_paused = true)]
+async fn joining_node_is_not_deterred_by_earlier_memberships() {
+    let world = Arc::<World>::default();
+    let mut sites = start_three(&world).await;
+    for _ in 0..300 {
+        commit(&sites[0], &claim(1, "olena")).await;
+    }
+
+    // While the second node receives these entries, two of the three voters that it knows of are gone.
+    *world.extra_latency.lock() = Duration::from_millis(20);
+    for (site, number) in sites.iter_mut().zip(1..=2) {
+        site.stop().await;
+        world.lose_disk(number);
+        *site = world.start(number, 2);
+
+        commit(site, &claim(10 + number, "taras")).await;
+        wait_until("the node is a voter again", || {
+            let claim_count = site.read(|state| state.claims.len());
+            claim_count > number.into() && voters(site) == 3 && site.status().members.len() == 3
+        })
+        .await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
