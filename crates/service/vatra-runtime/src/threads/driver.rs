@@ -505,7 +505,7 @@ impl Driver {
             };
             let listing = Listing::load_with(&self.shared.views, bounds)?;
 
-            // Removing a key hides the records that are sealed to it, without a commit.
+            // A key that has returned makes the records that are sealed to it readable again, without a commit.
             self.shared.recent.invalidate_to(self.core.last_position());
             *self.shared.listing.write() = listing;
             self.shared.listing_changes.fetch_add(1, Ordering::Release);
