@@ -165,6 +165,34 @@ fn progress_that_arrives_late_does_not_skip_what_a_lagging_node_has_overwritten(
 }
 
 #[test]
+fn replay_on_a_sibling_does_not_go_back_to_the_creation_of_an_erased_alert() -> Result<()> {
+    let site = SiteLab::start(2)?;
+    let clients = site.token_on(&[0, 1], "service", "subscriber", "green")?;
+    let erased = site.client(0).publish(&minor("Erased"))?.id;
+    let old = site.client(0).publish(&minor("Old"))?.id;
+    site.wait("the sibling", || site.client(1).has_alert(&old))?;
+    site.run(0, "subscription add siem --for service")?;
+
+    let first = site.client(0).publish(&minor("First"))?.id;
+    let since = text(&site.client(0).alert(&first)?, "received_at");
+    let path = format!("/api/v1/erasures/{erased}");
+    let erasure = site.client(0).post(&path, &json!({"reason": "test"}))?;
+    erasure.expect_status(200)?;
+
+    site.run(0, &format!("subscription replay siem --since {since}"))?;
+    let replayed_at = site.subscription(0, "siem")?["at"].take();
+    site.wait("the replay", || {
+        Ok(site.subscription(1, "siem")?["at"] == replayed_at)
+    })?;
+
+    let mut events = clients[1].typed()?.follow(named(100));
+    for expected in [first, erased] {
+        assert_eq!(next(&mut events)?.1["id"], expected);
+    }
+    Ok(())
+}
+
+#[test]
 fn installed_token_works_without_a_quorum_and_stays_revoked() -> Result<()> {
     let mut site = SiteLab::start(3)?;
     let (client, token) = site_client(&site)?;

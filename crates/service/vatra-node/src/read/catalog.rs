@@ -208,7 +208,11 @@ impl Catalog {
 
                 for row in rows.iter().take_while(|row| is_later(row)) {
                     point.position = Position(row.position.0 - 1);
-                    if let Some(height) = point.heights.get_mut(&row.log) {
+
+                    // A notice refers to an old entry, and the later entries of that log must not be repeated.
+                    if !row.is_notice()
+                        && let Some(height) = point.heights.get_mut(&row.log)
+                    {
                         *height = row.seq.0.min(*height);
                     }
                 }
