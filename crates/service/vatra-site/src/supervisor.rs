@@ -269,6 +269,13 @@ impl Supervisor {
             };
 
             if !is_member {
+                // Raft refuses to bootstrap a node that has ever heard from a leader, and the siblings may wait for this one.
+                let has_no_group = statuses.len() == siblings.len()
+                    && statuses.values().all(|status| status.group.is_none());
+                if has_no_group && metrics.current_term > 0 {
+                    return StopReason::Dissolved("the group ended while this node was joining it");
+                }
+
                 self.find_group(&monitor, &siblings, &statuses).await;
                 continue;
             }
@@ -419,14 +426,14 @@ impl Supervisor {
         statuses: &BTreeMap<NodeKey, MemberStatus>,
     ) -> Option<&'static str> {
         let members = metrics.membership_config.membership();
-        let voters: Vec<u64> = members.voter_ids().collect();
 
         // An unreachable voter still counts. It may return, and a partition must not give each side its own group.
-        let remaining = voters
-            .iter()
-            .filter(|id| !self.is_gone(monitor, **id, members.get_node(id)))
-            .count();
-        let can_reach_quorum = remaining * 2 > voters.len();
+        let remains = |id: &&u64| !self.is_gone(monitor, **id, members.get_node(id));
+        let has_majority =
+            |voters: &BTreeSet<u64>| voters.iter().filter(remains).count() * 2 > voters.len();
+
+        // During a change of the voters, both the old and the new set need a majority.
+        let can_reach_quorum = members.get_joint_config().iter().all(has_majority);
 
         // A node that joins passes through earlier memberships, whose voters may be long gone. Its leader has the present
         // one, and takes another ID if that group dissolves.

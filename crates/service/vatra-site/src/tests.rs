@@ -614,6 +614,25 @@ async fn joining_node_is_not_deterred_by_earlier_memberships() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn group_is_founded_again_whenever_its_only_voter_is_lost_during_a_join() {
+    for delay_ms in (0..1_200).step_by(20) {
+        let world = Arc::<World>::default();
+        *world.extra_latency.lock() = Duration::from_millis(20);
+        let three = world.start(3, 1);
+        wait_until("the group exists", || three.group().is_some()).await;
+
+        let joining = [world.start(1, 1), world.start(2, 1)];
+        sleep(Duration::from_millis(delay_ms)).await;
+        three.stop().await;
+        world.lose_disk(3);
+
+        let _three = world.start(3, 2);
+        commit(&joining[0], &claim(1, "olena")).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn two_node_state_survives_revocation_of_only_voter() {
     let world = Arc::<World>::default();
     let one = world.start(1, 1);
