@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use vatra_protocol::wire::SITE_BYTES_MAX;
 use vatra_protocol::{Incarnation, NodeKey, RecordId, WallMs};
 
+use crate::log_store::PersistentState;
 use crate::{
     Command, Confirmation, Deliverer, Host, NoMajority, Outcome, REVOKED_PEOPLE_MAX,
     REVOKED_TOKENS_MAX, Revocations, Row, RowChange, SavedLedger, Sibling, Site, StoreHistory,
@@ -604,12 +605,22 @@ async fn joining_node_is_not_deterred_by_earlier_memberships() {
         world.lose_disk(number);
         *site = world.start(number, 2);
 
+        let raft_id = || {
+            let rows = world.disks.lock().get(&key(number))?.clone();
+            let stored = PersistentState::read(rows.into_iter().collect()).ok()?;
+            Some(stored.identity?.id)
+        };
+        wait_until("the node has an ID", || raft_id().is_some()).await;
+        let first_id = raft_id();
+
         commit(site, &claim(10 + number, "taras")).await;
         wait_until("the node is a voter again", || {
             let claim_count = site.read(|state| state.claims.len());
             claim_count > number.into() && voters(site) == 3 && site.status().members.len() == 3
         })
         .await;
+
+        assert_eq!(raft_id(), first_id, "the node has left the group");
     }
 }
 
