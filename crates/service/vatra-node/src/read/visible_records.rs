@@ -217,7 +217,7 @@ impl<'a> VisibleRecords<'a> {
 
     /// Returns a row even if it is hidden or above the clearance, for an index that all callers share.
     pub(crate) fn unchecked_row(&self, created: Position) -> Option<ListRow> {
-        self.listing.read().any_created_at(created).copied()
+        self.lock_listing().any_created_at(created).copied()
     }
 
     /// Visits all rows like [`VisibleRecords::unchecked_row`], oldest first.
@@ -379,6 +379,8 @@ impl<'a> VisibleRecords<'a> {
     }
 
     /// Locks the listing in order to read rows.
+    ///
+    /// This drops the snapshot. An item from an older one would stay in the cache under the position of the newer row.
     pub(super) fn lock_listing(&self) -> RwLockReadGuard<'a, Listing> {
         self.snapshot.take();
         self.listing.read()

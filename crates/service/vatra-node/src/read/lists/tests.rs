@@ -289,6 +289,26 @@ fn cached_list_item_is_refreshed_after_change() {
 }
 
 #[test]
+fn read_that_began_before_a_change_caches_no_stale_item() {
+    let (mut fixture, listing) = store_with_alerts(1);
+    let row = *listing.read().all().next().expect("one row");
+    let earlier = fixture.projector.views.reader.snapshot().expect("readable");
+
+    let entry = fixture.entry(LT, &[response_edit(row.record, "seen here")]);
+    fixture.ingest(vec![entry]);
+    *listing.write() = Listing::load(&fixture.projector.views).expect("readable");
+
+    with_records(&fixture, &listing, Tlp::Green, |records| {
+        records.snapshot.replace(Some(earlier.into()));
+        let row = records.unchecked_row(row.created).expect("listed");
+        records.list_item(&row).expect("readable");
+    });
+
+    let items = page(&fixture, &listing, &query(None, 1)).items;
+    assert_eq!(items[0].list_item.responses.len(), 1);
+}
+
+#[test]
 fn since_filters_by_position_or_time() {
     let (fixture, listing) = store_with_alerts(5);
     let total_since = |since: Since| {
