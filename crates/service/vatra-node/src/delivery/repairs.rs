@@ -35,7 +35,7 @@ pub(super) enum Decision {
     Repair,
     /// It settles what it has delivered, as far as each of these portable cursors of the siblings covers it.
     Settle(Vec<Arc<str>>),
-    /// Neither, because a sibling may be delivering.
+    /// Neither, because a sibling may be delivering, or is recovering.
     Wait,
 }
 
@@ -74,9 +74,11 @@ impl RepairSchedule {
             running => running,
         };
 
+        // A sibling offers no cursor until it has recovered. Settling at its store would repeat the whole history.
+        let have_all_offered = are_all_idle && stores.iter().all(|stored| !stored.is_empty());
         if needs_repair {
             Decision::Repair
-        } else if are_all_idle {
+        } else if have_all_offered {
             Decision::Settle(stores)
         } else {
             Decision::Wait
@@ -97,6 +99,7 @@ impl Subscriptions {
             if position != offered_at
                 && has_sinks
                 && site.has_siblings()
+                && !self.context.is_recovering()
                 && let Ok(point) = self.context.stream_point().await
             {
                 site.offer_stored(point.portable().unwrap_or_default());
@@ -116,6 +119,10 @@ mod tests {
         let idle = |stamp| Standby::Idle {
             stamp,
             stored: "stored".into(),
+        };
+        let recovering = Standby::Idle {
+            stamp: 3,
+            stored: "".into(),
         };
         let settle = |count| Decision::Settle(vec!["stored".into(); count]);
 
@@ -138,6 +145,10 @@ mod tests {
             (190, vec![idle(2), Standby::Absent], Decision::Repair),
             (191, vec![idle(2)], Decision::Repair),
             (192, vec![idle(2)], settle(1)),
+            // The other returns with a new disk.
+            (200, vec![recovering.clone()], Decision::Repair),
+            (201, vec![recovering], Decision::Wait),
+            (202, vec![idle(3)], settle(1)),
         ] {
             let keys = (0..).map(|number| NodeKey([number; 32]));
             let standbys = BTreeMap::from_iter(keys.zip(standbys));
