@@ -27,7 +27,7 @@ const RESPONSE_TIME: Duration = Duration::from_millis(30);
 /// Interval at which the operator of a single node looks whether its webhook is paused.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The name of the webhook without a filter.
-const HOOK: &str = "hook";
+pub(super) const HOOK: &str = "hook";
 
 /// The sinks of one site.
 pub(super) struct SiteSinks {

@@ -7,6 +7,7 @@ use vatra_sim::scenario::format::quantity::Span;
 
 use super::{Checker, NodeObservations, SECOND};
 use crate::netns::history::{Comparison, Event, Page, Record, Recovery, Verb, Write, first_mark};
+use crate::netns::sinks::HOOK;
 
 /// Time that a site without faults may take to deliver a change, and to record that at all its nodes.
 const RECORDING_TIME: u64 = 10 * SECOND;
@@ -169,6 +170,14 @@ impl<'h> Checker<'h> {
         let Some(previous) = previous else {
             return;
         };
+
+        // This sink gets every change, so its first message after one is no repetition, however late it is.
+        let is_new =
+            |write: &Write| write.is_acknowledged() && (previous..at).contains(&write.began);
+        if sink == HOOK && self.writes_to(alert).any(is_new) {
+            return;
+        }
+
         let recorded_at = self.end_of_first_calm(previous.max(changed_at));
 
         self.require("S14", at, at < recorded_at, || {
