@@ -1,15 +1,19 @@
 //! Integration tests with two nodes in one process. They use real links and stores but bypass the HTTP API.
 
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use vatra_config::{NodeConfig, PeerDiscovery};
 use vatra_core::local::{CallOptions, LocalError, LocalOp, LocalResult};
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::Tlp;
+use vatra_transport::{Mesh, MeshEvents};
 
 use crate::threads::driver::DriverInput;
 use crate::threads::mailbox::{Urgency, Weight};
@@ -25,15 +29,32 @@ pub(super) async fn start(dir: &Path) -> NodeRuntime {
 }
 
 async fn start_with(config: NodeConfig) -> NodeRuntime {
-    // The socket of a node that was stopped in this process stays bound until its connections have drained.
-    wait_until("the port is free", || {
-        std::net::UdpSocket::bind(config.mesh.listen).is_ok()
-    })
-    .await;
-
-    let (mesh, events) = start_mesh(&config).await.expect("transport starts");
+    let (mesh, events) = start_transport(&config).await;
     let started = NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default());
     started.expect("node starts").0
+}
+
+/// Starts the transport of a node on a runtime of its own, and ends the runtime of the node's previous run.
+///
+/// quinn keeps a socket bound until every connection has drained, which can take as long as the idle timeout. Ending
+/// the runtime releases the port, as the exit of a real node does.
+async fn start_transport(config: &NodeConfig) -> (Mesh, MeshEvents) {
+    static RUNTIMES: Mutex<BTreeMap<SocketAddr, Runtime>> = Mutex::new(BTreeMap::new());
+
+    let address = config.mesh.listen;
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("runtime starts");
+    let handle = runtime.handle().clone();
+    if let Some(previous) = RUNTIMES.lock().insert(address, runtime) {
+        previous.shutdown_background();
+    }
+    wait_until("the port is free", || UdpSocket::bind(address).is_ok()).await;
+
+    let started = tokio::task::block_in_place(|| handle.block_on(start_mesh(config)));
+    started.expect("transport starts")
 }
 
 /// Creates a temporary directory with a two-member lab, and installs the TLS crypto provider.
@@ -49,21 +70,24 @@ pub(super) fn lab_directory() -> tempfile::TempDir {
     dir
 }
 
-/// Creates a two-member lab on free ports.
+/// Creates a two-member lab on ports that stay reserved while its nodes are stopped.
 fn lab(dir: &Path) {
-    let free = |port: u16| {
-        std::net::UdpSocket::bind(("127.0.0.1", port)).is_ok()
-            && std::net::UdpSocket::bind(("127.0.0.1", port + 2)).is_ok()
-    };
+    static RESERVATIONS: Mutex<Vec<TcpListener>> = Mutex::new(Vec::new());
 
-    // Each test needs four ports. Tests that start together have consecutive process IDs or, without nextest, the same.
-    static LAB_COUNT: AtomicU32 = AtomicU32::new(0);
-    let slot = std::process::id() + 97 * LAB_COUNT.fetch_add(1, Ordering::Relaxed);
-    let first = 20_000 + 4 * u16::try_from(slot % 5_000).expect("remainder is below 5,000");
-    let base_port = (first..60_000)
+    // The nodes serve no API, so a listener on the first API port can lock the lab's four ports against other tests.
+    // The range is below those of the process tests and of ephemeral ports.
+    let reserve = |port: u16| {
+        let lock = TcpListener::bind((Ipv4Addr::LOCALHOST, port + 1)).ok()?;
+        UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
+        UdpSocket::bind((Ipv4Addr::LOCALHOST, port + 2)).ok()?;
+        Some((port, lock))
+    };
+    let (base_port, lock) = (9_200..10_000)
         .step_by(4)
-        .find(|port| free(*port))
+        .find_map(reserve)
         .expect("a free port exists");
+    RESERVATIONS.lock().push(lock);
+
     vatra_config::testing::lab(
         &dir.join("lab"),
         &["UA", "LT"],

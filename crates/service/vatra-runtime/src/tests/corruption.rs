@@ -560,11 +560,7 @@ async fn store_with_a_log_of_a_later_version_is_refused_by_name_and_kept() {
     store.commit(&commit).expect("store is writable");
     drop(store);
 
-    wait_until("the port is free", || {
-        std::net::UdpSocket::bind(config.mesh.listen).is_ok()
-    })
-    .await;
-    let (mesh, events) = start_mesh(&config).await.expect("transport starts");
+    let (mesh, events) = start_transport(&config).await;
     let started = NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default());
 
     let now = crate::clock::wall();
