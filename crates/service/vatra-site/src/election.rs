@@ -28,9 +28,9 @@ use crate::messages::{Request, Response};
 use crate::site::Shared;
 use crate::state::{SUBSCRIPTIONS_MAX, Version};
 
-/// Interval between polls, and the timeout of each.
+/// Interval between polls, and the time for which each is awaited. A later response still counts.
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// Time without a response after which a sibling's offers are disregarded.
+/// Time after its request at which a sibling's offers are disregarded.
 const OFFER_LIFETIME: Duration = Duration::from_secs(3);
 /// Time for which a node waits for a preferred sibling to evaluate a new version of a sink.
 const EVALUATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -122,6 +122,7 @@ struct Polls {
     last_leader_term: u64,
     stored: String,
     runs: BTreeMap<String, Runs>,
+    /// The latest offers of each sibling, with the time at which they were requested.
     siblings: BTreeMap<NodeKey, (Offers, Instant)>,
     /// Whether this node has received offers from enough siblings since it started, or has stopped waiting for them.
     is_ready: bool,
@@ -238,10 +239,20 @@ impl Election {
         }
     }
 
+    /// Returns those of `siblings` whose offers are current.
+    fn responders(&self, siblings: &[NodeKey]) -> Vec<NodeKey> {
+        let polls = self.polls();
+        let has_responded = |key: &NodeKey| {
+            let known = polls.siblings.get(key);
+            known.is_some_and(|(_, requested_at)| requested_at.elapsed() < OFFER_LIFETIME)
+        };
+        siblings.iter().copied().filter(has_responded).collect()
+    }
+
     pub(crate) fn standby(&self, sibling: NodeKey, name: &str) -> Standby {
         let polls = self.polls();
         let offers = match polls.siblings.get(&sibling) {
-            Some((offers, received_at)) if received_at.elapsed() < OFFER_LIFETIME => offers,
+            Some((offers, requested_at)) if requested_at.elapsed() < OFFER_LIFETIME => offers,
             _ => return Standby::Absent,
         };
 
@@ -273,8 +284,8 @@ impl Election {
         };
         let mut best = own_bid;
         let mut is_pending = false;
-        for (key, (offers, received_at)) in &polls.siblings {
-            if received_at.elapsed() >= OFFER_LIFETIME {
+        for (key, (offers, requested_at)) in &polls.siblings {
+            if requested_at.elapsed() >= OFFER_LIFETIME {
                 continue;
             }
 
@@ -323,6 +334,7 @@ impl Election {
 pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_just_restored: bool) {
     let started = Instant::now();
     let mut changes = shared.ledger.subscriptions.subscribe();
+    let mut calls = JoinSet::new();
     loop {
         let names = shared
             .ledger
@@ -339,11 +351,17 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_just_restored: bool) {
             .filter(|sibling| sibling.is_linked)
             .map(|sibling| sibling.key)
             .collect();
-        let responders = request_offers(&shared, &linked, &names).await;
+        for &key in &linked {
+            calls.spawn(request_offers(shared.clone(), key, names.clone()));
+        }
 
-        // This node is one of the responders.
-        let responding_siblings = responders.len() - 1;
-        let all_responded = responding_siblings == linked.len();
+        // The calls outlive this wait. If slow responses were discarded, every node of a busy site would deliver.
+        let all_ended = async { while calls.join_next().await.is_some() {} };
+        let _ = timeout(POLL_INTERVAL, all_ended).await;
+
+        let mut responders = shared.election.responders(&linked);
+        let all_responded = responders.len() == linked.len();
+        responders.push(shared.me);
 
         // Every committed removal is known to a majority of the voters.
         let voters: Vec<NodeKey> = shared
@@ -376,28 +394,19 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_just_restored: bool) {
     }
 }
 
-/// Requests and records the offers of `siblings` for the sinks in `names`.
-///
-/// Returns this node and the siblings that responded.
-async fn request_offers(shared: &Shared, siblings: &[NodeKey], names: &[String]) -> Vec<NodeKey> {
-    let mut calls = JoinSet::new();
-    for &key in siblings {
-        let rpc = shared.rpc.clone();
-        let request = Request::Offers(names.to_vec());
-        calls.spawn(async move { (key, rpc.call(key, request, POLL_INTERVAL).await) });
-    }
+/// Requests and records the offers of `sibling` for the sinks in `names`.
+async fn request_offers(shared: Arc<Shared>, sibling: NodeKey, names: Vec<String>) {
+    let requested_at = Instant::now();
+    let request = Request::Offers(names);
+    let response = shared.rpc.call(sibling, request, OFFER_LIFETIME).await;
+    let Some(Response::Offers(offers)) = response else {
+        return;
+    };
 
-    let mut responders = vec![shared.me];
-    while let Some(response) = calls.join_next().await {
-        if let Ok((key, Some(Response::Offers(offers)))) = response {
-            responders.push(key);
-            shared
-                .election
-                .polls()
-                .siblings
-                .insert(key, (offers, Instant::now()));
-        }
+    // The response to a later request may have arrived first.
+    let mut polls = shared.election.polls();
+    let known = polls.siblings.get(&sibling);
+    if known.is_none_or(|(_, known_at)| *known_at <= requested_at) {
+        polls.siblings.insert(sibling, (offers, requested_at));
     }
-
-    responders
 }

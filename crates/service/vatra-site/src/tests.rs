@@ -900,6 +900,25 @@ async fn handed_over_sink_returns_only_after_every_sibling_has_had_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn siblings_that_respond_slowly_keep_one_deliverer() {
+    let world = Arc::<World>::default();
+    let sites = start_three(&world).await;
+    let version = set_sink(&sites[0], "siem", Some("secret")).await;
+    for (rank, site) in (1..).zip(&sites) {
+        site.offer(BTreeMap::from([("siem".to_owned(), (version, rank))]));
+    }
+    let deliverers =
+        || Vec::from_iter((0..3).filter(|&it| sites[it].deliverer("siem") == Deliverer::Me));
+    wait_until("the best offer has won", || deliverers() == [2]).await;
+
+    *world.extra_latency.lock() = Duration::from_millis(750);
+    for _ in 0..100 {
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(deliverers(), [2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn node_that_missed_a_removal_never_delivers_after_restart() {
     let world = Arc::<World>::default();
     let [one, two, three] = start_three(&world).await;
