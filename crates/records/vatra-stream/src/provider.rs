@@ -103,9 +103,6 @@ pub trait EventProvider: Send + Sync + 'static {
 
     /// Like [`EventProvider::events_after`], but for one subscriber. May leave out the events that `selection` rejects.
     ///
-    /// No view may be older than [`Selection::history_end`]. The default implementation therefore suits only a provider
-    /// that always returns current views.
-    ///
     /// # Errors
     /// See [`EventProvider::events_after`].
     fn selected_after(
@@ -196,6 +193,10 @@ pub trait EventProvider: Send + Sync + 'static {
     fn stale_to(&self) -> Position {
         Position(0)
     }
+
+    /// Makes every later read return views that are no older than the durable `position`. The default implementation
+    /// suits only a provider that always returns current views.
+    fn advance_views_to(&self, _position: Position) {}
 
     /// Returns the store's last position at the time of the most recent read from disk, or 0 if there was no read.
     ///

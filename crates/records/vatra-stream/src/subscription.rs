@@ -260,15 +260,18 @@ impl Subscription {
     /// Leaves out the `left` events of the changes that are already stored, for a subscriber that has no records.
     pub(crate) fn without_past_departures(mut self) -> Subscription {
         self.history_end = self.opened_at;
+        self.shared.provider.advance_views_to(self.opened_at);
         self
     }
 
     /// Gives the stored events new IDs, for a subscriber that may have followed another store since it received them.
     ///
-    /// That store may have lagged. The subscriber then needs these events again, even if it discards repeated IDs.
+    /// That store may have lagged. The subscriber then needs these events again, even if it discards repeated IDs. Each
+    /// of them has the present state of its record, because the subscriber may already have that state.
     #[must_use]
     pub fn after_failover(mut self) -> Subscription {
         self.replay = now().0;
+        self.shared.provider.advance_views_to(self.opened_at);
         self
     }
 

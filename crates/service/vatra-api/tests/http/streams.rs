@@ -203,6 +203,20 @@ fn first_connection_gets_neither_an_ended_alert_nor_its_left_event() {
 }
 
 #[test]
+fn replay_from_a_portable_cursor_has_the_present_state_in_every_event() {
+    let server = Server::start(&TestConfig::default());
+    let client = server.admin();
+    let id = client.publish("Ended");
+    client.send("POST", &format!("/api/v1/alerts/{id}/cancel"), &[], b"");
+
+    // The caches keep the creation with an active view. A repair would leave that with its receiver.
+    let mut events = client.follow("/api/v1/stream", &[("Last-Event-ID", "p1.")]);
+    let creation = events.next_record();
+    assert_eq!(creation["type"], "vatra.alert.created");
+    assert_eq!(creation["data"]["status"], "cancelled");
+}
+
+#[test]
 fn checkpoints_advance_cursor_past_filtered_events() {
     let hub = HubConfig {
         checkpoint_every: Duration::from_millis(50),

@@ -271,9 +271,6 @@ impl EventProvider for NodeEvents {
         limit: usize,
         selection: &Selection,
     ) -> Result<EventBatch, ReadError> {
-        // From now on, the cache returns no view that is older than the history, on this connection or its successor.
-        self.recent.record_store_read(selection.history_end);
-
         let listed = |record| self.listing.read().get_any(record).copied();
         self.read(after, limit, || {
             selected_events(&self.views, listed, selection, after, limit)
@@ -440,6 +437,10 @@ impl EventProvider for NodeEvents {
         }
 
         Ok(missed.into_ranges())
+    }
+
+    fn advance_views_to(&self, position: Position) {
+        self.recent.record_store_read(position);
     }
 
     fn views_ahead_to(&self) -> Position {
