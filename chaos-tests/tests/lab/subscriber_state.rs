@@ -117,51 +117,89 @@ fn subscriber_recovers_from_a_visit_to_a_sibling_without_a_quorum() -> Result<()
     wait_until_current(&site, 3, &consumers)
 }
 
+/// A consumer that has acknowledged a cancellation at node 0, and has then received the active alert from node 1.
+struct StaleVisit {
+    site: SiteLab,
+    /// The consumer's clients for both nodes.
+    clients: Vec<Client>,
+    id: String,
+    stale: Event,
+}
+
+impl StaleVisit {
+    /// Makes the visit while the links of node 1 are cut. They stay cut.
+    fn make() -> Result<StaleVisit> {
+        let site = SiteLab::start(3)?;
+        let clients = site.token_on(&[0, 1], "service", "subscriber", "green")?;
+        site.run(0, "subscription add siem --for service --from-start")?;
+        let id = site.client(3).publish(&alert("Outage", "green"))?.id;
+        site.wait("the sibling", || {
+            Ok(site.client(1).has_alert(&id)? && site.subscription(1, "siem")?.is_object())
+        })?;
+
+        // This generation overrules any that the lagging node creates.
+        site.run(1, "link cut all --for 5m --reason test")?;
+        site.wait("a new generation", || {
+            site.run(0, "subscription replay siem --from-start")?;
+            Ok(true)
+        })?;
+
+        cancel(site.client(3), &id)?;
+        let mut events = clients[0].typed()?.follow(named(100));
+        site.wait("the acknowledgement", || {
+            let (event, _) = next(&mut events)?;
+            Ok(wait(events.acknowledge(&event))? && event.r#type == "vatra.alert.cancelled")
+        })?;
+
+        let (stale, data) = next(&mut clients[1].typed()?.follow(named(100)))?;
+        assert_eq!(data["status"], "active");
+
+        Ok(StaleVisit {
+            site,
+            clients,
+            id,
+            stale,
+        })
+    }
+
+    /// Resumes at `node` with the stale cursor, and requires the cancelled state within two events.
+    fn expect_correction_from(&self, node: usize) -> Result<()> {
+        let mut events = self.clients[node].typed()?.follow(StreamParameters {
+            from: None,
+            cursor: Some(self.stale.cursor.clone()),
+            ..named(100)
+        });
+
+        let events = [next(&mut events)?, next(&mut events)?];
+        let statuses = events.map(|(_, data)| text(&data, "status"));
+        assert!(statuses.contains(&"cancelled".to_owned()), "{statuses:?}");
+        Ok(())
+    }
+}
+
+#[test]
+fn node_corrects_what_an_unlinked_sibling_has_overwritten() -> Result<()> {
+    let visit = StaleVisit::make()?;
+    visit.site.client(3).publish(&minor("Later"))?;
+    visit.site.client(3).publish(&minor("Last"))?;
+    visit.expect_correction_from(0)
+}
+
 #[test]
 fn progress_that_arrives_late_does_not_skip_what_a_lagging_node_has_overwritten() -> Result<()> {
-    let site = SiteLab::start(3)?;
-    let clients = site.token_on(&[0, 1], "service", "subscriber", "green")?;
-    site.run(0, "subscription add siem --for service --from-start")?;
-    let id = site.client(3).publish(&alert("Outage", "green"))?.id;
-    site.wait("the sibling", || {
-        Ok(site.client(1).has_alert(&id)? && site.subscription(1, "siem")?.is_object())
-    })?;
-
-    // This generation overrules any that the lagging node creates.
-    site.run(1, "link cut all --for 5m --reason test")?;
-    site.wait("a new generation", || {
-        site.run(0, "subscription replay siem --from-start")?;
-        Ok(true)
-    })?;
-
-    cancel(site.client(3), &id)?;
-    let mut events = clients[0].typed()?.follow(named(100));
-    site.wait("the acknowledgement", || {
-        let (event, _) = next(&mut events)?;
-        Ok(wait(events.acknowledge(&event))? && event.r#type == "vatra.alert.cancelled")
-    })?;
-
-    let lagging = clients[1].typed()?;
-    let (stale, data) = next(&mut lagging.follow(named(100)))?;
-    assert_eq!(data["status"], "active");
+    let visit = StaleVisit::make()?;
+    let StaleVisit { site, id, .. } = &visit;
 
     site.run(1, "link heal")?;
     let later = site.client(3).publish(&minor("Later"))?.id;
     site.wait("the node to catch up", || {
         let cursor = site.subscription(0, "siem")?["cursor"].take();
         Ok(site.client(1).has_alert(&later)?
-            && site.client(1).alert(&id)?["status"] == "cancelled"
+            && site.client(1).alert(id)?["status"] == "cancelled"
             && site.subscription(1, "siem")?["cursor"] == cursor)
     })?;
 
-    let mut events = lagging.follow(StreamParameters {
-        from: None,
-        cursor: Some(stale.cursor),
-        ..named(100)
-    });
-    let statuses = [next(&mut events)?, next(&mut events)?].map(|(_, data)| text(&data, "status"));
-    assert!(statuses.contains(&"cancelled".to_owned()), "{statuses:?}");
-    Ok(())
+    visit.expect_correction_from(1)
 }
 
 #[test]

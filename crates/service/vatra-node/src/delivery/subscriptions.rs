@@ -19,6 +19,9 @@ use super::Subscriptions;
 use super::connectors::{Update, not_found_error, successor};
 use crate::sink_trust::{Settings, UNREADABLE, decode_progress, source_name};
 
+/// Time for which a sibling may have received nothing before its link was found to be down, in milliseconds.
+const LINK_SILENCE_MS: u64 = 10_000;
+
 /// A named subscription that has been opened for consumption.
 pub struct OpenedSubscription {
     /// Point from which delivery resumes.
@@ -289,13 +292,16 @@ impl Subscriptions {
         Ok(subscription)
     }
 
-    /// Returns a sibling's `place` without the changes that a state from this node may lack, or `None` if it stays.
+    /// Returns `place` without the changes that the consumer's states may lack after a change of node, or `None` if it
+    /// stays.
     async fn place_after_failover(
         &self,
         place: &StreamPosition,
         presented: &Start,
     ) -> Option<StreamPosition> {
-        if self.is_local(place) || !self.context.site().has_siblings() {
+        let out_of_touch_since = self.unrecorded_visit(place, presented);
+        let has_moved = !self.is_local(place) || out_of_touch_since.is_some();
+        if !has_moved || !self.context.site().has_siblings() {
             return None;
         }
         let portable = place.portable.as_deref()?;
@@ -313,12 +319,36 @@ impl Subscriptions {
             point = self.catalog.rewind(point, is_unseen).await.ok()?;
         }
 
+        // That sibling has capped the progress too, but its copy may never arrive, or may lose against this node's.
+        if let Some(since) = out_of_touch_since {
+            let is_later = move |row: &StreamRow| row.received.plus(LINK_SILENCE_MS) >= since;
+            point = self.catalog.rewind(point, is_later).await.ok()?;
+        }
+
         // The sibling's own cursor would skip those changes if the consumer returned before its next acknowledgement.
         Some(StreamPosition {
             cursor: String::new(),
             portable: Some(point.cap(portable)?),
             at: place.at,
         })
+    }
+
+    /// Returns when the link was lost to the sibling that issued the `presented` cursor, if it is still down and `place`
+    /// has no progress from that sibling.
+    fn unrecorded_visit(&self, place: &StreamPosition, presented: &Start) -> Option<WallMs> {
+        let Start::After(ResumePoint::Cursor(cursor)) = presented else {
+            return None;
+        };
+
+        let saved = place.cursor.parse::<SavedProgress>();
+        if saved.is_ok_and(|saved| saved.cursor.store == cursor.store) {
+            return None;
+        }
+
+        let issuer = cursor.history?.node;
+        let mut unlinked = self.context.site().unlinked_siblings().into_iter();
+        let sibling = unlinked.find(|key| KeyTag::of(&key.0) == issuer)?;
+        Some(self.context.links().last_disconnect(&sibling)?.at)
     }
 
     /// Returns the new place of a subscription whose consumer may have seen a history that this node has discarded, or
