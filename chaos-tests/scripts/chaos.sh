@@ -5,10 +5,10 @@
 source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
 options=("$@")
-# Scenarios with a performance target, which need the host to themselves.
-exclusive=(chaos-tests/scenarios/{big-heal,cnw-replay}.toml)
+# Scenarios with a performance target or with many consumers, which need the host to themselves.
+exclusive=(chaos-tests/scenarios/{big-heal,cnw-replay,site-swarm}.toml)
 # Starting the longest scenarios first keeps them from running on their own at the end.
-parallel=(chaos-tests/scenarios/{site-swarm,urgent-first,power-cuts,satellite}.toml)
+parallel=(chaos-tests/scenarios/{urgent-first,power-cuts,satellite}.toml)
 for scenario in chaos-tests/scenarios/*.toml; do
   if [[ " ${exclusive[*]} ${parallel[*]} " != *" $scenario "* ]]; then
     parallel+=("$scenario")
