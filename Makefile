@@ -14,7 +14,7 @@ SIM_SEEDS ?= 500
 MINISIGN_KEY ?= $(HOME)/.minisign/minisign.key
 
 # The shell programs behind the longer targets. Those for packaging are in deploy/.
-SCRIPTS := chaos-tests/scripts
+SCRIPTS := .ci
 # Starts a recipe that uses the variables and functions of the scripts.
 ENVIRONMENT := source $(SCRIPTS)/environment.sh;
 # Cargo's target directory.
@@ -62,7 +62,7 @@ book: ## Build the documentation with mdBook, into target/book.
 
 screenshots: build ## Regenerate the README's screenshots from the demo.
 	@$(SCRIPTS)/install-tools.sh browser
-	@$(ENVIRONMENT) "$$VATRA_CLIENT_TOOLS/python" -B chaos-tests/clients/screenshots.py $(OUT)/debug/vatra docs/images
+	@$(ENVIRONMENT) "$$VATRA_CLIENT_TOOLS/python" -B chaos-tests/browser/screenshots.py $(OUT)/debug/vatra docs/images
 
 audit: ## Check dependencies against the advisory database (requires network access).
 	@$(SCRIPTS)/setup.sh
@@ -93,7 +93,7 @@ chaos: ## Run the scenario library on real processes; reports go to chaos-out/. 
 
 watch-check: build ## Test the alerting rules and dashboard queries in deploy/ against a real Prometheus.
 	@$(SCRIPTS)/setup.sh prometheus
-	@python3 -B chaos-tests/clients/watching.py --vatra $(OUT)/debug/vatra
+	@python3 -B chaos-tests/deployment/watching.py --vatra $(OUT)/debug/vatra
 
 bench: ## Benchmark latency, throughput, many clients, search and partition recovery. BENCH_ARGS="--runs 3".
 	@$(SCRIPTS)/setup.sh nftables
@@ -125,7 +125,7 @@ bench-chart: ## Redraw the chart on the benchmark page from that page's table.
 	@$(SCRIPTS)/setup.sh python3-venv
 	python3 -m venv $(OUT)/chart
 	$(OUT)/chart/bin/pip install --quiet --disable-pip-version-check --no-compile matplotlib==3.10.3
-	$(OUT)/chart/bin/python chaos-tests/clients/bench_chart.py docs/internals/benchmarks.md docs/images/bad-links.png
+	$(OUT)/chart/bin/python chaos-tests/chart/bench_chart.py docs/internals/benchmarks.md docs/images/bad-links.png
 
 install: ## Install vatra, its manual, manual pages, shell completions and systemd units under PREFIX.
 	@$(SCRIPTS)/setup.sh

@@ -64,7 +64,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: chaos-tests/scripts/msrv.sh
+      - run: .ci/msrv.sh
 
   fuzz:
     name: Build the fuzz targets

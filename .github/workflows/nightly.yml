@@ -23,7 +23,7 @@ jobs:
       # Each day since the Unix epoch has its own 5,000 seeds.
       - run: |
           first=$(($(date +%s) / 86400 * 5000))
-          chaos-tests/scripts/sim-builds.sh "$first" "$((first + 5000))"
+          .ci/sim-builds.sh "$first" "$((first + 5000))"
 
   monitoring:
     name: Alerting rules and dashboard

@@ -28,9 +28,9 @@ pub fn tools_dir() -> Option<PathBuf> {
     dir
 }
 
-/// Returns the directory of the client scripts in this repository.
-pub fn scripts_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
+/// Resolves a path that is relative to `chaos-tests/` in this repository.
+pub fn source_path(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
 /// Builds the command for a script that drives a browser against the consoles of `nodes`.
@@ -45,7 +45,7 @@ pub fn browser_command(program: &str, options: &[&str], nodes: &[&Client]) -> Op
 
     let mut command = Command::new(tools.join("python"));
     command
-        .arg(scripts_dir().join(program))
+        .arg(source_path("browser").join(program))
         .args(options)
         .args(browser)
         .env("PYTHONDONTWRITEBYTECODE", "1");

@@ -6,7 +6,7 @@
 use std::fs;
 use std::process::Command;
 
-use chaos_tests::clients::{browser_command, run, scripts_dir, tools_dir};
+use chaos_tests::clients::{browser_command, run, source_path, tools_dir};
 use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::json;
 
@@ -36,7 +36,7 @@ fn api_conforms_to_openapi_document() -> anyhow::Result<()> {
     let client = lab.client(0);
     run(Command::new(programs.join("st"))
         .arg("--config-file")
-        .arg(scripts_dir().join("schemathesis.toml"))
+        .arg(source_path("clients/schemathesis.toml"))
         .args([
             "run",
             &format!("{}/api/v1/openapi.json", client.url()),
@@ -49,7 +49,7 @@ fn api_conforms_to_openapi_document() -> anyhow::Result<()> {
         .arg(format!("Authorization: Bearer {}", client.token()))
         // Otherwise the client searches the whole environment for a proxy before each request.
         .env("no_proxy", "127.0.0.1")
-        .env("PYTHONPATH", scripts_dir())
+        .env("PYTHONPATH", source_path("clients"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(scratch.path()))?;
     Ok(())
@@ -81,7 +81,7 @@ fn generated_client_runs_duty_desk_workflow() -> anyhow::Result<()> {
         .current_dir(scratch.path()))?;
 
     run(Command::new(programs.join("python"))
-        .arg(scripts_dir().join("generated.py"))
+        .arg(source_path("clients/generated.py"))
         .args([&client.url(), client.token()])
         .env("PYTHONPATH", scratch.path())
         .env("PYTHONDONTWRITEBYTECODE", "1")
@@ -113,7 +113,7 @@ fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
         return Ok(());
     };
 
-    let data = scripts_dir().join("../../crates/service/vatra-formats/data");
+    let data = source_path("../crates/service/vatra-formats/data");
     for feed in [
         "kev/kev-extract.json",
         "misp/misp-telebots.json",

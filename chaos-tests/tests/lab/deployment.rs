@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
 use anyhow::ensure;
-use chaos_tests::clients::{run, scripts_dir};
+use chaos_tests::clients::{run, source_path};
 use chaos_tests::lab::hosts::isolated;
 use chaos_tests::lab::{Lab, LabConfig};
 
@@ -15,7 +15,7 @@ fn every_command_of_the_operations_guide_succeeds() -> anyhow::Result<()> {
         let lab = Lab::empty(1, None)?;
         run(Command::new("python3")
             .arg("-B")
-            .arg(scripts_dir().join("guide.py"))
+            .arg(source_path("deployment/guide.py"))
             .arg(lab.binary())
             .arg(lab.dir()))
         .map(drop)
@@ -25,7 +25,7 @@ fn every_command_of_the_operations_guide_succeeds() -> anyhow::Result<()> {
 #[test]
 fn alerting_rules_find_their_process_metrics_under_the_unit() -> anyhow::Result<()> {
     isolated(&["mount"], || {
-        let deploy = scripts_dir().join("../../deploy");
+        let deploy = source_path("../deploy");
         ensure!(
             fs::read_to_string(deploy.join("vatra@.service"))?
                 .contains("\nProtectProc=invisible\nProcSubset=pid\n")

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use anyhow::{Context, Result, ensure};
-use chaos_tests::clients::{run, scripts_dir};
+use chaos_tests::clients::{run, source_path};
 use chaos_tests::lab::faults::set_writable;
 use chaos_tests::lab::{Lab, LabConfig, text};
 use chaos_tests::prerequisites::has_programs;
@@ -113,7 +113,7 @@ impl Site {
 
         let address = lab.spare_address()?;
         let socket = lab.dir().join("haproxy.sock");
-        let mut config = fs::read_to_string(scripts_dir().join("../../deploy/haproxy.cfg"))?
+        let mut config = fs::read_to_string(source_path("../deploy/haproxy.cfg"))?
             .replace("bind :443", &format!("bind {address}"))
             .replace("/run/haproxy-vatra.sock", &socket.display().to_string())
             .replace(

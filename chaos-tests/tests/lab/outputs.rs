@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use chaos_tests::clients::{run, scripts_dir, tools_dir};
+use chaos_tests::clients::{run, source_path, tools_dir};
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ fn script_command(lab: &Lab, name: &str) -> Option<Command> {
     let mut command = Command::new(tools_dir()?.join("python"));
     command
         .arg("-B")
-        .arg(scripts_dir().join("outputs").join(name))
+        .arg(source_path("clients/outputs").join(name))
         .args([lab.binary(), lab.node(0).dir()]);
     command
         .args([&lab.client(0).url(), lab.client(0).token()])

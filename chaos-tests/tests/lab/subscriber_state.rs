@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::Result;
-use chaos_tests::clients::{run, scripts_dir, tools_dir};
+use chaos_tests::clients::{run, source_path, tools_dir};
 use chaos_tests::lab::feed_consumers::Platform;
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream_consumer::StreamConsumer;
@@ -542,7 +542,7 @@ fn both_clients_leave_an_isolated_node_before_a_mirror_has_caught_up() -> Result
         return Ok(());
     };
     let mut python = Command::new(tools.join("python"));
-    python.arg("-B").arg(scripts_dir().join("failover.py"));
+    python.arg("-B").arg(source_path("clients/failover.py"));
     python.args([&site.client(0).url(), &site.client(1).url(), &token, &id]);
     run(python.current_dir(site.lab.dir())).map(drop)
 }

@@ -6,7 +6,7 @@
 // - A plural message is an object keyed by CLDR plural category (one, few, many, other). `{count}` selects the form.
 // - TLP labels and the key names on a keyboard are not translated.
 //
-// chaos-tests/clients/console_messages.py checks this file against the sources and the translations.
+// console-dev/messages.py checks this file against the sources and the translations.
 
 /** The BCP 47 tag used for plural rules, numbers, lists and dates. */
 export const LOCALE = 'en-GB';

@@ -17,9 +17,7 @@ import re
 import sys
 from pathlib import Path
 
-DEFAULT_DIRECTORY = (
-    Path(__file__).resolve().parents[2] / "crates/service/vatra-console/console/js"
-)
+DEFAULT_DIRECTORY = Path(__file__).resolve().parents[1] / "console/js"
 # The CLDR plural categories of each catalogue's language.
 CATALOGUES = {
     "locales/en.js": {"one", "other"},

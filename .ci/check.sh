@@ -18,7 +18,7 @@ clippy() {
 
 # Formats all Python code, except the file that generate_types.py writes.
 format_python() {
-  "$python_bin/ruff" format --no-cache --exclude types.py "$@" chaos-tests/clients clients/python deploy
+  "$python_bin/ruff" format --no-cache --exclude types.py "$@" chaos-tests clients/python deploy "$console_dev"
 }
 
 check_format() {
@@ -41,7 +41,7 @@ check_console() (
   "$console_bin/openapi-typescript" ../../vatra-api/openapi.json -o openapi.d.ts
   "$console_bin/tsc"
   node --test --test-reporter=dot tests/*.test.js
-  python3 -B ../../../../chaos-tests/clients/console_messages.py
+  python3 -B messages.py
 )
 
 check_python() (

@@ -1,9 +1,9 @@
 # Settings and functions that the other scripts share. Sourcing this file also changes to the repository's root.
 
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-scripts=chaos-tests/scripts
+scripts=.ci
 read -ra cargo <<<"${CARGO:-cargo}"
 out=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 rust_min=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)

@@ -3,7 +3,7 @@
 #
 # Usage: help.sh EVERYDAY_TARGET...
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 describe() {
   printf '  make %-18s %s\n' "$1" "$(sed -n "s/^$1:.*## //p" Makefile)"
