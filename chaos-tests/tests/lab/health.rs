@@ -344,10 +344,13 @@ fn source_moves_to_a_node_that_reaches_its_server() -> Result<()> {
     let source = || -> Result<Value> {
         Ok(site.client(0).get("/api/v1/sources")?.json()["items"][0].take())
     };
+
+    // A poll can end before this node has learned which node was selected.
+    let mut before = Value::Null;
     site.wait("the first poll", || {
-        Ok(source()?["last_success"].is_string())
+        before = source()?;
+        Ok(before["last_success"].is_string() && before["polled_by"].is_string())
     })?;
-    let before = source()?;
     let poller = site
         .lab
         .nodes()
