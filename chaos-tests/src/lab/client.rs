@@ -31,8 +31,6 @@ pub struct Client {
 pub struct HttpResponse {
     /// HTTP status code.
     pub status: u16,
-    /// Value of the `Content-Type` header.
-    pub content_type: String,
     /// Value of the `ETag` header; empty if absent.
     pub etag: String,
     /// Value of the `X-TAXII-Date-Added-Last` header; empty if absent.
@@ -172,7 +170,6 @@ impl Client {
 
             anyhow::Ok(HttpResponse {
                 status: response.status().as_u16(),
-                content_type: header("content-type"),
                 etag: header("etag"),
                 added_last: header("x-taxii-date-added-last"),
                 tlp: header("vatra-tlp"),

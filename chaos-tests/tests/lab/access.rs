@@ -1,7 +1,8 @@
-//! Credentials: sessions, the expiry and site-wide revocation of tokens, the helper token, and single sign-on.
+//! API access: sessions, the expiry and site-wide revocation of tokens, the helper token, single sign-on, and
+//! malformed requests.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -410,4 +411,41 @@ fn people_sign_in_through_a_real_identity_provider() -> anyhow::Result<()> {
         "kind": "outage", "title": "Substation tripped", "severity": "severe", "sectors": ["energy"], "tlp": "green",
     }))?;
     run(&mut browser).map(drop)
+}
+
+/// The server ignores a panic in a connection's task, so only the log of a real process reveals one.
+#[test]
+fn node_survives_malformed_http() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let token = lab.client(0).token().to_owned();
+    let endless = format!(
+        "POST /api/v1/alerts/bulk HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\
+        Content-Type: application/x-ndjson\r\nContent-Length: 300000\r\n\r\n{}",
+        "x".repeat(250_000)
+    );
+    let long_header = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "a".repeat(500_000));
+    for bytes in [
+        &b"\x16\x03\x01\x02\x00\x01\x00"[..],
+        b"GET",
+        b"\r\n\r\n\r\n",
+        b"PUT \xff\xfe HTTP/9.9\r\n\r\n",
+        endless.as_bytes(),
+        long_header.as_bytes(),
+    ] {
+        let mut socket = TcpStream::connect(lab.node(0).api())?;
+        socket.set_read_timeout(Some(Duration::from_millis(300)))?;
+        // The node may close the connection during the write, which is a valid reaction.
+        let _closed = socket.write_all(bytes);
+        let mut response = [0; 512];
+        let _closed = socket.read(&mut response);
+    }
+
+    assert_eq!(lab.client(0).alert_count()?, 0);
+    assert!(lab.node_mut(0).exit_status()?.is_none(), "the node exited");
+    assert!(
+        !lab.node(0).log()?.contains("panicked"),
+        "{}",
+        lab.node(0).log_tail()
+    );
+    Ok(())
 }

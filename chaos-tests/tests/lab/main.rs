@@ -23,7 +23,6 @@ mod attention;
 mod audit;
 mod automerge_boundary;
 mod backups;
-mod bad_input;
 mod blocklists;
 mod chaos;
 mod charter_review;

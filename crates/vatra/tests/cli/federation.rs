@@ -291,6 +291,26 @@ fn config_error_names_file_line_key_and_expected_values() {
     );
     assert!(fail(home, "fsck --dir lab/ua-1").contains(&expected));
 
+    for (broken, word) in [
+        (good.replacen("[mesh]", "[mesh]\ncolour = 1", 1), "colour"),
+        (
+            good.replacen("127.0.0.1:4300", "127.0.0.1:94300", 1),
+            "listen",
+        ),
+        (good.replacen("member = \"UA", "member = \"LT", 1), "member"),
+        (good.replacen("[node]", "[nodes]", 1), "nodes"),
+        (format!("{good}\n["), "node.toml"),
+        (String::new(), "node.toml"),
+    ] {
+        assert_ne!(broken, good, "{word}");
+        fs::write(&path, broken).unwrap();
+        for command in ["check", "run"] {
+            let error = fail(home, &format!("node {command} --dir lab/ua-1"));
+            assert!(error.contains("lab/ua-1/node.toml:"), "{command}: {error}");
+            assert!(error.contains(word), "{command}: {word} in {error}");
+        }
+    }
+
     for broken in ["[node", "\u{0}", "[node]\nname = 5\n"] {
         fs::write(&path, broken).unwrap();
         assert!(

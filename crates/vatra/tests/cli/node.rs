@@ -318,6 +318,25 @@ fn node_is_not_healthy_while_starting_or_stopped() {
     );
 }
 
+#[test]
+fn rejected_request_exits_with_1_and_stopped_node_with_4() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    lab(home);
+    let node = RunningNode::start(home);
+    let digest = succeed(home, "digest --dir lab/ua-1");
+
+    let unknown = "0".repeat(32);
+    fail(home, &format!("alert show {unknown} --dir lab/ua-1"));
+    let error = fail(home, "tail --cursor nonsense --dir lab/ua-1");
+    assert!(error.contains("cursor"), "{error}");
+    assert_eq!(succeed(home, "digest --dir lab/ua-1"), digest);
+
+    node.stop();
+    let status = vatra(home, "status --dir lab/ua-1");
+    assert_eq!(status.status.code(), Some(4), "{}", stderr(&status));
+}
+
 /// Service managers abort a hung process. The node must then exit and leave a marker for its next start.
 #[test]
 fn sigabrt_leaves_crash_marker_and_sigkill_does_not() {

@@ -37,10 +37,11 @@ fn invalid_arguments_exit_with_2_and_explain_why() {
     ];
 
     let init = [&init[..], &["--api", "localhost:1"]].concat();
-    let cases: [(&[&str], &str); 15] = [
+    let cases: [(&[&str], &str); 18] = [
         (&[], "Usage"),
         (&init, "invalid socket address"),
         (&["fly"], "unrecognized subcommand 'fly'"),
+        (&["alert", "frobnicate"], "frobnicate"),
         (
             &["status"],
             "no node selected; use --dir DIR, or --api URL --token TOKEN",
@@ -49,6 +50,10 @@ fn invalid_arguments_exit_with_2_and_explain_why() {
         (
             &["alert", "show", "12", "--api", "http://127.0.0.1:1"],
             "32 hexadecimal characters",
+        ),
+        (
+            &["alert", "show", "xyz", "--api", "http://127.0.0.1:1"],
+            "xyz",
         ),
         (
             &["alert", "publish", "--kind", "rumour"],
@@ -79,6 +84,10 @@ fn invalid_arguments_exit_with_2_and_explain_why() {
             "--for",
         ),
         (
+            &["link", "cut", "all", "--for", "soon", "--reason", "r"],
+            "soon",
+        ),
+        (
             &[
                 "link",
                 "cut",
@@ -90,7 +99,7 @@ fn invalid_arguments_exit_with_2_and_explain_why() {
                 "--api",
                 "http://127.0.0.1:1",
             ],
-            "a member code must be 2 to 8",
+            "a member code must be 2 to 8 characters of A-Z and 0-9 and start with a letter, not \"lt\"",
         ),
         (
             &["tail", "--from-start", "--cursor", "x"],

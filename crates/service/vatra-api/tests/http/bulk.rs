@@ -122,6 +122,10 @@ fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
     assert_eq!(statuses[..6], expected);
     assert_eq!(statuses[6..], [(8, Some(400)), (9, None)]);
     assert_eq!(results[2]["problem"]["field"], "colour");
+    for result in &results {
+        let is_accepted = result["problem"].is_null();
+        assert_eq!(result["id"].is_string(), is_accepted, "{result}");
+    }
     assert_eq!(server.alert_count(), earlier + 2);
 
     let again = send();

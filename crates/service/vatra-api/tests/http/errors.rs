@@ -26,10 +26,10 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
         alert.to_string()
     };
 
-    let deep = format!("{}{}", "[".repeat(100), "]".repeat(100));
+    let deep = format!("{}{}", "[".repeat(5_000), "]".repeat(5_000));
     let large = with("body", "x".repeat(BODY_BYTES_MAX).into());
     let path = |suffix: &str| format!("/api/v1/alerts/{id}{suffix}");
-    let cases: Vec<(&str, String, String, u16, Option<&str>)> = vec![
+    let mut cases: Vec<(&str, String, String, u16, Option<&str>)> = vec![
         (
             "POST",
             "/api/v1/alerts".into(),
@@ -70,6 +70,14 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
             "POST",
             "/api/v1/alerts".into(),
             "{\"title\":\"\u{1}\"}".into(),
+            400,
+            None,
+        ),
+        ("POST", "/api/v1/alerts".into(), String::new(), 400, None),
+        (
+            "POST",
+            "/api/v1/alerts".into(),
+            "\0\u{1}\u{2}".into(),
             400,
             None,
         ),
@@ -230,6 +238,13 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
             Some("member"),
         ),
         ("GET", "/api/v1/roster/ZZ".into(), String::new(), 404, None),
+        (
+            "GET",
+            "/api/v1/alerts/xyz".into(),
+            String::new(),
+            400,
+            Some("id"),
+        ),
         ("GET", "/api/v1/alerts/%ff".into(), String::new(), 400, None),
         (
             "GET",
@@ -263,6 +278,38 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
         ("GET", "/nothing".into(), String::new(), 404, None),
         ("DELETE", "/api/v1/alerts".into(), String::new(), 405, None),
     ];
+
+    let mut untitled = alert("A title");
+    untitled.as_object_mut().unwrap().remove("title");
+    let indicators = json!([{"iid": "i", "kind": "x"}]);
+    for (body, field) in [
+        (untitled.to_string(), "title"),
+        (with("title", "".into()), "title"),
+        (with("title", "two\nlines".into()), "title"),
+        (with("kind", "rumour".into()), "kind"),
+        (with("tlp", "purple".into()), "tlp"),
+        (with("body", "x".repeat(65 * 1024).into()), "body"),
+        (with("writers", json!(["LT"])), "writers"),
+        (with("external_id", "x".repeat(513).into()), "external_id"),
+        (with("indicators", indicators), "indicators[0].kind"),
+    ] {
+        cases.push(("POST", "/api/v1/alerts".into(), body, 422, Some(field)));
+    }
+
+    for (method, suffix, body, field) in [
+        ("PATCH", "", r#"{"severity":"loud"}"#, "severity"),
+        ("PATCH", "", r#"{"colour":"red"}"#, "colour"),
+        (
+            "PATCH",
+            "",
+            r#"{"countries":{"plus":["UA"]}}"#,
+            "countries.plus",
+        ),
+        ("PUT", "/response", r#"{"assessment":"fine"}"#, "assessment"),
+    ] {
+        cases.push((method, path(suffix), body.into(), 422, Some(field)));
+    }
+
     for (method, path, body, status, field) in cases {
         let response = client.send(method, &path, &[JSON], body.as_bytes());
         let context = format!("{method} {path} {:.60}: {}", body, response.text());

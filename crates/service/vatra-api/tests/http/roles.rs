@@ -115,6 +115,22 @@ fn every_route_requires_its_minimum_role() {
             }
         }
     }
+
+    // Failed authentications are throttled, so these tokens are tried on only a few routes.
+    for token in ["admin".to_owned(), "0".repeat(64)] {
+        let client = server.with_token(&token);
+        for (method, path) in [
+            ("GET", "/api/v1/status"),
+            ("GET", "/api/v1/alerts"),
+            ("GET", "/api/v1/stream"),
+            ("GET", "/api/v1/contacts"),
+            ("GET", "/metrics"),
+            ("POST", "/api/v1/links/cut"),
+        ] {
+            let (status, _) = client.open(method, path, &[], b"").head();
+            assert_eq!(status, 401, "{method} {path} under {token:?}");
+        }
+    }
 }
 
 #[test]
