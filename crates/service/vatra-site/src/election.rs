@@ -138,6 +138,14 @@ pub(crate) struct Election {
     pub(crate) polled: watch::Sender<()>,
 }
 
+impl Polls {
+    /// Returns the offers of `sibling`, unless they are older than [`OFFER_LIFETIME`].
+    fn current_offers(&self, sibling: &NodeKey) -> Option<&Offers> {
+        let (offers, requested_at) = self.siblings.get(sibling)?;
+        (requested_at.elapsed() < OFFER_LIFETIME).then_some(offers)
+    }
+}
+
 impl Run {
     pub(crate) fn begin(shared: Arc<Shared>, name: &str) -> Run {
         let name = name.to_owned();
@@ -242,18 +250,14 @@ impl Election {
     /// Returns those of `siblings` whose offers are current.
     fn responders(&self, siblings: &[NodeKey]) -> Vec<NodeKey> {
         let polls = self.polls();
-        let has_responded = |key: &NodeKey| {
-            let known = polls.siblings.get(key);
-            known.is_some_and(|(_, requested_at)| requested_at.elapsed() < OFFER_LIFETIME)
-        };
+        let has_responded = |key: &NodeKey| polls.current_offers(key).is_some();
         siblings.iter().copied().filter(has_responded).collect()
     }
 
     pub(crate) fn standby(&self, sibling: NodeKey, name: &str) -> Standby {
         let polls = self.polls();
-        let offers = match polls.siblings.get(&sibling) {
-            Some((offers, requested_at)) if requested_at.elapsed() < OFFER_LIFETIME => offers,
-            _ => return Standby::Absent,
+        let Some(offers) = polls.current_offers(&sibling) else {
+            return Standby::Absent;
         };
 
         match offers.sinks.get(name).map(|offer| offer.stamp) {
@@ -284,10 +288,10 @@ impl Election {
         };
         let mut best = own_bid;
         let mut is_pending = false;
-        for (key, (offers, requested_at)) in &polls.siblings {
-            if requested_at.elapsed() >= OFFER_LIFETIME {
+        for key in polls.siblings.keys() {
+            let Some(offers) = polls.current_offers(key) else {
                 continue;
-            }
+            };
 
             let offer = offers.sinks.get(name).copied().unwrap_or_default();
             if offer.version > own.version {
