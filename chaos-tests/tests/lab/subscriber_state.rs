@@ -79,11 +79,7 @@ fn subscriber_recovers_from_a_visit_to_a_sibling_without_a_quorum() -> Result<()
     let (_, token) = site_client(&site)?;
     let client =
         vatra_client::Client::new(&[&site.client(0).url(), &site.client(1).url()], &token)?;
-    site.run(0, "subscription add siem --for service --from-start")?;
-    let id = site.client(3).publish(&alert("Outage", "green"))?.id;
-    site.wait("the sibling", || {
-        Ok(site.client(1).has_alert(&id)? && site.subscription(1, "siem")?.is_object())
-    })?;
+    let id = subscribe_and_publish(&site)?;
 
     site.run(1, "link cut all --for 5m --reason test")?;
     site.wait("the loss of the quorum", || {
@@ -131,11 +127,7 @@ impl StaleVisit {
     fn make() -> Result<StaleVisit> {
         let site = SiteLab::start(3)?;
         let clients = site.token_on(&[0, 1], "service", "subscriber", "green")?;
-        site.run(0, "subscription add siem --for service --from-start")?;
-        let id = site.client(3).publish(&alert("Outage", "green"))?.id;
-        site.wait("the sibling", || {
-            Ok(site.client(1).has_alert(&id)? && site.subscription(1, "siem")?.is_object())
-        })?;
+        let id = subscribe_and_publish(&site)?;
 
         // This generation overrules any that the lagging node creates.
         site.run(1, "link cut all --for 5m --reason test")?;
@@ -180,6 +172,8 @@ impl StaleVisit {
 #[test]
 fn node_corrects_what_an_unlinked_sibling_has_overwritten() -> Result<()> {
     let visit = StaleVisit::make()?;
+
+    // Without these events, a node that repeats nothing would make the test wait for its timeout.
     visit.site.client(3).publish(&minor("Later"))?;
     visit.site.client(3).publish(&minor("Last"))?;
     visit.expect_correction_from(0)
@@ -575,6 +569,16 @@ fn site_client(site: &SiteLab) -> Result<(vatra_client::Client, String)> {
     let urls = Vec::from_iter(clients.iter().map(Client::url));
     let urls = Vec::from_iter(urls.iter().map(String::as_str));
     Ok((vatra_client::Client::new(&urls, token)?, token.to_owned()))
+}
+
+/// Adds the subscription `siem` and publishes an alert. Returns the alert's ID once node 1 has both.
+fn subscribe_and_publish(site: &SiteLab) -> Result<String> {
+    site.run(0, "subscription add siem --for service --from-start")?;
+    let id = site.client(3).publish(&alert("Outage", "green"))?.id;
+    site.wait("the sibling", || {
+        Ok(site.client(1).has_alert(&id)? && site.subscription(1, "siem")?.is_object())
+    })?;
+    Ok(id)
 }
 
 fn named(max_ack_pending: u64) -> StreamParameters {

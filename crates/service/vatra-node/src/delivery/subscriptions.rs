@@ -319,7 +319,8 @@ impl Subscriptions {
             point = self.catalog.rewind(point, is_unseen).await.ok()?;
         }
 
-        // That sibling has capped the progress too, but its copy may never arrive, or may lose against this node's.
+        // The consumer comes from an unlinked sibling, which lacks what this node has stored since. The sibling has capped
+        // the progress too, but its copy may never arrive, or may lose the merge.
         if let Some(since) = out_of_touch_since {
             let is_later = move |row: &StreamRow| row.received.plus(LINK_SILENCE_MS) >= since;
             point = self.catalog.rewind(point, is_later).await.ok()?;
