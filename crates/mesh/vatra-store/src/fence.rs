@@ -1,7 +1,7 @@
-//! The fence: a high-water mark for this node's sequence numbers, stored outside the store.
+//! The fence: the record of this node's latest start, stored outside the store.
 //!
-//! A store that was restored, rolled back or cloned is behind its fence. It must then open a new incarnation instead of
-//! reusing sequence numbers. Numbers are reserved in blocks, so the fence is rarely written.
+//! A store from before that start is behind its fence. It must then open a new incarnation instead of reusing sequence
+//! numbers. A copy that was made since the start matches the fence, and only peers can reveal it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,16 +9,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use thiserror::Error;
-use vatra_protocol::{Incarnation, Seq};
+use vatra_protocol::Incarnation;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::durable_file;
 use crate::engine::ReadOnlyReason;
 
-/// Number of sequence numbers that are reserved ahead each time the fence is raised.
-pub const FENCE_STEP: u64 = 1024;
-
-const FENCE_HEADER: &str = "vatra fence 1";
+const FENCE_HEADER: &str = "vatra fence 2";
 /// Name of the file beside the fence that lists erased and pruned changes.
 const ERASURES_FILE: &str = "erasures";
 const FILE_BYTES_MAX: u64 = 4096;
@@ -26,10 +23,8 @@ const FILE_BYTES_MAX: u64 = 4096;
 /// The contents of a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FenceMark {
-    /// The incarnation that last assigned sequence numbers.
+    /// The incarnation in which the node last ran.
     pub incarnation: Incarnation,
-    /// The upper bound on the sequence numbers in all logs of that incarnation. The file stores it as `promised`.
-    pub reserved: Seq,
     /// The number of node starts in that incarnation. A store that records fewer is a stale copy.
     pub starts: u64,
 }
@@ -46,7 +41,7 @@ pub enum FenceState {
     Corrupt { reason: &'static str },
 }
 
-/// An error returned when the fence cannot be read or written. No entry may be signed if raising the fence failed.
+/// An error returned when the fence cannot be read or written.
 #[derive(Debug, Error)]
 #[error("failed to {action} fence file {}", path.display())]
 pub struct FenceError {
@@ -138,54 +133,6 @@ impl Fence {
         &self.state
     }
 
-    /// Returns whether `incarnation` may use `seq` without raising the fence first.
-    #[must_use]
-    pub fn covers(&self, incarnation: Incarnation, seq: Seq) -> bool {
-        matches!(&self.state, FenceState::Valid(mark) if mark.incarnation == incarnation && seq <= mark.reserved)
-    }
-
-    /// Durably raises the fence to cover `seq`, unless it already does. Must be called before an entry is signed.
-    ///
-    /// A different incarnation replaces the stored one.
-    ///
-    /// # Errors
-    /// Returns [`FenceError`] if the write fails. The fence is not raised, and the entry must not be signed.
-    pub fn raise(&mut self, incarnation: Incarnation, seq: Seq) -> Result<(), FenceError> {
-        if self.covers(incarnation, seq) {
-            return Ok(());
-        }
-
-        let starts = match &self.state {
-            FenceState::Valid(mark) if mark.incarnation == incarnation => mark.starts,
-            _ => 0,
-        };
-        self.write(FenceMark {
-            incarnation,
-            reserved: Seq(seq.0.saturating_add(FENCE_STEP)),
-            starts,
-        })
-    }
-
-    /// Durably records a node start. Call this after the store has recorded the same start.
-    ///
-    /// # Errors
-    /// Returns [`FenceError`] if the write fails. The fence is unchanged.
-    pub fn record_start(
-        &mut self,
-        incarnation: Incarnation,
-        starts: u64,
-    ) -> Result<(), FenceError> {
-        let reserved = match &self.state {
-            FenceState::Valid(mark) if mark.incarnation == incarnation => mark.reserved,
-            _ => Seq(0),
-        };
-        self.write(FenceMark {
-            incarnation,
-            reserved,
-            starts,
-        })
-    }
-
     /// Returns the list last passed to [`Fence::save_erasures`], which is empty if there is none.
     ///
     /// # Errors
@@ -227,7 +174,20 @@ impl Fence {
         Ok(())
     }
 
-    fn write(&mut self, mark: FenceMark) -> Result<(), FenceError> {
+    /// Durably records a node start. Call this after the store has recorded the same start.
+    ///
+    /// # Errors
+    /// Returns [`FenceError`] if the write fails. The fence is unchanged.
+    pub fn record_start(
+        &mut self,
+        incarnation: Incarnation,
+        starts: u64,
+    ) -> Result<(), FenceError> {
+        let mark = FenceMark {
+            incarnation,
+            starts,
+        };
+
         match &self.storage {
             FenceStorage::File(path) => {
                 durable_file::replace(path, render(mark).as_bytes()).map_err(|source| {
@@ -273,11 +233,10 @@ fn read_erasures(path: &Path) -> io::Result<Vec<u8>> {
 fn render(mark: FenceMark) -> String {
     let FenceMark {
         incarnation,
-        reserved,
         starts,
     } = mark;
     let body = format!(
-        "{FENCE_HEADER}\nincarnation {:016x}\npromised {reserved}\nstarts {starts}\n",
+        "{FENCE_HEADER}\nincarnation {:016x}\nstarts {starts}\n",
         incarnation.0
     );
     format!("{body}checksum {:016x}\n", xxh3_64(body.as_bytes()))
@@ -290,26 +249,22 @@ fn parse(bytes: &[u8]) -> FenceState {
     };
 
     let lines: Vec<&str> = text.lines().collect();
-    let [FENCE_HEADER, incarnation, reserved, starts, _checksum] = lines[..] else {
-        return corrupt("file does not have the expected header and five lines");
+    let [FENCE_HEADER, incarnation, starts, _checksum] = lines[..] else {
+        return corrupt("file does not have the expected header and four lines");
     };
 
     let incarnation = incarnation
         .strip_prefix("incarnation ")
         .and_then(|hex| u64::from_str_radix(hex, 16).ok());
-    let reserved = reserved
-        .strip_prefix("promised ")
-        .and_then(|number| number.parse().ok());
     let starts = starts
         .strip_prefix("starts ")
         .and_then(|number| number.parse().ok());
-    let (Some(incarnation), Some(reserved), Some(starts)) = (incarnation, reserved, starts) else {
+    let (Some(incarnation), Some(starts)) = (incarnation, starts) else {
         return corrupt("file contains an invalid number");
     };
 
     let mark = FenceMark {
         incarnation: Incarnation(incarnation),
-        reserved: Seq(reserved),
         starts,
     };
     if render(mark) == text {
@@ -325,70 +280,23 @@ mod tests {
 
     const MARK: FenceMark = FenceMark {
         incarnation: Incarnation(0xab),
-        reserved: Seq(1024),
-        starts: 0,
+        starts: 3,
     };
 
     #[test]
-    fn fence_is_raised_in_steps_and_persisted() {
+    fn latest_start_is_persisted() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("fence");
-        let mut fence = Fence::load(&path).unwrap();
-        assert_eq!(*fence.state(), FenceState::Absent);
+        let memory = MemoryFence::default();
+        let from_file = || Fence::load(&dir.path().join("fence")).unwrap();
+        let from_memory = || Fence::load_memory(&memory);
 
-        fence.raise(Incarnation(0xab), Seq(0)).unwrap();
-        let first = std::fs::read(&path).unwrap();
-        fence.raise(Incarnation(0xab), Seq(FENCE_STEP)).unwrap();
-        assert_eq!(
-            std::fs::read(&path).unwrap(),
-            first,
-            "a covered sequence number must not cause a write"
-        );
-        assert_eq!(
-            *Fence::load(&path).unwrap().state(),
-            FenceState::Valid(MARK)
-        );
+        for load in [&from_file as &dyn Fn() -> Fence, &from_memory] {
+            assert_eq!(*load().state(), FenceState::Absent);
 
-        fence.raise(Incarnation(0xab), Seq(FENCE_STEP + 1)).unwrap();
-        assert!(
-            Fence::load(&path)
-                .unwrap()
-                .covers(Incarnation(0xab), Seq(2 * FENCE_STEP + 1))
-        );
-
-        fence.raise(Incarnation(0xcd), Seq(0)).unwrap();
-        assert!(
-            !Fence::load(&path)
-                .unwrap()
-                .covers(Incarnation(0xab), Seq(0))
-        );
-    }
-
-    #[test]
-    fn start_count_is_persisted_with_reservation() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("fence");
-        let mut fence = Fence::load(&path).unwrap();
-        fence.record_start(Incarnation(0xab), 1).unwrap();
-        fence.raise(Incarnation(0xab), Seq(7)).unwrap();
-        fence.record_start(Incarnation(0xab), 2).unwrap();
-
-        let mark = FenceMark {
-            reserved: Seq(7 + FENCE_STEP),
-            starts: 2,
-            ..MARK
-        };
-        assert_eq!(
-            *Fence::load(&path).unwrap().state(),
-            FenceState::Valid(mark)
-        );
-
-        fence.record_start(Incarnation(0xcd), 1).unwrap();
-        assert!(
-            !Fence::load(&path)
-                .unwrap()
-                .covers(Incarnation(0xcd), Seq(1))
-        );
+            load().record_start(Incarnation(0xcd), 7).unwrap();
+            load().record_start(MARK.incarnation, MARK.starts).unwrap();
+            assert_eq!(*load().state(), FenceState::Valid(MARK));
+        }
     }
 
     #[test]
@@ -416,17 +324,17 @@ mod tests {
         let path = dir.path().join("fence");
         std::fs::write(&path, &intact[..20]).unwrap();
         let mut fence = Fence::load(&path).unwrap();
-        assert!(!fence.covers(MARK.incarnation, Seq(0)));
+        assert!(matches!(fence.state(), FenceState::Corrupt { .. }));
 
-        fence.raise(Incarnation(7), Seq(0)).unwrap();
-        assert!(Fence::load(&path).unwrap().covers(Incarnation(7), Seq(0)));
+        fence.record_start(MARK.incarnation, MARK.starts).unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), intact);
     }
 
     #[test]
-    fn failed_write_returns_error_and_does_not_raise_fence() {
+    fn failed_write_returns_error_and_leaves_fence_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let mut fence = Fence::load(&dir.path().join("missing/fence")).unwrap();
-        let error = fence.raise(Incarnation(1), Seq(0)).unwrap_err();
+        let error = fence.record_start(Incarnation(1), 1).unwrap_err();
         let message = error.to_string();
         assert!(
             message.starts_with("failed to write fence file") && message.ends_with("missing/fence"),
@@ -436,7 +344,7 @@ mod tests {
             std::error::Error::source(&error).is_some(),
             "the cause must be available as the error source"
         );
-        assert!(!fence.covers(Incarnation(1), Seq(0)));
+        assert_eq!(*fence.state(), FenceState::Absent);
     }
 
     #[test]
@@ -455,14 +363,5 @@ mod tests {
             assert!(fence.save_erasures(b"other").unwrap_err().is_corrupt());
             assert_eq!(std::fs::read(&path).unwrap(), corrupt);
         }
-    }
-
-    #[test]
-    fn memory_fence_persists_across_loads() {
-        let memory = MemoryFence::default();
-        Fence::load_memory(&memory)
-            .raise(Incarnation(1), Seq(5))
-            .unwrap();
-        assert!(Fence::load_memory(&memory).covers(Incarnation(1), Seq(5 + FENCE_STEP)));
     }
 }

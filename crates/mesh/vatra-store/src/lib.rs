@@ -8,7 +8,7 @@
 //!
 //! - [`Store`] is the single writer. It applies each [`Commit`] atomically and durably.
 //! - [`Reader`] is a cloneable read handle for any thread. A [`Snapshot`] gives a consistent view across several reads.
-//! - [`Fence`] records, outside the store, an upper bound on the sequence numbers that this node has used.
+//! - [`Fence`] records, outside the store, the latest start of this node, which reveals an older copy of the store.
 //! - [`fsck::verify`] checks the integrity of a whole store.
 //! - [`engine::Engine`] is the key-value interface underneath. [`MemoryDisk`] simulates a disk, including its failures.
 //!
@@ -74,7 +74,7 @@ pub use corruption::{Corruption, CorruptionKind};
 pub use directory::{FORMAT_VERSION, OpenError, StoreLock};
 pub use durable_file::{create_private_dir, replace as replace_file};
 pub use engine::{EngineKind, Health, MemoryDisk, ReadOnlyReason, panics_are_errors};
-pub use fence::{FENCE_STEP, Fence, FenceError, FenceMark, FenceState, MemoryFence};
+pub use fence::{Fence, FenceError, FenceMark, FenceState, MemoryFence};
 pub use page::{PAGE_CORRUPT_MAX, PAGE_ROWS_MAX, Page, PageLimits};
 pub use reader::Reader;
 pub use rows::{EntryRow, IdRow, MetaKey, StrayRow, StreamRow};

@@ -391,7 +391,9 @@ pub fn new_incarnation_reason(
         FenceState::Absent => {
             Some("the store has entries but there is no fence file: it was copied from elsewhere")
         }
-        FenceState::Corrupt { .. } => Some("the fence file is corrupt"),
+        FenceState::Corrupt { .. } => {
+            Some("the fence file is corrupt, or another version wrote it")
+        }
     })
 }
 

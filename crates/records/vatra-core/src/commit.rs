@@ -25,10 +25,10 @@ impl NodeCore {
             self.report_commit_result(now, input, &mut effects);
         }
 
-        // The replica signs nothing while a lost batch is unresolved, so the fence does not need raising.
+        // The replica signs nothing while a lost batch is unresolved.
         let may_sign = self.disk.lost_batch.is_none() && self.replica.unsigned_count() > 0;
-        if may_sign && self.raise_fence(now).is_err() {
-            // Never sign an entry that the fence does not cover. Entries from other nodes are still written.
+        if may_sign && !self.disk.ensure_start_recorded(self.projector.incarnation) {
+            // The fence would not reveal a store from before these entries. Entries from other nodes are still written.
             self.replica.reject_publications(&mut effects);
         }
         self.name_predecessors();
@@ -81,7 +81,7 @@ impl NodeCore {
                 opened,
                 boot: self.projector.incarnation.boot,
             };
-            self.disk.begin_incarnation(incarnation, now.wall);
+            self.disk.write_fence(incarnation, now.wall);
 
             let recovery = &mut self.backlog.recovery.current;
             recovery.is_confirmed = false;

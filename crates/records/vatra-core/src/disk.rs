@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use vatra_projection::rows::{IncarnationRow, STATE};
-use vatra_protocol::{Incarnation, MonoMs, Position, Seq, WallMs, codec};
+use vatra_protocol::{Incarnation, MonoMs, Position, WallMs, codec};
 use vatra_replica::Now;
 use vatra_store::{Commit, CommitError, Fence, FenceError, Health, ReadOnlyReason, Store};
 
@@ -35,8 +35,7 @@ impl DiskObserver for () {}
 pub(crate) struct NodeDisk {
     pub(crate) store: Store,
     pub(crate) fence: Fence,
-    /// Cause and start time of the current failure to write the fence.
-    fence_failure: Option<(ReadOnlyReason, WallMs)>,
+    fence_failure: Option<FenceFailure>,
     /// The commit that records this start, until it has been written.
     pending_start: Option<Commit>,
     /// A batch whose commit failed, kept until the replica's state has been reloaded from the store.
@@ -48,6 +47,15 @@ pub(crate) struct NodeDisk {
     /// Whether the replica currently considers the store writable.
     is_reported_writable: bool,
     observer: Arc<dyn DiskObserver>,
+}
+
+/// A failure to write the fence, which lasts until a retry succeeds.
+#[derive(Clone, Copy)]
+struct FenceFailure {
+    /// What the fence must record.
+    incarnation: IncarnationRow,
+    reason: ReadOnlyReason,
+    since: WallMs,
 }
 
 /// A batch whose commit failed. The replica writes no further batch until it has been resynchronised with the store.
@@ -100,41 +108,53 @@ impl NodeDisk {
         incarnation: IncarnationRow,
         commit: &Commit,
     ) -> Result<(), CommitError> {
-        if let Some(start) = &self.pending_start {
-            commit_observed(&mut self.store, start, &*self.observer)?;
-            self.pending_start = None;
-            self.begin_incarnation(incarnation, self.started);
-        }
+        self.commit_pending_start(incarnation)?;
         commit_observed(&mut self.store, commit, &*self.observer)
     }
 
-    /// Updates the fence for an incarnation that has just been committed to the store.
+    /// Returns whether the store and the fence have recorded this start. Tries to record it if that failed at startup.
+    pub(crate) fn ensure_start_recorded(&mut self, incarnation: IncarnationRow) -> bool {
+        self.commit_pending_start(incarnation).is_ok() && self.fence_failure.is_none()
+    }
+
+    fn commit_pending_start(&mut self, incarnation: IncarnationRow) -> Result<(), CommitError> {
+        if let Some(start) = &self.pending_start {
+            commit_observed(&mut self.store, start, &*self.observer)?;
+            self.pending_start = None;
+            self.write_fence(incarnation, self.started);
+        }
+
+        Ok(())
+    }
+
+    /// Updates the fence for an incarnation that has been committed to the store.
     ///
     /// This must happen immediately, or the next start would detect a mismatch between store and fence. A failure is
-    /// logged and retried later.
-    pub(crate) fn begin_incarnation(&mut self, incarnation: IncarnationRow, now: WallMs) {
+    /// logged, and suspends publishing until a retry succeeds.
+    pub(crate) fn write_fence(&mut self, incarnation: IncarnationRow, now: WallMs) {
         self.observer.write_started();
-        let begun = self
+        let written = self
             .fence
             .record_start(incarnation.number, incarnation.boot);
         self.observer.file_write_finished();
 
-        let _ = self.record_fence_result(begun, now);
-    }
-
-    /// Durably reserves the sequence numbers up to `seq` in the fence. Must be called before entries with those numbers
-    /// are signed.
-    pub(crate) fn raise_fence(
-        &mut self,
-        incarnation: Incarnation,
-        seq: Seq,
-        now: WallMs,
-    ) -> Result<(), ReadOnlyReason> {
-        self.observer.write_started();
-        let raised = self.fence.raise(incarnation, seq);
-        self.observer.file_write_finished();
-
-        self.record_fence_result(raised, now)
+        match (written, &mut self.fence_failure) {
+            (Ok(()), None) => {}
+            (Ok(()), Some(_)) => {
+                self.fence_failure = None;
+                tracing::info!("fence is writable again");
+            }
+            (Err(error), None) => {
+                self.fence_failure = Some(FenceFailure {
+                    incarnation,
+                    reason: error.reason(),
+                    since: now,
+                });
+                let error = error_chain(&error);
+                tracing::error!(error, "failed to write fence file; publishing is suspended");
+            }
+            (Err(_), Some(failure)) => failure.incarnation = incarnation,
+        }
     }
 
     /// Replaces the list of erasures next to the fence.
@@ -143,29 +163,6 @@ impl NodeDisk {
         let saved = self.fence.save_erasures(list);
         self.observer.file_write_finished();
         saved
-    }
-
-    /// Records the result of a fence write. Nothing can be published while fence writes fail.
-    fn record_fence_result(
-        &mut self,
-        written: Result<(), FenceError>,
-        now: WallMs,
-    ) -> Result<(), ReadOnlyReason> {
-        let Err(error) = written else {
-            if self.fence_failure.take().is_some() {
-                tracing::info!("fence is writable again");
-            }
-            return Ok(());
-        };
-
-        let reason = error.reason();
-        if self.fence_failure.is_none() {
-            let error = error_chain(&error);
-            tracing::error!(error, "failed to write fence file; publishing is suspended");
-            self.fence_failure = Some((reason, now));
-        }
-
-        Err(reason)
     }
 
     /// Returns the health of the store. A store with an unresolved lost batch counts as read-only.
@@ -182,7 +179,9 @@ impl NodeDisk {
     /// Returns whether local writes are possible, which requires both the store and the fence to be writable.
     pub(crate) fn health(&self) -> Health {
         match (self.store_health(), self.fence_failure) {
-            (Health::Writable, Some((reason, since))) => Health::ReadOnly { reason, since },
+            (Health::Writable, Some(FenceFailure { reason, since, .. })) => {
+                Health::ReadOnly { reason, since }
+            }
             (health, _) => health,
         }
     }
@@ -214,22 +213,13 @@ fn commit_observed(
 }
 
 impl NodeCore {
-    /// Reserves sequence numbers in the fence for all changes that are waiting to be signed.
-    pub(crate) fn raise_fence(&mut self, now: Now) -> Result<(), ReadOnlyReason> {
-        // In the worst case every change becomes an entry with its own key announcement, after the log's opening entry.
-        let seq = Seq(self.replica.next_seq().0 + 2 * self.replica.unsigned_count() as u64 + 2);
-        self.disk
-            .raise_fence(self.replica.incarnation(), seq, now.wall)
-    }
-
     /// Periodically retries writing while the disk is read-only, so that the node recovers without intervention, and
     /// reports changes of writability to the replica.
     pub(crate) fn poll_disk_health(&mut self, now: Now) {
         if !matches!(self.disk.health(), Health::Writable) && now.mono >= self.disk.deadline(now) {
             self.disk.last_attempt = Some(now.mono);
-            if self.disk.fence_failure.is_some() {
-                // The failure was logged when it first occurred.
-                let _ = self.raise_fence(now);
+            if let Some(failure) = self.disk.fence_failure {
+                self.disk.write_fence(failure.incarnation, now.wall);
             }
 
             // Probe the store by rewriting the state row, which is harmless.

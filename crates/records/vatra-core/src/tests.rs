@@ -1,3 +1,5 @@
+use std::path::Path;
+
 use vatra_projection::testing::{self, UA};
 use vatra_protocol::Head;
 use vatra_protocol::certificate::SignedCertificate;
@@ -5,7 +7,7 @@ use vatra_protocol::pack::Packer;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::NoFormats;
-use vatra_store::{Fence, FenceMark, FenceState, OpenOptions, Store};
+use vatra_store::{Fence, FenceMark, FenceState, Health, OpenOptions, Store};
 
 use super::boot::CoreConfig;
 use super::local::{LocalError, WriteResult};
@@ -21,11 +23,14 @@ struct Fixture {
     dir: tempfile::TempDir,
 }
 
+fn load_fence(dir: &Path) -> Fence {
+    Fence::load(&dir.join("fence")).expect("fence loads")
+}
+
 /// Starts the core of UA's node on the store in `dir`.
-fn open(dir: &tempfile::TempDir, now: Now) -> NodeCore {
+fn open(dir: &tempfile::TempDir, fence: Fence, now: Now) -> NodeCore {
     let store =
         Store::open(&dir.path().join("store"), OpenOptions::default()).expect("store opens");
-    let fence = Fence::load(&dir.path().join("fence")).expect("fence loads");
 
     let descriptor = testing::log_row(UA, Head::EMPTY).descriptor;
     let config = CoreConfig {
@@ -55,11 +60,23 @@ impl Fixture {
             wall: WallMs(1_764_000_000_000),
         };
         Fixture {
-            core: open(&dir, now),
+            core: open(&dir, load_fence(dir.path()), now),
             ms: 0,
             calls: 0,
             results: BTreeMap::new(),
             dir,
+        }
+    }
+
+    /// Stops the core, and starts it with the fence that `prepare` returns for the node directory.
+    fn restart(self, prepare: impl FnOnce(&Path) -> Fence) -> Fixture {
+        let now = self.now();
+        drop(self.core);
+
+        let fence = prepare(self.dir.path());
+        Fixture {
+            core: open(&self.dir, fence, now),
+            ..self
         }
     }
 
@@ -173,21 +190,34 @@ fn rejected_publication_does_not_block_later_ones() {
 }
 
 #[test]
-fn signing_stops_when_fence_cannot_be_raised() {
-    let mut fixture = Fixture::new();
-    // Simulate a full disk with a fence that cannot be written and does not cover the pending change.
-    let unwritable = Fence::load(&fixture.dir.path().join("no such directory/fence"))
-        .expect("a missing fence file loads as absent");
-    let good = std::mem::replace(&mut fixture.core.disk.fence, unwritable);
-    let rejected = fixture.round(vec![draft("one")]).expect("call completes");
-    assert!(rejected[0].is_err(), "{rejected:?}");
-    assert_eq!(
-        fixture.core.replica.next_seq(),
-        Seq(0),
-        "no entry may be signed"
-    );
+fn nothing_is_signed_until_fence_has_recorded_the_start() {
+    let mut fixture = Fixture::new().restart(|dir| {
+        Fence::load(&dir.join("missing/fence")).expect("a missing fence file loads as absent")
+    });
 
-    fixture.core.disk.fence = good;
+    let rejected = fixture.round(vec![draft("one")]).expect("call completes");
+    assert!(
+        matches!(rejected[0], Err(LocalError::StoreReadOnly(_))),
+        "{rejected:?}"
+    );
+    assert_eq!(fixture.core.replica.next_seq(), Seq(0));
+    assert_ne!(fixture.core.health(), Health::Writable);
+
+    // The retry must record the incarnation that is current by then.
+    let replica = &mut fixture.core.replica;
+    replica.abandon_own_logs(vatra_replica::IncarnationReason::Corrupt, &mut Vec::new());
+    let mark = FenceMark {
+        incarnation: replica.incarnation(),
+        starts: 2,
+    };
+    fixture.round(Vec::new());
+
+    std::fs::create_dir(fixture.dir.path().join("missing")).expect("directory is created");
+    fixture.ms += 60_000;
+    fixture.round(Vec::new());
+    assert_eq!(fixture.core.health(), Health::Writable);
+    assert_eq!(*fixture.core.disk.fence.state(), FenceState::Valid(mark));
+
     let accepted = fixture.round(vec![draft("one")]).expect("call completes");
     assert!(accepted[0].is_ok(), "{accepted:?}");
 }
@@ -203,17 +233,15 @@ fn incarnation_opened_at_runtime_survives_restart_without_writes() {
     fixture.round(Vec::new());
 
     let incarnation = fixture.core.replica.incarnation();
-    let now = fixture.now();
-    let Fixture { core, dir, .. } = fixture;
     let mark = FenceMark {
         incarnation,
-        reserved: Seq(0),
         starts: 1,
     };
-    assert_eq!(*core.disk.fence.state(), FenceState::Valid(mark));
+    assert_eq!(*fixture.core.disk.fence.state(), FenceState::Valid(mark));
 
-    drop(core);
-    let core = open(&dir, now);
+    let Fixture {
+        core, dir: _dir, ..
+    } = fixture.restart(load_fence);
     assert_eq!(core.replica.incarnation(), incarnation);
     assert_eq!(core.projector.incarnation.boot, 2);
 }

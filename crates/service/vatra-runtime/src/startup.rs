@@ -31,7 +31,7 @@ pub(crate) fn start_core(
 ) -> anyhow::Result<(NodeCore, StoreId)> {
     let store = open_waiting_for_lock(config)?;
     let fence = Fence::load(&fence_path(&config.dir))
-        .context("failed to load the fence file, which records how far this node has written")?;
+        .context("failed to load the fence file, which records the latest start of this node")?;
 
     let current_charter = newest_charter(&store.reader(), &config.charter)?;
     NotAdmitted::check(&current_charter, &config.certificate).map_err(StartError::NotAdmitted)?;

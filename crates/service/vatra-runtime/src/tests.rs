@@ -10,7 +10,7 @@ use prometheus_client::registry::Registry;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use vatra_config::{NodeConfig, PeerDiscovery};
-use vatra_core::local::{CallOptions, LocalError, LocalOp, LocalResult};
+use vatra_core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::Tlp;
 use vatra_transport::{Mesh, MeshEvents};
@@ -239,37 +239,5 @@ async fn two_nodes_converge() {
     );
 
     lt.stop().await;
-    ua.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fence_write_failure_makes_node_read_only_until_retry_succeeds() {
-    let dir = lab_directory();
-    let node_dir = dir.path().join("lab/ua-1");
-    let ua = start(&node_dir).await;
-    let fence = node_dir.join("fence");
-    std::fs::remove_file(&fence).expect("startup wrote a fence file");
-    std::fs::create_dir(&fence).expect("directory is created");
-
-    let rejected = call(&ua, vec![draft("without a fence")]).await;
-    assert!(
-        matches!(rejected[0], Err(LocalError::StoreReadOnly(_))),
-        "{rejected:?}"
-    );
-
-    let health = || {
-        ua.shared
-            .query(|core, _| core.health())
-            .expect("the driver runs")
-    };
-    assert_ne!(health().await, Ok(vatra_store::Health::Writable));
-
-    std::fs::remove_dir(&fence).expect("directory is empty");
-    let recovered = async { while health().await != Ok(vatra_store::Health::Writable) {} };
-    tokio::time::timeout(std::time::Duration::from_secs(60), recovered)
-        .await
-        .expect("the fence write is retried");
-    assert!(call(&ua, vec![draft("with a fence")]).await[0].is_ok());
-
     ua.stop().await;
 }
