@@ -10,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use vatra_formats::samples;
+use vatra_protocol::text::floor_char_boundary;
 
 /// Approximate JSON size of a generated alert, in bytes.
 pub const ALERT_BYTES: usize = 700;
@@ -149,11 +150,7 @@ fn truncate_at_word(text: &str, bytes_max: usize) -> &str {
         return text;
     }
 
-    let mut end = bytes_max;
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-
+    let end = floor_char_boundary(text, bytes_max);
     text[..end].rfind(' ').map_or("", |space| &text[..space])
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use anstyle::{AnsiColor, Style};
 use serde_json::{Value, json};
+use vatra_protocol::text::truncate;
 
 use super::format::Backend;
 use super::format::quantity::Span;
@@ -361,16 +362,6 @@ pub fn with_node_names(text: &str, nodes: &[String]) -> String {
     out
 }
 
-/// Truncates `line` to `width` characters, ending it with an ellipsis if it was cut.
-fn truncate(line: &str, width: usize) -> String {
-    if line.chars().count() <= width {
-        return line.to_owned();
-    }
-    let mut short: String = line.chars().take(width.saturating_sub(1)).collect();
-    short.push('…');
-    short
-}
-
 /// Returns the JSON summary that `seeds --json` prints for each seed.
 #[must_use]
 pub fn json_summary(outcome: &Outcome) -> Value {
@@ -453,8 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_and_wrapping_respect_width() {
-        assert_eq!(truncate("abcdef", 4), "abc…");
+    fn wrapping_respects_width() {
         assert_eq!(
             wrap_list(&["aa".to_owned(), "bb".to_owned(), "cc".to_owned()], 6),
             ["aa, bb", "cc"]

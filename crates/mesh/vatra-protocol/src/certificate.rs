@@ -7,6 +7,7 @@ use thiserror::Error;
 
 use crate::ids::{Incarnation, LogId, MemberCode, NodeKey, RootKey};
 use crate::keys::{LABEL_CERTIFICATE, Public, Secret, SignatureBytes, VerifyError};
+use crate::text::excerpt;
 use crate::time::WallMs;
 use crate::wire::VERSION_REMEDY;
 use crate::{ChangeError, cbor};
@@ -106,7 +107,7 @@ pub fn check_name(what: &'static str, name: &str) -> Result<(), CertificateError
     if name.is_empty() || name.len() > NODE_NAME_BYTES_MAX || !name.chars().all(is_allowed) {
         return Err(CertificateError::Name {
             what,
-            found: name.chars().take(80).collect(),
+            found: excerpt(name),
         });
     }
     Ok(())

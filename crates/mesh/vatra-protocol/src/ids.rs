@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 
 pub use self::prefix::{ParsePrefixError, RecordPrefix};
+use crate::text::excerpt;
 use crate::{Sha256, inline_schema};
 
 /// Failure to parse an identifier.
@@ -36,10 +37,6 @@ pub enum ParseIdError {
         /// The input, truncated to 80 characters.
         found: String,
     },
-}
-
-fn truncated(text: &str) -> String {
-    text.chars().take(80).collect()
 }
 
 /// Returns the first 8 bytes as a big-endian integer, which preserves byte order. Returns 0 for shorter input.
@@ -121,7 +118,7 @@ macro_rules! byte_id {
                 hex::decode_to_slice(text, &mut bytes).map_err(|_| ParseIdError::NotHex {
                     what: $what,
                     hex_chars: $len * 2,
-                    found: truncated(text),
+                    found: excerpt(text),
                 })?;
                 Ok(Self(bytes))
             }
@@ -311,7 +308,7 @@ impl FromStr for MemberCode {
         let starts = bytes.first().is_some_and(u8::is_ascii_uppercase);
         if !(2..=8).contains(&bytes.len()) || !letters || !starts {
             return Err(ParseIdError::NotMemberCode {
-                found: truncated(text),
+                found: excerpt(text),
             });
         }
 

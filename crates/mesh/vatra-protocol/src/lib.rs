@@ -18,6 +18,7 @@
 //! [`CheckedEntry`].
 
 pub mod sha256;
+pub mod text;
 
 pub mod ids;
 

@@ -10,6 +10,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 use vatra_protocol::WallMs;
+use vatra_protocol::text::excerpt;
 
 use crate::space::Space;
 pub use batch::{Batch, OpRef};
@@ -173,7 +174,7 @@ impl FromStr for EngineKind {
             "redb" => Ok(EngineKind::Redb),
             "sled" => Ok(EngineKind::Sled),
             _ => Err(ParseEngineError {
-                found: text.chars().take(80).collect(),
+                found: excerpt(text),
             }),
         }
     }

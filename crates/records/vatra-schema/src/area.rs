@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::FieldError;
+use vatra_protocol::text::excerpt;
 
 use crate::alert_elements::{Element, Keyed};
 use crate::check::{self, CheckResult};
@@ -128,7 +129,7 @@ fn require(is_valid: bool, text: &str, expected: &str, remedy: &str) -> CheckRes
     }
     Err(FieldError::new(
         "",
-        format!("is not {expected}: {:?}", check::truncated(text)),
+        format!("is not {expected}: {:?}", excerpt(text)),
         remedy,
     ))
 }

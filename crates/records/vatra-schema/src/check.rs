@@ -1,6 +1,7 @@
 //! Validators for strings, numbers and lists.
 
 use vatra_protocol::FieldError;
+use vatra_protocol::text::excerpt;
 
 use crate::fields::{
     ELEMENTS_MAX, ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, URL_BYTES_MAX,
@@ -8,10 +9,6 @@ use crate::fields::{
 
 /// Result of validating a draft or one of its fields.
 pub type CheckResult = Result<(), FieldError>;
-
-pub(crate) fn truncated(text: &str) -> String {
-    text.chars().take(80).collect()
-}
 
 fn has_control(text: &str, layout_allowed: bool) -> bool {
     // Pre-filter on bytes: the C1 controls, U+0080 to U+009F, start with 0xC2 in UTF-8. Unlike `any`, `fold` does not
@@ -94,7 +91,7 @@ pub fn url(field: &str, text: &str) -> CheckResult {
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
     if !has_scheme {
-        let problem = format!("has no scheme: {:?}", truncated(text));
+        let problem = format!("has no scheme: {:?}", excerpt(text));
         return Err(FieldError::new(
             field,
             problem,
@@ -139,7 +136,7 @@ pub fn language(field: &str, text: &str) -> CheckResult {
         return Ok(());
     }
 
-    let problem = format!("is not a language tag: {:?}", truncated(text));
+    let problem = format!("is not a language tag: {:?}", excerpt(text));
     Err(FieldError::new(
         field,
         problem,
@@ -152,7 +149,7 @@ pub fn country(field: &str, text: &str) -> CheckResult {
     if text.len() == 2 && text.bytes().all(|b| b.is_ascii_uppercase()) {
         return Ok(());
     }
-    let problem = format!("is not a country code: {:?}", truncated(text));
+    let problem = format!("is not a country code: {:?}", excerpt(text));
     Err(FieldError::new(
         field,
         problem,
@@ -174,7 +171,7 @@ pub fn hexadecimal(field: &str, text: &str, chars: usize) -> CheckResult {
 
     let problem = format!(
         "is not {chars} characters of 0-9 and a-f: {:?}",
-        truncated(text)
+        excerpt(text)
     );
     Err(FieldError::new(
         field,

@@ -9,6 +9,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 use vatra_protocol::class::Class;
+use vatra_protocol::text::excerpt;
 
 use crate::change::Value;
 
@@ -74,7 +75,7 @@ macro_rules! string_enum {
             fn from_str(text: &str) -> Result<Self, ParseEnumError> {
                 $name::find(text).ok_or_else(|| ParseEnumError {
                     allowed: [$($text,)+].join(", "),
-                    found: text.chars().take(80).collect(),
+                    found: excerpt(text),
                 })
             }
         }

@@ -16,6 +16,7 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use thiserror::Error;
+use vatra_protocol::text::excerpt;
 use vatra_protocol::{LogId, Position};
 use vatra_store::CommitId;
 
@@ -187,7 +188,7 @@ pub enum CursorError {
 
 impl CursorError {
     fn malformed(text: &str) -> CursorError {
-        let found = text.chars().take(80).collect();
+        let found = excerpt(text);
         CursorError::Malformed { found }
     }
 }

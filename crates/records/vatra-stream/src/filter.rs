@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use thiserror::Error;
 use vatra_protocol::exercise::Exercise;
+use vatra_protocol::text::excerpt;
 use vatra_protocol::{Class, MemberCode};
 use vatra_schema::change::RecordKind;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
@@ -220,7 +221,7 @@ impl Filter {
     pub fn add(&mut self, name: &str, value: &str) -> Result<(), FilterError> {
         let Some(field) = FILTER_KEYS.into_iter().find(|key| *key == name) else {
             return Err(FilterError::UnknownKey {
-                field: name.chars().take(80).collect(),
+                field: excerpt(name),
             });
         };
         if value.is_empty() || value.len() > FILTER_VALUE_BYTES_MAX {
@@ -682,10 +683,6 @@ where
 fn bit(number: u8) -> u32 {
     debug_assert!(number < 32, "a filterable enum has at most 32 values");
     1 << number
-}
-
-fn excerpt(text: &str) -> String {
-    text.chars().take(80).collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use vatra_protocol::text::excerpt;
 use vatra_protocol::{FieldError, WallMs};
 use vatra_schema::draft::{
     AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft, json,
@@ -280,7 +281,7 @@ pub fn check_content_type(headers: &HeaderMap, allowed: &[&str]) -> Result<(), P
         return Ok(());
     }
 
-    let actual: String = actual.chars().take(80).collect();
+    let actual = excerpt(actual);
     let detail = format!(
         "Content-Type must be {}, not {actual:?}",
         allowed.join(" or ")

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use vatra_protocol::exercise::NAME_PATTERN;
 use vatra_protocol::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
+use vatra_protocol::text::excerpt;
 use vatra_protocol::{
     Class, EntryHash, LogId, MemberCode, NodeKey, Position, RecordId, RecordPrefix, WallMs,
 };
@@ -21,7 +22,6 @@ use crate::endpoint::field_name;
 use crate::limits::{
     IDEMPOTENCY_KEY_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, SUBSCRIPTION_NAME_BYTES_MAX,
 };
-use crate::request::excerpt;
 use crate::{
     IndicatorCursor, IndicatorCursorText, OperationSpec, Part, Problem, RawRequest, Scalar, Schemas,
 };

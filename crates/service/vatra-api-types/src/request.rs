@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method};
 use serde_json::{Value, json};
 use url::form_urlencoded;
+use vatra_protocol::text::excerpt;
 
 use crate::limits::PARAMETERS_MAX;
 use crate::{OperationSpec, Problem, RequestClass, Route, Schemas, bodies};
@@ -152,11 +153,6 @@ impl Query {
         let name = excerpt(name);
         Err(Problem::parameter(&name, format!("unknown parameter {name:?}")).with_remedy(remedy))
     }
-}
-
-/// Shortens a client's text for use in an error message.
-pub(crate) fn excerpt(text: &str) -> String {
-    text.chars().take(80).collect()
 }
 
 /// A part of a request: a parameter, a header, the body, or a group of these. `name` is the name of its field.

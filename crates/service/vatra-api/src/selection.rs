@@ -7,6 +7,7 @@ use percent_encoding::percent_decode_str;
 use vatra_api_types::Problem;
 use vatra_node::read::filter_problem;
 use vatra_protocol::WallMs;
+use vatra_protocol::text::excerpt;
 use vatra_schema::enums::Tlp;
 use vatra_stream::Filter;
 
@@ -106,7 +107,7 @@ impl Selection {
 
 /// Builds the error for a filter `name` that is not among the supported `keys`.
 fn unknown_filter(name: &str, keys: &[&str]) -> Problem {
-    let name = String::from_iter(name.chars().take(80));
+    let name = excerpt(name);
     let remedy = match keys {
         [] => "this file has no filters".to_owned(),
         _ => format!("supported filters: {}", keys.join(", ")),

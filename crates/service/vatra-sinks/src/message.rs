@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use vatra_protocol::RecordId;
+use vatra_protocol::text::floor_char_boundary;
 use vatra_schema::enums::Handling;
 use vatra_schema::event::{DeliveredType, EventType};
 use vatra_stream::EncodedEvent;
@@ -173,10 +174,7 @@ fn shrink(data: &mut Map<String, Value>, bytes_max: usize) {
 fn truncate(text: &mut String, excess_bytes: usize) {
     // Remove at most half, because another field may then be the largest.
     let wanted = text.len().saturating_sub(excess_bytes + TEXT_BYTES_MIN);
-    let mut length = wanted.max(text.len() / 2);
-    while !text.is_char_boundary(length) {
-        length -= 1;
-    }
+    let length = floor_char_boundary(text, wanted.max(text.len() / 2));
 
     text.truncate(length);
     text.push('…');

@@ -278,12 +278,7 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
 /// Joins `text` into one line and truncates it, with an ellipsis, to at most `chars_max` characters.
 pub(crate) fn truncate(text: &str, chars_max: usize) -> String {
     let flat = text.replace(['\n', '\t', '\r'], " ");
-    if flat.chars().count() <= chars_max {
-        return flat;
-    }
-    let mut truncated: String = flat.chars().take(chars_max.saturating_sub(1)).collect();
-    truncated.push('…');
-    truncated
+    vatra_protocol::text::truncate(&flat, chars_max)
 }
 
 /// Writes a note that lists `counts` after `heading`, unless there are none.
@@ -348,7 +343,7 @@ mod tests {
 
     #[test]
     fn truncate_counts_characters_not_bytes() {
-        assert_eq!(truncate("їжак і кіт", 6), "їжак …");
+        assert_eq!(truncate("їжак і кіт", 6), "їжак…");
         assert_eq!(truncate("a\nb", 6), "a b");
     }
 }

@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-use super::{RecordId, truncated};
+use super::RecordId;
+use crate::text::excerpt;
 
 /// Minimum number of hexadecimal digits in a prefix.
 const DIGITS_MIN: usize = 8;
@@ -87,7 +88,7 @@ impl FromStr for RecordPrefix {
             })
         };
         prefix.ok_or_else(|| ParsePrefixError {
-            found: truncated(text),
+            found: excerpt(text),
         })
     }
 }

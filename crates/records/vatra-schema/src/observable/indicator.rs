@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use vatra_protocol::FieldError;
 use vatra_protocol::ids::digest16;
+use vatra_protocol::text::excerpt;
 
 use super::{HashAlgorithm, Observable, ValueType, host, refang};
 use crate::alert_elements::Indicator;
@@ -207,7 +208,7 @@ impl Indicator {
             let invalid = |expected: &str, remedy: &str| {
                 FieldError::new(
                     "value",
-                    format!("is not {expected}: {:?}", check::truncated(text)),
+                    format!("is not {expected}: {:?}", excerpt(text)),
                     remedy,
                 )
             };

@@ -31,6 +31,7 @@ use vatra_config::OidcConfig;
 use vatra_egress::http::{ProxyPolicy, client_builder};
 use vatra_egress::tls::ServerSettings;
 use vatra_protocol::Sha256;
+use vatra_protocol::text::truncate;
 
 use super::cookies;
 
@@ -420,7 +421,7 @@ fn describe_groups_claim(sources: &[Value], name: &str) -> String {
         }
     };
 
-    description.chars().take(EVIDENCE_CHARS_MAX).collect()
+    truncate(&description, EVIDENCE_CHARS_MAX)
 }
 
 /// Returns 43 characters that depend on `secret` and `purpose`, and reveal neither.

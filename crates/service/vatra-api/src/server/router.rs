@@ -25,6 +25,7 @@ use tracing::{Instrument as _, Span};
 use vatra_api_types::limits::SMALL_RESPONSE_BYTES;
 use vatra_api_types::routes::{Operation, ROUTES};
 use vatra_api_types::{Access, Endpoint, Problem, RequestClass, Role, Route, routes};
+use vatra_protocol::text::truncate;
 use vatra_runtime::audit::with_address;
 use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
@@ -451,7 +452,7 @@ fn allowed_methods(path: &str) -> String {
 }
 
 async fn no_such_route(uri: Uri) -> Response {
-    let path: String = uri.path().chars().take(120).collect();
+    let path = truncate(uri.path(), 120);
     problem_response(
         &Problem::not_found(format!("no route matches {path}"))
             .with_remedy("see /api/v1/openapi.json"),

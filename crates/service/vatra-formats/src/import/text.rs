@@ -2,11 +2,10 @@
 
 use std::borrow::Cow;
 
+use vatra_protocol::text;
+
 /// Marker appended to truncated text.
 pub(crate) const TRUNCATION_MARKER: &str = "[cut]";
-
-/// Maximum number of characters of untrusted text that an error message quotes.
-const EXCERPT_CHARS_MAX: usize = 80;
 
 /// Collapses `text` to one line of at most `chars_max` characters.
 ///
@@ -25,14 +24,14 @@ pub(crate) fn single_line(text: &str, chars_max: usize) -> Line {
 
         chars += gap;
         for c in word.chars() {
-            if chars >= chars_max {
+            out.push(c);
+            chars += 1;
+            if chars > chars_max {
                 return Line {
-                    text: with_ellipsis(&out, chars_max),
+                    text: text::truncate(&out, chars_max),
                     is_complete: false,
                 };
             }
-            out.push(c);
-            chars += 1;
         }
     }
 
@@ -49,11 +48,6 @@ pub(crate) struct Line {
     pub(crate) text: String,
     /// Whether the text fitted without truncation.
     pub(crate) is_complete: bool,
-}
-
-fn with_ellipsis(text: &str, chars_max: usize) -> String {
-    let kept: String = text.chars().take(chars_max.saturating_sub(1)).collect();
-    format!("{}…", kept.trim_end())
 }
 
 /// Replaces control characters other than line breaks and tabs with U+FFFD.
@@ -87,11 +81,7 @@ pub(crate) fn truncate(mut text: String, bytes_max: usize) -> String {
     }
 
     let mark = format!("\n{TRUNCATION_MARKER}");
-    let mut end = bytes_max.saturating_sub(mark.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-
+    let end = text::floor_char_boundary(&text, bytes_max.saturating_sub(mark.len()));
     text.truncate(end);
     text.push_str(&mark);
     text
@@ -99,16 +89,10 @@ pub(crate) fn truncate(mut text: String, bytes_max: usize) -> String {
 
 /// Returns a short, single-line excerpt of untrusted text for an error message, with control characters escaped.
 pub(crate) fn excerpt(text: &str) -> String {
-    let head: String = text
+    text::excerpt(text)
         .chars()
-        .take(EXCERPT_CHARS_MAX)
         .flat_map(char::escape_debug)
-        .collect();
-    if text.chars().nth(EXCERPT_CHARS_MAX).is_some() {
-        format!("{head}…")
-    } else {
-        head
-    }
+        .collect()
 }
 
 #[cfg(test)]
@@ -178,6 +162,6 @@ mod tests {
     #[test]
     fn excerpt_escapes_control_characters_and_limits_length() {
         assert_eq!(excerpt("a\u{1b}[2Jї\n"), "a\\u{1b}[2Jї\\n");
-        assert_eq!(excerpt(&"x".repeat(90)).chars().count(), 81);
+        assert_eq!(excerpt(&"x".repeat(90)).chars().count(), 80);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{Failure, ImportCounts, NoticeKind, SourceProblem};
 use vatra_protocol::WallMs;
+use vatra_protocol::text::floor_char_boundary;
 use vatra_site::Subscription;
 use vatra_sources::PollError;
 
@@ -45,16 +46,14 @@ pub(super) struct Report {
 }
 
 /// Returns untrusted `text` as one line of at most `bytes_max` bytes that needs no escapes in JSON.
-fn excerpt(text: &str, bytes_max: usize) -> String {
-    let kept = text
-        .char_indices()
-        .take_while(|(at, character)| at + character.len_utf8() <= bytes_max);
-    let plain = |(_, character): (usize, char)| match character {
+fn plain_line(text: &str, bytes_max: usize) -> String {
+    let kept = &text[..floor_char_boundary(text, bytes_max)];
+    let plain = |character: char| match character {
         '"' => '\'',
         _ if character == '\\' || character.is_control() => ' ',
         _ => character,
     };
-    kept.map(plain).collect()
+    kept.chars().map(plain).collect()
 }
 
 impl Report {
@@ -70,8 +69,8 @@ impl Report {
     /// Records a problem with `item`, in place of an earlier one of its kind. If the list is full, the oldest of the least
     /// important problems is removed.
     pub(super) fn add_problem(&mut self, kind: NoticeKind, item: &str, reason: &str, at: WallMs) {
-        let item = excerpt(item, ITEM_BYTES_MAX);
-        let reason = excerpt(reason, REASON_BYTES_MAX);
+        let item = plain_line(item, ITEM_BYTES_MAX);
+        let reason = plain_line(reason, REASON_BYTES_MAX);
         self.problems
             .retain(|problem| problem.item != item || problem.kind != kind);
         self.problems.push(SourceProblem {
@@ -91,7 +90,7 @@ impl Report {
 
     pub(super) fn add_left_out(&mut self, counts: &BTreeMap<String, usize>) {
         for (kind, count) in counts {
-            let mut kind = excerpt(kind, TYPE_BYTES_MAX);
+            let mut kind = plain_line(kind, TYPE_BYTES_MAX);
             if self.left_out.len() >= LEFT_OUT_TYPES_MAX && !self.left_out.contains_key(&kind) {
                 "other".clone_into(&mut kind);
             }
@@ -105,12 +104,12 @@ impl Report {
             problem.kind != NoticeKind::Undecided
                 || items
                     .iter()
-                    .all(|item| excerpt(item, ITEM_BYTES_MAX) != problem.item)
+                    .all(|item| plain_line(item, ITEM_BYTES_MAX) != problem.item)
         });
     }
 
     pub(super) fn clear_problem(&mut self, item: &str) {
-        let item = excerpt(item, ITEM_BYTES_MAX);
+        let item = plain_line(item, ITEM_BYTES_MAX);
         self.problems.retain(|problem| problem.item != item);
     }
 
@@ -137,7 +136,7 @@ impl Report {
                 let since = self.failing.as_ref().map_or(now, |failure| failure.since);
                 self.failing = Some(Failure {
                     since,
-                    reason: excerpt(&error.reason, REASON_BYTES_MAX),
+                    reason: plain_line(&error.reason, REASON_BYTES_MAX),
                     withdrawal: None,
                 });
 

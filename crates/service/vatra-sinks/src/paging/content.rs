@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use vatra_api_types::AttentionItem;
+use vatra_protocol::text::truncate;
 use vatra_protocol::{RecordId, Sha256, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_stream::Origin;
@@ -49,10 +50,7 @@ impl Composer {
         );
         lines.retain(|line| !line.is_empty());
 
-        let mut message = defang(&lines.join("\n"));
-        if let Some((end, _)) = message.char_indices().nth(MESSAGE_CHARS_MAX) {
-            message.replace_range(end.., "…");
-        }
+        let message = truncate(&defang(&lines.join("\n")), MESSAGE_CHARS_MAX);
 
         let Notice {
             page,

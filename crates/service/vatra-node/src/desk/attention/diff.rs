@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use similar::{ChangeTag, TextDiff};
 use vatra_api_types::DiffSpan;
+use vatra_protocol::text::truncate;
 
 /// Maximum length of an item's text, in characters.
 const TEXT_CHARS_MAX: usize = 2_000;
@@ -16,7 +17,7 @@ const CONTEXT_CHARS: usize = 120;
 const DIFF_TIMEOUT: Duration = Duration::from_millis(50);
 
 pub(super) fn truncated(text: &str) -> String {
-    truncated_to(text, TEXT_CHARS_MAX)
+    truncate(text, TEXT_CHARS_MAX)
 }
 
 /// Returns the start of `body` without its blank lines, or `None` if it has no others.
@@ -31,13 +32,7 @@ pub(super) fn opening(body: &str) -> Option<String> {
     if lines.next().is_some() {
         text.push_str(" …");
     }
-    Some(truncated_to(&text, OPENING_CHARS_MAX))
-}
-
-fn truncated_to(text: &str, chars_max: usize) -> String {
-    text.char_indices()
-        .nth(chars_max)
-        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+    Some(truncate(&text, OPENING_CHARS_MAX))
 }
 
 pub(super) fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
@@ -113,7 +108,7 @@ mod tests {
         assert_eq!(opening(&"a\n".repeat(7)).unwrap(), "a\na\na\na\na\na …");
 
         let long = opening(&"ї".repeat(2 * OPENING_CHARS_MAX)).unwrap();
-        assert_eq!(long, "ї".repeat(OPENING_CHARS_MAX) + "…");
+        assert_eq!(long, "ї".repeat(OPENING_CHARS_MAX - 1) + "…");
     }
 
     #[test]
