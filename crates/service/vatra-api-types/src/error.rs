@@ -6,13 +6,15 @@ use vatra_protocol::FieldError;
 /// Category of a [`ServiceError`]. Determines the HTTP status and problem type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServiceErrorKind {
+    /// The request cannot be parsed, or the parameter in `field` is invalid (400).
+    Malformed,
     /// The request content is invalid and must be corrected (422).
     Invalid,
     /// The record or member is unknown to this node, but may replicate here later (404).
     NotFound,
     /// The client's token or session ended while the request was in progress (401).
     Revoked,
-    /// The client's TLP clearance is too low for the request (403).
+    /// The client's role or TLP clearance is too low for the request (403).
     NotCleared,
     /// The record is owned by another member (403).
     NotOwner,
@@ -20,6 +22,8 @@ pub enum ServiceErrorKind {
     Conflict,
     /// The external id belongs to a record that has ended or was erased, so an import should skip it (409).
     Gone,
+    /// The cursor is not valid on this node or connection (409).
+    UnusableCursor,
     /// The record changed after the client read it; the client should read it again (412).
     Stale,
     /// The disk is full. The request can be retried once an operator frees space (507).
@@ -67,6 +71,31 @@ impl ServiceError {
             limit: None,
             remedy: None,
         }
+    }
+
+    /// Creates an error for an invalid value of `field` in the request body.
+    #[must_use]
+    pub fn invalid(field: &str, detail: impl Into<String>) -> ServiceError {
+        ServiceError::new(ServiceErrorKind::Invalid, detail).with_field(field)
+    }
+
+    /// Creates an error of the kind [`ServiceErrorKind::NotFound`].
+    #[must_use]
+    pub fn not_found(detail: impl Into<String>) -> ServiceError {
+        ServiceError::new(ServiceErrorKind::NotFound, detail)
+    }
+
+    /// Creates an error of the kind [`ServiceErrorKind::NotCleared`].
+    #[must_use]
+    pub fn forbidden(detail: impl Into<String>) -> ServiceError {
+        ServiceError::new(ServiceErrorKind::NotCleared, detail)
+    }
+
+    /// Creates an error of the kind [`ServiceErrorKind::Fault`], which refers the client to the operator.
+    #[must_use]
+    pub fn fault(detail: impl Into<String>) -> ServiceError {
+        ServiceError::new(ServiceErrorKind::Fault, detail)
+            .with_remedy("retry; if the error persists, contact the node's operator")
     }
 
     /// Sets the request field that caused the error.

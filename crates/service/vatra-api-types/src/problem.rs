@@ -86,42 +86,27 @@ impl Problem {
     /// Creates a 400 problem for a malformed request.
     #[must_use]
     pub fn bad_request(detail: impl Into<String>) -> Problem {
-        Problem::new(
-            StatusCode::BAD_REQUEST,
-            "bad-request",
-            "Malformed request",
-            detail,
-        )
+        ServiceError::new(ServiceErrorKind::Malformed, detail).into()
     }
 
     /// Creates a 400 problem for an invalid query parameter, path parameter or header.
     #[must_use]
     pub fn parameter(name: &str, detail: impl Into<String>) -> Problem {
-        Problem::new(
-            StatusCode::BAD_REQUEST,
-            "bad-parameter",
-            "Invalid parameter",
-            detail,
-        )
-        .with_field(name)
+        ServiceError::new(ServiceErrorKind::Malformed, detail)
+            .with_field(name)
+            .into()
     }
 
     /// Creates a 422 problem for an invalid field in the request body.
     #[must_use]
     pub fn field(name: &str, detail: impl Into<String>) -> Problem {
-        Problem::new(
-            StatusCode::UNPROCESSABLE_ENTITY,
-            "invalid",
-            "Invalid request content",
-            detail,
-        )
-        .with_field(name)
+        ServiceError::invalid(name, detail).into()
     }
 
     /// Creates a 404 problem.
     #[must_use]
     pub fn not_found(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::NOT_FOUND, "not-found", "Not found", detail)
+        ServiceError::not_found(detail).into()
     }
 
     /// Creates a 413 problem stating that `subject` is larger than `limit` bytes.
@@ -153,14 +138,13 @@ impl Problem {
     /// Creates a 403 problem.
     #[must_use]
     pub fn forbidden(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::FORBIDDEN, "forbidden", "Forbidden", detail)
+        ServiceError::forbidden(detail).into()
     }
 
     /// Creates a 503 problem for temporary overload, with `Retry-After: 1`.
     #[must_use]
     pub fn busy(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", "Node busy", detail)
-            .with_retry_after(1)
+        ServiceError::new(ServiceErrorKind::Busy, detail).into()
     }
 
     /// Creates a 500 problem for an internal error. A write may or may not have been committed.
@@ -365,6 +349,14 @@ fn describe_kinds(schema: &mut Schema) {
 impl From<ServiceError> for Problem {
     fn from(error: ServiceError) -> Problem {
         let (status, slug, title) = match error.kind {
+            ServiceErrorKind::Malformed if error.field.is_some() => (
+                StatusCode::BAD_REQUEST,
+                "bad-parameter",
+                "Invalid parameter",
+            ),
+            ServiceErrorKind::Malformed => {
+                (StatusCode::BAD_REQUEST, "bad-request", "Malformed request")
+            }
             ServiceErrorKind::Invalid => (
                 StatusCode::UNPROCESSABLE_ENTITY,
                 "invalid",
@@ -385,6 +377,11 @@ impl From<ServiceError> for Problem {
                 StatusCode::CONFLICT,
                 "gone",
                 "Record has ended or was erased",
+            ),
+            ServiceErrorKind::UnusableCursor => (
+                StatusCode::CONFLICT,
+                "cursor",
+                "Cursor not valid on this node",
             ),
             ServiceErrorKind::Stale => (
                 StatusCode::PRECONDITION_FAILED,

@@ -9,7 +9,8 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use serde::Serialize;
 use vatra_api_types::{PROBLEM_TYPE, Problem};
-use vatra_stream::{CursorError, SubscribeError};
+use vatra_runtime::errors::cursor_error;
+use vatra_stream::{CursorError, FilterError, SubscribeError};
 
 /// The result of a handler whose route declares the response type `T`.
 pub(crate) type Handled<T> = Result<Reply<T>, Problem>;
@@ -104,26 +105,19 @@ fn problem_json(problem: &Problem) -> String {
 }
 
 pub(crate) fn cursor_problem(error: CursorError) -> Problem {
-    let remedy = match &error {
-        CursorError::Malformed { .. } => "send the cursor exactly as received, or use from=start",
-        CursorError::ForeignStore { .. } => {
-            "connect to the node that issued the cursor, or restart with from=start"
-        }
-        CursorError::BeyondEnd { .. } | CursorError::DiscardedHistory => "restart with from=start",
-        CursorError::UnknownTag => {
-            "reconnect to the subscription, and acknowledge the events of that connection"
-        }
-    };
+    cursor_error(error).into()
+}
 
-    let problem = match error {
-        CursorError::Malformed { .. } => Problem::parameter("cursor", error.to_string()),
-        _ => {
-            let title = "Cursor not valid on this node";
-            Problem::new(StatusCode::CONFLICT, "cursor", title, error.to_string())
-                .with_field("cursor")
+pub(crate) fn filter_problem(error: FilterError) -> Problem {
+    let problem = Problem::parameter(error.field().unwrap_or("filter"), error.to_string())
+        .with_remedy("correct the filter and repeat the request; a stream's cursor stays valid");
+    match error {
+        FilterError::BadLength { .. } => {
+            problem.with_limit(vatra_stream::FILTER_VALUE_BYTES_MAX as u64)
         }
-    };
-    problem.with_remedy(remedy)
+        FilterError::TooMany => problem.with_limit(vatra_stream::FILTER_CONDITIONS_MAX as u64),
+        _ => problem,
+    }
 }
 
 pub(crate) fn subscribe_problem(error: SubscribeError) -> Problem {

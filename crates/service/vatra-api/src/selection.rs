@@ -5,11 +5,12 @@
 
 use percent_encoding::percent_decode_str;
 use vatra_api_types::Problem;
-use vatra_node::read::filter_problem;
 use vatra_protocol::WallMs;
 use vatra_protocol::text::excerpt;
 use vatra_schema::enums::Tlp;
 use vatra_stream::Filter;
+
+use crate::response::filter_problem;
 
 /// The conditions of the MISP feed. The other feeds lack the last, and TAXII the last two.
 ///

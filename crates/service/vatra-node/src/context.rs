@@ -114,10 +114,7 @@ impl Context {
             return Ok(());
         };
 
-        let error = ServiceError::new(
-            ServiceErrorKind::NotCleared,
-            "a relay-only node cannot decide for its site",
-        );
+        let error = ServiceError::forbidden("a relay-only node cannot decide for its site");
         Err(error.with_remedy(format!("use a reading node, such as {}", reader.node)))
     }
 

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub(crate) use self::connectors::{Connectors, USE_READING_NODE, Update, forbidden, successor};
-pub use self::subscriptions::{AcknowledgeError, OpenedSubscription, SubscriptionAction};
+pub(crate) use self::connectors::{Connectors, USE_READING_NODE, Update, successor};
+pub use self::subscriptions::{OpenedSubscription, SubscriptionAction};
 pub(crate) use self::turn::Turn;
 use crate::context::Context;
 use crate::delivery::lateness::Lateness;

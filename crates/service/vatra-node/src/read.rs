@@ -41,9 +41,7 @@ pub(crate) use self::catalog::Catalog;
 pub use self::events::{EventStream, StreamOptions};
 pub(crate) use self::imported_alerts::{ImportScope, Occurrences};
 pub(crate) use self::lists::PageItem;
-pub use self::query::{
-    HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson, filter_problem,
-};
+pub use self::query::{HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson};
 pub(crate) use self::reader::Disclosed;
 pub use self::reader::RecordReader;
 pub use self::request::RequestGuard;

@@ -175,7 +175,7 @@ fn check_clearance(caller: &Caller, tlp: Tlp) -> Result<(), ServiceError> {
         caller.name(),
         caller.clearance()
     );
-    Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+    Err(ServiceError::forbidden(detail)
         .with_field("tlp")
         .with_remedy(format!("use a token created with --tlp {tlp}")))
 }

@@ -5,6 +5,7 @@ use vatra_core::local::LocalError;
 use vatra_protocol::FieldError;
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
+use vatra_stream::CursorError;
 
 /// Runs a read of the store on a blocking thread.
 ///
@@ -127,4 +128,26 @@ pub fn forbidden_field(error: FieldError) -> ServiceError {
 pub fn shutdown_error() -> ServiceError {
     ServiceError::new(ServiceErrorKind::Unavailable, "the node is stopping")
         .with_remedy("retry once it has restarted")
+}
+
+/// Returns the error for a cursor that this node cannot use.
+pub fn cursor_error(error: CursorError) -> ServiceError {
+    let remedy = match &error {
+        CursorError::Malformed { .. } => "send the cursor exactly as received, or use from=start",
+        CursorError::ForeignStore { .. } => {
+            "connect to the node that issued the cursor, or restart with from=start"
+        }
+        CursorError::BeyondEnd { .. } | CursorError::DiscardedHistory => "restart with from=start",
+        CursorError::UnknownTag => {
+            "reconnect to the subscription, and acknowledge the events of that connection"
+        }
+    };
+
+    let kind = match error {
+        CursorError::Malformed { .. } => ServiceErrorKind::Malformed,
+        _ => ServiceErrorKind::UnusableCursor,
+    };
+    ServiceError::new(kind, error.to_string())
+        .with_field("cursor")
+        .with_remedy(remedy)
 }

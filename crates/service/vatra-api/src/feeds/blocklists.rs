@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use vatra_api_types::Problem;
 use vatra_formats::export::blocklist::Format;
-use vatra_node::read::{Realm, filter_problem};
+use vatra_node::read::Realm;
 use vatra_schema::event::FILTER_KEYS;
 use vatra_stream::Filter;
 
@@ -14,6 +14,7 @@ use super::validators::{has_etag, headers};
 use crate::blocking::blocking;
 use crate::context::Call;
 use crate::feed_cache::CachedFile;
+use crate::response::filter_problem;
 
 pub(super) async fn serve(call: Call, realm: Realm, format: Format) -> Result<Response, Problem> {
     let filter = parse_filter(&call, realm)?;

@@ -10,14 +10,13 @@ use vatra_api_types::{
 };
 use vatra_formats::import::vcard::{self, Cards};
 use vatra_node::read::ListQuery;
-use vatra_node::read::filter_problem;
 use vatra_node::records::{NewContact, idempotent_nonce};
 use vatra_schema::RecordKind;
 use vatra_schema::view::ContactView;
 
 use crate::blocking::blocking;
 use crate::context::Call;
-use crate::response::{Handled, Reply};
+use crate::response::{Handled, Reply, filter_problem};
 use crate::routes::pages::{
     RecordList, list_query, more_records, page_reply, record_page, to_chunk,
 };

@@ -8,10 +8,9 @@ use vatra_api_types::{
     Audiences, BoardAlert, CharterStatus, DutyReport, Me, MeshStatus, OnCallList, PageResponse,
     Problem, Role, WriteResult,
 };
-use vatra_node::read::filter_problem;
 
 use crate::context::Call;
-use crate::response::{Handled, Reply};
+use crate::response::{Handled, Reply, filter_problem};
 use crate::routes::pages::{RecordList, list_query, record_page};
 
 pub(crate) async fn me(call: Call, _: ReadMe) -> Handled<Me> {

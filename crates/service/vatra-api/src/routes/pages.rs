@@ -12,14 +12,13 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use serde_json::Value;
 use vatra_api_types::limits::{PAGE_BYTES_MAX, PAGE_CHUNK_BYTES};
 use vatra_api_types::{CursorText, Filters, ListParameters, Problem};
-use vatra_node::read::filter_problem;
 use vatra_node::read::{ListQuery, Page, ViewJson};
 use vatra_protocol::Position;
 use vatra_runtime::caller::Caller;
 use vatra_stream::{Cursor, Filter};
 
 use crate::context::{Api, Call};
-use crate::response::{Handled, JSON, Reply, cursor_problem};
+use crate::response::{Handled, JSON, Reply, cursor_problem, filter_problem};
 
 /// A chunk of a page, with each item serialised as JSON.
 pub(crate) type Chunk = Page<Bytes>;

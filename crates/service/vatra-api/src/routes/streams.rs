@@ -9,11 +9,11 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use vatra_api_types::limits::STREAM_CHUNK_BYTES;
 use vatra_api_types::routes::{FollowStream, FollowStreamLines};
 use vatra_api_types::{Event, Lines, NDJSON, Problem, Raw, StreamParameters, StreamStart};
-use vatra_node::read::{EventStream, StreamOptions, filter_problem};
+use vatra_node::read::{EventStream, StreamOptions};
 use vatra_stream::{EncodedEvent, Start};
 
 use crate::context::Call;
-use crate::response::{Handled, Reply, cursor_problem, subscribe_problem};
+use crate::response::{Handled, Reply, cursor_problem, filter_problem, subscribe_problem};
 use crate::routes::pages::parse_filters;
 
 /// Wire format of an event stream.

@@ -7,7 +7,7 @@ use vatra_api_types::routes::{
 use vatra_api_types::{
     NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName, TestPages,
 };
-use vatra_node::delivery::{AcknowledgeError, SubscriptionAction};
+use vatra_node::delivery::SubscriptionAction;
 use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
@@ -92,11 +92,10 @@ pub(crate) async fn acknowledge(
     let name = name.checked()?;
 
     let subscriptions = call.node().subscriptions();
-    match subscriptions.acknowledge(&call.caller, &name, cursor).await {
-        Ok(subscription) => Ok(Reply::json(&redact_for(&call.caller, subscription))),
-        Err(AcknowledgeError::Cursor(error)) => Err(cursor_problem(error)),
-        Err(AcknowledgeError::Service(error)) => Err(error.into()),
-    }
+    let subscription = subscriptions
+        .acknowledge(&call.caller, &name, cursor)
+        .await?;
+    Ok(Reply::json(&redact_for(&call.caller, subscription)))
 }
 
 pub(crate) async fn pause(

@@ -1,7 +1,7 @@
 //! Export and import of bundles. They run on blocking threads, because they wait for the disk and the driver.
 
 use tokio::sync::mpsc;
-use vatra_api_types::{BundleImportResult, ServiceError, ServiceErrorKind};
+use vatra_api_types::{BundleImportResult, ServiceError};
 use vatra_runtime::bundles::{
     BundleDownload, BundleProgressSender, BundleRequest, BundleUpload, Bundles,
 };
@@ -27,8 +27,9 @@ impl Admin {
                 "a bundle contains alerts up to tlp:green, but the token is only cleared for {}",
                 caller.clearance()
             );
-            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
-                .with_remedy("use a token created with --tlp green"));
+            return Err(
+                ServiceError::forbidden(detail).with_remedy("use a token created with --tlp green")
+            );
         }
 
         let plan = self

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use vatra_api_types::{LogEntry, LogHead, ServiceError, ServiceErrorKind, UnconfirmedMembers};
+use vatra_api_types::{LogEntry, LogHead, ServiceError, UnconfirmedMembers};
 use vatra_core::cutoff::{branch_to, stored_ranges, stored_rows};
 use vatra_projection::entry_codec::unpack_header;
 use vatra_protocol::certificate::SignedCertificate;
@@ -74,7 +74,7 @@ impl Admin {
                 let detail = format!(
                     "entry {seq} of log {log} is beyond this node's height for that log ({height} contiguous entries)"
                 );
-                return Err(ServiceError::new(ServiceErrorKind::NotFound, detail).with_field("seq"));
+                return Err(ServiceError::not_found(detail).with_field("seq"));
             }
         }
 

@@ -211,11 +211,9 @@ fn check_clearance(caller: &Caller) -> Result<(), ServiceError> {
     }
 
     let detail = "a quarantine affects records of every label, so it requires TLP:RED clearance";
-    Err(
-        ServiceError::new(ServiceErrorKind::NotCleared, detail).with_remedy(
-            "use a token with that clearance, or run the command on the node's host with --dir",
-        ),
-    )
+    Err(ServiceError::forbidden(detail).with_remedy(
+        "use a token with that clearance, or run the command on the node's host with --dir",
+    ))
 }
 
 fn origin_error(kind: ServiceErrorKind, detail: String, remedy: &str) -> ServiceError {

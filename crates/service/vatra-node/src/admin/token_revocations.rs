@@ -224,7 +224,7 @@ fn authorise(caller: &Caller, highest: Option<Tlp>, is_full: bool) -> Result<(),
         _ => return Ok(()),
     };
 
-    Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+    Err(ServiceError::forbidden(detail)
         .with_field("name")
         .with_remedy(
             "check the name, and run `vatra token remove NAME --dir DIR` on the node's host",

@@ -160,7 +160,7 @@ impl Connectors {
         {
             let detail =
                 format!("{name} handles tlp {label}, which is above the token's clearance");
-            return Err(forbidden(detail)
+            return Err(ServiceError::forbidden(detail)
                 .with_field("name")
                 .with_remedy(format!("use a token created with --tlp {label}")));
         }
@@ -174,7 +174,7 @@ impl Connectors {
                     "sink {name} can receive sealed records, and this node lacks the current sealing key"
                 ),
             };
-            return Err(forbidden(detail)
+            return Err(ServiceError::forbidden(detail)
                 .with_field("name")
                 .with_remedy(USE_READING_NODE));
         }
@@ -193,7 +193,8 @@ impl Connectors {
     ) -> Result<(), ServiceError> {
         if caller.name().starts_with(SSO_PREFIX) {
             let detail = "a sink or source belongs to the token that created it, so it cannot be created with single sign-on";
-            return Err(forbidden(detail).with_remedy("use an admin token from `vatra token add`"));
+            return Err(ServiceError::forbidden(detail)
+                .with_remedy("use an admin token from `vatra token add`"));
         }
 
         let authority = self.authority();
@@ -204,7 +205,7 @@ impl Connectors {
             .iter()
             .find(|token| token.name == caller.name())
         else {
-            return Err(forbidden(
+            return Err(ServiceError::forbidden(
                 "the token was removed while the request was in progress",
             ));
         };
@@ -324,16 +325,9 @@ pub(crate) fn successor(
     }
 }
 
-pub(crate) fn forbidden(detail: impl Into<String>) -> ServiceError {
-    ServiceError::new(ServiceErrorKind::NotCleared, detail)
-}
-
 pub(super) fn not_found_error(name: &str) -> ServiceError {
-    ServiceError::new(
-        ServiceErrorKind::NotFound,
-        format!("this site has no subscription named {name}"),
-    )
-    .with_remedy("run `vatra subscription list` to see the existing subscriptions")
+    ServiceError::not_found(format!("this site has no subscription named {name}"))
+        .with_remedy("run `vatra subscription list` to see the existing subscriptions")
 }
 
 fn conflict_error(name: &str) -> ServiceError {

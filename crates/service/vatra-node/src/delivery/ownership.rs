@@ -6,7 +6,7 @@ use vatra_runtime::caller::Caller;
 use vatra_site::Subscription;
 
 use super::Subscriptions;
-use super::connectors::{USE_READING_NODE, Update, forbidden, not_found_error, successor};
+use super::connectors::{USE_READING_NODE, Update, not_found_error, successor};
 use crate::sink_trust::{SinkSummary, source_name};
 
 impl Subscriptions {
@@ -42,7 +42,7 @@ impl Subscriptions {
                 let Some(opened) = inspection.trusted().filter(|_| inspection.hold.is_none())
                 else {
                     let detail = format!("this node cannot take over {key}");
-                    return Err(forbidden(detail).with_remedy(USE_READING_NODE));
+                    return Err(ServiceError::forbidden(detail).with_remedy(USE_READING_NODE));
                 };
 
                 let mut new = successor(Some(known), version, &known.place);

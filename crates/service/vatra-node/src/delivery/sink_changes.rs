@@ -7,7 +7,7 @@ use vatra_schema::enums::Tlp;
 use vatra_sinks::{Failure, Report, SinkConfig};
 use vatra_site::{Deliverer, Subscription};
 
-use super::connectors::{USE_READING_NODE, Update, forbidden};
+use super::connectors::{USE_READING_NODE, Update};
 use super::subscriptions::report;
 use super::{SubscriptionAction, Subscriptions};
 use crate::sink_trust::ConnectorKind;
@@ -45,14 +45,14 @@ impl Subscriptions {
                 "a relay-only node cannot create a sink for tlp {}",
                 config.tlp.as_str()
             );
-            return Err(forbidden(detail)
+            return Err(ServiceError::forbidden(detail)
                 .with_field("tlp")
                 .with_remedy(USE_READING_NODE));
         }
 
         if authority.current_key().is_none() {
             let detail = "this node does not have the member's current sealing key, so it cannot create a sink";
-            return Err(forbidden(detail)
+            return Err(ServiceError::forbidden(detail)
                 .with_field("sink")
                 .with_remedy("install the key with `vatra node key add`"));
         }
@@ -62,7 +62,7 @@ impl Subscriptions {
         };
 
         vatra_sinks::check_destinations(config, allowed).map_err(|error| {
-            forbidden(format!("{} {}", error.field, error.problem))
+            ServiceError::forbidden(format!("{} {}", error.field, error.problem))
                 .with_field(error.field)
                 .with_remedy(error.remedy)
         })
@@ -86,7 +86,7 @@ impl Subscriptions {
         let cannot_open = || {
             let reason = inspection.obstacle.as_deref().unwrap_or_default();
             let remedy = "send the request to a node that can deliver the sink, or remove the sink and add it again";
-            forbidden(format!("this node cannot change sink {name}: {reason}"))
+            ServiceError::forbidden(format!("this node cannot change sink {name}: {reason}"))
                 .with_field("name")
                 .with_remedy(remedy)
         };
@@ -116,8 +116,10 @@ impl Subscriptions {
                         "use an admin token that is cleared for tlp {}",
                         config.tlp.as_str()
                     );
-                    return Err(forbidden(format!("sink {name} needs approval: {reason}"))
-                        .with_remedy(remedy));
+                    return Err(ServiceError::forbidden(format!(
+                        "sink {name} needs approval: {reason}"
+                    ))
+                    .with_remedy(remedy));
                 }
 
                 self.check_new_sink(config)?;

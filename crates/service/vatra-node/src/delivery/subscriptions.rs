@@ -8,6 +8,7 @@ use vatra_protocol::WallMs;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
+use vatra_runtime::errors::cursor_error;
 use vatra_sinks::{PagerReport, Report};
 use vatra_site::{CURSOR_BYTES_MAX, StreamPosition, Subscription, Version};
 use vatra_store::StreamRow;
@@ -44,17 +45,6 @@ pub(super) struct Consumer {
     /// The generation in which it has opened the subscription.
     generation: u64,
     receipts: Receipts,
-}
-
-/// An error returned when an acknowledgement is not recorded.
-#[derive(Debug, thiserror::Error)]
-pub enum AcknowledgeError {
-    /// The cursor is not from the latest connection to this node. The consumer should reconnect.
-    #[error(transparent)]
-    Cursor(#[from] CursorError),
-    /// The subscription is not the caller's or has changed, or the node is unavailable.
-    #[error(transparent)]
-    Service(#[from] ServiceError),
 }
 
 /// An action on a named subscription.
@@ -670,22 +660,22 @@ impl Subscriptions {
     /// Records that the consumer has processed the item with `cursor`, and all that its connection sent before it.
     ///
     /// # Errors
-    /// See [`AcknowledgeError`].
+    /// Fails if the cursor is not from the latest connection to this node, or if the subscription is not the caller's.
     pub async fn acknowledge(
         &self,
         caller: &Caller,
         name: &str,
         cursor: Cursor,
-    ) -> Result<NamedSubscription, AcknowledgeError> {
-        self.catalog.check_cursor(&cursor)?;
+    ) -> Result<NamedSubscription, ServiceError> {
+        self.catalog.check_cursor(&cursor).map_err(cursor_error)?;
         let subscription = self.connectors.find(name)?;
         check_owner(caller, name, &subscription)?;
 
         let consumer = self.opened.lock().get(name).cloned();
         let (Some(consumer), Some(tag)) = (consumer, cursor.tag) else {
-            return Err(CursorError::UnknownTag.into());
+            return Err(cursor_error(CursorError::UnknownTag));
         };
-        let done = consumer.receipts.acknowledge(tag)?;
+        let done = consumer.receipts.acknowledge(tag).map_err(cursor_error)?;
 
         // Idle consumers acknowledge every checkpoint, which must not cause a write.
         let saved = self.usable_progress(&subscription.place);
@@ -786,12 +776,11 @@ fn check_owner(
         return Ok(settings);
     }
 
-    Err(ServiceError::new(
-        ServiceErrorKind::NotCleared,
-        "this subscription name belongs to another token or to a sink",
+    Err(
+        ServiceError::forbidden("this subscription name belongs to another token or to a sink")
+            .with_field("name")
+            .with_remedy(
+                "choose another name, or give the application's token the same name on every node",
+            ),
     )
-    .with_field("name")
-    .with_remedy(
-        "choose another name, or give the application's token the same name on every node",
-    ))
 }

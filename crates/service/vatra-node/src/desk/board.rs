@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_api_types::{AlertProgress, MemberProgress, Reach, ServiceError, ServiceErrorKind};
+use vatra_api_types::{AlertProgress, MemberProgress, Reach, ServiceError};
 use vatra_projection::views::ListItem;
 use vatra_protocol::{MemberCode, RecordId};
 use vatra_runtime::caller::Caller;
@@ -54,7 +54,7 @@ impl Desk {
         // Every node would count as having all of no entries.
         if found.entries.is_empty() {
             let detail = format!("record {id} was not found on this node");
-            return Err(ServiceError::new(ServiceErrorKind::NotFound, detail));
+            return Err(ServiceError::not_found(detail));
         }
 
         self.mesh.reach(id, found.entries, found.keys).await

@@ -127,7 +127,7 @@ impl Desk {
             Outcome::Done => Ok(()),
             _ => {
                 let detail = format!("claim {token} on this alert is no longer active");
-                Err(ServiceError::new(ServiceErrorKind::NotFound, detail))
+                Err(ServiceError::not_found(detail))
             }
         }
     }

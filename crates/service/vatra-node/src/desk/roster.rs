@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use vatra_api_types::{OnCall, OnShift, Period, ServiceError, ServiceErrorKind};
+use vatra_api_types::{OnCall, OnShift, Period, ServiceError};
 use vatra_formats::import::icalendar::ID_PREFIX;
 use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
@@ -84,7 +84,7 @@ impl Desk {
             .is_none()
         {
             let detail = format!("{member} is not a member of this federation");
-            return Err(ServiceError::new(ServiceErrorKind::NotFound, detail));
+            return Err(ServiceError::not_found(detail));
         }
 
         let (replica, _) = self.context.replica_status().await?;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::Value;
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use vatra_api_types::{Problem, Role, Submission, SubmissionState, WaitingDrafts};
+use vatra_api_types::{Role, ServiceError, Submission, SubmissionState, WaitingDrafts};
 use vatra_formats::identity::stix_ids;
 use vatra_formats::origin::federation_id;
 use vatra_runtime::caller::Caller;
@@ -63,7 +63,11 @@ impl Inbox {
     }
 
     /// Stores the body of a TAXII request, and returns its status resource.
-    pub async fn submit_envelope(&self, caller: &Caller, body: Bytes) -> Result<Value, Problem> {
+    pub async fn submit_envelope(
+        &self,
+        caller: &Caller,
+        body: Bytes,
+    ) -> Result<Value, ServiceError> {
         let federation = self.federation();
         let caller = caller.clone();
         let turn = self.turn.clone().lock_owned().await;
@@ -75,7 +79,7 @@ impl Inbox {
     }
 
     /// Returns the status resource of one of the caller's TAXII requests.
-    pub async fn request_status(&self, caller: &Caller, id: &str) -> Result<Value, Problem> {
+    pub async fn request_status(&self, caller: &Caller, id: &str) -> Result<Value, ServiceError> {
         let by = caller.shared_name();
         let id = id.to_owned();
         self.with_storage(move |storage| submissions::request_status(storage, &by, &id))
@@ -138,7 +142,7 @@ impl Inbox {
         source: &str,
         proposals: Vec<Proposal>,
         outdated: BTreeSet<u64>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ServiceError> {
         let source = source.to_owned();
         let turn = self.turn.clone().lock_owned().await;
         self.write(turn, move |storage| {
@@ -148,7 +152,7 @@ impl Inbox {
     }
 
     /// Removes the waiting cancellations of `source` for absent items.
-    pub(super) async fn discard_absences(&self, source: &str) -> Result<(), Problem> {
+    pub(super) async fn discard_absences(&self, source: &str) -> Result<(), ServiceError> {
         let source = source.to_owned();
         let turn = self.turn.clone().lock_owned().await;
         self.write(turn, move |storage| {
@@ -168,7 +172,7 @@ impl Inbox {
     pub(super) async fn waiting_indicators(
         &self,
         source: &str,
-    ) -> Result<BTreeSet<String>, Problem> {
+    ) -> Result<BTreeSet<String>, ServiceError> {
         let source = source.to_owned();
         self.with_storage(move |storage| {
             let mut ids = BTreeSet::new();
@@ -214,8 +218,8 @@ impl Inbox {
     async fn write<T: Send + 'static>(
         &self,
         turn: OwnedMutexGuard<()>,
-        work: impl FnOnce(&InboxStorage) -> Result<T, Problem> + Send + 'static,
-    ) -> Result<T, Problem> {
+        work: impl FnOnce(&InboxStorage) -> Result<T, ServiceError> + Send + 'static,
+    ) -> Result<T, ServiceError> {
         self.with_storage(move |storage| {
             let _turn = turn;
             work(storage)
@@ -226,10 +230,10 @@ impl Inbox {
     /// Runs `work` on a blocking thread.
     async fn with_storage<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&InboxStorage) -> Result<T, Problem> + Send + 'static,
-    ) -> Result<T, Problem> {
+        work: impl FnOnce(&InboxStorage) -> Result<T, ServiceError> + Send + 'static,
+    ) -> Result<T, ServiceError> {
         let storage = self.storage.clone();
         let result = tokio::task::spawn_blocking(move || work(&storage)).await;
-        result.map_err(|_| Problem::fault("internal error while handling the request"))?
+        result.map_err(|_| ServiceError::fault("internal error while handling the request"))?
     }
 }

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use vatra_api_types::{
-    ImportItem, ImportReport, ItemContent, ItemWithdrawal, NoticeKind, Problem, ServiceError,
-    SourceConfig, SourceKind,
+    ImportItem, ImportReport, ItemContent, ItemWithdrawal, NoticeKind, ServiceError, SourceConfig,
+    SourceKind,
 };
 use vatra_formats::identity::{self, fingerprint};
 use vatra_formats::import::cap::Lineage;
@@ -315,6 +315,6 @@ fn store_error(error: ServiceError) -> PollError {
     PollError::temporary(format!("the node cannot store the alerts: {error}"))
 }
 
-fn inbox_error(problem: Problem) -> PollError {
-    PollError::temporary(format!("failed to submit for review: {}", problem.detail))
+fn inbox_error(error: ServiceError) -> PollError {
+    PollError::temporary(format!("failed to submit for review: {error}"))
 }

@@ -19,7 +19,7 @@ use super::polling::progress_of;
 use super::source_report::Report;
 use super::{Imports, Inbox};
 use crate::context::Context;
-use crate::delivery::{Connectors, USE_READING_NODE, Update, forbidden, successor};
+use crate::delivery::{Connectors, USE_READING_NODE, Update, successor};
 use crate::read::Catalog;
 use crate::records::Records;
 use crate::sink_trust::{Connector, ConnectorKind, Settings, UNREADABLE, source_key, source_name};
@@ -113,7 +113,7 @@ impl Sources {
             || (config.audience.is_some() && authority.config.is_relay_only)
         {
             let detail = "this node does not have the member's current sealing key, so it cannot add this source";
-            return Err(forbidden(detail).with_remedy(USE_READING_NODE));
+            return Err(ServiceError::forbidden(detail).with_remedy(USE_READING_NODE));
         }
 
         let key = source_key(&name);
@@ -202,10 +202,10 @@ impl Sources {
                 .filter(|opened| opened.is_trusted)
             else {
                 let reason = inspection.obstacle.as_deref().unwrap_or_default();
-                return Err(
-                    forbidden(format!("this node cannot run source {name}: {reason}"))
-                        .with_remedy("send the request to the node that polls the source"),
-                );
+                return Err(ServiceError::forbidden(format!(
+                    "this node cannot run source {name}: {reason}"
+                ))
+                .with_remedy("send the request to the node that polls the source"));
             };
 
             self.connectors
@@ -376,9 +376,6 @@ impl Sources {
 }
 
 fn not_found_error(name: &str) -> ServiceError {
-    ServiceError::new(
-        ServiceErrorKind::NotFound,
-        format!("this site has no source named {name}"),
-    )
-    .with_remedy("run `vatra source list` to see the existing sources")
+    ServiceError::not_found(format!("this site has no source named {name}"))
+        .with_remedy("run `vatra source list` to see the existing sources")
 }

@@ -8,7 +8,7 @@ mod export;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use vatra_api_types::Problem;
+use vatra_api_types::ServiceError;
 use vatra_formats::export::Publisher;
 use vatra_formats::origin::federation_id;
 use vatra_projection::listing::{ListRow, Listing, Revision};
@@ -99,7 +99,7 @@ impl RecordReader {
     ///
     /// # Errors
     /// Fails with 403 if the caller's token is for the other realm.
-    pub fn archive(&self, realm: Realm) -> Result<Archive, Problem> {
+    pub fn archive(&self, realm: Realm) -> Result<Archive, ServiceError> {
         realm.check(&self.caller)?;
         Ok(Archive {
             reader: self.clone(),

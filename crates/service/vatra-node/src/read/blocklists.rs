@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use vatra_api_types::{Blocking, Problem, ServiceError, ServiceErrorKind, ValueListing};
+use vatra_api_types::{Blocking, ServiceError, ServiceErrorKind, ValueListing};
 use vatra_formats::export::blocklist::{Decision, File, Format, Policy, Reason, Selection};
 use vatra_projection::listing::ListRow;
 use vatra_protocol::WallMs;
@@ -61,7 +61,7 @@ impl RecordReader {
         &self,
         realm: Realm,
         format: Format,
-    ) -> Result<BlocklistSnapshot, Problem> {
+    ) -> Result<BlocklistSnapshot, ServiceError> {
         realm.check(&self.caller)?;
 
         let oldest = Age::needed_by(format);
@@ -78,7 +78,7 @@ impl RecordReader {
                 ServiceErrorKind::Unavailable,
                 "the node is still building its blocklists",
             );
-            return Err(error.with_remedy("keep your copy and retry").into());
+            return Err(error.with_remedy("keep your copy and retry"));
         };
 
         Ok(BlocklistSnapshot {

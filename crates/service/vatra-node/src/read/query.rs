@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use vatra_api_types::{IndicatorCursor, Problem, Since};
+use vatra_api_types::{IndicatorCursor, Since};
 use vatra_projection::views::ListItem;
 use vatra_protocol::{Position, RecordId, RecordPrefix, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
-use vatra_stream::{Filter, FilterError};
+use vatra_stream::Filter;
 
 /// A serialised record view  with its summary and version.
 #[derive(Clone, Debug)]
@@ -140,19 +140,5 @@ impl<T> Page<T> {
             total,
             is_index_behind,
         }
-    }
-}
-
-/// Converts an invalid filter into the response that a client receives.
-#[must_use]
-pub fn filter_problem(error: FilterError) -> Problem {
-    let problem = Problem::parameter(error.field().unwrap_or("filter"), error.to_string())
-        .with_remedy("correct the filter and repeat the request; a stream's cursor stays valid");
-    match error {
-        FilterError::BadLength { .. } => {
-            problem.with_limit(vatra_stream::FILTER_VALUE_BYTES_MAX as u64)
-        }
-        FilterError::TooMany => problem.with_limit(vatra_stream::FILTER_CONDITIONS_MAX as u64),
-        _ => problem,
     }
 }

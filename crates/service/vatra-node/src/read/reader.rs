@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vatra_api_types::{HistoryItem, IndicatorPage, LookupResult, ServiceError, ServiceErrorKind};
+use vatra_api_types::{HistoryItem, IndicatorPage, LookupResult, ServiceError};
 use vatra_core::local::LocalError;
 use vatra_protocol::RecordId;
 use vatra_runtime::audit::{Disclosure, Reads, is_restricted};
@@ -151,7 +151,7 @@ impl RecordReader {
         self.read("readAlertHistory", move |records| {
             let Some((summary, page)) = records.history(id, query)? else {
                 let detail = format!("record {id} was not found on this node");
-                return Err(ServiceError::new(ServiceErrorKind::NotFound, detail).into());
+                return Err(ServiceError::not_found(detail).into());
             };
 
             // The history of a sealed alert can contain changes that were made under a stricter label.

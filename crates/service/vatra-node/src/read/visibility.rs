@@ -9,7 +9,7 @@
 //! 3. **Realm.** For TAXII and the feeds, the record is in the realm of the caller's token. Lists and streams select a
 //!    realm with a filter instead, which is not a permission.
 
-use vatra_api_types::Problem;
+use vatra_api_types::ServiceError;
 use vatra_projection::listing::ListRow;
 use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
@@ -74,7 +74,7 @@ impl Realm {
 
     /// Checks that the token is for this realm. A token is for exactly one, because consumers merge everything that
     /// they can read.
-    pub(super) fn check(self, caller: &Caller) -> Result<(), Problem> {
+    pub(super) fn check(self, caller: &Caller) -> Result<(), ServiceError> {
         if self.is_exercise() == caller.is_for_exercises() {
             return Ok(());
         }
@@ -89,7 +89,10 @@ impl Realm {
                 "use /api/exercise/ or /feeds/exercise/, or a token created without --exercises",
             ),
         };
-        Err(Problem::forbidden(format!("token {:?} {detail}", caller.name())).with_remedy(remedy))
+        Err(
+            ServiceError::forbidden(format!("token {:?} {detail}", caller.name()))
+                .with_remedy(remedy),
+        )
     }
 
     /// Returns whether the feeds of this realm have the record. Desk notes are in none.

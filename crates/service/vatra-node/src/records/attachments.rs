@@ -97,7 +97,7 @@ impl Records {
                     .find(|attachment| attachment.sha256 == sha256)
                 else {
                     let detail = "the alert has no attachment with this hash";
-                    return Err(ServiceError::new(ServiceErrorKind::NotFound, detail).into());
+                    return Err(ServiceError::not_found(detail).into());
                 };
 
                 assemble(records, alert, attachment)

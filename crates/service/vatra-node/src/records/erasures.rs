@@ -95,7 +95,7 @@ impl Records {
             [id] => Ok(id),
             [] => {
                 let detail = format!("no erasure of {prefix} was found on this node");
-                Err(ServiceError::new(ServiceErrorKind::NotFound, detail))
+                Err(ServiceError::not_found(detail))
             }
             [first, second, ..] => {
                 let detail =
@@ -109,7 +109,7 @@ impl Records {
     pub async fn erasure(&self, id: RecordId) -> Result<Erasure, ServiceError> {
         let Some(statements) = self.catalog.erase_statements(id).await? else {
             let detail = format!("no erasure of {id} was found on this node");
-            return Err(ServiceError::new(ServiceErrorKind::NotFound, detail));
+            return Err(ServiceError::not_found(detail));
         };
 
         let entries = statements.last_seqs.into_iter().collect();

@@ -1,6 +1,6 @@
 //! Exercises, which are stored in the alerts that announce them, and the rules for alerts that belong to one.
 
-use vatra_api_types::{ExerciseStatus, Problem, Role, ServiceError, ServiceErrorKind};
+use vatra_api_types::{ExerciseStatus, Role, ServiceError, ServiceErrorKind};
 use vatra_protocol::RecordId;
 use vatra_protocol::exercise::Exercise;
 use vatra_runtime::caller::Caller;
@@ -32,7 +32,7 @@ impl Records {
         &self,
         caller: &Caller,
         name: &str,
-    ) -> Result<ExerciseStatus, Problem> {
+    ) -> Result<ExerciseStatus, ServiceError> {
         let all = exercises_of(&self.catalog.reader(caller)).await?;
         let is_own = |exercise: &&ExerciseStatus| {
             exercise.controller == self.context.member && exercise.name.eq_ignore_ascii_case(name)
@@ -47,7 +47,7 @@ impl Records {
         }
 
         let controller = ExerciseStatus::find(&all, name)?.controller;
-        Err(Problem::forbidden(format!(
+        Err(ServiceError::forbidden(format!(
             "only member {controller} may control this exercise"
         )))
     }
@@ -70,7 +70,7 @@ impl Records {
         let exercises = exercises_of(&self.catalog.reader(caller)).await?;
         if exercises.iter().any(|exercise| exercise.announcement == id) {
             let detail = "controlling an exercise requires the operator role";
-            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail));
+            return Err(ServiceError::forbidden(detail));
         }
 
         Ok(())
@@ -159,7 +159,7 @@ fn check_announcement(
 ) -> Result<(), ServiceError> {
     if !caller.role().includes(Role::Operator) {
         let detail = "starting an exercise requires the operator role";
-        return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail));
+        return Err(ServiceError::forbidden(detail));
     }
     if all.iter().any(|other| other.name == name) {
         return Err(conflict(

@@ -147,6 +147,8 @@ impl<'a> LabelAudit<'a> {
                 | Kind::Gone => Some("forbidden"),
                 Kind::Fault => Some("unknown"),
                 Kind::Invalid
+                | Kind::Malformed
+                | Kind::UnusableCursor
                 | Kind::Stale
                 | Kind::StoreFull
                 | Kind::QuotaExceeded

@@ -48,8 +48,7 @@ pub(super) fn check_within_role(caller: &Caller, alert: &AlertDraft) -> Result<(
         "token {:?} has the verifier role, which may publish only the probes of `vatra verify`",
         caller.name()
     );
-    Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
-        .with_remedy("use a token with the contributor role"))
+    Err(ServiceError::forbidden(detail).with_remedy("use a token with the contributor role"))
 }
 
 fn is_probe(alert: &AlertDraft) -> bool {
@@ -86,7 +85,7 @@ impl Records {
         }
         if caller.role() != Role::Verifier && !caller.role().includes(Role::Operator) {
             let detail = "publishing a probe requires the verifier or the operator role";
-            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail));
+            return Err(ServiceError::forbidden(detail));
         }
 
         let member = self.context.member;

@@ -342,7 +342,7 @@ fn widening_error(
         let detail = format!(
             "contact {record} has this external id with tlp {label} and the audience {members}"
         );
-        return ServiceError::new(ServiceErrorKind::NotCleared, detail)
+        return ServiceError::forbidden(detail)
             .with_field("audience")
             .with_remedy("use the same label and audience, or remove that contact first");
     }
@@ -351,7 +351,7 @@ fn widening_error(
         "alert {record} has this external id with tlp {label} and the audience {members}; only readdressing can add \
          readers or lower the label"
     );
-    ServiceError::new(ServiceErrorKind::NotCleared, detail)
+    ServiceError::forbidden(detail)
         .with_field("audience")
         .with_remedy(format!(
             "use the same audience, or run `vatra alert readdress {record}`"

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use vatra_api_types::Problem;
+use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_protocol::WallMs;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::Tlp;
@@ -101,7 +101,7 @@ fn is_shared(id: &str) -> bool {
 
 impl Group {
     /// Parses an envelope or bundle. Also returns the id and version of each object; the version defaults to `at`.
-    pub(super) fn parse(body: &[u8], at: WallMs) -> Result<(Group, String), Problem> {
+    pub(super) fn parse(body: &[u8], at: WallMs) -> Result<(Group, String), ServiceError> {
         #[derive(Deserialize)]
         struct Envelope<'a> {
             id: Option<String>,
@@ -110,7 +110,7 @@ impl Group {
         }
 
         let invalid = || {
-            Problem::field(
+            ServiceError::invalid(
                 "objects",
                 "objects must be a non-empty list of STIX objects, each with an id",
             )
@@ -119,7 +119,10 @@ impl Group {
             if error.is_data() {
                 invalid()
             } else {
-                Problem::bad_request(format!("request body is not valid JSON: {error}"))
+                ServiceError::new(
+                    ServiceErrorKind::Malformed,
+                    format!("request body is not valid JSON: {error}"),
+                )
             }
         })?;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
-use vatra_api_types::{Problem, SubmissionState};
+use vatra_api_types::{ServiceError, SubmissionState};
 use vatra_protocol::erasure::ErasureLedger;
 use vatra_protocol::pacing::Backoff;
 use vatra_runtime::clock::wall;
@@ -58,7 +58,7 @@ impl Inbox {
         }
     }
 
-    async fn remove_erased(&self) -> Result<(), Problem> {
+    async fn remove_erased(&self) -> Result<(), ServiceError> {
         let entries = self
             .with_storage(|storage| storage.entries(|it| it.decision.as_deref() != Some(ERASED)))
             .await?;
@@ -86,7 +86,7 @@ pub(super) fn erase(
     storage: &InboxStorage,
     federation: &str,
     erased: &BTreeSet<String>,
-) -> Result<(), Problem> {
+) -> Result<(), ServiceError> {
     let is_erased = |entry: &Entry| items_of(entry).any(|item| erased.contains(item));
     let requests = storage.requests()?;
     let affected = Vec::from_iter(requests.values().flatten().filter(|entry| is_erased(entry)));
@@ -132,7 +132,7 @@ fn trimmed_envelope(
     federation: &str,
     request: &str,
     entries: &[Entry],
-) -> Result<Option<Vec<u8>>, Problem> {
+) -> Result<Option<Vec<u8>>, ServiceError> {
     let pending = Vec::from_iter(entries.iter().filter(|entry| entry.is_pending()));
     let Some(first) = pending.first() else {
         // Saving the entries deletes the envelope.
@@ -146,7 +146,7 @@ fn trimmed_envelope(
 
     let envelope = storage.read(request, "envelope")?;
     if first.submission.from_source {
-        let corrupt = |error| Problem::fault(format!("a stored draft is corrupt: {error}"));
+        let corrupt = |error| ServiceError::fault(format!("a stored draft is corrupt: {error}"));
         let mut drafts: BTreeMap<String, &RawValue> =
             serde_json::from_slice(&envelope).map_err(corrupt)?;
         if drafts.len() == pending.len() {

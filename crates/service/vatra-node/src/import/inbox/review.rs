@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use vatra_api_types::{
-    Drafts, ImportReport, ItemContent, ItemWithdrawal, Problem, ReleaseBody, ServiceError,
-    ServiceErrorKind, Submission, SubmissionId, SubmissionState,
+    Drafts, ImportReport, ItemContent, ItemWithdrawal, ReleaseBody, ServiceError, ServiceErrorKind,
+    Submission, SubmissionId, SubmissionState,
 };
 use vatra_formats::identity::fingerprint;
 use vatra_runtime::audit::{AuditEvent, is_restricted};
@@ -26,7 +26,7 @@ use crate::sink_trust::source_key;
 
 impl Inbox {
     /// Lists the submissions within the caller's clearance, oldest first.
-    pub async fn submissions(&self, caller: &Caller) -> Result<Vec<Submission>, Problem> {
+    pub async fn submissions(&self, caller: &Caller) -> Result<Vec<Submission>, ServiceError> {
         let all = self.with_storage(InboxStorage::list).await?;
         let submissions = self.readable(caller, all).await?;
         self.audit_reads(caller, "listSubmissions", &submissions);
@@ -34,7 +34,7 @@ impl Inbox {
     }
 
     /// Returns the drafts of a pending submission, and the alerts that its release would change.
-    pub async fn drafts(&self, caller: &Caller, id: &SubmissionId) -> Result<Drafts, Problem> {
+    pub async fn drafts(&self, caller: &Caller, id: &SubmissionId) -> Result<Drafts, ServiceError> {
         let submission = self.pending(caller, id).await?;
         self.audit_reads(caller, "readSubmission", std::slice::from_ref(&submission));
 
@@ -85,7 +85,7 @@ impl Inbox {
         caller: &Caller,
         id: &SubmissionId,
         request: ReleaseBody,
-    ) -> Result<Submission, Problem> {
+    ) -> Result<Submission, ServiceError> {
         let _turn = self.turn.lock().await;
         let mut submission = self.pending(caller, id).await?;
         let (
@@ -101,7 +101,7 @@ impl Inbox {
             if draft.audience.is_none() && is_restricted(draft.tlp) {
                 let detail = "the draft is restricted or has no label, so it needs an audience";
                 let remedy = "specify the recipients with --to, or label an unlabelled draft with --unlabelled-tlp";
-                return Err(Problem::field("audience", detail).with_remedy(remedy));
+                return Err(ServiceError::invalid("audience", detail).with_remedy(remedy));
             }
         }
 
@@ -115,23 +115,22 @@ impl Inbox {
         {
             let detail = "another node polls this source now, and may have seen the item again";
             return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
-                .with_remedy("reject it, and decide in that node's inbox")
-                .into());
+                .with_remedy("reject it, and decide in that node's inbox"));
         }
 
         let targets = Targets::find(self, caller, &submission, &item).await?;
         let import = self.imports.begin(caller, provenance, Mode::Publish);
         let plan = import.plan(vec![item]).await?.remove(0)?;
         if let Some(error) = plan.refusal {
-            return Err(error.into());
+            return Err(error);
         }
 
         let label = self.authorise(caller, &submission, &targets, &plan).await?;
         if plan.steps.is_empty() && targets.is_empty() {
             let detail = "submission only withdraws alerts that were never released";
-            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
-                .with_remedy("reject it")
-                .into());
+            return Err(
+                ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy("reject it")
+            );
         }
 
         let mut writes = import.execute(vec![plan.steps]).await.remove(0)?;
@@ -158,7 +157,7 @@ impl Inbox {
         caller: &Caller,
         id: &SubmissionId,
         reason: &str,
-    ) -> Result<Submission, Problem> {
+    ) -> Result<Submission, ServiceError> {
         vatra_schema::check::line("reason", reason)?;
 
         let _turn = self.turn.lock().await;
@@ -227,14 +226,14 @@ impl Inbox {
         &self,
         submission: &Submission,
         unlabelled_tlp: Option<Tlp>,
-    ) -> Result<(Proposal, ImportReport), Problem> {
+    ) -> Result<(Proposal, ImportReport), ServiceError> {
         let federation = self.federation();
         let submission = submission.clone();
         self.with_storage(move |storage| {
             let Parsed { mut items, report } =
                 read_items(storage, &submission, &federation, unlabelled_tlp)?;
             let proposal = items.pop().ok_or_else(|| {
-                Problem::fault("the stored draft is missing").with_remedy("reject it")
+                ServiceError::fault("the stored draft is missing").with_remedy("reject it")
             })?;
             Ok((proposal, report))
         })
@@ -246,7 +245,7 @@ impl Inbox {
         &self,
         caller: &Caller,
         mut submissions: Vec<Submission>,
-    ) -> Result<Vec<Submission>, Problem> {
+    ) -> Result<Vec<Submission>, ServiceError> {
         let item_of = |submission: &Submission| submission.external_id.as_deref().map(fingerprint);
         let items = submissions.iter().filter_map(item_of).collect();
         let reader = self.catalog.fully_cleared_reader();
@@ -266,12 +265,16 @@ impl Inbox {
     }
 
     /// Returns the submission with this ID. Fails with 409 if it has already been released or rejected.
-    async fn pending(&self, caller: &Caller, id: &SubmissionId) -> Result<Submission, Problem> {
+    async fn pending(
+        &self,
+        caller: &Caller,
+        id: &SubmissionId,
+    ) -> Result<Submission, ServiceError> {
         let Ok(id) = id.0.parse::<Uuid>() else {
-            return Err(Problem::parameter(
-                "submission",
-                "submission id must be a UUID",
-            ));
+            let detail = "submission id must be a UUID";
+            return Err(
+                ServiceError::new(ServiceErrorKind::Malformed, detail).with_field("submission")
+            );
         };
 
         let id = id.to_string();
@@ -279,14 +282,14 @@ impl Inbox {
         found.retain(|submission| submission.id == id);
         let Some(submission) = self.readable(caller, found).await?.pop() else {
             return Err(
-                Problem::not_found("submission not found in this node's inbox")
+                ServiceError::not_found("submission not found in this node's inbox")
                     .with_remedy("list the inbox again; a newer version of a draft has another id"),
             );
         };
 
         if let Some(decision) = &submission.decision {
             let detail = format!("submission was already {decision}");
-            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail).into());
+            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail));
         }
         Ok(submission)
     }
@@ -316,7 +319,7 @@ impl Inbox {
         mut submission: Submission,
         state: SubmissionState,
         decision: String,
-    ) -> Result<Submission, Problem> {
+    ) -> Result<Submission, ServiceError> {
         submission.state = state;
         submission.decided_at = Some(wall());
         submission.decision = Some(decision);

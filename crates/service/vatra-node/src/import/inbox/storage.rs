@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use vatra_api_types::{Problem, ServiceError, ServiceErrorKind, Submission, SubmissionState};
+use vatra_api_types::{ServiceError, ServiceErrorKind, Submission, SubmissionState};
 use vatra_protocol::WallMs;
 use vatra_runtime::clock::wall;
 use vatra_store::{create_private_dir, replace_file};
@@ -65,25 +65,24 @@ pub(super) struct InboxStorage {
     pub(super) collections: Mutex<BTreeMap<String, Collection>>,
 }
 
-fn unavailable(error: io::Error) -> Problem {
+fn unavailable(error: io::Error) -> ServiceError {
     ServiceError::new(
         ServiceErrorKind::Unavailable,
         format!("failed to access the inbox directory: {error}"),
     )
     .with_remedy("check the node's disk")
-    .into()
 }
 
 fn request_of<'a>(
     index: &'a Index,
     submission: &str,
-) -> Result<(&'a String, &'a Vec<Entry>), Problem> {
+) -> Result<(&'a String, &'a Vec<Entry>), ServiceError> {
     let found = index.iter().find(|(_, entries)| {
         entries
             .iter()
             .any(|entry| entry.submission.id == submission)
     });
-    found.ok_or_else(|| Problem::not_found("submission not found in this node's inbox"))
+    found.ok_or_else(|| ServiceError::not_found("submission not found in this node's inbox"))
 }
 
 impl InboxStorage {
@@ -99,7 +98,7 @@ impl InboxStorage {
         self.path.join(format!("{request}.{extension}"))
     }
 
-    fn index(&self) -> Result<MappedMutexGuard<'_, Index>, Problem> {
+    fn index(&self) -> Result<MappedMutexGuard<'_, Index>, ServiceError> {
         let mut index = self.index.lock();
         if index.is_none() && self.path.exists() {
             *index = Some(self.load().map_err(unavailable)?);
@@ -140,7 +139,7 @@ impl InboxStorage {
     pub(super) fn entries(
         &self,
         matches: impl Fn(&Submission) -> bool,
-    ) -> Result<Vec<Entry>, Problem> {
+    ) -> Result<Vec<Entry>, ServiceError> {
         let mut found = Vec::from_iter(
             self.index()?
                 .values()
@@ -153,7 +152,7 @@ impl InboxStorage {
     }
 
     /// Returns all submissions, oldest first.
-    pub(super) fn list(&self) -> Result<Vec<Submission>, Problem> {
+    pub(super) fn list(&self) -> Result<Vec<Submission>, ServiceError> {
         Ok(self
             .entries(|_| true)?
             .into_iter()
@@ -162,7 +161,7 @@ impl InboxStorage {
     }
 
     /// Returns the submissions of a request that have not been replaced.
-    pub(super) fn request(&self, request: &str) -> Result<Vec<Submission>, Problem> {
+    pub(super) fn request(&self, request: &str) -> Result<Vec<Submission>, ServiceError> {
         Ok(self
             .index()?
             .get(request)
@@ -173,17 +172,17 @@ impl InboxStorage {
     }
 
     /// Reads the request's file with the given extension.
-    pub(super) fn read(&self, request: &str, extension: &str) -> Result<Vec<u8>, Problem> {
+    pub(super) fn read(&self, request: &str, extension: &str) -> Result<Vec<u8>, ServiceError> {
         fs::read(self.file(request, extension)).map_err(unavailable)
     }
 
     /// Reads the envelope that contains a pending submission.
-    pub(super) fn envelope_of(&self, submission: &str) -> Result<Vec<u8>, Problem> {
+    pub(super) fn envelope_of(&self, submission: &str) -> Result<Vec<u8>, ServiceError> {
         self.read(request_of(&*self.index()?, submission)?.0, "envelope")
     }
 
     /// Returns the ids of the submissions of which `new` has a later version by the same submitter.
-    pub(super) fn superseded_by(&self, new: &[Entry]) -> Result<BTreeSet<String>, Problem> {
+    pub(super) fn superseded_by(&self, new: &[Entry]) -> Result<BTreeSet<String>, ServiceError> {
         let new = BTreeMap::from_iter(
             new.iter()
                 .map(|entry| (&entry.submission.external_id, entry)),
@@ -214,7 +213,7 @@ impl InboxStorage {
         envelope: &[u8],
         versions: &[u8],
         replaced: &BTreeSet<String>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ServiceError> {
         let mut index = self.index()?;
         let now = wall();
         let stays = |entry: &Entry| match entry.submission.decided_at {
@@ -248,9 +247,8 @@ impl InboxStorage {
                 let detail = format!(
                     "the inbox quota of {PENDING_MAX} drafts or 64 MiB per submitter is exhausted"
                 );
-                return Err(
-                    Problem::busy(detail).with_remedy("release or reject the pending submissions")
-                );
+                return Err(ServiceError::new(ServiceErrorKind::Busy, detail)
+                    .with_remedy("release or reject the pending submissions"));
             }
 
             // Write the state file last, because it makes the submissions visible.
@@ -266,11 +264,11 @@ impl InboxStorage {
     }
 
     /// Removes those of the submissions `ids` that are pending.
-    pub(super) fn remove(&self, ids: &BTreeSet<String>) -> Result<(), Problem> {
+    pub(super) fn remove(&self, ids: &BTreeSet<String>) -> Result<(), ServiceError> {
         self.add("", Vec::new(), &[], &[], ids)
     }
 
-    pub(super) fn decide(&self, decided: &Submission) -> Result<(), Problem> {
+    pub(super) fn decide(&self, decided: &Submission) -> Result<(), ServiceError> {
         if let Some(collection) = self.collections.lock().get_mut(&decided.by) {
             collection.close(&decided.id);
         }
@@ -290,7 +288,7 @@ impl InboxStorage {
     }
 
     /// Returns the submissions of each request.
-    pub(super) fn requests(&self) -> Result<Index, Problem> {
+    pub(super) fn requests(&self) -> Result<Index, ServiceError> {
         Ok(self.index()?.clone())
     }
 
@@ -300,7 +298,7 @@ impl InboxStorage {
         request: &str,
         entries: Vec<Entry>,
         envelope: Option<&[u8]>,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), ServiceError> {
         let mut index = self.index()?;
 
         // Write the state file last, so that the work is repeated after a crash.
@@ -311,7 +309,12 @@ impl InboxStorage {
     }
 
     /// Replaces the submissions of a request, and deletes the files that they do not need.
-    fn save(&self, index: &mut Index, request: &str, entries: Vec<Entry>) -> Result<(), Problem> {
+    fn save(
+        &self,
+        index: &mut Index,
+        request: &str,
+        entries: Vec<Entry>,
+    ) -> Result<(), ServiceError> {
         let unused: &[&str] = if entries.is_empty() {
             index.remove(request);
             &["state", "envelope", "versions"]
@@ -339,7 +342,7 @@ impl InboxStorage {
     }
 
     /// Writes a file atomically and durably. The caller must hold the index.
-    fn write(&self, request: &str, extension: &str, bytes: &[u8]) -> Result<(), Problem> {
+    fn write(&self, request: &str, extension: &str, bytes: &[u8]) -> Result<(), ServiceError> {
         let write = || {
             create_private_dir(&self.path)?;
             replace_file(&self.file(request, extension), bytes)?;

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use vatra_api_types::{
-    ImportItem, ImportReport, ItemContent, ItemWithdrawal, Problem, Submission, SubmissionState,
+    ImportItem, ImportReport, ItemContent, ItemWithdrawal, ServiceError, Submission,
+    SubmissionState,
 };
 use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::Lineage;
@@ -97,7 +98,7 @@ pub(super) fn parse_envelope(
     federation: &str,
     unlabelled_tlp: Option<Tlp>,
     only: Option<&str>,
-) -> Result<Parsed, Problem> {
+) -> Result<Parsed, ServiceError> {
     // With an audience, the importer accepts every label, so the same objects form the same drafts at every stage.
     let defaults = ImportDefaults {
         unlabelled_tlp,
@@ -117,10 +118,11 @@ pub(super) fn parse_envelope(
                 .remedy
                 .as_deref()
                 .unwrap_or("correct the object and submit it again");
-            return Err(
-                Problem::field("objects", format!("{}: {problem}", imported.location))
-                    .with_remedy(remedy),
-            );
+            return Err(ServiceError::invalid(
+                "objects",
+                format!("{}: {problem}", imported.location),
+            )
+            .with_remedy(remedy));
         }
 
         let Some(mut item) = admit(imported, Tlp::Red, &mut report) else {
@@ -133,7 +135,7 @@ pub(super) fn parse_envelope(
         }
 
         if items.len() == DRAFTS_MAX {
-            return Err(Problem::field(
+            return Err(ServiceError::invalid(
                 "objects",
                 format!("objects must yield at most {DRAFTS_MAX} alerts"),
             )
@@ -153,7 +155,7 @@ pub(super) fn read_items(
     submission: &Submission,
     federation: &str,
     unlabelled_tlp: Option<Tlp>,
-) -> Result<Parsed, Problem> {
+) -> Result<Parsed, ServiceError> {
     let envelope = storage.envelope_of(&submission.id)?;
     let only = submission.external_id.as_deref();
     if !submission.from_source {
@@ -164,8 +166,9 @@ pub(super) fn read_items(
         let all: BTreeMap<String, &RawValue> = serde_json::from_slice(&envelope).ok()?;
         Some(vec![serde_json::from_str(all.get(only?)?.get()).ok()?])
     };
-    let items = read()
-        .ok_or_else(|| Problem::fault("the stored draft is corrupt").with_remedy("reject it"))?;
+    let items = read().ok_or_else(|| {
+        ServiceError::fault("the stored draft is corrupt").with_remedy("reject it")
+    })?;
     Ok(Parsed {
         items,
         report: ImportReport::default(),
@@ -225,7 +228,7 @@ pub(super) fn submit(
     caller: &Caller,
     federation: &str,
     body: &[u8],
-) -> Result<Value, Problem> {
+) -> Result<Value, ServiceError> {
     let by = caller.name();
     let at = wall();
     let hash = |bytes: &[u8]| named_uuid(&[by.as_bytes(), bytes]).to_string();
@@ -282,7 +285,7 @@ pub(super) fn submit_from_source(
     source: &str,
     proposals: Vec<Proposal>,
     outdated: &BTreeSet<u64>,
-) -> Result<(), Problem> {
+) -> Result<(), ServiceError> {
     let mut proposals = BTreeMap::from_iter(
         proposals
             .into_iter()
@@ -313,7 +316,7 @@ pub(super) fn submit_from_source(
     for group in Vec::from_iter(&proposals).chunks(ENVELOPE_PROPOSALS) {
         let group = BTreeMap::from_iter(group.iter().copied());
         let envelope =
-            serde_json::to_vec(&group).map_err(|error| Problem::fault(error.to_string()))?;
+            serde_json::to_vec(&group).map_err(|error| ServiceError::fault(error.to_string()))?;
         let request =
             named_uuid(&[source.as_bytes(), &wall().0.to_be_bytes(), &envelope]).to_string();
 
@@ -326,7 +329,11 @@ pub(super) fn submit_from_source(
 }
 
 /// Returns the status resource of one of the TAXII requests of the token `by`.
-pub(super) fn request_status(storage: &InboxStorage, by: &str, id: &str) -> Result<Value, Problem> {
+pub(super) fn request_status(
+    storage: &InboxStorage,
+    by: &str,
+    id: &str,
+) -> Result<Value, ServiceError> {
     let submissions = storage.request(id)?;
     if let Some(first) = submissions.first()
         && first.by == by
@@ -346,7 +353,7 @@ pub(super) fn request_status(storage: &InboxStorage, by: &str, id: &str) -> Resu
         .get(by)
         .and_then(|collection| collection.requests().find(|request| request.id == id));
     let request =
-        found.ok_or_else(|| Problem::not_found("status resource not found for this token"))?;
+        found.ok_or_else(|| ServiceError::not_found("status resource not found for this token"))?;
 
     Ok(status_of(id, request.at, &request.versions, &[]))
 }

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_api_types::{
-    ImportItem, Problem, ServiceError, ServiceErrorKind, Submission, SubmissionTarget,
-};
+use vatra_api_types::{ImportItem, ServiceError, ServiceErrorKind, Submission, SubmissionTarget};
 use vatra_formats::identity::fingerprint;
 use vatra_protocol::{Audience, FieldError, MemberCode};
 use vatra_runtime::audit::{AuditEvent, AuditWriter};
@@ -36,7 +34,7 @@ impl Targets {
         reviewer: &Caller,
         submission: &Submission,
         item: &ImportItem,
-    ) -> Result<Targets, Problem> {
+    ) -> Result<Targets, ServiceError> {
         let mut earlier = inbox.with_storage(InboxStorage::list).await?;
         earlier.retain(|other| {
             other.by == submission.by && other.from_source == submission.from_source
@@ -169,7 +167,7 @@ impl Targets {
             "submitted by token {:?}: {} {}",
             self.submission.by, error.field, error.problem
         );
-        ServiceError::new(ServiceErrorKind::NotCleared, detail)
+        ServiceError::forbidden(detail)
             .with_field(error.field)
             .with_remedy(error.remedy)
     }
@@ -189,7 +187,7 @@ impl Targets {
                 "the submission would change alert {} with tlp {}, but token {by:?} is only cleared for {clearance}",
                 alert.id, alert.tlp
             );
-            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+            return Err(ServiceError::forbidden(detail)
                 .with_field("tlp")
                 .with_remedy(format!(
                     "reject it, or have it submitted with a token created with --tlp {}",
