@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
 use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
+use vatra_config::state_file::StateFile;
 use vatra_config::{ACCESS_FILE, NodeConfig};
 use vatra_node::NodeHandle;
 use vatra_node::read::RecordReader;
@@ -147,14 +148,12 @@ impl Api {
         metrics: ApiMetrics,
         registry: Arc<Registry>,
     ) -> Api {
-        let saved = config
-            .access_file
-            .as_deref()
-            .map(AccessState::read)
-            .transpose();
-        let saved = saved.inspect_err(
-            |error| tracing::warn!(%error, "failed to read the sessions; users must sign in again"),
-        );
+        let saved = config.access_file.as_deref().and_then(|path| {
+            AccessState::read(path).unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to read the sessions; users must sign in again");
+                None
+            })
+        });
         let access = config.access;
         let origins = config.origins;
 
@@ -184,11 +183,7 @@ impl Api {
         Api {
             shared: Arc::new(ApiState {
                 node,
-                authenticator: Authenticator::new(
-                    access,
-                    saved.ok().flatten().unwrap_or_default(),
-                    rate,
-                ),
+                authenticator: Authenticator::new(access, saved.unwrap_or_default(), rate),
                 provider: Provider::new(),
                 saving: Arc::default(),
                 origins: AllowedOrigins::new(origins),
@@ -272,8 +267,7 @@ impl ApiState {
             let write = move || {
                 let _guard = guard;
                 let bytes = serde_json::to_vec(&state).map_err(std::io::Error::from);
-                if let Err(error) = bytes.and_then(|bytes| vatra_store::replace_file(&path, &bytes))
-                {
+                if let Err(error) = bytes.and_then(|bytes| AccessState::replace(&path, &bytes)) {
                     // An outdated file would revive the sessions that have ended since.
                     let is_removed = std::fs::remove_file(&path).is_ok();
                     tracing::warn!(%error, is_removed, "failed to save the sessions");

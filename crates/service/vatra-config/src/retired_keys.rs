@@ -5,11 +5,10 @@ use std::path::Path;
 
 use vatra_protocol::{NodeKey, Sha256};
 use vatra_seal::SettingsKey;
-use vatra_store::replace_file;
 
 use super::keys::Key;
-use super::read_file;
 use crate::layout::RETIRED_KEYS_FILE;
+use crate::state_file::StateFile;
 
 /// Maximum number of keys in the file. A backup that was encrypted only to an older key cannot be restored.
 const KEYS_MAX: usize = 16;
@@ -30,20 +29,24 @@ pub(crate) fn local_secret(key: &Key) -> [u8; 32] {
         .finalize()
 }
 
-fn read_lines(dir: &Path) -> io::Result<Vec<String>> {
-    match read_file(&dir.join(RETIRED_KEYS_FILE), KEYS_MAX * 256) {
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes)
-            .lines()
-            .map(str::to_owned)
-            .collect()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
+/// The lines of the file, newest first. They are parsed on use, so that an unreadable one is kept and spoils no other.
+#[derive(Default)]
+struct Lines(Vec<String>);
+
+impl StateFile for Lines {
+    const BYTES_MAX: usize = KEYS_MAX * 256;
+
+    fn parse(bytes: &[u8]) -> Option<Lines> {
+        let text = String::from_utf8_lossy(bytes);
+        Some(Lines(text.lines().map(str::to_owned).collect()))
     }
 }
 
 /// Records that `key` is being replaced in a routine rotation.
 pub fn add(dir: &Path, key: &Key) -> io::Result<()> {
-    let mut lines = read_lines(dir)?;
+    let path = dir.join(RETIRED_KEYS_FILE);
+    let Lines(mut lines) = Lines::read(&path)?.unwrap_or_default();
+
     lines.insert(
         0,
         format!(
@@ -53,10 +56,7 @@ pub fn add(dir: &Path, key: &Key) -> io::Result<()> {
         ),
     );
     lines.truncate(KEYS_MAX);
-    replace_file(
-        &dir.join(RETIRED_KEYS_FILE),
-        (lines.join("\n") + "\n").as_bytes(),
-    )
+    Lines::replace(&path, (lines.join("\n") + "\n").as_bytes())
 }
 
 /// Returns the node's `current` key, followed by its retired keys.
@@ -70,10 +70,11 @@ pub fn own_keys(dir: &Path, current: &Key) -> Vec<OwnKey> {
 
 /// Like [`own_keys`], with the local secret of each key.
 pub fn local_secrets(dir: &Path, current: &Key) -> Vec<(NodeKey, [u8; 32])> {
-    let lines = read_lines(dir).unwrap_or_else(|error| {
+    let saved = Lines::read(&dir.join(RETIRED_KEYS_FILE)).unwrap_or_else(|error| {
         tracing::error!(%error, file = RETIRED_KEYS_FILE, "failed to read retired keys; sinks that they created are paused");
-        Vec::new()
+        None
     });
+    let Lines(lines) = saved.unwrap_or_default();
 
     let parse = |line: &String| {
         let (key, secret) = line.split_once(' ')?;

@@ -10,14 +10,18 @@ use anyhow::Context;
 use vatra_protocol::WallMs;
 pub use vatra_site::Revocations;
 use vatra_site::Site;
-use vatra_store::replace_file;
 
 use super::layout::REVOCATIONS_FILE;
-use super::read_file;
 use crate::ledger_file;
+use crate::state_file::StateFile;
 
-/// Maximum size of the file, in bytes.
-const BYTES_MAX: usize = 4 << 20;
+impl StateFile for Revocations {
+    const BYTES_MAX: usize = 4 << 20;
+
+    fn parse(bytes: &[u8]) -> Option<Revocations> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
 
 /// Returns all revocations that are saved in the node directory `dir`.
 ///
@@ -43,7 +47,8 @@ pub fn record(dir: &Path, revoked: &Revocations, now: WallMs) -> anyhow::Result<
     }
 
     let path = dir.join(REVOCATIONS_FILE);
-    replace_file(&path, &serde_json::to_vec(&recorded)?).with_context(|| path.display().to_string())
+    Revocations::replace(&path, &serde_json::to_vec(&recorded)?)
+        .with_context(|| path.display().to_string())
 }
 
 /// Merges the revocations file in `dir` into the site's state.
@@ -58,17 +63,14 @@ pub async fn apply(dir: &Path, site: &Site) -> anyhow::Result<()> {
 
 fn read(dir: &Path) -> anyhow::Result<Revocations> {
     let path = dir.join(REVOCATIONS_FILE);
-    let bytes = match read_file(&path, BYTES_MAX) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Revocations::default()),
-        result => result.with_context(|| path.display().to_string())?,
-    };
-
-    serde_json::from_slice(&bytes).with_context(|| {
-        format!(
+    match Revocations::read(&path) {
+        Ok(recorded) => Ok(recorded.unwrap_or_default()),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => anyhow::bail!(
             "{} is corrupt; delete it, and remove again the tokens that were removed while the node was stopped",
             path.display()
-        )
-    })
+        ),
+        Err(error) => Err(error).with_context(|| path.display().to_string()),
+    }
 }
 
 #[cfg(test)]

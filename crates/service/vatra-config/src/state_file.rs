@@ -1,4 +1,4 @@
-//! Small files in which a running node keeps state. One that the node cannot read is never replaced (ADR 0114).
+//! Small files in which a node keeps state. Unless it is a cache, one that cannot be read is never replaced (ADR 0114).
 
 use std::io;
 use std::path::Path;
@@ -12,6 +12,9 @@ use crate::read_file;
 pub trait StateFile: Sized {
     /// Maximum size of the file, in bytes.
     const BYTES_MAX: usize;
+
+    /// Whether the node can do without the content, and therefore replaces an unreadable file.
+    const IS_CACHE: bool = false;
 
     /// Parses the content. Returns `None` if it is corrupt or of another version.
     fn parse(bytes: &[u8]) -> Option<Self>;
@@ -57,9 +60,12 @@ pub trait StateFile: Sized {
     /// Replaces the file at `path` atomically with `bytes`.
     ///
     /// # Errors
-    /// Fails if the present file cannot be read, or if the new one cannot be written.
+    /// Fails if the present file cannot be read and is no cache, or if the new one cannot be written.
     fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-        Self::read(path)?;
+        if !Self::IS_CACHE {
+            Self::read(path)?;
+        }
+
         replace_file(path, bytes)
     }
 }

@@ -13,6 +13,7 @@ use vatra_api_types::{CreatedConnector, RevokeTokenBody, TokenRevocation};
 use vatra_client::Error;
 use vatra_config::directory::{lock_files, random_token};
 use vatra_config::revocations::{self, Revocations};
+use vatra_config::state_file::StateFile;
 use vatra_config::{
     ACCESS_FILE, CONFIG_FILE, ConfigFile, SSO_PREFIX, TOKENS_FILE, TokenConfig, TokenRole,
     TokenSource, TokensFile, check_token_name, default_may_address, parse_may_address,
@@ -277,7 +278,10 @@ fn token_rows(target: &Target) -> anyhow::Result<Vec<Value>> {
     file.add_to(&mut tokens)?;
 
     // The node replaces a corrupt access file when it starts.
-    let access = AccessState::read(&dir.join(ACCESS_FILE)).unwrap_or_default();
+    let access = AccessState::read(&dir.join(ACCESS_FILE))
+        .ok()
+        .flatten()
+        .unwrap_or_default();
     let revoked = revocations::saved(dir)?;
     let now = input::now();
 

@@ -47,7 +47,7 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
         findings.push(finding(Note, Code::BackupRecipient, message, remedy));
     }
 
-    if let Some(LatestBackup { node, made_at }) = LatestBackup::read(&config.dir) {
+    if let Some(LatestBackup { node, made_at }) = LatestBackup::load(&config.dir) {
         let remedy = "run `vatra node backup`; if backups are scheduled, see `systemctl status vatra-backup@NAME`";
         if node != config.certificate.certificate().key {
             let message = format!(

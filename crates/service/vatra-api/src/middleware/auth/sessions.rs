@@ -1,11 +1,10 @@
 //! Console sessions, and the file in which they and the last use of each token outlast a restart.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use vatra_config::revoked_until;
+use vatra_config::state_file::StateFile;
 use vatra_protocol::WallMs;
 
 use super::{AccessConfig, Token};
@@ -79,16 +78,12 @@ impl Session {
     }
 }
 
-impl AccessState {
-    /// Reads an access file. A missing file has no sessions.
-    ///
-    /// # Errors
-    /// Fails if the file is unreadable or corrupt.
-    pub fn read(path: &Path) -> io::Result<AccessState> {
-        match std::fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(AccessState::default()),
-            bytes => Ok(serde_json::from_slice(&bytes?)?),
-        }
+impl StateFile for AccessState {
+    const BYTES_MAX: usize = 64 << 20;
+    const IS_CACHE: bool = true;
+
+    fn parse(bytes: &[u8]) -> Option<AccessState> {
+        serde_json::from_slice(bytes).ok()
     }
 }
 

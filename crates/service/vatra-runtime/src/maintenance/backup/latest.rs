@@ -8,15 +8,11 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
 use serde::{Deserialize, Serialize};
 use vatra_config::layout::LATEST_BACKUP_FILE;
-use vatra_config::read_file;
+use vatra_config::state_file::StateFile;
 use vatra_protocol::{NodeKey, WallMs};
-use vatra_store::replace_file;
 
 use super::Manifest;
 use crate::maintenance::files::display_path;
-
-/// Maximum size of the file, in bytes.
-const FILE_BYTES_MAX: usize = 1024;
 
 /// The latest backup that was made from, or restored to, a node directory.
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,10 +23,19 @@ pub struct LatestBackup {
     pub made_at: WallMs,
 }
 
+impl StateFile for LatestBackup {
+    const BYTES_MAX: usize = 1024;
+    const IS_CACHE: bool = true;
+
+    fn parse(bytes: &[u8]) -> Option<LatestBackup> {
+        serde_json::from_slice(bytes).ok()
+    }
+}
+
 impl LatestBackup {
     /// Reads the record in `dir`. Returns `None` if it is missing or unreadable.
-    pub fn read(dir: &Path) -> Option<LatestBackup> {
-        serde_json::from_slice(&read_file(&dir.join(LATEST_BACKUP_FILE), FILE_BYTES_MAX).ok()?).ok()
+    pub fn load(dir: &Path) -> Option<LatestBackup> {
+        LatestBackup::read(&dir.join(LATEST_BACKUP_FILE)).ok()?
     }
 }
 
@@ -45,7 +50,7 @@ pub fn record_backup(dir: &Path, manifest: &Manifest) -> anyhow::Result<()> {
         node: manifest.node,
         made_at: manifest.made_at,
     };
-    replace_file(&path, &serde_json::to_vec(&latest)?).with_context(|| display_path(&path))
+    LatestBackup::replace(&path, &serde_json::to_vec(&latest)?).with_context(|| display_path(&path))
 }
 
 /// Collector that reads the record in a node directory on each scrape, because another process writes it.
@@ -54,7 +59,7 @@ pub struct BackupCollector(pub(crate) PathBuf);
 
 impl Collector for BackupCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let seconds = LatestBackup::read(&self.0).map_or(0, |latest| latest.made_at.0 / 1000);
+        let seconds = LatestBackup::load(&self.0).map_or(0, |latest| latest.made_at.0 / 1000);
         let gauge = ConstGauge::new(seconds.cast_signed());
         let help = "Unix time of the latest backup, or 0";
         gauge.encode(encoder.encode_descriptor(

@@ -195,7 +195,7 @@ pub fn restore_archive(
         installed.push("audit log".to_owned());
     }
     // Without a record, nothing would report that backups have not resumed on a new machine.
-    if LatestBackup::read(dir).is_none() {
+    if LatestBackup::load(dir).is_none() {
         record_backup(dir, &manifest)?;
     }
 
