@@ -29,7 +29,7 @@ pub use run::{
 /// Protocol version. This is the only version that the crate supports.
 pub const PROTOCOL_VERSION: u16 = 6;
 
-/// The end of every reason for a link that fails over versions. Diagnostics recognise such a failure by it.
+/// The end of every reason for a link that fails over versions. The rejected node recognises such a failure by it.
 pub const VERSION_REMEDY: &str = "upgrade the older node";
 
 /// Uncompressed size of the entries that a sender puts in one frame, in bytes.

@@ -106,6 +106,9 @@ pub enum DownReason {
     /// A drill cut the link.
     #[error("the link was cut by a drill")]
     Cut,
+    /// A drill on the peer cut the link.
+    #[error("connection closed: the link was cut by a drill on the peer")]
+    CutByPeer,
     /// The peer reconnected. A new link replaces this one.
     #[error("the peer reconnected on a new connection")]
     Replaced,

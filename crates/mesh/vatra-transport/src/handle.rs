@@ -225,10 +225,9 @@ impl Mesh {
         links
     }
 
-    /// Returns the address, transport and cause of each failure in the last dial of a peer, in words. Returns `None` if
-    /// the peer is connected or has not been dialled.
+    /// Returns why the last dial of a peer failed, or `None` if the peer is connected or has not been dialled.
     #[must_use]
-    pub fn failed_dial(&self, node: NodeKey) -> Option<String> {
+    pub fn failed_dial(&self, node: NodeKey) -> Option<FailedDial> {
         self.inner
             .shared
             .failed_dials()
@@ -238,7 +237,7 @@ impl Mesh {
 
     /// Like [`Mesh::failed_dial`], for an address whose key is unknown.
     #[must_use]
-    pub fn failed_dial_to(&self, address: &DialAddress) -> Option<String> {
+    pub fn failed_dial_to(&self, address: &DialAddress) -> Option<FailedDial> {
         self.inner
             .shared
             .failed_dials()
@@ -273,6 +272,15 @@ impl Mesh {
     }
 }
 
+/// The outcome of a dial that did not lead to a link.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedDial {
+    /// The address, transport and cause of each failure, as text for an operator.
+    pub reason: String,
+    /// Whether the peer refused the connection because of a drill.
+    pub is_drill: bool,
+}
+
 /// A key that two processes are using concurrently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedKey {
@@ -297,7 +305,7 @@ pub(crate) struct MeshState {
     desired: Mutex<DesiredState>,
     changed: Notify,
     links: RwLock<BTreeMap<NodeKey, Arc<Link>>>,
-    failed_dials: Mutex<BTreeMap<Destination, String>>,
+    failed_dials: Mutex<BTreeMap<Destination, FailedDial>>,
     learned_keys: Mutex<BTreeMap<DialAddress, NodeKey>>,
     shared_keys: Mutex<Vec<SharedKey>>,
     pub(crate) totals: Arc<Counters>,
@@ -317,7 +325,7 @@ pub(crate) struct DesiredState {
 
 impl MeshState {
     /// Locks the latest dial error of each destination. Only current dial targets have an entry, which bounds the map.
-    pub(crate) fn failed_dials(&self) -> MutexGuard<'_, BTreeMap<Destination, String>> {
+    pub(crate) fn failed_dials(&self) -> MutexGuard<'_, BTreeMap<Destination, FailedDial>> {
         self.failed_dials.lock()
     }
 

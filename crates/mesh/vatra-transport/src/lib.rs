@@ -102,7 +102,7 @@ pub use endpoint::{StartError, start};
 pub use events::{
     DownReason, Frame, Frames, LinkEvent, LinkEvents, LinkId, MeshEvent, MeshEvents, RejectReason,
 };
-pub use handle::{Mesh, PeerSet, SharedKey};
+pub use handle::{FailedDial, Mesh, PeerSet, SharedKey};
 pub use identity::Identity;
 pub use link::{LinkInfo, QueueDepth, SendError};
 pub use liveness::LOW_BANDWIDTH_RTT;

@@ -254,13 +254,8 @@ impl ConnectionSelector {
     }
 
     /// Handles a connection that either side has already closed.
-    pub(crate) fn closed(&mut self, link: LinkId, detail: &str) -> Vec<Action> {
-        let mut actions = self.close(
-            link,
-            CloseReason::Down(DownReason::Lost {
-                detail: detail.to_owned(),
-            }),
-        );
+    pub(crate) fn closed(&mut self, link: LinkId, reason: DownReason) -> Vec<Action> {
+        let mut actions = self.close(link, CloseReason::Down(reason));
         actions.retain(|action| !matches!(action, Action::Close(..)));
         actions
     }

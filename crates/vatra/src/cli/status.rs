@@ -4,12 +4,12 @@ use clap::Args;
 use serde_json::json;
 use vatra_api_types::routes::{ListAudiences, Live, ReadStatus, Ready};
 use vatra_api_types::{
-    CutStatus, Issue, LinkState, LinkStatus, MemberStatus, Reachability, ReplicationLag, RunState,
-    SiteMember, Status, StoreStatus,
+    CutStatus, Issue, LinkDownCause, LinkState, LinkStatus, MemberStatus, Reachability,
+    ReplicationLag, RunState, SiteMember, Status, StoreStatus,
 };
 use vatra_client::blocking::wait;
 use vatra_protocol::WallMs;
-use vatra_protocol::wire::{REJECT_REASON_BYTES_MAX, VERSION_REMEDY};
+use vatra_protocol::wire::REJECT_REASON_BYTES_MAX;
 
 use super::exit::Exit;
 use super::print::{self, Printer, health, wrap};
@@ -181,7 +181,11 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
 
     let state = match &member.reason {
         Some(reason) if reachability != Reachability::Linked => {
-            format!("{} ({})", reachability.as_str(), abridge(reason, 30))
+            format!(
+                "{} ({})",
+                reachability.as_str(),
+                abridge(reason, member.cause, 30)
+            )
         }
         _ => reachability.as_str().to_owned(),
     };
@@ -328,8 +332,8 @@ fn describe_drill(drill: &CutStatus) -> String {
 }
 
 /// Shortens the reason why a link is down to `width` characters, unless that would cut off the versions that it names.
-fn abridge(reason: &str, width: usize) -> String {
-    if reason.contains(VERSION_REMEDY) {
+fn abridge(reason: &str, cause: Option<LinkDownCause>, width: usize) -> String {
+    if cause == Some(LinkDownCause::Version) {
         return print::truncate(reason, REJECT_REASON_BYTES_MAX);
     }
 
@@ -342,7 +346,11 @@ fn link_row(link: &LinkStatus) -> Vec<String> {
         .clone()
         .unwrap_or_else(|| print::truncate(&link.node.to_string(), 16));
     let state = match &link.reason {
-        Some(reason) => format!("{} ({})", link.state.as_str(), abridge(reason, 40)),
+        Some(reason) => format!(
+            "{} ({})",
+            link.state.as_str(),
+            abridge(reason, link.cause, 40)
+        ),
         None => link.state.as_str().to_owned(),
     };
 

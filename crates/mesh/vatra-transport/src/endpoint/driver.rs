@@ -511,8 +511,14 @@ impl Driver {
         };
 
         let ended = state.connection.close_cause();
-        let detail = ended.as_ref().map_or(detail, CloseCause::to_string);
-        let actions = self.selector.closed(id, &detail);
+        let reason = match &ended {
+            Some(CloseCause::ByPeer(CloseCode::Cut)) => DownReason::CutByPeer,
+            Some(cause) => DownReason::Lost {
+                detail: cause.to_string(),
+            },
+            None => DownReason::Lost { detail },
+        };
+        let actions = self.selector.closed(id, reason.clone());
         self.perform(actions);
 
         // A path can fail in one direction only, so the peer's timeout counts against it like one of this node.
@@ -521,7 +527,7 @@ impl Driver {
             Some(CloseCause::ByPeer(CloseCode::Silent | CloseCode::Stalled))
         );
         if let Some(state) = self.remove_connection(id, CloseCode::Done, has_timed_out) {
-            tracing::debug!(node = %state.link.node, link = %id, %detail, "disconnected");
+            tracing::debug!(node = %state.link.node, link = %id, %reason, "disconnected");
             self.record_setup_failure(&state.link, ended.as_ref());
         }
     }

@@ -86,7 +86,7 @@ fn larger_key_selects_connection_with_incoming_streams() {
         StreamDecision::accept(vec![Action::Open(LinkId(2))])
     );
     assert_eq!(larger.ready(now, LinkId(2)), [Action::Up(LinkId(2))]);
-    assert_eq!(larger.closed(LinkId(1), "closed by peer"), []);
+    assert_eq!(larger.closed(LinkId(1), lost()), []);
 
     // The selector restarts. Its streams on a new connection replace the old link immediately.
     assert_eq!(larger.established(now, LinkId(3), key(2), false, false), []);
@@ -148,7 +148,7 @@ fn connection_is_closed_after_setup_timeout() {
             (selector.deadline(), selector.expire(now + 6 * SECOND)),
             (None, vec![])
         );
-        assert_eq!(selector.closed(LinkId(1), "local"), []);
+        assert_eq!(selector.closed(LinkId(1), lost()), []);
         assert_eq!(selector.connected(), BTreeMap::new());
     }
 }
@@ -194,7 +194,7 @@ fn link_down_is_reported_once() {
             Action::Close(LinkId(1), CloseReason::Down(DownReason::Cut))
         ]
     );
-    assert_eq!(selector.closed(LinkId(1), "local"), []);
+    assert_eq!(selector.closed(LinkId(1), lost()), []);
     assert_eq!(
         selector.end_node(key(3), &DownReason::Cut).len(),
         1,
@@ -262,7 +262,7 @@ proptest! {
                     ends[side].established(now, link, peer, dialers[index] == (side == 0), false);
             } else if wires[index].closed[other] && !wires[index].closed[side] {
                 wires[index].closed[side] = true;
-                steps = ends[side].closed(link, "closed by peer");
+                steps = ends[side].closed(link, lost());
             } else if wires[index].opened[other] && !wires[index].closed[side] {
                 steps = ends[side].stream_arrived(link, false).actions;
             }

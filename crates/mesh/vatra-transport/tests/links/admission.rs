@@ -133,7 +133,9 @@ async fn dial_failure_is_reported_until_peer_connects() {
         "{address} over quic: no response (timeout); {address} over tcp: connection refused"
     );
     eventually("the dial times out", || {
-        a.mesh.failed_dial(b_key).as_deref() == Some(&expected)
+        a.mesh
+            .failed_dial(b_key)
+            .is_some_and(|dial| dial.reason == expected && !dial.is_drill)
     })
     .await;
 
@@ -146,7 +148,9 @@ async fn dial_failure_is_reported_until_peer_connects() {
         other.mesh.local_address()
     );
     eventually("a different node responds", || {
-        a.mesh.failed_dial(b_key).as_deref() == Some(&expected)
+        a.mesh
+            .failed_dial(b_key)
+            .is_some_and(|dial| dial.reason == expected && !dial.is_drill)
     })
     .await;
     b.allow(&[a_key]);
@@ -216,6 +220,8 @@ async fn drill_cuts_both_directions_until_healed() {
         }
         let dials = a.mesh.totals().dials;
         eventually("reconnects are rejected", || a.mesh.totals().rejected >= 3).await;
+        let knows_of_drill = || b.mesh.failed_dial(a_key).is_some_and(|dial| dial.is_drill);
+        eventually("the dialler learns of the drill", knows_of_drill).await;
         assert_eq!(a.mesh.totals().dials, dials);
         assert_eq!(a.mesh.links().len(), 0);
         assert_eq!(b.mesh.links().len(), 0);

@@ -109,7 +109,7 @@ async fn unexpected_and_unknown_keys_are_rejected() {
     assert!(
         a.mesh
             .failed_dial(expected)
-            .is_some_and(|cause| cause.ends_with("the node there has a different key"))
+            .is_some_and(|dial| dial.reason.ends_with("the node there has a different key"))
     );
 
     a.dial(b.key(), address(Transport::WebSocket, &b));

@@ -59,7 +59,7 @@ async fn unresolvable_name_is_reported_without_blocking_other_peers() {
     let is_reported = || {
         a.mesh
             .failed_dial(lost)
-            .is_some_and(|reason| reason.starts_with("failed to resolve node.invalid"))
+            .is_some_and(|dial| dial.reason.starts_with("failed to resolve node.invalid"))
     };
     eventually("the lookup failure is reported", is_reported).await;
 }

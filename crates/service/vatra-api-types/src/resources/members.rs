@@ -37,6 +37,21 @@ impl Reachability {
     }
 }
 
+/// Cause of a missing link, other than a failure of the network.
+// If a member's links fail for several causes, the last of these is reported.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum LinkDownCause {
+    /// The peer reports that it has cut the link for a drill.
+    Drill,
+    /// The peer has rejected this node, for example because their charters differ.
+    Rejected,
+    /// One of the two nodes needs an upgrade.
+    Version,
+}
+
 /// Status of a member as seen by this node.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
@@ -50,6 +65,9 @@ pub struct MemberStatus {
     /// Reason why there is no direct link, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Classification of `reason`, if its cause has a remedy of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<LinkDownCause>,
     /// Time at which any of the member's nodes was last seen.
     pub last_seen_at: Option<WallMs>,
     /// Replication lag of this node behind the member's logs.
@@ -80,6 +98,9 @@ pub struct NodeStatus {
     /// Reason why there is no direct link, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Classification of `reason`, if its cause has a remedy of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<LinkDownCause>,
     /// Time at which the node's last announcement was received.
     pub last_seen_at: Option<WallMs>,
     /// Whether the node reports that its store accepts writes. Null if it has not been seen.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use vatra_protocol::{Incarnation, LogId, MemberCode, NodeKey, Position, WallMs};
 use vatra_schema::view::Digest;
 
+use crate::LinkDownCause;
 use crate::{
     CutStatus, FindingCode, ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, RunState,
     SuppressionStatus,
@@ -151,6 +152,9 @@ pub struct LinkStatus {
     /// Reason why the link is down, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// Classification of `reason`, if its cause has a remedy of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<LinkDownCause>,
 }
 
 /// Protocol that carries a link.

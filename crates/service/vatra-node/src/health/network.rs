@@ -1,7 +1,7 @@
 //! Diagnostic rules for this node's connectivity: isolation, links on the fallback transport, and listeners.
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
-use vatra_api_types::{LinkStatus, LinkTransport, Reachability};
+use vatra_api_types::{LinkDownCause, LinkStatus, LinkTransport, Reachability};
 use vatra_config::NodeConfig;
 use vatra_protocol::WallMs;
 
@@ -113,12 +113,7 @@ fn check_isolation(facts: &Facts, findings: &mut Findings) {
     };
 
     // A peer's drill changes only the remedy, so that no other node can silence this finding.
-    let is_peers_drill = others().all(|member| {
-        member
-            .reason
-            .as_ref()
-            .is_some_and(|reason| reason.contains("drill"))
-    });
+    let is_peers_drill = others().all(|member| member.cause == Some(LinkDownCause::Drill));
     let remedy = if is_own_drill {
         "pass on urgent alerts by telephone, or end the drill with `vatra link heal`"
     } else if is_peers_drill {

@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{
-    Finding, ForkStatus, MemberStatus, NodeStatus, Reachability, SuppressionStatus,
+    Finding, ForkStatus, LinkDownCause, MemberStatus, NodeStatus, Reachability, SuppressionStatus,
 };
 use vatra_config::is_sibling;
 use vatra_projection::incarnations::REVEALED;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::limits::STRAYS_MAX;
-use vatra_protocol::wire::VERSION_REMEDY;
 use vatra_protocol::{LogId, MemberCode};
 use vatra_runtime::maintenance::revoked::RevokedEntries;
 
@@ -168,9 +167,6 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Text in a link's failure reason that means that the remote node rejected this node.
-const REJECTED_BY_PEER: &str = "it rejected this node";
-
 /// The remedy for a link that fails over versions. The reason of the failure names both.
 const UPGRADE_REMEDY: &str = "upgrade the node with the lower version, or ask its member to; until then, pass on urgent \
                               alerts by telephone unless other nodes relay them";
@@ -191,14 +187,16 @@ fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
         )
     };
 
-    let remedy = if reason.contains(VERSION_REMEDY) {
+    let remedy = if member.cause == Some(LinkDownCause::Version) {
         UPGRADE_REMEDY.to_owned()
+    } else if member.cause == Some(LinkDownCause::Drill) {
+        format!("ask {code} when its link drill ends; pass on urgent alerts by telephone")
     } else if member.nodes.is_empty() {
         format!(
             "ask {code} whether its nodes are running and at which addresses; first contact uses the addresses \
              in the charter"
         )
-    } else if reason.contains(REJECTED_BY_PEER) {
+    } else if member.cause == Some(LinkDownCause::Rejected) {
         "its charter differs from this node's or does not admit this node; get charter.vatra from a \
          member and import it with `vatra join accept`, which reports the details"
             .to_owned()
@@ -271,7 +269,7 @@ fn check_node(
         let message = format!("the link to {name} is down{reason}; {effect}");
         let remedy = match other {
             Some(other) if is_rebuilt(facts, other) => revocation_remedy(facts, other),
-            _ if reason.contains(VERSION_REMEDY) => UPGRADE_REMEDY.to_owned(),
+            _ if node.cause == Some(LinkDownCause::Version) => UPGRADE_REMEDY.to_owned(),
             _ => "check that the node is running and that its mesh port is open for UDP and TCP; this node reconnects \
                   automatically; if it is gone for good, its member must revoke it with `vatra node revoke`"
                 .to_owned(),

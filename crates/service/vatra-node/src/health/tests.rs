@@ -1,14 +1,15 @@
 use std::path::PathBuf;
 
 use vatra_api_types::{
-    CutStatus, CutTarget, ForkStatus, MemberStatus, NodeStatus, Reachability, ReplicationLag,
-    SuppressionStatus,
+    CutStatus, CutTarget, ForkStatus, LinkDownCause, MemberStatus, NodeStatus, Reachability,
+    ReplicationLag, SuppressionStatus,
 };
 use vatra_config::{Change, NotAdmitted};
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::charter::AdmitError;
 use vatra_protocol::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
 use vatra_runtime::maintenance::revoked::RevokedEntries;
+use vatra_runtime::threads::links::LinkFailure;
 use vatra_store::ReadOnlyReason;
 
 use super::*;
@@ -47,6 +48,7 @@ fn node(name: &str, key: NodeKey, reachability: Reachability) -> NodeStatus {
         reachability,
         since: Some(ago(90_000)),
         reason: None,
+        cause: None,
         last_seen_at: Some(ago(100)),
         writable: Some(true),
         clock_ahead_ms: (reachability == Reachability::Linked).then_some(12),
@@ -59,6 +61,7 @@ fn member(member: &str, node: NodeStatus) -> MemberStatus {
         reachability: node.reachability,
         since: node.since,
         reason: None,
+        cause: None,
         last_seen_at: node.last_seen_at,
         behind: ReplicationLag::default(),
         forks: 0,
@@ -985,7 +988,9 @@ fn link_that_fails_over_versions_names_both_and_asks_for_an_upgrade() {
         .find(|it| it.reachability != Reachability::Own)
         .unwrap();
     other.reachability = Reachability::Unreachable;
-    other.reason = Some(format!("it rejected this node: {reject}"));
+    let failure = LinkFailure::rejected_by_peer(&reject.to_string());
+    other.reason = Some(failure.reason);
+    other.cause = failure.cause;
 
     let findings = diagnose(&facts).findings;
     let found = findings
@@ -1161,4 +1166,27 @@ fn findings_are_truncated_at_limit() {
         diagnosis.findings.last()
     );
     assert!(!diagnosis.healthy);
+}
+
+#[test]
+fn drill_of_peers_changes_only_the_remedy_for_isolation() {
+    for (cause, remedy) in [
+        (None, "check this host's uplink"),
+        (Some(LinkDownCause::Drill), "report a link drill"),
+    ] {
+        let mut facts = healthy();
+        for member in &mut facts.members[..2] {
+            member.reachability = Reachability::Unreachable;
+            member.reason = Some("failed to resolve drill.example".to_owned());
+            member.cause = cause;
+        }
+
+        let findings = diagnose(&facts).findings;
+        let found = findings
+            .iter()
+            .find(|it| it.code == Code::Isolated)
+            .unwrap();
+        assert_eq!(found.severity, Critical);
+        assert!(found.remedy.contains(remedy), "{found:?}");
+    }
 }

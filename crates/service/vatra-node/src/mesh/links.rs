@@ -8,7 +8,7 @@ use vatra_config::PeerDiscovery;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::{NodeKey, WallMs};
 use vatra_replica::ReplicaStatus;
-use vatra_runtime::threads::links::Disconnect;
+use vatra_runtime::threads::links::LinkFailure;
 use vatra_runtime::threads::peer_policy;
 use vatra_transport::{LinkInfo, Transport};
 
@@ -63,6 +63,7 @@ impl MeshView {
             bytes_in: lanes().map(|lane| lane.received_bytes).sum(),
             bytes_out: lanes().map(|lane| lane.sent_bytes).sum(),
             reason: None,
+            cause: None,
         };
 
         match link {
@@ -81,8 +82,11 @@ impl MeshView {
             }
             _ => {
                 let disconnect = self.context.links().last_disconnect(&peer.key);
-                status.since = disconnect.as_ref().map(|disconnect| disconnect.at);
-                status.reason = self.link_down_reason(peer.key, disconnect);
+                status.since = disconnect.map(|disconnect| disconnect.at);
+                if let Some(failure) = self.link_failure(peer.key) {
+                    status.reason = Some(failure.reason);
+                    status.cause = failure.cause;
+                }
             }
         }
 
@@ -104,19 +108,12 @@ impl MeshView {
 
     /// Returns the reason why there is no link to `node`: the refusal of a hello, the last dial error, or the
     /// reason why the last link closed.
-    pub(super) fn link_down_reason(
-        &self,
-        node: NodeKey,
-        disconnect: Option<Disconnect>,
-    ) -> Option<String> {
-        let rejection = self
-            .context
-            .links()
+    pub(super) fn link_failure(&self, node: NodeKey) -> Option<LinkFailure> {
+        let links = self.context.links();
+        links
             .refusal(&node)
-            .map(|rejection| rejection.reason);
-        rejection
-            .or_else(|| self.mesh.failed_dial(node))
-            .or(disconnect.map(|disconnect| disconnect.reason))
+            .or_else(|| self.mesh.failed_dial(node).map(LinkFailure::from))
+            .or_else(|| Some(links.last_disconnect(&node)?.failure))
     }
 }
 

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use vatra_api_types::{
-    ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, Reachability, ReplicationLag,
-    ServiceError,
+    ForkStatus, LinkDownCause, LinkState, LinkStatus, MemberStatus, NodeStatus, Reachability,
+    ReplicationLag, ServiceError,
 };
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::CharterMember;
-use vatra_protocol::wire::VERSION_REMEDY;
 use vatra_protocol::{MemberCode, NodeKey, WallMs};
 use vatra_replica::{MemberLag, ReplicaStatus, Trust};
 use vatra_runtime::clock::wall;
+use vatra_runtime::threads::links::LinkFailure;
 
 use super::MeshView;
 
@@ -43,7 +43,7 @@ impl MeshView {
             let mut status = member_status(member.code, nodes, lag, forks);
             status.suppressed = suppressed.get(&member.code).copied().unwrap_or(0);
             if status.reachability == Reachability::Unreachable {
-                status.reason = self.with_dial_failures(member, status.reason);
+                self.add_dial_failures(member, &mut status);
             }
             statuses.push(status);
         }
@@ -53,10 +53,7 @@ impl MeshView {
 
     /// Adds the failures at the member's addresses in the charter, which are dialled without a key until a node has
     /// responded there.
-    fn with_dial_failures(&self, member: &CharterMember, reason: Option<String>) -> Option<String> {
-        let known = reason.clone().unwrap_or_default();
-        let mut reasons = Vec::from_iter(reason);
-
+    fn add_dial_failures(&self, member: &CharterMember, status: &mut MemberStatus) {
         for address in &member.addresses {
             let Ok(address) = address.parse() else {
                 continue;
@@ -65,22 +62,20 @@ impl MeshView {
             // A node of an incompatible version never gets to present its certificate, so it has no status of its own.
             let version_failure = || {
                 let node = self.mesh.learned_key(&address)?;
-                let disconnect = self.context.links().last_disconnect(&node);
-                let reason = self.link_down_reason(node, disconnect)?;
-                reason.contains(VERSION_REMEDY).then_some(reason)
+                self.link_failure(node)
+                    .filter(|failure| failure.cause == Some(LinkDownCause::Version))
             };
-            if let Some(failure) = self.mesh.failed_dial_to(&address).or_else(version_failure)
-                && !known.contains(&failure)
-                && !reasons.contains(&failure)
-            {
-                reasons.push(failure);
-            }
-        }
+            let dial_failure = self.mesh.failed_dial_to(&address).map(LinkFailure::from);
+            let Some(LinkFailure { reason, cause }) = dial_failure.or_else(version_failure) else {
+                continue;
+            };
 
-        if reasons.is_empty() {
-            None
-        } else {
-            Some(reasons.join("; "))
+            status.cause = status.cause.max(cause);
+            status.reason = match status.reason.take() {
+                Some(known) if known.contains(&reason) => Some(known),
+                Some(known) => Some(format!("{known}; {reason}")),
+                None => Some(reason),
+            };
         }
     }
 
@@ -129,7 +124,12 @@ impl MeshView {
             .map(|at| self.context.clock.wall_of(at));
 
         let disconnect = self.context.links().last_disconnect(&node);
-        let disconnected_at = disconnect.as_ref().map(|disconnect| disconnect.at);
+        let disconnected_at = disconnect.map(|disconnect| disconnect.at);
+        let failure = if is_own || is_linked {
+            None
+        } else {
+            self.link_failure(node)
+        };
 
         let (reachability, since) = if is_own {
             (Reachability::Own, Some(self.context.started.wall))
@@ -149,11 +149,8 @@ impl MeshView {
                 .map(|signed| BASE64_STANDARD.encode(signed.encode())),
             reachability,
             since,
-            reason: if is_own || is_linked {
-                None
-            } else {
-                self.link_down_reason(node, disconnect)
-            },
+            cause: failure.as_ref().and_then(|failure| failure.cause),
+            reason: failure.map(|failure| failure.reason),
             last_seen_at: if is_own { Some(wall()) } else { last_seen },
             writable: gossip
                 .filter(|gossip| gossip.last_seen.is_some())
@@ -267,11 +264,9 @@ fn member_status<'a>(
         }
     };
 
-    let reason = match reachability {
+    let last_lost = match reachability {
         Reachability::Own | Reachability::Linked => None,
-        _ => best()
-            .max_by_key(|node| node.since)
-            .and_then(|node| node.reason.clone()),
+        _ => best().max_by_key(|node| node.since),
     };
 
     let last_seen: Option<WallMs> = nodes.iter().filter_map(|node| node.last_seen_at).max();
@@ -282,7 +277,8 @@ fn member_status<'a>(
         member,
         reachability,
         since,
-        reason,
+        reason: last_lost.and_then(|node| node.reason.clone()),
+        cause: last_lost.and_then(|node| node.cause),
         last_seen_at: last_seen,
         behind,
         forks,
@@ -304,6 +300,7 @@ mod tests {
             reachability,
             since: since.map(WallMs),
             reason: reason.map(str::to_owned),
+            cause: None,
             last_seen_at: since.map(WallMs),
             writable: None,
             clock_ahead_ms: None,

@@ -131,6 +131,7 @@ mod tests {
             reachability,
             since: None,
             reason: None,
+            cause: None,
             last_seen_at: last_seen.map(WallMs),
             writable: None,
             clock_ahead_ms: None,

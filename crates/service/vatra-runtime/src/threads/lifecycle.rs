@@ -6,14 +6,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vatra_api_types::LinkDownCause;
 use vatra_protocol::NodeKey;
 use vatra_replica::{Cost, Input};
-use vatra_transport::{Frame, Frames, LOW_BANDWIDTH_RTT, LinkEvent, LinkEvents, Mesh};
+use vatra_transport::{DownReason, Frame, Frames, LOW_BANDWIDTH_RTT, LinkEvent, LinkEvents, Mesh};
 
 use crate::clock::wall;
 use crate::threads::driver::{DriverHandle, DriverInput};
 use crate::threads::ingest::{Ingest, SharedTrust};
-use crate::threads::links::{Disconnect, Links};
+use crate::threads::links::{Disconnect, LinkFailure, Links};
 use crate::threads::mailbox::{Mailbox, Producer, Urgency, Weight};
 use crate::threads::names::current_name_of;
 use crate::threads::site::host::are_siblings;
@@ -73,11 +74,15 @@ async fn handle_link_event(
         }
         LinkEvent::Down { node, link, reason } => {
             tracing::info!(peer = %name(node), %reason, "link down");
+            let failure = LinkFailure {
+                reason: reason.to_string(),
+                cause: (reason == DownReason::CutByPeer).then_some(LinkDownCause::Drill),
+            };
             links.record_disconnect(
                 node,
                 Disconnect {
                     at: wall(),
-                    reason: reason.to_string(),
+                    failure,
                 },
             );
             post(mailbox, node, DriverInput::LinkDown { node, link }).await;
@@ -89,11 +94,15 @@ async fn handle_link_event(
             count,
         } => {
             tracing::warn!(peer = %name(node), key = %node, %remote, %reason, count, "rejected connection");
+            let failure = LinkFailure {
+                reason: format!("rejected: {reason}"),
+                cause: None,
+            };
             links.record_rejection(
                 node,
                 Disconnect {
                     at: wall(),
-                    reason: format!("rejected: {reason}"),
+                    failure,
                 },
             );
         }

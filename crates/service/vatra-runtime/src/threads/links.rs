@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use vatra_api_types::LinkDownCause;
 use vatra_projection::origins::Origins;
 use vatra_protocol::entry::CompressedChanges;
 use vatra_protocol::pack::Packer;
-use vatra_protocol::wire::{EntriesFrame, Message};
+use vatra_protocol::wire::{EntriesFrame, Message, VERSION_REMEDY};
 use vatra_protocol::{Entry, Lane, NodeKey, WallMs, codec};
 use vatra_replica::SentDescriptors;
-use vatra_transport::{LinkId, Mesh, SendError};
+use vatra_transport::{FailedDial, LinkId, Mesh, SendError};
 
 use crate::threads::trace;
 
@@ -26,7 +27,7 @@ pub struct Links {
     disconnects: Mutex<BTreeMap<NodeKey, Disconnect>>,
     /// Reasons why a hello was refused: any that another node gave, or this node's own if the versions are incompatible.
     /// An entry is removed when a link to that node comes up.
-    refusals: Mutex<BTreeMap<NodeKey, Disconnect>>,
+    refusals: Mutex<BTreeMap<NodeKey, LinkFailure>>,
     /// Why this node last rejected a hello over versions. Unlike `refusals`, it never holds a peer's own text.
     version_refusal: Mutex<Option<String>>,
 }
@@ -36,8 +37,43 @@ pub struct Links {
 pub struct Disconnect {
     /// The time, by this node's clock.
     pub at: WallMs,
-    /// The reason, as text for an operator.
+    /// What closed or prevented the link.
+    pub failure: LinkFailure,
+}
+
+/// The reason why there is no link to a node.
+#[derive(Clone, Debug)]
+pub struct LinkFailure {
+    /// Text for an operator. It can contain host names and a peer's own words, so no decision may depend on it.
     pub reason: String,
+    /// The cause, if it has a remedy of its own.
+    pub cause: Option<LinkDownCause>,
+}
+
+impl LinkFailure {
+    /// Parses the `reason` in a peer's [`Message::Rejected`], which carries only text.
+    #[must_use]
+    pub fn rejected_by_peer(reason: &str) -> LinkFailure {
+        let cause = if reason.ends_with(VERSION_REMEDY) {
+            LinkDownCause::Version
+        } else {
+            LinkDownCause::Rejected
+        };
+
+        LinkFailure {
+            reason: format!("it rejected this node: {reason}"),
+            cause: Some(cause),
+        }
+    }
+}
+
+impl From<FailedDial> for LinkFailure {
+    fn from(dial: FailedDial) -> LinkFailure {
+        LinkFailure {
+            reason: dial.reason,
+            cause: dial.is_drill.then_some(LinkDownCause::Drill),
+        }
+    }
 }
 
 /// Maximum number of nodes whose last disconnect is recorded.
@@ -109,14 +145,14 @@ impl Links {
         }
         let mut all = self.disconnects.lock();
         if let Some(disconnect) = all.get_mut(&node) {
-            disconnect.reason = rejection.reason;
+            disconnect.failure = rejection.failure;
         } else if all.len() < DISCONNECTS_MAX {
             all.insert(node, rejection);
         }
     }
 
     /// Records why the hello of a link to `node` was refused.
-    pub(crate) fn record_refusal(&self, node: NodeKey, rejection: Disconnect) {
+    pub(crate) fn record_refusal(&self, node: NodeKey, rejection: LinkFailure) {
         let mut all = self.refusals.lock();
         if all.len() < DISCONNECTS_MAX || all.contains_key(&node) {
             all.insert(node, rejection);
@@ -124,7 +160,7 @@ impl Links {
     }
 
     /// Records that this node has rejected the hello of `node` over versions.
-    pub(crate) fn record_version_refusal(&self, node: NodeKey, rejection: Disconnect) {
+    pub(crate) fn record_version_refusal(&self, node: NodeKey, rejection: LinkFailure) {
         *self.version_refusal.lock() = Some(rejection.reason.clone());
         self.record_refusal(node, rejection);
     }
@@ -135,7 +171,7 @@ impl Links {
     }
 
     /// Returns why the hello of the last link to `node` was refused.
-    pub fn refusal(&self, node: &NodeKey) -> Option<Disconnect> {
+    pub fn refusal(&self, node: &NodeKey) -> Option<LinkFailure> {
         self.refusals.lock().get(node).cloned()
     }
 
@@ -212,12 +248,15 @@ mod tests {
         let node = NodeKey([1; 32]);
         let disconnect = |at: u64, reason: &str| Disconnect {
             at: WallMs(at),
-            reason: reason.to_owned(),
+            failure: LinkFailure {
+                reason: reason.to_owned(),
+                cause: None,
+            },
         };
         let recorded = || {
             links
                 .last_disconnect(&node)
-                .map(|disconnect| (disconnect.at.0, disconnect.reason))
+                .map(|disconnect| (disconnect.at.0, disconnect.failure.reason))
         };
 
         links.up(node, LinkId(1));

@@ -9,6 +9,7 @@ use super::{ConnectionState, Driver};
 use crate::connection::{CloseCause, CloseCode};
 use crate::dialer::Destination;
 use crate::events::{DownReason, LinkEvent, LinkId, PendingEvent, RejectReason};
+use crate::handle::FailedDial;
 use crate::link::Link;
 use crate::selection::{Action, CloseReason};
 use crate::takeovers::Holders;
@@ -39,7 +40,9 @@ impl From<&CloseReason> for CloseCode {
                 DownReason::FrameTooLarge { .. } | DownReason::Protocol { .. } => {
                     CloseCode::Protocol
                 }
-                DownReason::Lost { .. } | DownReason::Shutdown => CloseCode::Done,
+                DownReason::Lost { .. } | DownReason::CutByPeer | DownReason::Shutdown => {
+                    CloseCode::Done
+                }
             },
         }
     }
@@ -144,10 +147,11 @@ impl Driver {
             && !is_linked
             && self.dialer.is_target(&to)
         {
-            self.shared.failed_dials().insert(
-                to,
-                format!("{} over {}: {code}", link.remote, link.transport),
-            );
+            let failure = FailedDial {
+                reason: format!("{} over {}: {code}", link.remote, link.transport),
+                is_drill: *code == CloseCode::Cut,
+            };
+            self.shared.failed_dials().insert(to, failure);
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::connection::{DialError, Transport};
 use crate::counters::increment;
 use crate::dialer::{Attempt, Destination, Effort, Outcome};
 use crate::events::{LinkId, RejectReason};
+use crate::handle::FailedDial;
 use crate::race::{DialFailure, LocalEnd, Race, RaceResult, Rank};
 
 /// Attempts in progress.
@@ -231,7 +232,11 @@ impl Driver {
         // An attempt that left out the default TCP route would replace a complete report with a partial one.
         let is_complete = effort.tcp_local_end == Some(0) || other.is_some();
         if self.dialer.needs_connection(&to) && is_complete && !failures.is_empty() {
-            self.shared.failed_dials().insert(to, describe(failures));
+            let failure = FailedDial {
+                reason: describe(failures),
+                is_drill: false,
+            };
+            self.shared.failed_dials().insert(to, failure);
         }
     }
 }

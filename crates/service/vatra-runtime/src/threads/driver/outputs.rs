@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use vatra_api_types::LinkDownCause;
 use vatra_core::{CoreInput, Output, Request};
 use vatra_projection::incarnations;
 use vatra_protocol::charter::AdmitError;
 use vatra_protocol::erasure::Statement;
+use vatra_protocol::text::truncate;
 use vatra_protocol::wire::{Message, REJECT_REASON_BYTES_MAX};
 use vatra_protocol::{CheckedEntry, Lane, NodeKey};
 use vatra_replica::{Batch, Event, Input, Reject};
@@ -16,7 +18,7 @@ use super::Driver;
 use crate::audit::AuditEvent;
 use crate::clock::wall;
 use crate::threads::egress::frames_of;
-use crate::threads::links::{Disconnect, Sender, encode};
+use crate::threads::links::{LinkFailure, Sender, encode};
 use crate::threads::names::name_of;
 use crate::threads::trace;
 
@@ -102,17 +104,16 @@ impl Driver {
 
                 // Otherwise the link would show only the ban below, unless the peer's own rejection arrives.
                 if reason.needs_upgrade() {
-                    let reason = format!("this node rejected it: {reason}");
-                    let refusal = Disconnect { at: wall(), reason };
+                    let refusal = LinkFailure {
+                        reason: format!("this node rejected it: {reason}"),
+                        cause: Some(LinkDownCause::Version),
+                    };
                     self.shared.links.record_version_refusal(peer, refusal);
                 }
 
-                let truncated = reason
-                    .to_string()
-                    .chars()
-                    .take(REJECT_REASON_BYTES_MAX / 4)
-                    .collect();
-                self.send(peer, &Message::Rejected { reason: truncated });
+                // A character takes at most four bytes.
+                let reason = truncate(&reason.to_string(), REJECT_REASON_BYTES_MAX / 4);
+                self.send(peer, &Message::Rejected { reason });
 
                 let close_at = Instant::now() + CLOSE_GRACE;
                 self.neighbours
@@ -248,11 +249,9 @@ impl Driver {
                 tracing::info!(peer = %self.display_name(&peer), "peer connected")
             }
             Event::RejectedByPeer { peer, reason } => {
-                let reason = format!("it rejected this node: {reason}");
-                tracing::warn!(peer = %self.display_name(&peer), reason, "peer rejected this node and is closing the link");
-                self.shared
-                    .links
-                    .record_refusal(peer, Disconnect { at: wall(), reason });
+                let refusal = LinkFailure::rejected_by_peer(&reason);
+                tracing::warn!(peer = %self.display_name(&peer), reason = refusal.reason, "peer rejected this node and is closing the link");
+                self.shared.links.record_refusal(peer, refusal);
             }
             // A rejected peer keeps sending until its link closes, and the reason has been reported.
             Event::Rejected {
