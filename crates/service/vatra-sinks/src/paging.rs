@@ -274,6 +274,7 @@ impl Pager {
             opened_at: at,
             duties: BOTH,
             reference: String::new(),
+            is_exercise: false,
         };
 
         let mut results = Vec::new();

@@ -76,11 +76,7 @@ impl Composer {
             ])
             .to_string(),
         );
-        let realm = if notice.reference.starts_with("EXERCISE") {
-            "exercise."
-        } else {
-            ""
-        };
+        let realm = if notice.is_exercise { "exercise." } else { "" };
         let is_urgent = notice.action == Action::Test
             || notice.is_withdrawal
             || notice.item.as_ref().is_some_and(|item| item.urgent);
@@ -342,6 +338,7 @@ mod tests {
             opened_at: 0,
             duties: PRIMARY,
             reference: String::new(),
+            is_exercise: false,
         };
 
         let mut pages = Vec::new();

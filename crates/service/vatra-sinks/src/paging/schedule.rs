@@ -75,6 +75,7 @@ pub(super) struct Notice {
     pub(super) opened_at: u64,
     pub(super) duties: &'static [ShiftDuty],
     pub(super) reference: String,
+    pub(super) is_exercise: bool,
 }
 
 /// An open page. Times are in milliseconds since the Unix epoch.
@@ -86,6 +87,8 @@ pub(super) struct Page {
     #[serde(skip)]
     latest_origin: String,
     reference: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_exercise: bool,
     opened_at: u64,
     /// The level and the version of the last delivered event. A version is too short to confirm a guessed text.
     sent: Option<(u64, u16)>,
@@ -561,6 +564,7 @@ impl Page {
             self.alerts = items.iter().filter_map(|item| item.alert).collect();
             self.is_announcement = first.kind == AttentionKind::New && first.urgent;
             self.reference = reference_of(first);
+            self.is_exercise = first.exercise;
             self.subjects = subjects_of(items.iter().copied());
             self.latest_origin = shared_page_id(first);
 
@@ -652,6 +656,7 @@ impl Page {
             opened_at: self.opened_at,
             duties,
             reference: self.reference.clone(),
+            is_exercise: self.is_exercise,
         })
     }
 }
@@ -1328,5 +1333,22 @@ mod tests {
         );
         assert_eq!(events(&mut schedule, &items[1..], 3, true), [""; 0]);
         assert_eq!(events(&mut schedule, &[], 4, true).len(), 5);
+    }
+
+    #[test]
+    fn inherited_page_closes_in_the_realm_of_its_item() {
+        for exercise in [false, true] {
+            // An item about the site has the name of its node as its code.
+            let item = AttentionItem {
+                exercise,
+                code: "EXERCISE-1".to_owned(),
+                ..item(1, "UA", "a")
+            };
+            let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+            events(&mut schedule, &[item], 1, true);
+
+            let notice = after_failover(&schedule).next(&[], WallMs(2 * MINUTE));
+            assert_eq!(notice.unwrap().is_exercise, exercise);
+        }
     }
 }
