@@ -455,8 +455,10 @@ fn read_assignment(r: &mut Reader<'_>) -> Result<Write, LoadError> {
         let paragraphs = r.list(|r| {
             let hash = r.u64()?;
             let sketch = r.u64()?;
-            let kind = *ParagraphKind::ALL
-                .get(usize::from(r.u8()?))
+            let number = r.u8()?;
+            let kind = ParagraphKind::ALL
+                .into_iter()
+                .find(|known| *known as u8 == number)
                 .ok_or(corrupt("invalid kind of paragraph"))?;
             Ok(Fingerprint { hash, sketch, kind })
         })?;

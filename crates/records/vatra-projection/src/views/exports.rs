@@ -117,7 +117,9 @@ impl Residue {
             std::array::from_fn(|index| u64::from_be_bytes(numbers.as_chunks().0[index]));
         let (summary, elements) = rest.split_first_chunk()?;
         let element = |&[uuid @ .., kind, label]: &[u8; 18]| {
-            let kind = *ElementKind::ALL.get(usize::from(kind))?;
+            let kind = ElementKind::ALL
+                .into_iter()
+                .find(|known| *known as u8 == kind)?;
             let label = *Tlp::ALL.get(usize::from(label))?;
             Some((
                 Uuid::from_bytes(uuid),

@@ -91,11 +91,21 @@ pub fn is_restoration(row: &StreamRow) -> bool {
 
 /// Returns the number that represents `event_type` in stream rows.
 pub fn event_kind(event_type: EventType) -> u8 {
-    let index = EventType::ALL
-        .iter()
-        .position(|known| *known == event_type)
-        .expect("`EventType::ALL` should list every type");
-    u8::try_from(index).expect("event kinds should fit in a byte")
+    // The notices of a restoration have 12 and 13, and no kind may exceed `KIND_MASK`.
+    match event_type {
+        EventType::AlertCreated => 0,
+        EventType::AlertUpdated => 1,
+        EventType::AlertResponded => 2,
+        EventType::AlertCancelled => 3,
+        EventType::AlertResolved => 4,
+        EventType::ContactCreated => 5,
+        EventType::ContactUpdated => 6,
+        EventType::ContactRemoved => 7,
+        EventType::AlertRetracted => 8,
+        EventType::ContactRetracted => 9,
+        EventType::AlertExpired => 10,
+        EventType::ContactExpired => 11,
+    }
 }
 
 /// Returns the event type for a stream row's `kind`, ignoring its flags.
@@ -103,7 +113,9 @@ pub fn event_type(kind: u8) -> Option<EventType> {
     match kind & KIND_MASK {
         ALERT_RESTORED => Some(EventType::AlertUpdated),
         CONTACT_RESTORED => Some(EventType::ContactUpdated),
-        kind => EventType::ALL.get(usize::from(kind)).copied(),
+        kind => EventType::ALL
+            .into_iter()
+            .find(|known| event_kind(*known) == kind),
     }
 }
 
@@ -125,5 +137,18 @@ pub fn all_positions(snapshot: &Snapshot, record: RecordId) -> Result<Vec<Positi
         };
         after = *last;
         all.extend(positions);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_event_type_has_a_row_kind_of_its_own() {
+        for known in EventType::ALL {
+            let kind = event_kind(known) | RESTRICTION | FLASH | FOLLOW_UP;
+            assert_eq!(event_type(kind), Some(known));
+        }
     }
 }

@@ -32,11 +32,11 @@ pub(crate) struct Fingerprint {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ParagraphKind {
     /// A list item or a table row.
-    Item,
+    Item = 0,
     /// Ordinary text.
-    Prose,
+    Prose = 1,
     /// A line that introduces what follows: it starts with `#`, ends with a colon, or is all bold.
-    Heading,
+    Heading = 2,
 }
 
 impl ParagraphKind {

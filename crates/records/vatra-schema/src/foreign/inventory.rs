@@ -36,21 +36,21 @@ impl Salt {
     }
 }
 
-/// The kinds of element that are exported as separate objects. Their order is part of the store format.
+/// The kinds of element that are exported as separate objects. Their numbers are part of the store format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ElementKind {
     /// The indicators with one type and value.
-    Indicator,
+    Indicator = 0,
     /// A vulnerability identifier.
-    Vulnerability,
+    Vulnerability = 1,
     /// A link to further information.
-    Reference,
+    Reference = 2,
     /// A timeline entry.
-    Note,
+    Note = 3,
     /// The instruction.
-    Instruction,
+    Instruction = 4,
     /// All translations together.
-    Translations,
+    Translations = 5,
 }
 
 impl ElementKind {
