@@ -280,6 +280,24 @@ impl LogState {
         self.fork.as_ref().filter(|fork| !fork.is_saved)
     }
 
+    /// Asserts the relations between the heights, the gaps and the end of the log, which hold between inputs.
+    fn check_invariants(&self) {
+        let height = self.accepted.height;
+        debug_assert!(
+            self.durable.height <= height,
+            "only accepted entries are durable"
+        );
+        debug_assert!(height <= self.end(), "the prefix stops at a fork or cutoff");
+        debug_assert!(
+            self.closing.last().is_none_or(|seq| *seq < self.end()),
+            "no entry past a fork or cutoff is served as part of the prefix"
+        );
+
+        if let (Some(fork), Some(cutoff)) = (&self.fork, self.cutoff()) {
+            debug_assert!(fork.seq < cutoff.height(), "a fork lies below the cutoff");
+        }
+    }
+
     fn is_unsaved(&self) -> bool {
         self.unsaved || (self.accepted != self.durable && !self.is_unresolved())
     }
@@ -391,6 +409,8 @@ impl Logs {
             let Some(state) = logs.get(log) else {
                 return false;
             };
+
+            state.check_invariants();
 
             let is_unsaved = state.is_unsaved();
             let fork = state.unsaved_fork();

@@ -349,6 +349,10 @@ impl Replica {
         key: Option<&ContentKey>,
         changes: Vec<Vec<u8>>,
     ) -> Seq {
+        // The next sequence number of an unconfirmed, forked or incomplete log may already have been used.
+        debug_assert!(self.identity.unconfirmed_until().is_none());
+        debug_assert!(self.logs.can_append(&self.own_log()));
+
         let (seq, prev) = self.logs.next(&self.own_log());
         let entry = self.identity.sign(now, seq, prev, class, key, changes);
         let offered = self.logs.insert(&entry);

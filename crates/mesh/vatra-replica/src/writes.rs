@@ -197,6 +197,8 @@ impl Replica {
 
     /// Moves everything that is staged into a batch and asks the driver to write it. Does nothing if nothing is staged.
     fn begin_batch(&mut self, publications: Vec<SignedPublication>, effects: &mut Vec<Effect>) {
+        debug_assert!(self.writes.in_flight.is_none() && self.writes.can_write());
+
         let removals = self.logs.take_removals();
         let (logs, forks) = self.logs.unsaved();
         let writes = &mut self.writes;
@@ -204,6 +206,7 @@ impl Replica {
         let is_empty =
             logs.is_empty() && forks.is_empty() && writes.staged.is_empty() && removals.is_none();
         if is_empty && charter.is_none() && writes.incarnation.is_none() {
+            debug_assert!(publications.is_empty(), "a signed publication has entries");
             return;
         }
 
@@ -339,6 +342,8 @@ impl Replica {
         ingresses: &[Ingress],
         effects: &mut Vec<Effect>,
     ) {
+        debug_assert_eq!(batch.entries.len(), ingresses.len());
+
         let mut entries = Vec::new();
         let mut entry_ingresses = Vec::new();
         for (entry, ingress) in batch.entries.iter().zip(ingresses) {

@@ -438,6 +438,19 @@ impl Fetcher<'_> {
                 budget,
             },
         ) = found?;
+        debug_assert!(!range.is_empty(), "an empty request would waste a slot");
+        debug_assert!(range.from >= height, "the prefix is not requested again");
+        debug_assert!(
+            range.to <= fetch_below,
+            "nothing is requested during its grace period or past the end"
+        );
+        debug_assert!(
+            self.peers.get(&key).is_some_and(
+                |peer| range.to <= peer.heights.of(&log) && budget <= peer.requests.budget()
+            ),
+            "a request stays within the peer's height and the link's budget"
+        );
+
         self.peers.request(
             now,
             key,

@@ -207,6 +207,7 @@ impl LogState {
             });
         }
 
+        debug_assert!(seq > self.accepted.height, "a gap precedes the entry");
         self.ahead.insert(
             seq,
             Ahead {
@@ -239,6 +240,13 @@ impl LogState {
     }
 
     fn append(&mut self, seq: u64, hash: EntryHash) {
+        debug_assert_eq!(
+            seq,
+            self.next_kept(self.accepted.height),
+            "the prefix skips only pruned and void entries"
+        );
+        debug_assert!(seq < self.end(), "nothing is appended past the end");
+
         self.accepted = Head {
             height: seq + 1,
             head: hash,
@@ -277,6 +285,8 @@ impl LogState {
 
     /// Truncates the log at a fork point. The hashes of later entries are not in memory, so a store scan must follow.
     pub(super) fn set_fork(&mut self, fork_seq: u64, proof: ForkProof) {
+        debug_assert!(fork_seq < self.end(), "a fork only shortens a log");
+
         self.fork = Some(Fork::proved(fork_seq, proof, self.fork.take()));
         self.end_at_fork();
         self.ahead.retain(|seq, _| *seq < fork_seq);

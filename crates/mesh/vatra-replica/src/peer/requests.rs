@@ -166,6 +166,16 @@ impl Requests {
 
     /// Records that a request was sent.
     pub(super) fn begin(&mut self, now: MonoMs, want: Want) {
+        debug_assert!(
+            !self.open.contains_key(&want.request),
+            "requests in flight have distinct IDs"
+        );
+        debug_assert!(want.from <= want.to, "a peer rejects a reversed range");
+        debug_assert!(
+            (BUDGET_MIN..=BUDGET_MAX).contains(&want.budget),
+            "a peer would serve another budget than the timeout assumes"
+        );
+
         // Time without a request says nothing about the link's throughput.
         if self.open.is_empty() {
             self.begin_sample(now);
@@ -215,6 +225,8 @@ impl Requests {
 
     /// Records one frame of a response.
     pub(crate) fn record_progress(&mut self, now: MonoMs, request: u32, frame: FrameProgress) {
+        debug_assert!(frame.accepted <= frame.entries);
+
         self.update_averages(now, frame.entries, frame.bytes);
         if frame.entries > 0 {
             self.fruitless_responses = 0;
@@ -233,6 +245,11 @@ impl Requests {
             request.has_bulk |= frame.has_bulk;
             request.has_rejections |= frame.accepted < frame.entries;
             if let Some(span) = frame.span {
+                debug_assert_eq!(
+                    span.intersection(request.want.range()),
+                    span,
+                    "only requested entries count as served"
+                );
                 request.served = request.served.hull(span);
             }
         }
