@@ -405,3 +405,16 @@ proptest! {
         prop_assert!(key.open(&mut packer, &sealed).is_err());
     }
 }
+
+#[test]
+fn rows_and_masks_depend_on_the_content_key() {
+    let own = key(1, &["UA"]);
+    let other = key(2, &["UA"]);
+
+    let sealed = own.seal_row(b"title");
+    assert_eq!(own.open_row(&sealed).unwrap(), b"title");
+    assert!(other.open_row(&sealed).is_err());
+
+    assert_ne!(own.mask(b"field"), other.mask(b"field"));
+    assert_ne!(own.mask(b"field"), own.mask(b"other field"));
+}

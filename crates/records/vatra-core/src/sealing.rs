@@ -166,3 +166,46 @@ impl NodeCore {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use vatra_projection::testing::{LT, UA, founding_charter, member, sign_by_both};
+
+    use super::*;
+
+    /// Returns a charter in which the sealing key of LT is derived from `seed`.
+    fn charter(seed: u8) -> Charter {
+        let mut epoch = founding_charter().current().clone();
+        epoch.members[0].sealing = vatra_seal::public_key(&[seed; 32]);
+        epoch.members[1].sealing = vatra_seal::public_key(&[0; 32]);
+        Charter::from_first_epoch(sign_by_both(epoch)).unwrap()
+    }
+
+    fn both() -> Audience {
+        vec![member(LT), member(UA)].try_into().unwrap()
+    }
+
+    #[test]
+    fn readers_follow_a_change_of_sealing_key() {
+        let mut cache = ReadersCache::default();
+        let before = cache.get(&both(), &charter(1));
+        let after = cache.get(&both(), &charter(2));
+
+        assert_ne!(before, after);
+        assert_eq!(
+            after.key_of(member(LT)).copied(),
+            charter(2).sealing_key(member(LT))
+        );
+    }
+
+    #[test]
+    fn member_on_hold_gets_no_key() {
+        let mut cache = ReadersCache {
+            hold: vec![member(LT)],
+            ..ReadersCache::default()
+        };
+        let readers = cache.get(&both(), &charter(1));
+
+        assert_eq!(readers.without_key(&charter(1)), [member(LT)]);
+    }
+}

@@ -1,13 +1,14 @@
 use std::path::Path;
 
+use vatra_projection::incarnations;
 use vatra_projection::testing::{self, UA};
-use vatra_protocol::Head;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::pack::Packer;
+use vatra_protocol::{Head, Incarnation, Sha256};
 use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::NoFormats;
-use vatra_store::{Fence, FenceMark, FenceState, Health, OpenOptions, Store};
+use vatra_store::{Fence, FenceMark, FenceState, Health, MemoryDisk, ReadOnlyReason, Store};
 
 use super::boot::CoreConfig;
 use super::local::{LocalError, WriteResult};
@@ -20,6 +21,8 @@ struct Fixture {
     ms: u64,
     calls: u64,
     results: BTreeMap<u64, Vec<LocalResult>>,
+    disk: MemoryDisk,
+    /// The directory of the fence.
     dir: tempfile::TempDir,
 }
 
@@ -27,10 +30,9 @@ fn load_fence(dir: &Path) -> Fence {
     Fence::load(&dir.join("fence")).expect("fence loads")
 }
 
-/// Starts the core of UA's node on the store in `dir`.
-fn open(dir: &tempfile::TempDir, fence: Fence, now: Now) -> NodeCore {
-    let store =
-        Store::open(&dir.path().join("store"), OpenOptions::default()).expect("store opens");
+/// Starts the core of UA's node on the store on `disk`.
+fn open(disk: &MemoryDisk, fence: Fence, now: Now) -> NodeCore {
+    let store = Store::open_memory(disk).expect("store opens");
 
     let descriptor = testing::log_row(UA, Head::EMPTY).descriptor;
     let config = CoreConfig {
@@ -42,7 +44,7 @@ fn open(dir: &tempfile::TempDir, fence: Fence, now: Now) -> NodeCore {
         charter: testing::founding_charter(),
         certificates: Vec::new(),
         software: "test".to_owned(),
-        seed: [7; 32],
+        seed: Sha256::digest(now.mono.0.to_be_bytes()),
         sealing: SealingConfig::default(),
         crash_marker: Box::default(),
         disk_observer: Arc::new(()),
@@ -54,16 +56,18 @@ fn open(dir: &tempfile::TempDir, fence: Fence, now: Now) -> NodeCore {
 
 impl Fixture {
     fn new() -> Fixture {
+        let disk = MemoryDisk::new();
         let dir = tempfile::tempdir().expect("temporary directory is created");
         let now = Now {
             mono: MonoMs(0),
             wall: WallMs(1_764_000_000_000),
         };
         Fixture {
-            core: open(&dir, load_fence(dir.path()), now),
+            core: open(&disk, load_fence(dir.path()), now),
             ms: 0,
             calls: 0,
             results: BTreeMap::new(),
+            disk,
             dir,
         }
     }
@@ -75,7 +79,7 @@ impl Fixture {
 
         let fence = prepare(self.dir.path());
         Fixture {
-            core: open(&self.dir, fence, now),
+            core: open(&self.disk, fence, now),
             ..self
         }
     }
@@ -239,11 +243,71 @@ fn incarnation_opened_at_runtime_survives_restart_without_writes() {
     };
     assert_eq!(*fixture.core.disk.fence.state(), FenceState::Valid(mark));
 
-    let Fixture {
-        core, dir: _dir, ..
-    } = fixture.restart(load_fence);
+    let Fixture { core, .. } = fixture.restart(load_fence);
     assert_eq!(core.replica.incarnation(), incarnation);
     assert_eq!(core.projector.incarnation.boot, 2);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the test damages the fence file")]
+fn store_that_does_not_match_its_fence_starts_a_new_incarnation() {
+    type Damage = fn(&Path, Incarnation);
+    fn record_start(dir: &Path, incarnation: Incarnation, starts: u64) {
+        load_fence(dir)
+            .record_start(incarnation, starts)
+            .expect("fence is written");
+    }
+
+    let cases: [(&str, Damage); 4] = [
+        ("an older copy", |dir, own| record_start(dir, own, 2)),
+        ("another incarnation", |dir, own| {
+            record_start(dir, Incarnation(own.0 + 1), 1)
+        }),
+        ("no fence file", |dir, _| {
+            std::fs::remove_file(dir.join("fence")).expect("fence exists")
+        }),
+        ("is corrupt", |dir, _| {
+            std::fs::write(dir.join("fence"), "").expect("fence is written")
+        }),
+    ];
+    for (expected, damage) in cases {
+        let mut fixture = Fixture::new();
+        fixture.round(vec![draft("one")]).expect("call completes");
+        let before = fixture.core.replica.incarnation();
+        damage(fixture.dir.path(), before);
+
+        // The second start finds a matching fence, and must go on recovering.
+        let Fixture { core, .. } = fixture.restart(load_fence).restart(load_fence);
+        assert_ne!(core.replica.incarnation(), before, "{expected}");
+        assert!(core.backlog.recovery.current.is_recovering, "{expected}");
+
+        let mut all = incarnations::read(&core.views().reader).expect("store is readable");
+        let reason = all.pop().and_then(|latest| latest.reason);
+        assert!(reason.is_some_and(|it| it.contains(expected)), "{expected}");
+    }
+}
+
+#[test]
+fn failed_commit_is_rolled_back_and_not_reported_as_stored() {
+    let mut fixture = Fixture::new();
+    fixture.round(vec![draft("one")]).expect("call completes");
+    let next_seq = fixture.core.replica.next_seq();
+
+    // A round would notice the fault first, and refuse the change before it is signed.
+    let now = fixture.now();
+    let publish = vatra_replica::Input::Publish {
+        token: u64::MAX,
+        readers: None,
+        class: vatra_protocol::Class::Flash,
+        changes: vec![vec![0]],
+    };
+    fixture.core.replica.handle(now, publish, &mut Vec::new());
+    fixture.disk.set_fault(Some(ReadOnlyReason::Full));
+    fixture.core.write_batch(now, Vec::new());
+
+    let is_stored = |output: &Output| matches!(output, Output::Stored(_));
+    assert!(!fixture.core.outputs.iter().any(is_stored));
+    assert_eq!(fixture.core.replica.next_seq(), next_seq);
 }
 
 #[test]
