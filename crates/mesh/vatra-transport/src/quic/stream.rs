@@ -265,9 +265,14 @@ impl Reassembly {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use proptest::prelude::*;
 
     use super::*;
+    use crate::Identity;
+    use crate::connection::{Introduction, ProcessId};
+    use crate::quic::QuicEndpoint;
 
     proptest! {
         /// Each step is an optional copy, as offset and length, followed by a read of some size.
@@ -324,5 +329,41 @@ mod tests {
         let kept = distant.filter(|copy| reassembly.add_copy(copy)).count();
         assert_eq!(kept, WAITING_COPIES_MAX);
         assert_eq!(reassembly.take_copied(99), None);
+    }
+
+    #[tokio::test]
+    async fn each_lane_is_sent_before_the_next() {
+        let listen = |seed| {
+            let address = (Ipv4Addr::LOCALHOST, 0).into();
+            QuicEndpoint::listen(
+                address,
+                &Identity::from_seed(&mut [seed; 32]),
+                Arc::default(),
+            )
+            .unwrap()
+        };
+        let client = listen(1);
+        let server = listen(2);
+
+        let address = server.endpoint.local_addr().unwrap();
+        let introduction = Introduction {
+            process: ProcessId(1),
+            is_migration: false,
+        };
+        let (_dialled, connection) =
+            tokio::join!(client.connect(address, None, introduction, None), async {
+                server.incoming().await.await.unwrap()
+            },);
+
+        let mut priorities = Vec::new();
+        for lane in Lane::ALL {
+            let halves = connection.open_bi().await.unwrap();
+            let mut stream =
+                QuicStream::new(connection.clone(), halves, Opener::Local, Arc::default());
+            stream.set_lane(lane);
+            priorities.push(stream.send.priority().unwrap());
+        }
+
+        assert!(priorities.is_sorted_by(|a, b| a > b), "{priorities:?}");
     }
 }
