@@ -127,7 +127,8 @@ impl Subscriptions {
                 backlog: self.catalog.unchecked_backlog(),
                 tenure: Tenure::default(),
             });
-            let is_judge = self.is_judge(&name, &subscription);
+            let deliverer = self.context.site().deliverer(&name);
+            let is_judge = is_judge(deliverer, report(&subscription).failing.is_some());
 
             let mut waited = evidence.unsent_since.map(|since| now - since);
             if !watch.backlog.is_cleared() {
@@ -169,16 +170,6 @@ impl Subscriptions {
             }
         }
         rank
-    }
-
-    /// Returns whether this node reports the delay of a consumer. It does unless it knows that a sibling does.
-    fn is_judge(&self, name: &str, subscription: &Subscription) -> bool {
-        match self.context.site().deliverer(name) {
-            // A failing sink keeps moving, and the finding must not be lost on the way.
-            Deliverer::Sibling(_) => report(subscription).failing.is_some(),
-            Deliverer::Outdated => false,
-            Deliverer::Me | Deliverer::NoCandidate | Deliverer::Undecided => true,
-        }
     }
 
     /// Returns the consumers of events, each with the evidence of its current generation.
@@ -299,6 +290,16 @@ impl Lateness {
             unsent_since: progress.unsent.values().min().copied(),
         };
         self.evidence.lock().insert(name.to_owned(), evidence);
+    }
+}
+
+/// Returns whether this node reports the delay of a consumer. It does unless it knows that a sibling does.
+fn is_judge(deliverer: Deliverer, is_failing: bool) -> bool {
+    match deliverer {
+        // A failing sink keeps moving, and the finding must not be lost on the way.
+        Deliverer::Sibling(_) => is_failing,
+        Deliverer::Outdated => false,
+        Deliverer::Me | Deliverer::NoCandidate | Deliverer::Undecided => true,
     }
 }
 
@@ -454,5 +455,16 @@ mod tests {
         assert_eq!(step(10, Some(&page), false), (10, Some(1)));
         assert_eq!(step(20, Some(&page), true), (10, Some(1)));
         assert_eq!(step(30, None, false), (30, None));
+    }
+
+    #[test]
+    fn delay_is_reported_unless_a_sibling_delivers_successfully() {
+        for deliverer in [Deliverer::Me, Deliverer::NoCandidate, Deliverer::Undecided] {
+            assert!(is_judge(deliverer, false), "{deliverer:?}");
+        }
+
+        let sibling = Deliverer::Sibling(vatra_protocol::NodeKey([1; 32]));
+        assert!(is_judge(sibling, true));
+        assert!(!is_judge(sibling, false));
     }
 }
