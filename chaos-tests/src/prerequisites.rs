@@ -7,7 +7,7 @@ use std::env;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-pub use vatra_skip::skip;
+pub use vatra_testing::skip;
 
 use crate::lab::system::{command, execute, faketime};
 

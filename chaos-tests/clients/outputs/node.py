@@ -5,13 +5,19 @@ import os
 import pathlib
 import subprocess
 import sys
-import time
 
 import requests
+
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "support"))
+from driver import Node, wait_until
 
 VATRA, DIR, URL, TOKEN = sys.argv[1:5]
 HERE = pathlib.Path(__file__).parent
 ROOT = HERE.parents[2]
+
+NODE = Node(URL, TOKEN, VATRA, DIR)
+call = NODE.call
+vatra = NODE.cli
 
 FULL = {
     "kind": "vulnerability",
@@ -47,6 +53,7 @@ FULL = {
 
 
 def send(method, path, token=TOKEN, headers=None, **options):
+    """Sends a request with `requests`, as third-party consumers do."""
     headers = {"Authorization": f"Bearer {token}", **(headers or {})}
     return requests.request(
         method,
@@ -58,47 +65,18 @@ def send(method, path, token=TOKEN, headers=None, **options):
     )
 
 
-def call(method, path, body=None):
-    response = send(method, "/api/v1" + path, json=body)
-    assert response.ok, response.text
-    return response.json()
-
-
-def publish(title="An outage", **fields):
-    plain = {
-        "kind": "outage",
-        "title": title,
-        "severity": "minor",
-        "sectors": ["energy"],
-        "tlp": "green",
-    }
-
-    return call("POST", "/alerts", plain | fields)["id"]
-
-
-def vatra(*arguments, code=0):
-    process = subprocess.run(
-        [VATRA, "--dir", DIR, *map(str, arguments)], capture_output=True, text=True
-    )
-    assert code in (None, process.returncode), process
-    return process.stdout if code == 0 else process.stdout + process.stderr
+def publish(title="An outage", severity="minor", **fields):
+    return NODE.publish(title, severity=severity, **fields)
 
 
 def token(name, tlp):
-    return vatra(
-        "token", "add", "--name", name, "--role", "subscriber", "--tlp", tlp
-    ).strip()
+    return NODE.add_subscriber(name, "--tlp", tlp)
 
 
 def until(description, condition):
-    deadline = time.monotonic() + 45
-    while not (result := condition()):
-        assert time.monotonic() < deadline, (
-            f"timed out waiting for {description}:\n{vatra('sink', 'list')}"
-        )
-        time.sleep(0.05)
-
-    return result
+    return wait_until(
+        description, condition, seconds=45, explain=lambda: vatra("sink", "list")
+    )
 
 
 def javascript(task, value):

@@ -1,12 +1,12 @@
-//! A minimal HTTP server that receives webhooks.
+//! An HTTP server that receives webhooks.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
+use vatra_testing::http::{self, Request, Response};
 
 use super::Client;
 
@@ -33,24 +33,17 @@ impl Receiver {
 
     /// Starts a receiver on the local `address` that accepts every request.
     pub fn bind(address: Ipv4Addr) -> anyhow::Result<Receiver> {
-        let listener = TcpListener::bind((address, 0))?;
-        let receiver = Receiver {
-            address: listener.local_addr()?,
+        let state = Arc::new(Mutex::new(State {
+            status_of: |_| 200,
+            keeps_connections: true,
+            accepted: Vec::new(),
+        }));
+        let shared = state.clone();
+        Ok(Receiver {
+            address: http::serve(address, move |request| receive(&shared, request))?,
             host: address.to_string(),
-            state: Arc::new(Mutex::new(State {
-                status_of: |_| 200,
-                keeps_connections: true,
-                accepted: Vec::new(),
-            })),
-        };
-        let listening = receiver.clone();
-        std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                let receiver = listening.clone();
-                std::thread::spawn(move || receiver.serve_connection(&stream));
-            }
-        });
-        Ok(receiver)
+            state,
+        })
     }
 
     /// Makes its sinks use the host name `host`, which must resolve to its address.
@@ -62,42 +55,6 @@ impl Receiver {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock()
-    }
-
-    fn serve_connection(&self, mut stream: &TcpStream) -> Option<()> {
-        let mut reader = BufReader::new(stream);
-        loop {
-            let head = Vec::from_iter(
-                reader
-                    .by_ref()
-                    .lines()
-                    .map_while(|line| line.ok().filter(|line| !line.is_empty())),
-            );
-            let mut body =
-                vec![
-                    0;
-                    head.iter()
-                        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())?
-                ];
-            reader.read_exact(&mut body).ok()?;
-
-            let body = String::from_utf8(body).ok()?;
-            let status_of = self.state().status_of;
-            let status = Some(status_of(&body)).filter(|status| *status > 0)?;
-            if status == 200 {
-                self.state().accepted.push(body);
-            }
-
-            let connection = if self.state().keeps_connections {
-                "keep-alive"
-            } else {
-                "close"
-            };
-            let response = format!(
-                "HTTP/1.1 {status} \r\nConnection: {connection}\r\nContent-Length: 0\r\n\r\n"
-            );
-            stream.write_all(response.as_bytes()).ok()?;
-        }
     }
 
     /// Returns the configuration of a webhook sink that delivers to this receiver.
@@ -158,4 +115,23 @@ impl Receiver {
         ids.iter()
             .all(|id| state.accepted.iter().any(|body| body.contains(id)))
     }
+}
+
+fn receive(state: &Mutex<State>, request: Request) -> Option<Response> {
+    // A request that was cut off in its headers is not an event.
+    request.header("content-length")?;
+    let body = String::from_utf8(request.body).ok()?;
+
+    // The function may sleep, so call it without the lock.
+    let status_of = state.lock().status_of;
+    let status = status_of(&body);
+    match status {
+        0 => return None,
+        200 => state.lock().accepted.push(body),
+        _ => {}
+    }
+
+    let mut response = Response::new(status, "");
+    response.keeps_connection = state.lock().keeps_connections;
+    Some(response)
 }

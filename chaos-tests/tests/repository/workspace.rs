@@ -18,7 +18,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("vatra-protocol", ""),
     ("vatra-seal", "protocol"),
     ("vatra-replica", "protocol seal"),
-    ("vatra-store", "protocol skip"),
+    ("vatra-store", "protocol testing"),
     ("vatra-bundle", "protocol"),
     ("vatra-egress", "protocol"),
     ("vatra-transport", "protocol egress"),
@@ -71,9 +71,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     (
         "vatra",
         "protocol schema seal bundle formats store egress transport client api-types api config runtime \
-         node founding timeline skip",
+         node founding timeline testing",
     ),
-    ("vatra-skip", ""),
+    ("vatra-testing", ""),
     ("vatra-features", "projection config"),
     (
         "vatra-sim",
@@ -81,7 +81,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "chaos-tests",
-        "protocol schema replica formats store client sim skip record bundle stream projection \
+        "protocol schema replica formats store client sim testing record bundle stream projection \
          search egress config runtime",
     ),
 ];

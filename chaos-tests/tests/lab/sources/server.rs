@@ -1,13 +1,13 @@
-//! A minimal HTTP server with entity tags, which also acts as a proxy.
+//! A file server with entity tags, which also acts as a proxy.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use vatra_testing::http::{self, Response};
 
 pub(crate) struct Request {
     /// The path, or the absolute URL of a request to a proxy. For a MISP search, it is followed by `#` and the UUID.
@@ -31,18 +31,14 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a server that keeps listening until the process exits.
     pub(crate) fn start() -> anyhow::Result<Server> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        let server = Server {
-            url: format!("http://{}", listener.local_addr()?),
-            state: Arc::default(),
-        };
-        let state = server.state.clone();
-        std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                serve(&state, &stream);
-            }
-        });
-        Ok(server)
+        let state = Arc::new(Mutex::new(State::default()));
+        let shared = state.clone();
+        let address = http::serve(Ipv4Addr::LOCALHOST, move |request| {
+            Some(serve(&mut shared.lock(), &request))
+        })?;
+
+        let url = format!("http://{address}");
+        Ok(Server { url, state })
     }
 
     pub(crate) fn put(&self, target: &str, body: impl ToString) {
@@ -70,51 +66,29 @@ impl Server {
     }
 }
 
-fn serve(state: &Mutex<State>, mut stream: &TcpStream) -> Option<()> {
-    let mut reader = BufReader::new(stream);
-    let head = Vec::from_iter(
-        reader
-            .by_ref()
-            .lines()
-            .map_while(|line| line.ok().filter(|line| !line.is_empty())),
-    );
-    let header = |name: &str| {
-        head.iter()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+fn serve(state: &mut State, request: &http::Request) -> Response {
+    let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
+    let target = match body["uuid"].as_str() {
+        Some(uuid) => format!("{}#{uuid}", request.path),
+        None => request.path.clone(),
     };
-    let mut body = vec![0; header("content-length").map_or(Some(0), |length| length.parse().ok())?];
-    reader.read_exact(&mut body).ok()?;
 
-    let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-    let path = head.first()?.split(' ').nth(1)?;
-    let target = body["uuid"]
-        .as_str()
-        .map_or(path.to_owned(), |uuid| format!("{path}#{uuid}"));
-    let (status, content) = state
-        .lock()
-        .files
-        .get(&target)
-        .cloned()
-        .unwrap_or((404, String::new()));
+    let file = state.files.get(&target).cloned();
+    let (status, content) = file.unwrap_or((404, String::new()));
     let etag = format!("\"{}\"", hex::encode(&Sha256::digest(&content)[..8]));
-    let (status, extra, content) = match status {
-        200 if header("if-none-match") == Some(&etag) => (304, format!("ETag: {etag}"), ""),
-        302 => (302, format!("Location: {content}"), ""),
-        429 => (429, "Retry-After: 3600".to_owned(), ""),
-        _ => (status, format!("ETag: {etag}"), content.as_str()),
+    let is_cached = request.header("if-none-match") == Some(&etag);
+    let response = match status {
+        200 if is_cached => Response::new(304, "").with_header("ETag", &etag),
+        302 => Response::new(302, "").with_header("Location", &content),
+        429 => Response::new(429, "").with_header("Retry-After", "3600"),
+        _ => Response::new(status, &content).with_header("ETag", &etag),
     };
 
-    let authorization = header("authorization").map(str::to_owned);
-    state.lock().requests.push(Request {
+    state.requests.push(Request {
         target,
-        authorization,
+        authorization: request.header("authorization").map(str::to_owned),
         body,
-        status,
+        status: response.status,
     });
-
-    let length = content.len();
-    let response = format!(
-        "HTTP/1.1 {status} \r\n{extra}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{content}"
-    );
-    stream.write_all(response.as_bytes()).ok()
+    response
 }

@@ -3,27 +3,18 @@
 mod fake_node;
 
 use std::fs;
-use std::process::{Command, Output, Stdio};
+use std::path::Path;
+use std::process::{Command, Output};
 
 use serde_json::{Value, json};
+use vatra_testing::http::Response;
 
-use fake_node::{FakeNode, FakeResponse};
+use self::fake_node::FakeNode;
+use crate::program::{run, stderr, stdout};
 
 fn vatra(node: &FakeNode, arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
-    command
-        .args(arguments)
-        .args(["--api", node.url(), "--token", "t0ken"])
-        .stdin(Stdio::null());
-    command.output().expect("failed to run vatra")
-}
-
-fn stdout(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
+    let target = ["--api", node.url(), "--token", "t0ken"];
+    run(Path::new("."), &[arguments, &target].concat())
 }
 
 const PUBLISH: [&str; 7] = [
@@ -80,7 +71,7 @@ fn assert_body(body: &[u8], expected: &Value) {
 }
 
 /// Responds to an import. The title `old` is unchanged, `bad` is rejected, and any other is new.
-fn import_report(body: &[u8]) -> FakeResponse {
+fn import_report(body: &[u8]) -> Response {
     let request: Value = serde_json::from_slice(body).expect("request is valid JSON");
     let items = request["items"].as_array().expect("request has items");
     let titled = |title: &'static str| {
@@ -95,7 +86,7 @@ fn import_report(body: &[u8]) -> FakeResponse {
         "new": items.len() - unchanged - problems.len(), "unchanged": unchanged,
         "rejected": problems.len(), "left_out": {}, "problems": problems,
     });
-    FakeResponse::json(200, &report)
+    Response::json(200, &report)
 }
 
 fn line(title: &str) -> String {
@@ -105,7 +96,7 @@ fn line(title: &str) -> String {
 #[test]
 fn publish_sends_fields_idempotency_key_and_token() {
     let id = "ab".repeat(16);
-    let node = FakeNode::start(|_| FakeResponse::json(201, &write_result()));
+    let node = FakeNode::start(|_| Response::json(201, &write_result()));
     let output = vatra(&node, &PUBLISH);
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(stdout(&output), format!("published {id} at position 7\n"));
@@ -132,7 +123,7 @@ fn ambiguous_id_prefix_is_rejected() {
         alert(0, json!({"id": "0b".repeat(15) + "0c", "title": "Port"})),
     ];
     let response = json!({"items": candidates, "next": null, "total": 2});
-    let node = FakeNode::start(move |_| FakeResponse::json(200, &response));
+    let node = FakeNode::start(move |_| Response::json(200, &response));
     let output = vatra(&node, &["alert", "cancel", "0b0b0b0b"]);
     assert_eq!(output.status.code(), Some(1));
 
@@ -159,7 +150,7 @@ fn ambiguous_id_prefix_is_rejected() {
 fn problem_is_printed_with_field_detail_and_remedy() {
     let problem = json!({"type": "about:blank", "title": "Unprocessable", "status": 422, "field": "title",
         "detail": "is 300 characters, at most 256", "remedy": "shorten it"});
-    let node = FakeNode::start(move |_| FakeResponse::json(422, &problem));
+    let node = FakeNode::start(move |_| Response::json(422, &problem));
     let output = vatra(&node, &PUBLISH);
     assert_eq!(output.status.code(), Some(1));
     assert_eq!(
@@ -170,7 +161,7 @@ fn problem_is_printed_with_field_detail_and_remedy() {
 
 #[test]
 fn untrusted_responses_are_sanitised_or_rejected() {
-    let node = FakeNode::start(|_| FakeResponse::text(500, "\u{1b}[2Jboom".into()));
+    let node = FakeNode::start(|_| Response::text(500, "\u{1b}[2Jboom"));
     let output = vatra(&node, &["status"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(
@@ -180,7 +171,7 @@ fn untrusted_responses_are_sanitised_or_rejected() {
     );
 
     let alert = json!({"items": [alert(0, json!({"title": "a\u{1b}]0;x\u{7}b\u{202e}c"}))], "next": null, "total": 1});
-    let node = FakeNode::start(move |_| FakeResponse::json(200, &alert));
+    let node = FakeNode::start(move |_| Response::json(200, &alert));
     let output = vatra(&node, &["alert", "list"]);
     assert_eq!(output.status.code(), Some(0));
     assert!(
@@ -189,7 +180,7 @@ fn untrusted_responses_are_sanitised_or_rejected() {
         stdout(&output)
     );
 
-    let node = FakeNode::start(|_| FakeResponse::text(200, "<html>".into()));
+    let node = FakeNode::start(|_| Response::text(200, "<html>"));
     assert!(stderr(&vatra(&node, &["status"])).contains("unexpected response"));
 }
 
@@ -277,7 +268,7 @@ fn interrupted_import_exits_with_4() {
         if request.body.len() > 10_000 {
             import_report(&request.body)
         } else {
-            FakeResponse::truncated("{")
+            Response::truncated("{")
         }
     });
 
@@ -303,7 +294,7 @@ fn list_follows_page_cursors() {
         } else {
             json!("c 1")
         };
-        FakeResponse::json(
+        Response::json(
             200,
             &json!({"items": [alert(u8::from(next.is_null()), json!({}))], "next": next, "total": 2}),
         )
@@ -341,7 +332,7 @@ fn gravest_sorts_by_severity_with_one_line_per_alert() {
             .unwrap();
         let changes = json!({"id": "0123456789abcdef".repeat(2), "severity": severity, "title": "long title ".repeat(20)});
         let alert = alert(0, changes);
-        FakeResponse::json(200, &json!({"items": [alert], "next": null, "total": 7}))
+        Response::json(200, &json!({"items": [alert], "next": null, "total": 7}))
     });
 
     let output = vatra(
@@ -397,7 +388,7 @@ fn search_continues_past_empty_pages() {
             }
             Some(_) => json!({"items": [], "next": "3", "total": 0}),
         };
-        FakeResponse::json(200, &page)
+        Response::json(200, &page)
     });
 
     let output = vatra(&node, &["alert", "list", "--text", "rare"]);
@@ -422,7 +413,7 @@ fn search_continues_past_empty_pages() {
 fn searches_warn_and_exit_with_3_if_index_is_behind() {
     let node = FakeNode::start(|_| {
         let empty = json!({"items": [], "next": null, "total": 0, "tlp": "clear", "unrecognised": [], "index_behind": true});
-        FakeResponse::json(200, &empty)
+        Response::json(200, &empty)
     });
 
     let dir = tempfile::tempdir().unwrap();
@@ -478,13 +469,11 @@ fn tail_reconnects_from_last_cursor() {
         };
         match request.path.as_str() {
             "/api/v1/stream.ndjson?from=start" => {
-                FakeResponse::truncated(&format!("{}\n{}\n{{\"type", event(1), event(2)))
+                Response::truncated(&format!("{}\n{}\n{{\"type", event(1), event(2)))
             }
-            "/api/v1/stream.ndjson?cursor=s.2" => {
-                FakeResponse::text(200, format!("{}\n", event(3)))
-            }
-            "/api/v1/stream.ndjson?cursor=s.3" => FakeResponse::json(410, &problem(410, "too old")),
-            other => FakeResponse::json(404, &problem(404, other)),
+            "/api/v1/stream.ndjson?cursor=s.2" => Response::text(200, &format!("{}\n", event(3))),
+            "/api/v1/stream.ndjson?cursor=s.3" => Response::json(410, &problem(410, "too old")),
+            other => Response::json(404, &problem(404, other)),
         }
     });
     let output = vatra(&node, &["tail", "--from-start", "--json", "--count", "3"]);
@@ -611,7 +600,7 @@ fn commands_use_expected_api_routes() {
 
     for (arguments, method, path, body) in cases {
         let node = FakeNode::start(|request| {
-            FakeResponse::json(200, &response_to(&request.method, &request.path))
+            Response::json(200, &response_to(&request.method, &request.path))
         });
         let output = vatra(&node, &arguments);
         assert_eq!(
@@ -631,7 +620,7 @@ fn commands_use_expected_api_routes() {
 #[test]
 fn dir_option_supplies_api_address_and_token() {
     let node = FakeNode::start(|request| {
-        FakeResponse::json(200, &response_to(&request.method, &request.path))
+        Response::json(200, &response_to(&request.method, &request.path))
     });
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");

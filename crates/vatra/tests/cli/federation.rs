@@ -3,41 +3,10 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-fn vatra(home: &Path, line: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
-    command
-        .args(line.split_whitespace())
-        .current_dir(home)
-        .stdin(Stdio::null());
-    command.output().expect("failed to run vatra")
-}
-
-fn succeed(home: &Path, line: &str) -> String {
-    let output = vatra(home, line);
-    assert_eq!(
-        output.status.code(),
-        Some(0),
-        "{line}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8(output.stdout).expect("output is UTF-8")
-}
-
-/// Runs a command that must exit with code 1 and returns its standard error.
-fn fail(home: &Path, line: &str) -> String {
-    let output = vatra(home, line);
-    assert_eq!(
-        output.status.code(),
-        Some(1),
-        "{line}: {}",
-        String::from_utf8_lossy(&output.stdout)
-    );
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
+use crate::program::{fail, succeed};
 
 fn mode(path: PathBuf) -> u32 {
     fs::metadata(path)
@@ -158,13 +127,21 @@ fn charter_requires_majority_and_detects_tampering() {
             .contains("0 of 2 required signatures; signed by no members")
     );
 
-    succeed(home, "charter sign draft --member LT");
-    let error = fail(home, "charter verify draft --out charter.vatra");
-    assert!(
-        error.contains("1 of 2 required signatures; signed by LT"),
-        "{error}"
-    );
-    assert!(!home.join("charter.vatra").exists());
+    succeed(home, "charter new --federation coup --out coup");
+    for code in ["UA", "LT", "PL"] {
+        succeed(home, &format!("charter add coup {code}/member.toml"));
+    }
+
+    for (draft, signer) in [("draft", "LT"), ("coup", "UA")] {
+        succeed(home, &format!("charter sign {draft} --member {signer}"));
+        let error = fail(home, &format!("charter verify {draft} --out charter.vatra"));
+        let expected = format!("1 of 2 required signatures; signed by {signer}");
+        assert!(error.contains(&expected), "{error}");
+        assert!(!home.join("charter.vatra").exists());
+    }
+
+    // The signature has bound the keys of UA to the federation that was never founded.
+    fs::remove_file(home.join("UA/federation.toml")).unwrap();
 
     let error = fail(home, "charter new --from draft --out third");
     assert!(

@@ -3,4 +3,5 @@
 mod client;
 mod federation;
 mod node;
+mod program;
 mod usage;

@@ -6,50 +6,16 @@ use std::fs::{self, File};
 use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::program::{fail, stderr, stdout, succeed, vatra};
+
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-
-fn vatra(home: &Path, line: &str) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
-    command
-        .args(line.split_whitespace())
-        .current_dir(home)
-        .stdin(Stdio::null());
-    command.output().expect("failed to run vatra")
-}
-
-fn stdout(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-fn succeed(home: &Path, line: &str) -> String {
-    let output = vatra(home, line);
-    assert_eq!(output.status.code(), Some(0), "{line}: {}", stderr(&output));
-    stdout(&output)
-}
-
-/// Runs a command that must exit with code 1 and returns its standard error.
-fn fail(home: &Path, line: &str) -> String {
-    let output = vatra(home, line);
-    assert_eq!(
-        output.status.code(),
-        Some(1),
-        "{line}: {}{}",
-        stdout(&output),
-        stderr(&output)
-    );
-    stderr(&output)
-}
 
 /// Creates a lab of two members, peered with each other, on free ports.
 fn lab(home: &Path) {
@@ -492,7 +458,7 @@ fn commands_run_as_root_preserve_ownership() {
     /// Unprivileged user ID that stands in for the service account.
     const USER: u32 = 65_534;
     if !rustix::process::geteuid().is_root() {
-        vatra_skip::skip("this test requires root");
+        vatra_testing::skip("this test requires root");
         return;
     }
     let home = tempfile::tempdir().unwrap();

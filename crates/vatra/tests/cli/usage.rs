@@ -2,20 +2,13 @@
 
 use std::fs;
 use std::net::TcpListener;
-use std::process::{Command, Output, Stdio};
+use std::path::Path;
+use std::process::Output;
+
+use crate::program::{run, stderr};
 
 fn vatra(arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
-    command
-        .args(arguments)
-        .env_remove("VATRA_API")
-        .env_remove("VATRA_TOKEN")
-        .stdin(Stdio::null());
-    command.output().expect("failed to run vatra")
-}
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
+    run(Path::new("."), arguments)
 }
 
 #[test]

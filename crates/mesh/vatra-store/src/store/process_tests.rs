@@ -219,7 +219,7 @@ impl SmallDisk {
         if status.is_ok_and(|status| status.success()) {
             Some(SmallDisk { mount, _dir: dir })
         } else {
-            vatra_skip::skip("mounting a tmpfs requires root");
+            vatra_testing::skip("mounting a tmpfs requires root");
             None
         }
     }

@@ -1,7 +1,9 @@
-//! Reporting of tests that cannot run on this host, for the tests of all crates.
+//! Support for the tests of all crates: an [`http`] server, and reporting of tests that cannot run on this host.
 //!
 //! Rust's test harness cannot skip a test at run time, so such a test returns early and lists itself with [`skip`].
 //! `make test-all` then counts it as skipped instead of passed.
+
+pub mod http;
 
 use std::env;
 use std::fmt::Display;
