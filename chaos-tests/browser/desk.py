@@ -1,10 +1,9 @@
-"""Test drivers for a node: `Node` calls its HTTP API, and `Desk` also opens its console in a browser."""
+"""Drives the console of a node in a browser."""
 
 import importlib.resources
 import json
-import time
-import urllib.error
-import urllib.request
+import pathlib
+import sys
 
 from selenium import webdriver
 from selenium.common.exceptions import WebDriverException
@@ -12,71 +11,12 @@ from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
+sys.path.insert(0, str(pathlib.Path(__file__).parents[1] / "support"))
+from driver import ApiError, Node, wait_until
+
 AXE = (importlib.resources.files("axe_core_python") / "axe.min.js").read_text(
     encoding="utf-8"
 )
-# Generous, for a loaded two-core host. A working page needs far less.
-TIMEOUT_SECONDS = 30
-
-
-class Node:
-    """A minimal client for a node's HTTP API."""
-
-    def __init__(self, url, token):
-        self.url = url
-        self.token = token
-
-    def call(
-        self, method, path, body=None, root="/api/v1", media_type="application/json"
-    ):
-        request = urllib.request.Request(
-            f"{self.url}{root}{path}",
-            method=method,
-            data=None if body is None else json.dumps(body).encode(),
-            headers={
-                "Authorization": f"Bearer {self.token}",
-                "Content-Type": media_type,
-                "Accept": media_type,
-            },
-        )
-        with urllib.request.urlopen(request) as response:
-            return json.load(response)
-
-    def publish(self, title, **fields):
-        draft = {
-            "title": title,
-            "severity": "severe",
-            "kind": "outage",
-            "sectors": ["energy"],
-            "tlp": "green",
-        }
-
-        return self.call("POST", "/alerts", draft | fields)["id"]
-
-    def submit(self, number, name, **properties):
-        """Posts an unlabelled STIX indicator to the inbox. The same `number` makes a new version of the same object."""
-        at = "2026-01-14T06:00:00.000Z"
-        indicator = {
-            "type": "indicator",
-            "spec_version": "2.1",
-            "id": f"indicator--8e2e2d2b-17d4-4cbf-938f-{number:012}",
-        }
-        indicator |= {
-            "created": at,
-            "modified": at,
-            "valid_from": at,
-            "name": name,
-            "pattern_type": "stix",
-        }
-
-        indicator |= {
-            "pattern": f"[domain-name:value = 'bad{number}.example']",
-            **properties,
-        }
-        path = "/api/ops/collections/inbox/objects/"
-        media_type = "application/taxii+json;version=2.1"
-
-        return self.call("POST", path, {"objects": [indicator]}, "", media_type)["id"]
 
 
 class Desk(Node):
@@ -106,6 +46,31 @@ class Desk(Node):
             features=[{"name": "prefers-color-scheme", "value": theme}],
         )
 
+    def submit(self, number, name, **properties):
+        """Posts an unlabelled STIX indicator to the inbox. The same `number` makes a new version of the same object."""
+        at = "2026-01-14T06:00:00.000Z"
+        indicator = {
+            "type": "indicator",
+            "spec_version": "2.1",
+            "id": f"indicator--8e2e2d2b-17d4-4cbf-938f-{number:012}",
+        }
+        indicator |= {
+            "created": at,
+            "modified": at,
+            "valid_from": at,
+            "name": name,
+            "pattern_type": "stix",
+        }
+
+        indicator |= {
+            "pattern": f"[domain-name:value = 'bad{number}.example']",
+            **properties,
+        }
+        path = "/api/ops/collections/inbox/objects/"
+        media_type = "application/taxii+json;version=2.1"
+
+        return self.call("POST", path, {"objects": [indicator]}, "", media_type)["id"]
+
     def command(self, name, **parameters):
         return self.browser.execute_cdp_cmd(name, parameters)
 
@@ -123,18 +88,11 @@ class Desk(Node):
 
     def until(self, description, condition):
         """Polls `condition` and returns its first truthy result. Retries if an element is replaced meanwhile."""
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while time.monotonic() < deadline:
-            try:
-                if found := condition():
-                    return found
-            except (WebDriverException, urllib.error.HTTPError):
-                pass
-
-            time.sleep(0.03)
-
-        raise AssertionError(
-            f"{self.url}: timed out waiting for {description}. Page text:\n{self.run('return document.body.innerText')}"
+        return wait_until(
+            f"{description} at {self.url}",
+            condition,
+            retry_on=(WebDriverException, ApiError),
+            explain=lambda: self.run("return document.body.innerText"),
         )
 
     def find(self, css, text=""):

@@ -55,22 +55,13 @@ def expect_notification(desk, text):
 
 def publish_all(desk, drafts):
     """Publishes many alerts in one request."""
-    common = {
-        "severity": "severe",
-        "kind": "vulnerability",
-        "sectors": ["energy"],
-        "tlp": "green",
-    }
-    lines = "".join(json.dumps(common | draft) + "\n" for draft in drafts).encode()
-    headers = {
-        "Authorization": f"Bearer {desk.token}",
-        "Content-Type": "application/x-ndjson",
-    }
+    common = desk.ALERT | {"kind": "vulnerability"}
+    lines = "".join(json.dumps(common | draft) + "\n" for draft in drafts)
+    headers = {"Content-Type": "application/x-ndjson"}
 
-    with urllib.request.urlopen(
-        urllib.request.Request(f"{desk.url}/api/v1/alerts/bulk", lines, headers)
-    ) as response:
-        return [json.loads(line)["id"] for line in response]
+    status, response = desk.send("POST", "/alerts/bulk", lines, headers)
+    assert status == 200, response
+    return [json.loads(line)["id"] for line in response.splitlines()]
 
 
 def cut_link():

@@ -11,10 +11,11 @@ import sys
 import urllib.error
 import urllib.request
 
-from desk import Desk
+from desk import Desk, Node
 from selenium.webdriver.common.keys import Keys
 
 BINARY, DIRECTORY, CHROMIUM, CHROMEDRIVER, URL, TOKEN = sys.argv[1:]
+vatra = Node(URL, TOKEN, BINARY, DIRECTORY).cli
 CONFIG = """
 [api.oidc]
 issuer = "{issuer}"
@@ -39,15 +40,6 @@ window.fetch = (url, options) => {
     if (url.endsWith('/callback')) localStorage.callback = options.body;
     return send(url, options);
 };"""
-
-
-def vatra(*arguments):
-    return subprocess.run(
-        [BINARY, *arguments, "--dir", DIRECTORY],
-        check=True,
-        capture_output=True,
-        text=True,
-    ).stdout
 
 
 def send(path, cookie, body=None, headers={"Vatra-Session": "1"}):

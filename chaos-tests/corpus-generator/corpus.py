@@ -6,18 +6,15 @@ Real nodes play the history in corpus_history.py. Keys and times differ in every
 released is never written again. docs/reference/corpus.md describes the files. Requires age-keygen.
 """
 
-import argparse
-import contextlib
 import hashlib
 import json
 import shutil
 import subprocess
-import tempfile
 import tomllib
 from pathlib import Path
 
 from corpus_history import MEMBERS, History
-from corpus_lab import Lab, keys_of, wait_until
+from corpus_lab import generation, keys_of, wait_until
 
 # The member whose sealing keys give the expected records.
 READER = "UA"
@@ -89,9 +86,9 @@ def items(node, path):
 def records_at(node):
     alerts = []
     files = []
-    notes = items(node, "alerts?kind=note&")
-    for listed in items(node, "alerts?realm=ops,exercise&") + notes:
-        path = f"alerts/{listed['id']}"
+    notes = items(node, "/alerts?kind=note&")
+    for listed in items(node, "/alerts?realm=ops,exercise&") + notes:
+        path = f"/alerts/{listed['id']}"
         view = node.get(path)
         view["indicators"] = items(node, f"{path}/indicators?")
         alerts.append(normative(view))
@@ -102,7 +99,7 @@ def records_at(node):
             if hashlib.sha256(content).hexdigest() == sha256:
                 files.append({"alert": view["id"], "sha256": sha256})
 
-    listed = items(node, "contacts?status=active,left,expired&")
+    listed = items(node, "/contacts?status=active,left,expired&")
     contacts = [normative(view) for view in listed]
     return {
         "alerts": sorted(alerts, key=lambda view: view["id"]),
@@ -138,7 +135,7 @@ def write_keys(history, out):
 def write_records(history, out):
     """Writes the records of a node that took part, after checking that a new node derives them from the bundle."""
     records = records_at(history.ua)
-    status = history.ua.get("status")
+    status = history.ua.get("/status")
     for kind in "alerts", "contacts":
         assert len(records[kind]) == status[kind], f"some {kind} are not listed"
 
@@ -160,7 +157,7 @@ def write_backup(history, out):
     node = history.ua
 
     def has_three_voters():
-        group = node.get("status")["site_group"]
+        group = node.get("/status")["site_group"]
         voters = [member for member in group["members"] if member["votes"]]
         return group["has_quorum"] and len(voters) == 3
 
@@ -195,24 +192,7 @@ def write_backup(history, out):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("vatra", type=Path, help="the program that writes the formats")
-    parser.add_argument("directory", type=Path, help="such as corpus/2")
-    parser.add_argument("--base-port", type=int, default=9400)
-    arguments = parser.parse_args()
-
-    binary = arguments.vatra.resolve()
-    directory = arguments.directory.resolve()
-
-    with (
-        tempfile.TemporaryDirectory(prefix="corpus-") as scratch,
-        contextlib.chdir(scratch),
-        Lab(binary, arguments.base_port) as lab,
-    ):
-        out = Path("out")
-        out.mkdir()
-
-        lab.create(MEMBERS)
+    with generation(__doc__, MEMBERS) as (lab, out, directory):
         history = History(lab)
         history.play()
 

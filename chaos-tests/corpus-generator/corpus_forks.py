@@ -5,15 +5,11 @@ Usage: corpus_forks.py VATRA DIRECTORY
 docs/reference/corpus.md describes the files. The title of each record names the rule that it shows.
 """
 
-import argparse
-import contextlib
 import json
 import shutil
-import tempfile
-from pathlib import Path
 
 from corpus import READER, records_at
-from corpus_lab import Lab, keys_of, wait_until
+from corpus_lab import generation, keys_of, wait_until
 
 MEMBERS = {"UA": 1, "LT": 1, "PL": 1, "EE": 1}
 
@@ -45,7 +41,7 @@ class History:
         self.absent[pruned] = "pruned"
 
         self.lab.converge()
-        path = f"alerts/{pruned}"
+        path = f"/alerts/{pruned}"
         wait_until("a checkpoint", lambda: ua.send("GET", path)[0] == 404)
         self.lab.amend_charter(ua, MEMBERS, ["retention"], ["grace", "14d"])
 
@@ -64,7 +60,7 @@ class History:
         self.absent[dropped[0]] = "on a branch that the cutoff does not pin"
         ee.stop()
 
-        change = ua.get(f"alerts/{kept[-1]}/history")["items"][0]
+        change = ua.get(f"/alerts/{kept[-1]}/history")["items"][0]
         keep = ["--keep", f"{change['log']}:{change['seq']}"]
         self.lab.amend_charter(ua, ["UA", "LT", "PL"], ["revoke", ee.name, *keep])
 
@@ -112,7 +108,7 @@ class History:
             other.start()
         self.lab.converge()
 
-        paths = [f"alerts/{record}" for branch in branches for record in branch]
+        paths = [f"/alerts/{record}" for branch in branches for record in branch]
         assert all(self.ua.get(path)["forked"] for path in paths)
         return branches
 
@@ -141,24 +137,7 @@ def write(history, out):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("vatra", type=Path, help="the program that writes the formats")
-    parser.add_argument("directory", type=Path, help="such as corpus/2/forks")
-    parser.add_argument("--base-port", type=int, default=9400)
-    arguments = parser.parse_args()
-
-    binary = arguments.vatra.resolve()
-    directory = arguments.directory.resolve()
-
-    with (
-        tempfile.TemporaryDirectory(prefix="corpus-") as scratch,
-        contextlib.chdir(scratch),
-        Lab(binary, arguments.base_port) as lab,
-    ):
-        out = Path("out")
-        out.mkdir()
-
-        lab.create(MEMBERS)
+    with generation(__doc__, MEMBERS) as (lab, out, directory):
         history = History(lab)
         history.play()
 

@@ -87,7 +87,7 @@ class History:
                 ua.end(record, "resolve")
 
             def is_pruned():
-                paths = (f"alerts/{record}" for record in (imported, sealed))
+                paths = (f"/alerts/{record}" for record in (imported, sealed))
                 return all(lt.send("GET", path)[0] == 404 for path in paths)
 
             wait_until("a checkpoint", is_pruned)
@@ -504,7 +504,7 @@ class History:
                 note=PARAGRAPHS.replace(word, "edited"),
             )
 
-        ua.request("DELETE", f"contacts/{left}")
+        ua.call("DELETE", f"/contacts/{left}")
         ua2.edit_contact(left, team="Edited concurrently")
         yield
 
@@ -581,7 +581,7 @@ class History:
 
         wait_until(
             "the ending of the copy",
-            lambda: ua.get(f"alerts/{copy}")["status"] == "resolved",
+            lambda: ua.get(f"/alerts/{copy}")["status"] == "resolved",
         )
 
     def erasures(self):
@@ -619,7 +619,7 @@ class History:
         record = ua.publish("Exercise", exercise="lantern", severity="severe")
 
         def is_received():
-            responses = ua.get(f"alerts/{record}").get("responses", {})
+            responses = ua.get(f"/alerts/{record}").get("responses", {})
             return "received_at" in responses.get("LT", {})
 
         wait_until("the exercise at LT", is_received)

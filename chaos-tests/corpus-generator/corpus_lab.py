@@ -1,62 +1,48 @@
 """Runs the real nodes that write the frozen corpus, through their CLI and HTTP API only. Imported by its generators."""
 
+import argparse
 import contextlib
-import http.client
-import json
-import shutil
-import subprocess
+import functools
+import sys
+import tempfile
 import time
 from pathlib import Path
 
-TIMEOUT_SECONDS = 120
+sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
+import driver
+
+wait_until = functools.partial(
+    driver.wait_until, seconds=120, interval=0.25, retry_on=ConnectionError
+)
 
 
-def wait_until(description, condition):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < deadline:
-        with contextlib.suppress(ConnectionError):
-            if condition():
-                return
-        time.sleep(0.25)
+@contextlib.contextmanager
+def generation(description, members):
+    """Parses a generator's arguments. Yields a temporary lab, a scratch directory, and the directory to write."""
+    parser = argparse.ArgumentParser(description=description.splitlines()[0])
+    parser.add_argument("vatra", type=Path, help="the program that writes the formats")
+    parser.add_argument(
+        "directory", type=Path, help="such as corpus/2 or corpus/2/forks"
+    )
+    parser.add_argument("--base-port", type=int, default=9400)
+    arguments = parser.parse_args()
 
-    raise TimeoutError(f"timed out waiting for {description}")
+    binary = arguments.vatra.resolve()
+    directory = arguments.directory.resolve()
+
+    with (
+        tempfile.TemporaryDirectory(prefix="corpus-") as scratch,
+        contextlib.chdir(scratch),
+        Lab(binary, arguments.base_port, Node) as lab,
+    ):
+        out = Path("out")
+        out.mkdir()
+
+        lab.create(members)
+        yield lab, out, directory
 
 
-class Lab:
-    """A federation in the current directory. All paths are relative, because audit logs record them."""
-
-    def __init__(self, binary, base_port):
-        self.binary = binary
-        self.base_port = base_port
-        self.nodes = {}
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        for node in self.running():
-            node.process.kill()
-            node.process.wait()
-
-    def create(self, sizes):
-        """Creates the nodes. `sizes` maps each member to its number of nodes."""
-        nodes_max = max(sizes.values())
-        self.vatra(
-            *["lab", "new", "--dir", "lab", "--members", ",".join(sizes)],
-            *["--nodes-per-site", nodes_max, "--base-port", self.base_port],
-        )
-
-        for member, size in sizes.items():
-            for number in range(1, nodes_max + 1):
-                node = self.adopt(f"{member.lower()}-{number}")
-                if number > size:
-                    shutil.rmtree(node.dir)
-
-    def adopt(self, name):
-        """Adds a node with the next pair of ports."""
-        self.nodes[name] = Node(self, name, self.base_port + 2 * len(self.nodes))
-        return self.nodes[name]
-
+class Lab(driver.Lab):
     def replace_with_reader(self, member, charter):
         """Stops all nodes, and starts a new one of `member` that has no peers."""
         for node in self.running():
@@ -72,22 +58,6 @@ class Lab:
         reader.start()
         return reader
 
-    def vatra(self, *arguments):
-        command = [self.binary, *map(str, arguments)]
-        result = subprocess.run(
-            command,
-            check=False,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-        )
-        if result.returncode != 0:
-            raise RuntimeError(f"{command} failed: {result.stdout}{result.stderr}")
-        return result.stdout
-
-    def running(self):
-        return [node for node in self.nodes.values() if node.process]
-
     def converge(self, nodes=None):
         """Waits until the nodes, by default all that run, have the same charter, entries and views."""
         nodes = nodes or self.running()
@@ -96,11 +66,11 @@ class Lab:
             states = set()
             audiences = {}
             for node in nodes:
-                status = node.get("status")
+                status = node.get("/status")
                 frontier = status["frontier"]["hash"]
                 states.add((status["charter_hash"], frontier, status["digest"]))
 
-                for audience in node.get("audiences")["items"]:
+                for audience in node.get("/audiences")["items"]:
                     name = tuple(audience["audience"])
                     audiences.setdefault(name, set()).add(audience["digest"])
 
@@ -130,7 +100,7 @@ class Lab:
 
     def amend_charter(self, node, signers, *edits):
         """Installs an epoch at `node`. Each edit is a subcommand of `vatra charter` and its arguments."""
-        draft = f"epoch-{node.get('status')['charter_epoch'] + 1}.draft"
+        draft = f"epoch-{node.get('/status')['charter_epoch'] + 1}.draft"
         node.cli("charter", "new", "--out", draft)
         for command, *arguments in edits:
             node.cli("charter", command, draft, *arguments)
@@ -144,101 +114,48 @@ def keys_of(member):
     return Path("lab/members") / member.lower()
 
 
-class Node:
-    def __init__(self, lab, name, mesh_port):
-        self.lab = lab
-        self.name = name
-        self.dir = Path("lab") / name
-        self.mesh_port = mesh_port
-        self.api_port = mesh_port + 1
-        self.process = None
-        self.group = []
-
-    def start(self):
-        command = [self.lab.binary, "node", "run", "--dir", self.dir]
-        with open(f"{self.name}.log", "ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
-        wait_until(f"the start of {self.name}", lambda: self.get("status"))
-
-    def stop(self):
-        self.process.terminate()
-        self.process.wait()
-        self.process = None
+class Node(driver.LabNode):
+    ALERT = driver.Node.ALERT | {"kind": "incident", "severity": "moderate"}
+    # The nodes on its side of a partition.
+    group = ()
 
     def is_cut_off(self):
-        links = self.get("status")["links"]
+        links = self.get("/status")["links"]
         linked = {link["name"] for link in links if link["state"] == "up"}
         return linked <= {node.name for node in self.group}
 
-    def cli(self, *arguments):
-        return self.lab.vatra(*arguments, "--dir", self.dir)
-
-    def send(self, method, path, body=None):
-        """Sends a request to a path below /api/v1/, and returns the status and the body of the response."""
-        token = (self.dir / "admin.token").read_text().strip()
-        headers = {
-            "Authorization": f"Bearer {token}",
-            "Content-Type": "application/json",
-        }
-        content = None if body is None else json.dumps(body)
-
-        connection = http.client.HTTPConnection("127.0.0.1", self.api_port)
-        with contextlib.closing(connection):
-            connection.request(method, f"/api/v1/{path}", content, headers)
-            response = connection.getresponse()
-            return response.status, response.read()
-
-    def request(self, method, path, body=None):
-        status, content = self.send(method, path, body)
-        if status >= 300:
-            raise RuntimeError(f"{self.name}: {method} {path}: {status} {content}")
+    def call(self, method, path, body=None):
+        result = super().call(method, path, body)
 
         # Timestamps count milliseconds. This keeps the order of writes at different nodes the same in every run.
         time.sleep(0.002)
-        return json.loads(content or "null")
-
-    def get(self, path):
-        return self.request("GET", path)
-
-    def publish(self, title, **fields):
-        return self.request("POST", "alerts", alert(title, **fields))["id"]
+        return result
 
     def mirror(self, external_id, title, **fields):
         """Imports the state of an alert at its source, which makes automatic changes."""
-        path = f"alerts/by-external-id/{external_id}"
-        return self.request("PUT", path, alert(title, **fields))["id"]
+        path = f"/alerts/by-external-id/{external_id}"
+        return self.call("PUT", path, self.alert(title, **fields))["id"]
 
     def edit(self, record, **fields):
-        self.request("PATCH", f"alerts/{record}", fields)
+        self.call("PATCH", f"/alerts/{record}", fields)
 
     def end(self, record, verb):
-        self.request("POST", f"alerts/{record}/{verb}", {"reason": f"By {self.name}"})
+        self.call("POST", f"/alerts/{record}/{verb}", {"reason": f"By {self.name}"})
 
     def respond(self, record, **fields):
-        self.request("PUT", f"alerts/{record}/response", fields)
+        self.call("PUT", f"/alerts/{record}/response", fields)
 
     def comment(self, record, text, **fields):
-        self.request("POST", f"alerts/{record}/comments", {"text": text, **fields})
+        self.call("POST", f"/alerts/{record}/comments", {"text": text, **fields})
 
     def readdress(self, record, **fields):
-        return self.request("POST", f"alerts/{record}/readdress", fields)["id"]
+        return self.call("POST", f"/alerts/{record}/readdress", fields)["id"]
 
     def add_contact(self, name, **fields):
-        return self.request("POST", "contacts", {"name": name, **fields})["id"]
+        return self.call("POST", "/contacts", {"name": name, **fields})["id"]
 
     def edit_contact(self, record, **fields):
-        self.request("PATCH", f"contacts/{record}", fields)
+        self.call("PATCH", f"/contacts/{record}", fields)
 
     def erase(self, record, *options):
         self.cli("erase", record, "--reason", "Personal data", *options)
-
-
-def alert(title, **fields):
-    return {
-        "kind": "incident",
-        "title": title,
-        "severity": "moderate",
-        "sectors": ["energy"],
-        "tlp": "green",
-        **fields,
-    }

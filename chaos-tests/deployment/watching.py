@@ -5,21 +5,23 @@ dashboard use, data for every dashboard query, and pending or firing alerts for 
 """
 
 import argparse
-import atexit
+import contextlib
 import json
 import pathlib
 import re
-import shutil
+import signal
 import socket
 import subprocess
+import sys
 import tempfile
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
 
+sys.path.insert(0, str(pathlib.Path(__file__).parents[1] / "support"))
+from driver import Lab, wait_until
+
 SITES = ["UA", "LT", "PL"]
-WAIT_SECONDS = 30
 DEPLOY = pathlib.Path(__file__).parents[2] / "deploy"
 RULES = DEPLOY / "vatra.rules.yml"
 # Values to substitute for Grafana's template variables.
@@ -42,113 +44,24 @@ def free_ports(count):
     raise SystemExit("no free port range found")
 
 
-def until(description, condition):
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not condition():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"timed out waiting for: {description}")
-        time.sleep(0.02)
-
-
-def run(*command):
-    process = subprocess.Popen(
-        command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-    )
-    atexit.register(kill, process)
-    return process
-
-
-def kill(process):
-    process.kill()
-    process.wait()
-
-
-class Lab:
-    """One running node for each of `SITES`."""
-
-    def __init__(self, vatra, home):
-        self.port = free_ports(2 * len(SITES))
-        create = [vatra, "lab", "new", "--members", ",".join(SITES)]
-        create += ["--dir", f"{home}/lab", "--base-port", str(self.port)]
-        subprocess.run(create, check=True, capture_output=True)
-
-        self.nodes = [f"{home}/lab/{site.lower()}-1" for site in SITES]
-        self.processes = [
-            run(vatra, "node", "run", "--dir", node) for node in self.nodes
-        ]
-        until("all nodes are linked", self.is_linked)
-
-    def request(self, path, body=None):
-        """Sends a request to the first node, and returns the response."""
-        token = pathlib.Path(self.nodes[0], "admin.token").read_text().strip()
-        request = urllib.request.Request(
-            f"http://127.0.0.1:{self.port + 1}/api/v1/{path}",
-            body and json.dumps(body).encode(),
-            {"Authorization": f"Bearer {token}", "Content-Type": "application/json"},
-        )
-        with urllib.request.urlopen(request, timeout=WAIT_SECONDS) as response:
-            return json.load(response)
-
-    def is_linked(self):
-        try:
-            members = self.request("status")["members"]
-        except OSError:
-            return False
-
-        states = [member["reachability"] for member in members]
-        return states.count("linked") == len(SITES) - 1
-
-    def publish(self, number):
-        alert = {
-            "title": f"Abnormal traffic at substation {number}",
-            "severity": "severe",
-            "kind": "outage",
-            "sectors": ["energy"],
-            "tlp": "green",
-        }
-        self.request("alerts", alert)
+def is_linked(node):
+    states = [member["reachability"] for member in node.get("/status")["members"]]
+    return states.count("linked") == len(SITES) - 1
 
 
 class Prometheus:
     """A Prometheus server that scrapes each node with a separate token, as docs/operations/monitoring.md describes."""
 
-    def __init__(self, home, vatra, lab):
+    def __init__(self, nodes):
         # Sink metrics are exported only if a sink exists.
-        sink = [
-            vatra,
-            "sink",
-            "add",
-            "syslog",
-            "log",
-            "--url",
-            "tls://localhost:1",
-            "--dir",
-            lab.nodes[0],
-        ]
+        nodes[0].cli("sink", "add", "syslog", "log", "--url", "tls://localhost:1")
 
-        subprocess.run(sink, check=True, capture_output=True)
         jobs = []
-        for index, node in enumerate(lab.nodes):
-            token = subprocess.run(
-                [
-                    vatra,
-                    "token",
-                    "add",
-                    "--name",
-                    "prometheus",
-                    "--role",
-                    "subscriber",
-                    "--dir",
-                    node,
-                ],
-                check=True,
-                capture_output=True,
-                text=True,
-            ).stdout.strip()
-
+        for index, node in enumerate(nodes):
+            token = node.add_subscriber("prometheus")
             target = {
-                "targets": [f"127.0.0.1:{lab.port + 2 * index + 1}"],
-                "labels": {"job": "vatra", "instance": pathlib.Path(node).name},
+                "targets": [f"127.0.0.1:{node.api_port}"],
+                "labels": {"job": "vatra", "instance": node.name},
             }
             jobs.append(
                 {
@@ -158,7 +71,7 @@ class Prometheus:
                 }
             )
 
-        config = pathlib.Path(home, "prometheus.json")  # JSON is YAML
+        config = pathlib.Path("prometheus.json")  # JSON is YAML
         config.write_text(
             json.dumps(
                 {
@@ -171,13 +84,17 @@ class Prometheus:
 
         address = f"127.0.0.1:{free_ports(1)}"
         self.url = f"http://{address}"
-        run(
+        command = [
             "prometheus",
             f"--config.file={config}",
-            f"--storage.tsdb.path={home}/tsdb",
+            "--storage.tsdb.path=tsdb",
             f"--web.listen-address={address}",
-        )
-        until("Prometheus is ready", self.is_ready)
+        ]
+        self.process = subprocess.Popen(command, stderr=subprocess.DEVNULL)
+
+    def close(self):
+        self.process.kill()
+        self.process.wait()
 
     def is_ready(self):
         try:
@@ -216,15 +133,16 @@ def dashboard_queries():
             yield panel["title"], expression
 
 
-def watch(prometheus, lab):
-    until(
+def watch(prometheus, nodes):
+    wait_until("Prometheus is ready", prometheus.is_ready)
+    wait_until(
         "all nodes are scraped",
         lambda: len(prometheus.query('up{job="vatra"} == 1')) == len(SITES),
     )
 
     # rate() needs a sample of the counter from before the increase.
-    lab.publish(0)
-    until(
+    nodes[0].publish("Abnormal traffic at substation 0")
+    wait_until(
         "the first alert is counted",
         lambda: prometheus.query(
             'vatra_api_answer_seconds_count{route="/api/v1/alerts"}'
@@ -232,9 +150,9 @@ def watch(prometheus, lab):
     )
 
     for number in range(1, 20):
-        lab.publish(number)
+        nodes[0].publish(f"Abnormal traffic at substation {number}")
 
-    kill(lab.processes[-1])
+    nodes[-1].stop(signal.SIGKILL)
 
     def active_alerts():
         return {
@@ -242,7 +160,7 @@ def watch(prometheus, lab):
             for active in prometheus.request("alerts")["alerts"]
         }
 
-    until(
+    wait_until(
         f"alerts for the killed member: {EXPECTED}", lambda: EXPECTED <= active_alerts()
     )
 
@@ -284,13 +202,21 @@ def watch(prometheus, lab):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--vatra", required=True, help="path to the vatra binary")
-    args = parser.parse_args()
+    binary = pathlib.Path(parser.parse_args().vatra).resolve()
 
-    # atexit handlers run in reverse order, so the directory is removed after all processes have exited.
-    home = tempfile.mkdtemp()
-    atexit.register(shutil.rmtree, home)
-    lab = Lab(args.vatra, home)
-    watch(Prometheus(home, args.vatra, lab), lab)
+    with (
+        tempfile.TemporaryDirectory() as home,
+        contextlib.chdir(home),
+        Lab(binary, free_ports(2 * len(SITES))) as lab,
+    ):
+        lab.create(dict.fromkeys(SITES, 1))
+        nodes = list(lab.nodes.values())
+        for node in nodes:
+            node.start()
+        wait_until("all nodes are linked", lambda: is_linked(nodes[0]))
+
+        with contextlib.closing(Prometheus(nodes)) as prometheus:
+            watch(prometheus, nodes)
 
 
 if __name__ == "__main__":
