@@ -11,6 +11,7 @@ use vatra_client::reqwest::Method;
 use vatra_client::reqwest::header::{HeaderMap, HeaderName};
 
 use super::stream::{Format, Start, StreamSubscriber};
+use super::wire::metric_sum;
 
 /// Default request timeout, in seconds.
 const REQUEST_SECONDS_MAX: u64 = 60;
@@ -185,6 +186,11 @@ impl Client {
         self.send_with(Method::GET, path, &[], Vec::new())
     }
 
+    /// Sends a `GET` request and parses the body as JSON. Fails unless the status is 200.
+    pub fn read(&self, path: &str) -> anyhow::Result<Value> {
+        self.get(path)?.expect_status(200)
+    }
+
     /// Sends a request with a JSON body.
     pub fn json(&self, method: Method, path: &str, body: &Value) -> anyhow::Result<HttpResponse> {
         self.send(method, path, "application/json", serde_json::to_vec(body)?)
@@ -197,7 +203,35 @@ impl Client {
 
     /// Returns the node's status document.
     pub fn status(&self) -> anyhow::Result<Value> {
-        self.get("/api/v1/status")?.expect_status(200)
+        self.read("/api/v1/status")
+    }
+
+    /// Returns the text of the node's diagnosis.
+    pub fn doctor(&self) -> anyhow::Result<String> {
+        Ok(self.get("/api/v1/doctor")?.text)
+    }
+
+    /// Returns the findings of the node's diagnosis that have `code`.
+    pub fn findings(&self, code: &str) -> anyhow::Result<Vec<Value>> {
+        let mut doctor = self.read("/api/v1/doctor")?;
+        let mut findings: Vec<Value> = serde_json::from_value(doctor["findings"].take())?;
+        findings.retain(|finding| finding["code"] == code);
+        Ok(findings)
+    }
+
+    /// Returns the first of the [`Client::findings`] that have `code`.
+    pub fn finding(&self, code: &str) -> anyhow::Result<Option<Value>> {
+        Ok(self.findings(code)?.into_iter().next())
+    }
+
+    /// Returns the node's metrics in the text format of Prometheus.
+    pub fn metrics(&self) -> anyhow::Result<String> {
+        Ok(self.get("/metrics")?.text)
+    }
+
+    /// Returns the sum of all series of the metric `name`. Fails if there are none.
+    pub fn metric(&self, name: &str) -> anyhow::Result<u64> {
+        metric_sum(&self.metrics()?, name).with_context(|| format!("no metric {name}"))
     }
 
     /// Returns the digest of all record views on the node.
@@ -272,8 +306,7 @@ impl Client {
 
     /// Returns the view of an alert.
     pub fn alert(&self, id: &str) -> anyhow::Result<Value> {
-        self.get(&format!("/api/v1/alerts/{id}"))?
-            .expect_status(200)
+        self.read(&format!("/api/v1/alerts/{id}"))
     }
 
     /// Returns all alerts that match the query string `filter`, which may be empty.
@@ -285,7 +318,7 @@ impl Client {
         let mut cursor = String::new();
         loop {
             let path = format!("/api/v1/alerts?limit=1000{cursor}&{filter}");
-            let mut page = self.get(path.trim_end_matches('&'))?.expect_status(200)?;
+            let mut page = self.read(path.trim_end_matches('&'))?;
             alerts.append(
                 page["items"]
                     .as_array_mut()

@@ -219,18 +219,18 @@ impl Lab {
         {
             let addresses = addresses.join(" --address ");
             let listen = lab.listen_flags(index);
-            lab.run(&format!(
+            lab.run_in_dir(&format!(
                 "join request --code {member} --name {member} --address {addresses} --dir {code}-1 {listen}"
             ))?;
         }
 
         let requests = codes.join(".join ");
-        lab.run(&format!(
+        lab.run_in_dir(&format!(
             "charter found --federation Test --member {}-keys --out charter {requests}.join",
             codes[0]
         ))?;
         for (Founder(member, host, _), code) in founders.iter().zip(&codes) {
-            lab.run(&format!("join accept charter --dir {code}-1"))?;
+            lab.run_in_dir(&format!("join accept charter --dir {code}-1"))?;
             lab.install(&format!("{code}-1"), member, host)?;
         }
 
@@ -241,7 +241,7 @@ impl Lab {
     pub fn add_sibling(&mut self, member: &str, name: &str, host: &Host) -> anyhow::Result<()> {
         let code = member.to_lowercase();
         let listen = self.listen_flags(self.len());
-        self.run(&format!(
+        self.run_in_dir(&format!(
             "node init --member {code}-keys --node {name} --dir {name} --charter charter {listen}"
         ))?;
         self.install(name, member, host)
@@ -260,7 +260,7 @@ impl Lab {
         host.install(self, index)
     }
 
-    fn run(&self, words: &str) -> anyhow::Result<()> {
+    fn run_in_dir(&self, words: &str) -> anyhow::Result<()> {
         cli::run(
             Command::new(self.binary())
                 .args(words.split(' '))

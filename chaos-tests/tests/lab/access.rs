@@ -55,10 +55,7 @@ fn session_survives_a_restart_and_ends_with_sign_out_or_its_token() -> anyhow::R
 
     let first = session(&desk)?;
     let second = session(&desk)?;
-    ensure!(
-        first.token() != desk.token()
-            && first.get("/api/v1/me")?.expect_status(200)?["clearance"] == "amber"
-    );
+    ensure!(first.token() != desk.token() && first.read("/api/v1/me")?["clearance"] == "amber");
 
     first
         .post("/api/v1/login-codes", &json!({}))?
@@ -108,9 +105,7 @@ fn stolen_session_ends_with_its_name_or_its_provider() -> anyhow::Result<()> {
 
     let [stolen, intruder] = ["taras", "intruder"].map(|name| lab.client(0).with_token(name));
     ensure!(!is_rejected(&stolen)?);
-    lab.cli(0)
-        .run(["token", "remove", "sso:taras"])?
-        .expect_code(0)?;
+    lab.run(0, "token remove sso:taras")?;
     ensure!(is_rejected(&stolen)? && !is_rejected(&intruder)?);
 
     // A sink would outlive the session.
@@ -119,7 +114,7 @@ fn stolen_session_ends_with_its_name_or_its_provider() -> anyhow::Result<()> {
     // The sessions do not return when the provider has been repaired.
     for config in [without_provider, with_provider] {
         fs::write(&path, config)?;
-        lab.cli(0).run(["node", "reload"])?.expect_code(0)?;
+        lab.run(0, "node reload")?;
         ensure!(is_rejected(&stolen)? && is_rejected(&intruder)?);
     }
     Ok(())

@@ -15,7 +15,6 @@ use vatra_schema::file::FILE_BYTES_MAX;
 use vatra_sim::rng::SimRng;
 use vatra_sim::scenario::network::Network as _;
 
-use crate::erasure::vatra;
 use crate::search::with;
 use crate::site_lab::{SECONDS_MAX, alert};
 
@@ -55,8 +54,7 @@ fn download(lab: &Lab, node: usize, id: &str) -> Result<Vec<u8>> {
     })?;
 
     let out = lab.dir().join(format!("{node}-{id}"));
-    vatra(
-        lab,
+    lab.json(
         node,
         &format!(
             "alert download {id} {} --out {}",
@@ -77,8 +75,7 @@ fn sealed_file_reaches_only_its_readers_and_follows_a_readdressed_alert() -> Res
     fs::write(&path, &content)?;
 
     for is_new in [true, false] {
-        let written = vatra(
-            &lab,
+        let written = lab.json(
             UA,
             &format!(
                 "alert attach {id} {} --media-type text/html",
@@ -114,19 +111,16 @@ fn sealed_file_reaches_only_its_readers_and_follows_a_readdressed_alert() -> Res
     );
 
     let file = format!("/api/v1/alerts/{id}/attachments/{sha256}");
-    let low = ua.with_token(&text(
-        &vatra(&lab, UA, "token add --name low --role contributor")?,
-        "token",
-    ));
+    let low = lab.token(UA, "--name low --role contributor")?;
     for stranger in [&low, lab.client(PL)] {
         assert_eq!(stranger.get(&file)?.status, 404);
         assert_eq!(upload(stranger, &id, "name=a", vec![1])?.status, 404);
     }
     upload(lab.client(LT), &id, "name=a", vec![1])?.expect_status(403)?;
-    assert!(vatra(&lab, UA, "audit list --text downloadAttachment")?[0].is_object());
+    assert!(lab.json(UA, "audit list --text downloadAttachment")?[0].is_object());
 
     let copy = text(
-        &vatra(&lab, UA, &format!("alert readdress {id} --to LT,PL"))?,
+        &lab.json(UA, &format!("alert readdress {id} --to LT,PL"))?,
         "id",
     );
     assert!(download(&lab, PL, &copy)? == content);
@@ -224,8 +218,8 @@ fn alerts_overtake_the_largest_file_and_a_bundle_completes_it() -> Result<()> {
 
     link.cut_all(true);
     let bundle = lab.dir().join("ua.bundle").display().to_string();
-    vatra(&lab, UA, &format!("bundle export {bundle}"))?;
-    vatra(&lab, LT, &format!("bundle import {bundle}"))?;
+    lab.json(UA, &format!("bundle export {bundle}"))?;
+    lab.json(LT, &format!("bundle import {bundle}"))?;
     assert!(download(&lab, LT, &id)? == content);
     Ok(())
 }
@@ -247,19 +241,13 @@ fn erasure_deletes_removed_and_concurrent_files_of_every_writer() -> Result<()> 
 
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     lab.client(LT).cut(json!("all"), 600, "test")?;
-    lab.wait_until(SECONDS_MAX, "the cut", || {
-        Ok(lab.client(UA).links_up()?.is_empty())
-    })?;
+    lab.wait_link_count(UA, 0, SECONDS_MAX)?;
     upload(lab.client(LT), &id, "name=concurrent", noise(60_000))?.expect_status(200)?;
 
-    let keys = lab.dir().join("lab/members/ua");
-    vatra(
-        &lab,
+    let keys = lab.keys_of("ua");
+    lab.json(
         UA,
-        &format!(
-            "erase {id} --reason personal --now --member {}",
-            keys.display()
-        ),
+        &format!("erase {id} --reason personal --now --member {keys}"),
     )?;
     lab.client(LT).heal()?;
 
@@ -268,11 +256,11 @@ fn erasure_deletes_removed_and_concurrent_files_of_every_writer() -> Result<()> 
         let bundle = lab.dir().join(format!("{node}.bundle"));
         lab.wait_until(SECONDS_MAX, "the erasure", || {
             let _ = fs::remove_file(&bundle);
-            vatra(&lab, node, &format!("bundle export {}", bundle.display()))?;
+            lab.json(node, &format!("bundle export {}", bundle.display()))?;
             Ok(fs::metadata(&bundle)?.len() < 30_000)
         })?;
     }
 
     lab.node_mut(LT).stop()?;
-    vatra(&lab, LT, "fsck").map(drop)
+    lab.json(LT, "fsck").map(drop)
 }

@@ -10,11 +10,10 @@ use std::fs;
 
 use anyhow::Result;
 use chaos_tests::lab::client::Client;
-use chaos_tests::lab::{Lab, LabConfig, text};
+use chaos_tests::lab::{Lab, LabConfig, elements, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use crate::erasure::vatra;
 use crate::search::with;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
 
@@ -22,12 +21,10 @@ const UA: usize = 0;
 const LT: usize = 1;
 
 fn items(client: &Client, path: &str) -> Result<Vec<Value>> {
-    Ok(
-        client.get(&format!("/api/v1/{path}"))?.expect_status(200)?["items"]
-            .as_array()
-            .cloned()
-            .unwrap_or_default(),
-    )
+    Ok(client.read(&format!("/api/v1/{path}"))?["items"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default())
 }
 
 /// Waits until the attention list of `client` has exactly the items of these `kinds`, and returns them.
@@ -51,7 +48,7 @@ fn clear(client: &Client, item: &Value) -> Result<Value> {
         .expect_status(200)
 }
 
-fn comment(client: &Client, id: &str, body: Value) -> Result<Value> {
+pub(crate) fn comment(client: &Client, id: &str, body: Value) -> Result<Value> {
     client
         .post(&format!("/api/v1/alerts/{id}/comments"), &body)?
         .expect_status(200)
@@ -73,10 +70,7 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
         ))?
         .id;
     wait_for(&lab, lt, &["new"])?;
-    let low = lt.with_token(&text(
-        &vatra(&lab, LT, "token add --name low --role contributor")?,
-        "token",
-    ));
+    let low = lab.token(LT, "--name low --role contributor")?;
     assert_eq!(items(&low, "attention")?, [""; 0]);
     acknowledge(lt, &id)?;
     wait_for(&lab, lt, &[])?;
@@ -92,7 +86,7 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
         first["diff"],
         json!(diff.map(|(change, text)| json!({"change": change, "text": text})))
     );
-    assert_eq!(vatra(&lab, LT, "duty")?["incidents"][0]["id"], id);
+    assert_eq!(lab.json(LT, "duty")?["incidents"][0]["id"], id);
 
     // Clearing an item must not clear a later change that its reader has not seen.
     ua.update(
@@ -104,14 +98,14 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
     let open = wait_for(&lab, lt, &["changed"])?;
     assert_eq!(&open[0]["previous_severity"], &json!("severe"));
     assert_eq!(&open[0]["diff"][1]["text"], &json!("link"));
-    vatra(&lab, LT, &format!("duty clear {id}"))?;
+    lab.json(LT, &format!("duty clear {id}"))?;
     wait_for(&lab, lt, &[])?;
 
     lt.respond(
         &id,
         &json!({"assistance": "requested", "assistance_text": "Need the decryptor"}),
     )?;
-    vatra(&lab, LT, &format!("alert comment {id} Why? --ask UA"))?;
+    lab.json(LT, &format!("alert comment {id} Why? --ask UA"))?;
     let open = wait_for(&lab, ua, &["assistance", "question"])?;
     assert!(
         lab.cli(UA)
@@ -119,9 +113,9 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
             .stdout
             .contains("LT requests assistance: Need the")
     );
-    vatra(&lab, UA, "quarantine add LT --since 1h")?;
+    lab.json(UA, "quarantine add LT --since 1h")?;
     wait_for(&lab, ua, &[])?;
-    vatra(&lab, UA, "quarantine release LT")?;
+    lab.json(UA, "quarantine release LT")?;
     clear(ua, &open[0])?;
     wait_for(&lab, ua, &["question"])?;
 
@@ -186,7 +180,7 @@ fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
 
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     assert_eq!(wait_for(&lab, lt, &["changed"])?[0]["diff"][0]["text"], "C");
-    vatra(&lab, LT, &format!("duty clear {id}"))?;
+    lab.json(LT, &format!("duty clear {id}"))?;
 
     // A co-writer's change creates an attention item for the owner, but not for the co-writer.
     lt.update(&id, &json!({"instruction": "D"}))?;
@@ -266,7 +260,7 @@ fn silent_and_partitioned_members_are_listed_with_their_number() -> Result<()> {
         wait_for(&lab, ua, &["undelivered"])?[0]["phone"],
         "+370 5 555 0100"
     );
-    let duty = vatra(&lab, UA, "duty")?;
+    let duty = lab.json(UA, "duty")?;
     assert_eq!(
         (&duty["not_reached"][0]["missing"], &duty["notes"]),
         (&json!(["LT"]), &json!([]))
@@ -297,16 +291,9 @@ fn feeds_do_not_bury_an_incident() -> Result<()> {
     lab.wait_alert_count(522, SECONDS_MAX)?;
     wait_for(&lab, ua, &["new"])?;
 
-    let ids = |list: &Value| {
-        Vec::from_iter(
-            list.as_array()
-                .into_iter()
-                .flatten()
-                .map(|alert| text(alert, "id")),
-        )
-    };
+    let ids = |list: &Value| Vec::from_iter(elements(list).map(|alert| text(alert, "id")));
     assert_eq!(
-        ids(&vatra(&lab, UA, "duty")?["incidents"]),
+        ids(&lab.json(UA, "duty")?["incidents"]),
         [incident.clone(), routine.clone()]
     );
 
@@ -317,7 +304,7 @@ fn feeds_do_not_bury_an_incident() -> Result<()> {
     );
     assert_eq!(items(ua, "alerts?awaiting=UA")?.len(), 2);
 
-    let first = ua.get("/api/v1/board?limit=1")?.expect_status(200)?;
+    let first = ua.read("/api/v1/board?limit=1")?;
     let rest = ids(&json!(items(
         ua,
         &format!("board?limit=1000&cursor={}", text(&first, "next"))
@@ -444,10 +431,7 @@ fn links_are_shown_in_both_directions_within_clearance() -> Result<()> {
     })?;
     assert_eq!(links(ua, &sealed)?, ["links_to Origin"]);
 
-    let low = ua.with_token(&text(
-        &vatra(&lab, UA, "token add --name low --role subscriber")?,
-        "token",
-    ));
+    let low = lab.token(UA, "--name low --role subscriber")?;
     assert_eq!(links(&low, &id)?, ["linked_from Pretender"]);
     Ok(())
 }
@@ -514,11 +498,7 @@ fn contacts_are_imported_once_and_found_by_role() -> Result<()> {
 
     for result in ["added", "exists"] {
         assert_eq!(
-            vatra(
-                &lab,
-                UA,
-                &format!("contact import {} --to LT", file.display())
-            )?["items"][1]["result"],
+            lab.json(UA, &format!("contact import {} --to LT", file.display()))?["items"][1]["result"],
             result
         );
     }
@@ -531,7 +511,7 @@ fn contacts_are_imported_once_and_found_by_role() -> Result<()> {
             .contains("same label and audience")
     );
 
-    let found = vatra(&lab, UA, "contact list --text officer")?;
+    let found = lab.json(UA, "contact list --text officer")?;
     assert_eq!(&found["total"], &json!(1));
     assert_eq!(&found["items"][0]["name"], &json!("Desk"));
     Ok(())
@@ -587,9 +567,9 @@ fn acknowledgement_covers_content_but_survives_a_minor_correction() -> Result<()
             .is_err()
     );
 
-    vatra(&lab, UA, &format!("erase {id} --reason mistake"))?;
+    lab.json(UA, &format!("erase {id} --reason mistake"))?;
     assert_eq!(wait_for(&lab, lt, &["removed"])?[0]["title"], "");
-    vatra(&lab, LT, "duty clear")?;
+    lab.json(LT, "duty clear")?;
     wait_for(&lab, lt, &[]).map(drop)
 }
 
@@ -663,10 +643,10 @@ fn own_later_edit_does_not_hide_a_concurrent_instruction() -> Result<()> {
     wait_for(&lab, lt, &["new"])?;
     acknowledge(lt, &id)?;
 
-    vatra(&lab, UA, "link cut all --for 5m --reason test")?;
+    lab.json(UA, "link cut all --for 5m --reason test")?;
     ua.update(&id, &json!({"instruction": "Open the breaker."}))?;
     lt.update(&id, &json!({"title": "Grid in two countries"}))?;
-    vatra(&lab, UA, "link heal")?;
+    lab.json(UA, "link heal")?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
 
     let item = wait_for(&lab, lt, &["changed"])?.remove(0);
@@ -686,12 +666,12 @@ fn cleared_removal_hides_neither_the_return_nor_a_later_erasure() -> Result<()> 
     wait_for(&lab, lt, &["new"])?;
     acknowledge(lt, &id)?;
 
-    vatra(&lab, LT, "quarantine add UA --since 1h")?;
+    lab.json(LT, "quarantine add UA --since 1h")?;
     wait_for(&lab, lt, &["removed"])?;
-    vatra(&lab, LT, "duty clear")?;
+    lab.json(LT, "duty clear")?;
     wait_for(&lab, lt, &[])?;
 
-    vatra(&lab, LT, "quarantine release UA")?;
+    lab.json(LT, "quarantine release UA")?;
     clear(lt, &wait_for(&lab, lt, &["reopened"])?[0])?;
     wait_for(&lab, lt, &[])?;
 
@@ -712,8 +692,7 @@ fn handover_has_old_incidents_and_the_notes_of_all_own_desks() -> Result<()> {
     wait_for(&lab, lab.client(0), &["new"])?;
     acknowledge(lab.client(0), &id)?;
     let note = text(
-        &vatra(
-            &lab,
+        &lab.json(
             0,
             &format!("duty note Voicemail --alert {id} --not-reached LT"),
         )?,
@@ -752,14 +731,9 @@ fn note_follows_the_raised_label_of_its_alert() -> Result<()> {
     let owner = lab.client(size);
     let id = owner.publish(&alert("Wiper", "clear"))?.id;
     wait_for(&lab, lab.client(0), &["new"])?;
-    vatra(&lab, 0, &format!("duty note Voicemail --alert {id}"))?;
+    lab.json(0, &format!("duty note Voicemail --alert {id}"))?;
 
-    let token = vatra(
-        &lab,
-        0,
-        "token add --name low --role subscriber --tlp clear",
-    )?;
-    let low = lab.client(0).with_token(&text(&token, "token"));
+    let low = lab.token(0, "--name low --role subscriber --tlp clear")?;
     let notes = |client: &Client| items(client, "alerts?kind=note&status=resolved");
     assert_eq!(notes(&low)?.len(), 1);
 
@@ -812,7 +786,7 @@ fn roster_follows_cards_and_drops_ended_shifts() -> Result<()> {
             ),
         )?;
         assert_eq!(
-            vatra(&lab, UA, &format!("contact import {}", path.display()))?["items"][0]["result"],
+            lab.json(UA, &format!("contact import {}", path.display()))?["items"][0]["result"],
             result
         );
     }
@@ -825,7 +799,7 @@ fn roster_follows_cards_and_drops_ended_shifts() -> Result<()> {
 
     let desk = format!("/api/v1/contacts/{}", text(&call, "contact"));
     let person = text(
-        &vatra(&lab, UA, "contact add --name Ada --phone +48225550111")?,
+        &lab.json(UA, "contact add --name Ada --phone +48225550111")?,
         "id",
     );
     for (id, year) in [("past", 2021), ("current", 2099)] {
@@ -840,7 +814,7 @@ fn roster_follows_cards_and_drops_ended_shifts() -> Result<()> {
     );
     wait_for(&lab, ua, &[])?;
 
-    vatra(&lab, UA, &format!("contact remove {person}"))?;
+    lab.json(UA, &format!("contact remove {person}"))?;
     assert_eq!(items(ua, "on-call")?[0]["people"], json!([]));
     wait_for(&lab, ua, &["uncovered"]).map(drop)
 }
@@ -862,7 +836,7 @@ fn undelivered_alerts_are_one_item_for_each_member_until_it_is_reached() -> Resu
         ]))
     };
     assert_eq!(calls()?, json!(["LT", 2, true]));
-    vatra(&lab, UA, "duty note Voicemail --not-reached LT")?;
+    lab.json(UA, "duty note Voicemail --not-reached LT")?;
     assert_eq!(calls()?, json!(["LT", 2, false]));
     let note = lab
         .cli(UA)
@@ -910,7 +884,7 @@ fn new_instruction_of_an_alert_that_was_urgent_is_urgent_and_translated() -> Res
             json!([item["urgent"], item["title"], item["text"]]),
             json!([true, "Flood", instruction])
         );
-        vatra(&lab, LT, &format!("alert ack {}", text(&item, "code")))?;
+        lab.json(LT, &format!("alert ack {}", text(&item, "code")))?;
         wait_for(&lab, lt, &[])?;
     }
 
@@ -932,7 +906,7 @@ fn siblings_agree_on_an_alert_that_was_erased_before_its_acknowledgement_arrived
         lab.start(other)?;
     }
 
-    vatra(&lab, size, &format!("erase {id} --reason mistake"))?;
+    lab.json(size, &format!("erase {id} --reason mistake"))?;
     wait_for(&lab, lab.client(1), &[])?;
     lab.start(0)?;
     for node in [0, 1] {
@@ -982,7 +956,7 @@ fn item_that_was_cleared_by_a_fast_clock_hides_no_later_one() -> Result<()> {
 #[test]
 fn handover_keeps_a_note_behind_thousands_of_newer_ones() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    vatra(&lab, UA, "duty note Voicemail")?;
+    lab.json(UA, "duty note Voicemail")?;
 
     let note = with(
         alert("Noise", "green"),
@@ -990,6 +964,6 @@ fn handover_keeps_a_note_behind_thousands_of_newer_ones() -> Result<()> {
     );
     lab.client(UA)
         .bulk(format!("{note}\n").repeat(2_100).into_bytes())?;
-    assert_eq!(vatra(&lab, UA, "duty")?["notes"][0]["text"], "Voicemail");
+    assert_eq!(lab.json(UA, "duty")?["notes"][0]["text"], "Voicemail");
     Ok(())
 }

@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 use vatra_protocol::WallMs;
 
-use crate::erasure::vatra;
 use crate::search::look_up;
 
 const SECONDS_MAX: u64 = 45;
@@ -18,20 +17,8 @@ const HOUR_MS: u64 = 3_600_000;
 const TAXII: &str = "application/taxii+json;version=2.1";
 const SECRET: &str = "Classified title";
 
-/// Creates two members and starts only the first.
-fn lab() -> Result<Lab> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(0)?;
-    Ok(lab)
-}
-
 fn token(lab: &Lab, name: &str, role: &str, tlp: &str) -> Result<Client> {
-    let added = vatra(
-        lab,
-        0,
-        &format!("token add --name {name} --role {role} --tlp {tlp}"),
-    )?;
-    Ok(lab.client(0).with_token(&text(&added, "token")))
+    lab.token(0, &format!("--name {name} --role {role} --tlp {tlp}"))
 }
 
 fn alert(tlp: &str) -> Value {
@@ -64,11 +51,10 @@ fn list(lab: &Lab, options: &str) -> Result<Vec<Value>> {
     let marker = format!("marker-{}", std::time::UNIX_EPOCH.elapsed()?.as_nanos());
     lab.client(0).cut(json!("all"), 1, &marker)?;
     lab.wait_until(SECONDS_MAX, "marker", || {
-        Ok(vatra(lab, 0, &format!("audit list --text {marker}"))? != json!([]))
+        Ok(lab.json(0, &format!("audit list --text {marker}"))? != json!([]))
     })?;
 
-    Ok(serde_json::from_value(vatra(
-        lab,
+    Ok(serde_json::from_value(lab.json(
         0,
         &format!("audit list --limit 100000 {options}"),
     )?)?)
@@ -131,7 +117,7 @@ fn misp_uuid(client: &Client) -> Result<String> {
 
 #[test]
 fn every_read_path_logs_restricted_records() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let admin = lab.client(0);
     let reader = token(&lab, "reader", "admin", "red")?;
     let id = admin.publish(&alert("amber"))?.id;
@@ -189,8 +175,7 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
 
     let [bundle, backup] =
         ["ua.bundle", "backup"].map(|name| lab.dir().join(name).display().to_string());
-    vatra(
-        &lab,
+    lab.json(
         0,
         &format!("bundle export {bundle} --token {}", reader.token()),
     )?;
@@ -246,15 +231,9 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
     assert_eq!(of(&id)?, before, "repeated reads are logged once");
     assert!(list(&lab, &format!("--record {id} --until 1h"))?.is_empty());
 
-    lab.cli(0)
-        .run(["node", "backup", "--to", &backup])?
-        .expect_code(0)?;
+    lab.run(0, &format!("node backup --to {backup}"))?;
 
-    let table = lab
-        .cli(0)
-        .run(["audit", "list", "--record", &red])?
-        .expect_code(0)?
-        .stdout;
+    let table = lab.run(0, &format!("audit list --record {red}"))?.stdout;
     assert!(
         [
             "reader",
@@ -273,15 +252,12 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
 
 #[test]
 fn grouped_row_logs_every_alert_that_it_names() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let ids = [
         lab.client(0).publish(&alert("amber"))?.id,
         lab.client(0).publish(&alert("amber"))?.id,
     ];
-    let page = lab
-        .client(0)
-        .get("/api/v1/alerts?grouped=true")?
-        .expect_status(200)?;
+    let page = lab.client(0).read("/api/v1/alerts?grouped=true")?;
     assert_eq!(
         page["items"][0]["same_item"].as_array().map(Vec::len),
         Some(1),
@@ -301,7 +277,7 @@ fn grouped_row_logs_every_alert_that_it_names() -> Result<()> {
 fn streamed_backlog_leaves_budget_for_later_reads() -> Result<()> {
     const BACKLOG: usize = 1_000;
 
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let admin = lab.client(0);
     let reader = token(&lab, "reader", "subscriber", "red")?;
     let line = format!("{}\n", alert("amber"));
@@ -321,7 +297,7 @@ fn streamed_backlog_leaves_budget_for_later_reads() -> Result<()> {
 
 #[test]
 fn shift_report_logs_contacts_by_their_own_labels() -> Result<()> {
-    let mut lab = lab()?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     lab.start(1)?;
     let reader = token(&lab, "reader", "operator", "red")?;
     let add_contact = |contact: Value| -> Result<String> {
@@ -339,7 +315,7 @@ fn shift_report_logs_contacts_by_their_own_labels() -> Result<()> {
     }))?;
 
     lab.wait_until(SECONDS_MAX, "the shift", || {
-        let report = reader.get("/api/v1/duty")?.expect_status(200)?;
+        let report = reader.read("/api/v1/duty")?;
         Ok(report["on_call"][0]["people"][0]["name"] == "Officer on shift")
     })?;
 
@@ -351,7 +327,7 @@ fn shift_report_logs_contacts_by_their_own_labels() -> Result<()> {
 
 #[test]
 fn refusals_and_failed_authentication_are_logged() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let admin = lab.client(0);
     let low = token(&lab, "low", "operator", "green")?;
     let reader = token(&lab, "reader", "subscriber", "red")?;
@@ -490,7 +466,7 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
 #[test]
 fn flood_is_summarised_and_hides_no_read() -> Result<()> {
     const REQUESTS: usize = 2_000;
-    let mut lab = lab()?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let spy = token(&lab, "spy", "subscriber", "red")?;
     let other = token(&lab, "other", "subscriber", "red")?;
     let decoys = lab
@@ -500,8 +476,7 @@ fn flood_is_summarised_and_hides_no_read() -> Result<()> {
 
     for id in decoys.iter().filter_map(|line| line["id"].as_str()) {
         for view in ["", "/indicators"] {
-            spy.get(&format!("/api/v1/alerts/{id}{view}"))?
-                .expect_status(200)?;
+            spy.read(&format!("/api/v1/alerts/{id}{view}"))?;
         }
     }
 
@@ -521,14 +496,13 @@ fn flood_is_summarised_and_hides_no_read() -> Result<()> {
     assert_eq!(of("other")?, words("readAlert cancelAlert"));
     assert!(
         lab.client(0)
-            .get("/api/v1/doctor")?
-            .text
+            .doctor()?
             .contains("only counting some events of token spy\"")
     );
 
     lab.node_mut(0).stop()?;
     let lines: Vec<Value> =
-        serde_json::from_value(vatra(&lab, 0, "audit list --actor spy --limit 100000")?)?;
+        serde_json::from_value(lab.json(0, "audit list --actor spy --limit 100000")?)?;
     let summaries = lines.iter().filter(|line| line["act"] == "omitEvents");
     let summaries = Vec::from_iter(
         summaries
@@ -560,14 +534,14 @@ fn flood_is_summarised_and_hides_no_read() -> Result<()> {
 
 #[test]
 fn verify_fails_if_any_lines_were_removed() -> Result<()> {
-    let mut lab = lab()?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     for _ in 0..8 {
         lab.client(0).heal()?;
     }
 
     lab.node_mut(0).stop()?;
-    let head = text(&vatra(&lab, 0, "audit verify")?, "head");
-    let log = lab.cli(0).run(["audit", "export"])?.expect_code(0)?.stdout;
+    let head = text(&lab.json(0, "audit verify")?, "head");
+    let log = lab.run(0, "audit export")?.stdout;
     let lines = Vec::from_iter(log.split_inclusive('\n'));
     let dir = lab.node(0).dir().join("audit");
     let end = lines.len();
@@ -607,7 +581,7 @@ fn verify_fails_if_any_lines_were_removed() -> Result<()> {
 
 #[test]
 fn events_are_kept_while_log_cannot_be_written() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     list(&lab, "--actor node")?;
     let dir = lab.node(0).dir().join("audit");
     let aside = lab.dir().join("aside");
@@ -616,13 +590,7 @@ fn events_are_kept_while_log_cannot_be_written() -> Result<()> {
 
     let id = lab.client(0).publish(&alert("red"))?.id;
     lab.client(0).alert(&id)?;
-    let is_reported = || {
-        Ok(lab
-            .client(0)
-            .get("/api/v1/doctor")?
-            .text
-            .contains("audit-failed"))
-    };
+    let is_reported = || Ok(lab.client(0).doctor()?.contains("audit-failed"));
     lab.wait_until(SECONDS_MAX, "finding", is_reported)?;
 
     // Renaming a directory cannot replace a file, and the node would create an empty directory in the gap.
@@ -636,15 +604,12 @@ fn events_are_kept_while_log_cannot_be_written() -> Result<()> {
     );
     assert!(!is_reported()?);
 
-    vatra(&lab, 0, "audit verify").map(drop)
+    lab.json(0, "audit verify").map(drop)
 }
 
 #[test]
 fn every_node_forwards_its_own_log_at_least_once() -> Result<()> {
-    let mut lab = Lab::running(&LabConfig {
-        nodes_per_site: 2,
-        ..LabConfig::of(&["UA"])
-    })?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]).with_site_size(2))?;
 
     let receiver = Receiver::start()?;
     let put = |client: &Client, changes: Value, filter: &[&str]| {
@@ -682,11 +647,7 @@ fn every_node_forwards_its_own_log_at_least_once() -> Result<()> {
 
     // Returns whether the receiver has exactly the lines of the node's log, ignoring duplicates.
     let has_log = |lab: &Lab, node: usize| -> Result<bool> {
-        let log = lab
-            .cli(node)
-            .run(["audit", "export"])?
-            .expect_code(0)?
-            .stdout;
+        let log = lab.run(node, "audit export")?.stdout;
         let log: Vec<Value> = log
             .lines()
             .map(serde_json::from_str)
@@ -710,11 +671,7 @@ fn every_node_forwards_its_own_log_at_least_once() -> Result<()> {
     receiver.respond_with(|_| 422);
     let id = lab.client(1).publish(&alert("green"))?.id;
     lab.wait_until(SECONDS_MAX, "failure", || {
-        Ok(lab
-            .client(1)
-            .get("/api/v1/doctor")?
-            .text
-            .contains("sink-failing"))
+        Ok(lab.client(1).doctor()?.contains("sink-failing"))
     })?;
     lab.node_mut(0).kill()?;
     lab.node_mut(1).kill()?;

@@ -4,10 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use chaos_tests::clients::run;
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::wire::metric_sum;
 use chaos_tests::lab::{Lab, text};
 use chaos_tests::prerequisites::has_programs;
 use serde_json::{Value, json};
@@ -65,11 +64,7 @@ fn expect_error(site: &SiteLab, node: usize, command: &str, expected: &str) -> a
 }
 
 fn backup_timestamp(site: &SiteLab) -> anyhow::Result<u64> {
-    metric_sum(
-        &site.client(0).get("/metrics")?.text,
-        "vatra_backup_timestamp_seconds",
-    )
-    .context("no backup metric")
+    site.client(0).metric("vatra_backup_timestamp_seconds")
 }
 
 #[test]

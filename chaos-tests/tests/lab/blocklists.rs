@@ -8,12 +8,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use chaos_tests::clients::run;
 use chaos_tests::lab::hosts::{Host, isolated};
-use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, text};
+use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, elements, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 use vatra_protocol::WallMs;
 
-use crate::erasure::vatra;
 use crate::outputs::run_script;
 use crate::search::with;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
@@ -31,8 +30,7 @@ fn listing(tlp: &str, values: &str) -> Value {
 }
 
 fn subscriber(lab: &Lab, node: usize, options: &str) -> Result<Client> {
-    let added = vatra(lab, node, &format!("token add --role subscriber {options}"))?;
-    Ok(lab.client(node).with_token(&text(&added, "token")))
+    lab.token(node, &format!("--role subscriber {options}"))
 }
 
 /// Replaces the `[blocklists]` section of a running node.
@@ -41,7 +39,7 @@ fn configure(lab: &Lab, node: usize, settings: &str) -> Result<()> {
     let config = fs::read_to_string(&path)?;
     let rest = config.split("\n[blocklists]").next().unwrap_or_default();
     fs::write(path, format!("{rest}\n[blocklists]\n{settings}\n"))?;
-    vatra(lab, node, "node reload").map(drop)
+    lab.json(node, "node reload").map(drop)
 }
 
 fn wait_for_list(lab: &Lab, client: &Client, expected: &str) -> Result<()> {
@@ -58,7 +56,7 @@ fn wait_for_item(lab: &Lab, node: usize, kind: &str) -> Result<String> {
     let mut found = None;
     lab.wait_until(SECONDS_MAX, kind, || {
         let list = lab.client(node).get("/api/v1/attention")?.json();
-        let mut items = list["items"].as_array().into_iter().flatten();
+        let mut items = elements(&list["items"]);
         found = items
             .find(|item| item["kind"] == kind)
             .map(|item| text(item, "text"));
@@ -81,7 +79,7 @@ fn wait_for_warning(lab: &Lab, client: &Client, is_expected: bool) -> Result<()>
 /// Returns the message of the finding about a budget, from the array `field` of the response at `path`.
 fn budget_message(client: &Client, path: &str, field: &str) -> Result<String> {
     let report = client.get(path)?.json();
-    let mut findings = report[field].as_array().into_iter().flatten();
+    let mut findings = elements(&report[field]);
     let finding = findings.find(|finding| finding["code"] == "blocklist-budget");
     Ok(text(finding.context("no finding")?, "message"))
 }
@@ -277,7 +275,7 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
             json!({"sectors": ["water"]}),
         ))?
         .id;
-    vatra(&lab, UA, "exercise start lantern --members LT --until 1h")?;
+    lab.json(UA, "exercise start lantern --members LT --until 1h")?;
     ua.publish(&with(
         listing("green", "203.0.113.6"),
         json!({"exercise": "lantern"}),
@@ -322,26 +320,14 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
         [403, 400]
     );
 
-    let report = low
-        .get("/feeds/indicators/excluded.json")?
-        .expect_status(200)?;
-    let excluded = report["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|item| json!([item["value"], item["reason"]]));
+    let report = low.read("/feeds/indicators/excluded.json")?;
+    let excluded = elements(&report["items"]).map(|item| json!([item["value"], item["reason"]]));
     assert_eq!(
         Value::from_iter(excluded),
         json!([["10.1.2.3", "private range"], ["gov.ua", "public suffix"]])
     );
 
-    let reads = |actor: &str| {
-        vatra(
-            &lab,
-            UA,
-            &format!("audit list --actor {actor} --record {amber}"),
-        )
-    };
+    let reads = |actor: &str| lab.json(UA, &format!("audit list --actor {actor} --record {amber}"));
     lab.wait_until(SECONDS_MAX, "the audit line", || {
         Ok(reads("high")?[0]["act"] == "readBlocklist")
     })?;
@@ -411,16 +397,16 @@ fn etag_changes_only_when_list_does() -> Result<()> {
     );
 
     let before = lt.get(IP)?.etag;
-    vatra(&lab, LT, "quarantine add UA")?;
+    lab.json(LT, "quarantine add UA")?;
     ua.update(
         &id,
         &json!({"indicators": {"add": [{"value": "203.0.113.3"}]}}),
     )?;
-    crate::quarantine::wait_replicated(&lab, &[UA, LT])?;
+    lab.wait_replicated(&[UA, LT], SECONDS_MAX)?;
     assert_eq!(get_if_changed(lt, IP, &before)?.status, 304);
-    vatra(&lab, LT, "quarantine release UA")?;
+    lab.json(LT, "quarantine release UA")?;
     expect("203.0.113.1 203.0.113.3")?;
-    vatra(&lab, UA, &format!("erase {id} --reason mistake"))?;
+    lab.json(UA, &format!("erase {id} --reason mistake"))?;
     expect("")?;
 
     // On a slow host, the indicator can expire before the list is fetched. Then repeat with a longer validity.
@@ -508,8 +494,7 @@ fn site_limits_and_selects_the_members_that_it_enforces() -> Result<()> {
 
     // Only a sealed alert causes it, so a lower clearance learns nothing.
     let low = subscriber(&lab, LT, "--name low")?;
-    let added = vatra(&lab, LT, "token add --role operator --name op --tlp green")?;
-    let operator = lt.with_token(&text(&added, "token"));
+    let operator = lab.token(LT, "--role operator --name op --tlp green")?;
     for path in ["/metrics", "/api/v1/status", "/api/v1/doctor"] {
         let report = operator.get(path)?;
         assert_eq!(report.status, 200, "{path}");
@@ -627,8 +612,7 @@ fn readdressing_does_not_list_a_false_positive_again() -> Result<()> {
         &json!({"sightings": [{"id": "s", "of": "a", "kind": "false-positive"}]}),
     )?;
 
-    vatra(
-        &lab,
+    lab.json(
         UA,
         &format!("alert readdress {id} --to @all --tlp green --reason public"),
     )?;
@@ -648,7 +632,7 @@ fn invalid_warninglist_leaves_its_previous_version_in_force() -> Result<()> {
             dir.join("banks.json"),
             json!({"name": "Banks", "type": "cidr", "list": [entry]}).to_string(),
         )?;
-        vatra(&lab, UA, "node reload")
+        lab.json(UA, "node reload")
     };
     install("203.0.113.1")?;
     wait_for_list(&lab, lab.client(UA), "203.0.113.2")?;
@@ -661,12 +645,7 @@ fn invalid_warninglist_leaves_its_previous_version_in_force() -> Result<()> {
     lab.node_mut(UA).kill()?;
     lab.start(UA)?;
     wait_for_list(&lab, lab.client(UA), "203.0.113.2")?;
-    assert!(
-        lab.client(UA)
-            .get("/api/v1/doctor")?
-            .text
-            .contains("banks.json")
-    );
+    assert!(lab.client(UA).doctor()?.contains("banks.json"));
 
     fs::remove_dir_all(dir)?;
     configure(&lab, UA, r#"warninglist_overrides = ["8.8.8.8"]"#)?;
@@ -677,19 +656,15 @@ fn invalid_warninglist_leaves_its_previous_version_in_force() -> Result<()> {
 fn address_of_a_configured_peer_is_never_listed() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let certificate = lab.dir().join("lt.cert");
-    fs::write(
-        &certificate,
-        lab.cli(LT).run(["node", "show"])?.expect_code(0)?.stdout,
-    )?;
-    vatra(
-        &lab,
+    fs::write(&certificate, lab.run(LT, "node show")?.stdout)?;
+    lab.json(
         UA,
         &format!(
             "peer add --certificate {} --address 198.51.100.7:4100 --no-dial",
             certificate.display()
         ),
     )?;
-    vatra(&lab, UA, "node reload")?;
+    lab.json(UA, "node reload")?;
 
     let ua = lab.client(UA);
     ua.publish(&listing("green", "198.51.100.0/24 198.51.100.8"))?;
@@ -734,12 +709,7 @@ fn hosts_that_the_site_depends_on_are_never_listed() -> Result<()> {
 fn false_positive_affects_only_what_its_author_may_read() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let ua = lab.client(UA);
-    let added = vatra(
-        &lab,
-        UA,
-        "token add --name intern --role contributor --tlp green",
-    )?;
-    let intern = ua.with_token(&text(&added, "token"));
+    let intern = lab.token(UA, "--name intern --role contributor --tlp green")?;
     ua.publish(&listing("red", "203.0.113.1 198.51.100.0/24"))?;
 
     let indicators =

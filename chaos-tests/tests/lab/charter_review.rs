@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{CommandOutput, Lab, LabConfig, text};
+use chaos_tests::lab::{Lab, LabConfig, text};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use vatra_config::NodeConfig;
 use vatra_config::keys::{Key, KeyKind};
@@ -18,22 +18,12 @@ use vatra_protocol::certificate::NodeCertificate;
 const SECONDS_MAX: u64 = 30;
 const MEMBERS: [&str; 3] = ["UA", "LT", "PL"];
 
-/// Runs a command line in which `@` stands for the directory of the federation.
-fn vatra(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
-    lab.vatra(arguments(lab, line))
-}
-
-fn arguments(lab: &Lab, line: &str) -> Vec<String> {
-    line.split(' ')
-        .map(|word| word.replace('@', &format!("{}/lab/", lab.dir().display())))
-        .collect()
-}
-
 /// Creates the draft `@draft` of epoch 2 and edits its text.
 fn write_draft(lab: &Lab, edit: impl FnOnce(String) -> String) -> anyhow::Result<PathBuf> {
     let path = lab.dir().join("lab/draft");
     let _ = fs::remove_file(&path);
-    vatra(lab, "charter new --from @charter.vatra --out @draft")?.expect_code(0)?;
+    lab.command("charter new --from @charter.vatra --out @draft")?
+        .expect_code(0)?;
     fs::write(&path, edit(fs::read_to_string(&path)?))?;
     Ok(path)
 }
@@ -78,7 +68,9 @@ fn revoked_node_is_named_by_certificate_not_by_drafter() -> anyhow::Result<()> {
     };
 
     revoke("")?;
-    let shown = vatra(&lab, "charter show @draft --dir @lt-1")?.expect_code(0)?;
+    let shown = lab
+        .command("charter show @draft --dir @lt-1")?
+        .expect_code(0)?;
     ensure_contains(
         &shown.stdout,
         &[&format!("ua-1 of UA (key {key}) is revoked")],
@@ -92,7 +84,9 @@ fn revoked_node_is_named_by_certificate_not_by_drafter() -> anyhow::Result<()> {
         ],
     )?;
 
-    let json = vatra(&lab, "charter show @draft --dir @lt-1 --json")?.json()?;
+    let json = lab
+        .command("charter show @draft --dir @lt-1 --json")?
+        .json()?;
     ensure!(
         json["revoked"][0]["node"] == "ua-1 of UA" && !json.to_string().contains("pl-9"),
         "{json}"
@@ -102,7 +96,7 @@ fn revoked_node_is_named_by_certificate_not_by_drafter() -> anyhow::Result<()> {
         "charter show @draft",
         "charter sign @draft --member @members/lt",
     ] {
-        let offline = vatra(&lab, line)?.expect_code(0)?;
+        let offline = lab.command(line)?.expect_code(0)?;
         ensure_contains(
             &offline.stdout,
             &["an UNKNOWN node, which may belong to ANY MEMBER"],
@@ -124,13 +118,13 @@ fn revoked_node_is_named_by_certificate_not_by_drafter() -> anyhow::Result<()> {
         "certificates = [\"{}\"]",
         certified_by_pl(&lab, claimed)?
     ))?;
-    let offline = vatra(&lab, "charter show @draft")?.expect_code(0)?;
+    let offline = lab.command("charter show @draft")?.expect_code(0)?;
     ensure_contains(
         &(offline.stdout + &offline.stderr),
         &["ANY OTHER MEMBER'S node", "CANNOT VERIFY WHO LOSES KEY"],
     )?;
     ensure_contains(
-        &vatra(&lab, "charter show @draft --dir @lt-1")?.stdout,
+        &lab.command("charter show @draft --dir @lt-1")?.stdout,
         &["pl-9 of PL and ua-1 of UA"],
     )?;
 
@@ -151,7 +145,7 @@ fn revoked_node_is_named_by_certificate_not_by_drafter() -> anyhow::Result<()> {
             "charter show @draft",
             "charter sign @draft --member @members/ua",
         ] {
-            ensure_contains(&vatra(&lab, line)?.expect_code(1)?.stderr, &[problem])?;
+            ensure_contains(&lab.command(line)?.expect_code(1)?.stderr, &[problem])?;
         }
     }
     Ok(())
@@ -166,7 +160,8 @@ fn drafted_revocation_is_verifiable_offline() -> anyhow::Result<()> {
 
     // UA's node has a log. PL's node has written nothing.
     for node in ["ua-1", "pl-1"] {
-        vatra(&lab, &format!("charter revoke @draft {node} --dir @lt-1"))?.expect_code(0)?;
+        lab.command(&format!("charter revoke @draft {node} --dir @lt-1"))?
+            .expect_code(0)?;
     }
 
     for line in [
@@ -174,7 +169,7 @@ fn drafted_revocation_is_verifiable_offline() -> anyhow::Result<()> {
         "charter show @draft --dir @lt-1",
         "charter sign @draft --member @members/lt",
     ] {
-        let output = vatra(&lab, line)?.expect_code(0)?;
+        let output = lab.command(line)?.expect_code(0)?;
         ensure_contains(
             &output.stdout,
             &[
@@ -197,7 +192,8 @@ fn drafted_revocation_is_verifiable_offline() -> anyhow::Result<()> {
 #[test]
 fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
     let lab = Lab::new(&LabConfig::of(&MEMBERS))?;
-    vatra(&lab, "member new --code UA --name Ukraine --out @other")?.expect_code(0)?;
+    lab.command("member new --code UA --name Ukraine --out @other")?
+        .expect_code(0)?;
     let path = write_draft(&lab, |draft| draft)?;
     for line in [
         "add @draft @other",
@@ -205,7 +201,7 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
         "group @draft G UA,LT",
         "retention @draft 1d --waive LT",
     ] {
-        vatra(&lab, &format!("charter {line}"))?.expect_code(0)?;
+        lab.command(&format!("charter {line}"))?.expect_code(0)?;
     }
 
     let mut file: toml::Table = fs::read_to_string(&path)?.parse()?;
@@ -220,7 +216,7 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
         "charter show @draft",
         "charter sign @draft --member @members/lt",
     ] {
-        let output = vatra(&lab, line)?.expect_code(0)?.stdout;
+        let output = lab.command(line)?.expect_code(0)?.stdout;
         ensure_contains(
             &output,
             &[
@@ -248,33 +244,34 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
 #[test]
 fn draft_of_other_charter_is_reported() -> anyhow::Result<()> {
     let lab = Lab::new(&LabConfig::of(&MEMBERS))?;
-    vatra(
-        &lab,
-        "charter new --federation lab --member @members/lt --out @first",
-    )?
-    .expect_code(0)?;
-    vatra(&lab, "charter retention @first 1d")?.expect_code(0)?;
+    lab.command("charter new --federation lab --member @members/lt --out @first")?
+        .expect_code(0)?;
+    lab.command("charter retention @first 1d")?.expect_code(0)?;
 
     // A forger is not stopped by the record of the keys' federation.
     let stolen = lab.dir().join("lab/stolen");
     crate::stores::copy_dir(&lab.dir().join("lab/members/lt"), &stolen)?;
     std::fs::remove_file(stolen.join("federation.toml"))?;
 
-    let first = vatra(&lab, "charter sign @first --member @stolen")?.expect_code(0)?;
+    let first = lab
+        .command("charter sign @first --member @stolen")?
+        .expect_code(0)?;
     ensure_contains(
         &first.stdout,
         &["founds a new federation", "deleted on all nodes after 1d"],
     )?;
-    vatra(&lab, "charter verify @first --out @forged")?.expect_code(0)?;
-    vatra(&lab, "charter new --from @forged --out @second")?.expect_code(0)?;
+    lab.command("charter verify @first --out @forged")?
+        .expect_code(0)?;
+    lab.command("charter new --from @forged --out @second")?
+        .expect_code(0)?;
     ensure_contains(
-        &vatra(&lab, "charter show @second --dir @lt-1")?.stderr,
+        &lab.command("charter show @second --dir @lt-1")?.stderr,
         &["ANOTHER FEDERATION"],
     )?;
 
     write_draft(&lab, |draft| draft)?;
     ensure!(
-        vatra(&lab, "charter show @draft --dir @lt-1")?
+        lab.command("charter show @draft --dir @lt-1")?
             .stderr
             .is_empty()
     );
@@ -283,11 +280,11 @@ fn draft_of_other_charter_is_reported() -> anyhow::Result<()> {
         "sign @draft --member @members/lt",
         "verify @draft --dir @lt-1",
     ] {
-        vatra(&lab, &format!("charter {line}"))?.expect_code(0)?;
+        lab.command(&format!("charter {line}"))?.expect_code(0)?;
     }
     write_draft(&lab, |draft| draft)?;
     ensure_contains(
-        &vatra(&lab, "charter show @draft --dir @lt-1")?.stderr,
+        &lab.command("charter show @draft --dir @lt-1")?.stderr,
         &["not the current epoch of the node"],
     )
 }
@@ -304,7 +301,7 @@ fn sign_at_terminal(
 
     let terminal = ioctl_tiocgptpeer(&master, flags)?;
     let mut child = Command::new(lab.binary())
-        .args(arguments(lab, &format!("charter sign @draft {options}")))
+        .args(lab.arguments(&format!("charter sign @draft {options}")))
         .stdin(terminal.try_clone()?)
         .stdout(Stdio::null())
         .stderr(terminal)
@@ -333,7 +330,7 @@ fn is_signed(draft: &Path) -> anyhow::Result<bool> {
 fn signing_at_terminal_requires_confirmation_of_unchanged_draft() -> anyhow::Result<()> {
     let lab = Lab::new(&LabConfig::of(&MEMBERS))?;
     let draft = write_draft(&lab, |draft| draft)?;
-    vatra(&lab, "charter remove @draft PL")?.expect_code(0)?;
+    lab.command("charter remove @draft PL")?.expect_code(0)?;
     // The last response is the end-of-file character.
     for response in ["n\n", "\n", "\u{4}"] {
         let (code, screen) = sign_at_terminal(&lab, "--member @members/lt", || Ok(response))?;
@@ -345,7 +342,7 @@ fn signing_at_terminal_requires_confirmation_of_unchanged_draft() -> anyhow::Res
     }
 
     let (code, screen) = sign_at_terminal(&lab, "--member @members/lt", || {
-        vatra(&lab, "charter retention @draft 1d")?.expect_code(0)?;
+        lab.command("charter retention @draft 1d")?.expect_code(0)?;
         Ok("y\n")
     })?;
     ensure!(
@@ -361,8 +358,9 @@ fn signing_at_terminal_requires_confirmation_of_unchanged_draft() -> anyhow::Res
     ensure!(code == Some(0) && is_signed(&draft)?, "{screen}");
     let (code, screen) = sign_at_terminal(&lab, "--member @members/ua --yes", || Ok("n\n"))?;
     ensure!(code == Some(0), "{screen}");
-    let scripted =
-        vatra(&lab, "charter sign @draft --member @members/pl --json")?.expect_code(0)?;
+    let scripted = lab
+        .command("charter sign @draft --member @members/pl --json")?
+        .expect_code(0)?;
     ensure!(scripted.json()?["signatures"] == 3, "{}", scripted.stdout);
     ensure_contains(
         &scripted.stderr,

@@ -14,10 +14,9 @@ const LT: usize = 2;
 
 /// Runs a command against the API of `node`. `@` stands for the lab's directory.
 fn remote(lab: &Lab, node: usize, line: &str) -> Result<CommandOutput> {
-    let dir = format!("{}/lab/", lab.dir().display());
     let client = lab.client(node);
     let line = format!("{line} --api {} --token {}", client.url(), client.token());
-    lab.vatra(line.split(' ').map(|word| word.replace('@', &dir)))
+    lab.command(&line)
 }
 
 fn signed_charter(lab: &Lab, node: usize) -> Result<Value> {

@@ -3,12 +3,12 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use chaos_tests::lab::{Lab, LabConfig, text};
+use chaos_tests::lab::{Lab, LabConfig, elements, text};
 use serde_json::{Value, json};
 use vatra_protocol::WallMs;
 
 use crate::clocks::set_clock;
-use crate::erasure::{alert, vatra};
+use crate::erasure::alert;
 
 const SECONDS_MAX: u64 = 30;
 const DAY_MS: u64 = 86_400_000;
@@ -57,7 +57,7 @@ impl Poller {
             self.0 = response.added_last;
         }
 
-        let reports = page["objects"].as_array().into_iter().flatten();
+        let reports = elements(&page["objects"]);
         Ok(reports
             .map(|report| (text(report, "name"), text(report, "modified")))
             .collect())
@@ -70,10 +70,7 @@ fn publish(lab: &Lab, title: &str) -> Result<String> {
 }
 
 fn misp_timestamp(lab: &Lab, title: &str) -> Result<u64> {
-    let manifest = lab
-        .client(0)
-        .get("/feeds/misp/manifest.json")?
-        .expect_status(200)?;
+    let manifest = lab.client(0).read("/feeds/misp/manifest.json")?;
     let event = manifest
         .as_object()
         .into_iter()
@@ -94,7 +91,7 @@ fn only_served_objects_stay_ahead_after_clock_is_corrected() -> Result<()> {
     let mut poller = Poller("2000-01-01T00:00:00Z".to_owned());
     let backup = lab.dir().join("backup");
     publish(&lab, "Before")?;
-    vatra(&lab, 0, &format!("node backup --to {}", backup.display()))?;
+    lab.json(0, &format!("node backup --to {}", backup.display()))?;
 
     set_offset(&lab, 0, "+365d")?;
     let served = publish(&lab, "Served")?;
@@ -151,11 +148,7 @@ fn only_served_objects_stay_ahead_after_clock_is_corrected() -> Result<()> {
 
     // The restored store has no trace of the fault, and the client still has its cursor from that time.
     lab.node_mut(0).stop()?;
-    vatra(
-        &lab,
-        0,
-        &format!("node restore --from {}", backup.display()),
-    )?;
+    lab.json(0, &format!("node restore --from {}", backup.display()))?;
     lab.start(0)?;
     publish(&lab, "Restored")?;
     assert!(

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use chaos_tests::lab::{Client, Lab, LabConfig, Start, text};
+use chaos_tests::lab::{Client, Lab, LabConfig, Start, elements, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
+
+use crate::search::with;
+use crate::site_lab::alert;
 
 const SECONDS_MAX: u64 = 40;
 
@@ -12,11 +15,7 @@ const SECONDS_MAX: u64 = 40;
 type Edits<'a, T> = &'a dyn Fn(&Client) -> anyhow::Result<T>;
 
 fn draft(fields: &Value) -> Value {
-    let mut draft = json!({"kind": "threat", "title": "Feed", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
-    for (field, value) in fields.as_object().into_iter().flatten() {
-        draft[field] = value.clone();
-    }
-    draft
+    with(alert("Feed", "green"), fields.clone())
 }
 
 fn indicators(numbers: std::ops::Range<usize>) -> Vec<Value> {
@@ -50,16 +49,8 @@ fn listed(client: &Client, id: &str) -> anyhow::Result<Vec<String>> {
     let mut iids = Vec::new();
     let mut after = String::new();
     loop {
-        let page = client
-            .get(&format!("/api/v1/alerts/{id}/indicators?limit=170{after}"))?
-            .expect_status(200)?;
-        iids.extend(
-            page["items"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .map(|item| text(item, "iid")),
-        );
+        let page = client.read(&format!("/api/v1/alerts/{id}/indicators?limit=170{after}"))?;
+        iids.extend(elements(&page["items"]).map(|item| text(item, "iid")));
 
         let Some(next) = page["next"].as_str() else {
             return Ok(iids);
@@ -70,10 +61,7 @@ fn listed(client: &Client, id: &str) -> anyhow::Result<Vec<String>> {
 
 #[test]
 fn import_at_a_second_node_leaves_manual_changes_alone() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&LabConfig {
-        nodes_per_site: 2,
-        ..LabConfig::of(&["UA"])
-    })?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]).with_site_size(2))?;
 
     let fields = json!({"countries": ["LT", "UA"], "indicators": indicators(0..300)});
     let import_all = |client: &Client| {
@@ -116,12 +104,8 @@ fn import_at_a_second_node_leaves_manual_changes_alone() -> anyhow::Result<()> {
 
     let history = lab
         .client(1)
-        .get(&format!("/api/v1/alerts/{}/history", ids[0]))?
-        .expect_status(200)?;
-    let initiators: BTreeSet<String> = history["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
+        .read(&format!("/api/v1/alerts/{}/history", ids[0]))?;
+    let initiators: BTreeSet<String> = elements(&history["items"])
         .map(|item| text(item, "initiator"))
         .collect();
     assert!(
@@ -188,14 +172,7 @@ fn only_current_content_counts_and_the_limit_is_announced() -> anyhow::Result<()
         Some(32)
     );
 
-    let has_finding = || {
-        anyhow::Ok(
-            client
-                .get("/api/v1/doctor")?
-                .text
-                .contains("record-near-limit"),
-        )
-    };
+    let has_finding = || anyhow::Ok(client.doctor()?.contains("record-near-limit"));
 
     let lang = |n: u8| {
         format!(

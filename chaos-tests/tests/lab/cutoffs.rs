@@ -21,8 +21,7 @@ const PL: usize = 2;
 
 /// Runs a command line, in which `@` stands for the directory of the federation, and expects it to succeed.
 pub(crate) fn vatra(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
-    let dir = format!("{}/lab/", lab.dir().display());
-    lab.vatra(line.split(' ').map(|word| word.replace('@', &dir)))?
+    lab.command(line)?
         .expect_code(0)
         .with_context(|| line.to_owned())
 }
@@ -299,10 +298,7 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
             SECONDS_MAX,
             "only the new and the shared alert active",
             || {
-                let active = lab
-                    .client(node)
-                    .get("/api/v1/alerts?status=active")?
-                    .expect_status(200)?;
+                let active = lab.client(node).read("/api/v1/alerts?status=active")?;
                 let active = active["items"].as_array().context("no items")?;
                 Ok(active.len() == 2
                     && active
@@ -341,14 +337,7 @@ fn extended_cutoff_closes_gap_left_by_deletion_during_removal() -> anyhow::Resul
         lab.wait_until(
             SECONDS_MAX,
             &format!("gap at node {node}: {is_reported}"),
-            || {
-                Ok(lab
-                    .client(node)
-                    .get("/api/v1/doctor")?
-                    .text
-                    .contains("charter extend-cut")
-                    == is_reported)
-            },
+            || Ok(lab.client(node).doctor()?.contains("charter extend-cut") == is_reported),
         )
     };
     for node in [UA, LT] {
@@ -500,7 +489,7 @@ fn revocation_voids_pending_erasure_unless_it_is_kept() -> anyhow::Result<()> {
     wait_for(&lab, LT, &id, true)?;
     vatra(&lab, &format!("erase {id} --reason personal --dir @ua-1"))?;
     wait_for(&lab, LT, &id, false)?;
-    let logs = lab.client(LT).get("/api/v1/logs")?.expect_status(200)?;
+    let logs = lab.client(LT).read("/api/v1/logs")?;
     let log = logs["logs"]
         .as_array()
         .and_then(|logs| logs.iter().find(|log| log["name"] == "ua-1"));

@@ -4,32 +4,14 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Result, ensure};
 use chaos_tests::lab::{Event, Lab, LabConfig, Start};
-use serde_json::{Value, json};
+use serde_json::json;
 use vatra_config::NodeConfig;
 use vatra_protocol::WallMs;
 use vatra_runtime::maintenance;
 
-use crate::erasure::{alert, vatra};
+use crate::erasure::alert;
 
 const SECONDS_MAX: u64 = 30;
-
-pub(crate) fn keys_of(lab: &Lab, member: &str) -> String {
-    lab.dir()
-        .join("lab/members")
-        .join(member)
-        .display()
-        .to_string()
-}
-
-pub(crate) fn finding(lab: &Lab, node: usize, code: &str) -> Result<Option<Value>> {
-    let doctor = lab.client(node).get("/api/v1/doctor")?.expect_status(200)?;
-    Ok(doctor["findings"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .find(|finding| finding["code"] == code)
-        .cloned())
-}
 
 pub(crate) fn has_event(events: &[Event], kind: &str, id: &str) -> bool {
     events
@@ -63,7 +45,7 @@ fn check_invisible(lab: &Lab, node: usize, id: &str, marker: &str) -> Result<()>
         "/api/v1/claims",
         misp,
     ] {
-        let body = client.get(path)?.expect_status(200)?.to_string();
+        let body = client.read(path)?.to_string();
         ensure!(!body.contains(marker), "{path} returns {body}");
     }
 
@@ -83,18 +65,13 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
     let ua = 0;
     let stolen = 1;
     let lt = 2;
-    let mut lab = Lab::new(&LabConfig {
-        nodes_per_site: 2,
-        ..LabConfig::of(&["UA", "LT"])
-    })?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_site_size(2))?;
     for node in [ua, stolen, lt] {
         lab.start(node)?;
     }
     let id = lab.client(ua).publish(&alert("Substation"))?.id;
     lab.client(stolen).publish(&alert("Other"))?;
-    lab.wait_until(SECONDS_MAX, "the alert at LT", || {
-        lab.client(lt).has_alert(&id)
-    })?;
+    lab.wait_alert(lt, &id, SECONDS_MAX)?;
     lab.client(lt)
         .respond(&id, &json!({"note": "Substation checked"}))?;
     lab.wait_converged(&[ua, stolen, lt], SECONDS_MAX)?;
@@ -103,13 +80,12 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
     for node in [stolen, lt] {
         lab.node_mut(node).stop()?;
     }
-    vatra(
-        &lab,
+    lab.json(
         ua,
         &format!(
             "node revoke {} --member {}",
             lab.node(stolen).name(),
-            keys_of(&lab, "ua")
+            lab.keys_of("ua")
         ),
     )?;
     lab.node_mut(ua).stop()?;
@@ -117,7 +93,7 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
         lab.start(node)?;
     }
 
-    let erasure = vatra(&lab, stolen, &format!("erase {id} --reason forged"))?;
+    let erasure = lab.json(stolen, &format!("erase {id} --reason forged"))?;
     ensure!(
         erasure["deletion"]["deleted"] == false
             && erasure["deletion"]["grace_remaining_seconds"] == 604_800
@@ -155,7 +131,7 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
             .contains("Substation checked")
     );
     lab.node_mut(lt).stop()?;
-    vatra(&lab, lt, "fsck").map(drop)
+    lab.json(lt, "fsck").map(drop)
 }
 
 #[test]
@@ -166,9 +142,9 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
     lab.client(1)
         .respond(&id, &json!({"note": "We know the dispatcher"}))?;
     // A note has a grace period of its own, which must not delay the deletion of the response.
-    vatra(&lab, 1, &format!("duty note Voicemail --alert {id}"))?;
-    let ua = keys_of(&lab, "ua");
-    let lt = keys_of(&lab, "lt");
+    lab.json(1, &format!("duty note Voicemail --alert {id}"))?;
+    let ua = lab.keys_of("ua");
+    let lt = lab.keys_of("lt");
     let erase = |keys: &str| format!("erase {id} --reason personal --now --member {keys}");
     lab.cli(0)
         .run(["erase", &id, "--reason", "personal", "--now"])?
@@ -178,8 +154,8 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
 
     // Members confirm the hiding, whatever the state of the deletion.
     let statements =
-        vatra(&lab, 0, &format!("erase {id} --reason personal"))?["deletion"]["statements"].take();
-    let status = |node| vatra(&lab, node, &format!("erase status {id}"));
+        lab.json(0, &format!("erase {id} --reason personal"))?["deletion"]["statements"].take();
+    let status = |node| lab.json(node, &format!("erase status {id}"));
     lab.wait_until(SECONDS_MAX, "both confirmations", || {
         Ok(status(0)?["confirmed"] == 2)
     })?;
@@ -191,11 +167,11 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
 
     // The key that signed the erasure need not be the node's current one.
     lab.node_mut(0).stop()?;
-    vatra(&lab, 0, &format!("node rotate-key --member {ua}"))?;
+    lab.json(0, &format!("node rotate-key --member {ua}"))?;
     lab.start(0)?;
-    vatra(&lab, 0, &erase(&ua))?;
+    lab.json(0, &erase(&ua))?;
     let is_deleted = |node| {
-        vatra(&lab, node, &format!("erase status {id}"))
+        lab.json(node, &format!("erase status {id}"))
             .map(|status| status["deletion"]["deleted"] == true)
     };
     lab.wait_until(SECONDS_MAX, "the deletion, including the response", || {
@@ -221,29 +197,27 @@ fn member_that_returns_after_pruning_gets_event_and_confirms_deletion() -> Resul
     // Wait until no peer has the resolution any more.
     for node in [ua, 1] {
         lab.wait_until(SECONDS_MAX, "the deletion", || {
-            let replay = lab
-                .client(node)
-                .get("/feeds/misp/manifest.json")?
-                .expect_status(200)?;
+            let replay = lab.client(node).read("/feeds/misp/manifest.json")?;
             Ok(replay.as_object().is_some_and(|events| events.is_empty()))
         })?;
-        ensure!(finding(&lab, node, "deletion-suspended")?.is_none());
+        ensure!(lab.client(node).finding("deletion-suspended")?.is_none());
     }
 
     lab.start(pl)?;
     lab.wait_until(SECONDS_MAX, "the finding", || {
-        Ok(finding(&lab, pl, "deletion-suspended")?.is_some())
+        Ok(lab.client(pl).finding("deletion-suspended")?.is_some())
     })?;
     ensure!(
-        finding(&lab, pl, "deletion-suspended")?
+        lab.client(pl)
+            .finding("deletion-suspended")?
             .is_some_and(|finding| finding["severity"] == "critical")
     );
     check_invisible(&lab, pl, &id, "Substation")?;
-    let suspended = vatra(&lab, pl, "erase confirm --dry-run")?;
+    let suspended = lab.json(pl, "erase confirm --dry-run")?;
     ensure!(
-        suspended["suspended"][0]["records"] == 1 && vatra(&lab, pl, "erase confirm")? == suspended,
+        suspended["suspended"][0]["records"] == 1 && lab.json(pl, "erase confirm")? == suspended,
         "{suspended}"
     );
-    ensure!(finding(&lab, pl, "deletion-suspended")?.is_none());
+    ensure!(lab.client(pl).finding("deletion-suspended")?.is_none());
     Ok(())
 }

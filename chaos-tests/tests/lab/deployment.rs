@@ -42,7 +42,7 @@ fn alerting_rules_find_their_process_metrics_under_the_unit() -> anyhow::Result<
         ]))?;
         lab.start(0)?;
 
-        let metrics = lab.client(0).get("/metrics")?.text;
+        let metrics = lab.client(0).metrics()?;
         let rules = fs::read_to_string(deploy.join("vatra.rules.yml"))?;
         let words = rules.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let needed = Vec::from_iter(words.filter(|word| word.starts_with("process_")));

@@ -15,14 +15,6 @@ pub(crate) fn alert(title: &str) -> Value {
     json!({"kind": "outage", "title": title, "severity": "extreme", "sectors": ["energy"], "tlp": "green"})
 }
 
-/// Runs a CLI command, split at spaces, expects it to succeed, and returns its JSON output.
-pub(crate) fn vatra(lab: &Lab, node: usize, command: &str) -> Result<Value> {
-    lab.cli(node)
-        .run(command.split(' ').chain(["--json"]))?
-        .expect_code(0)?
-        .json()
-}
-
 fn files_contain(path: &Path, bytes: &[u8]) -> bool {
     match fs::read_dir(path) {
         Ok(items) => items
@@ -75,7 +67,7 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore(
     lab.node_mut(PL).stop()?;
     let backup = lab.dir().join("backup");
     let stored = creating_entry(&lab.node(PL).dir().join("store"), engine, &id)?;
-    vatra(&lab, PL, &format!("node backup --to {}", backup.display()))?;
+    lab.json(PL, &format!("node backup --to {}", backup.display()))?;
     // The journal stores the entry uncompressed and the engine compresses it later. Both forms must be erased.
     let forms = [b"Home address of the dispatcher".as_slice(), &stored];
     // sled has no journal.
@@ -95,17 +87,13 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore(
     lab.cli(LT)
         .run(["erase", &id, "--reason", "not ours"])?
         .expect_code(1)?;
-    let keys = lab.dir().join("lab/members/ua");
-    vatra(
-        &lab,
+    let keys = lab.keys_of("ua");
+    lab.json(
         UA,
-        &format!(
-            "erase {id} --reason personal --now --member {}",
-            keys.display()
-        ),
+        &format!("erase {id} --reason personal --now --member {keys}"),
     )?;
 
-    let status = |lab: &Lab| vatra(lab, UA, &format!("erase status {id}"));
+    let status = |lab: &Lab| lab.json(UA, &format!("erase status {id}"));
     lab.wait_until(30, "two confirmations", || {
         status(&lab).map(|status| {
             status["confirmed"] == 2 && status.to_string().contains("PL unreachable since")
@@ -120,8 +108,7 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore(
 
     let feed = lab
         .client(LT)
-        .get("/feeds/misp/manifest.json")?
-        .expect_status(200)?
+        .read("/feeds/misp/manifest.json")?
         .to_string();
     assert!(
         feed.contains("Erased by its owner") && !feed.contains("dispatcher"),
@@ -145,7 +132,7 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore(
             "plain and compressed form at node {node}:\n{}",
             lab.node(node).log()?
         );
-        vatra(&lab, node, "fsck")?;
+        lab.json(node, "fsck")?;
     }
 
     // On the same host, the erasure list next to the fence survives a restore. A new host must learn of the erasure
@@ -155,15 +142,11 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore(
         if is_new_host {
             fs::remove_file(lab.node(PL).dir().join("erasures"))?;
         }
-        vatra(
-            &lab,
-            PL,
-            &format!("node restore --from {}", backup.display()),
-        )?;
+        lab.json(PL, &format!("node restore --from {}", backup.display()))?;
 
         lab.start(PL)?;
         assert_eq!(lab.client(PL).has_alert(&id)?, is_new_host);
-        assert!(crate::deletion::finding(&lab, PL, "recovering")?.is_some());
+        assert!(lab.client(PL).finding("recovering")?.is_some());
         lab.node_mut(PL).stop()?;
     }
     lab.start_all()?;
@@ -188,16 +171,16 @@ fn ended_alerts_are_pruned_and_bundle_restores_remainder() -> Result<()> {
 
     let bundle = lab.dir().join("all.bundle");
     let digest = lab.client(UA).digest()?;
-    vatra(&lab, UA, &format!("bundle export {}", bundle.display()))?;
+    lab.json(UA, &format!("bundle export {}", bundle.display()))?;
     for node in [UA, LT] {
         lab.node_mut(node).stop()?;
-        vatra(&lab, node, "fsck")?;
+        lab.json(node, "fsck")?;
     }
 
     fs::remove_dir_all(lab.node(LT).dir().join("store"))?;
     fs::remove_file(lab.node(LT).dir().join("erasures"))?;
     lab.start(LT)?;
-    vatra(&lab, LT, &format!("bundle import {}", bundle.display()))?;
+    lab.json(LT, &format!("bundle import {}", bundle.display()))?;
     assert_eq!(lab.client(LT).digest()?, digest);
     Ok(())
 }
@@ -207,8 +190,7 @@ fn audit_log_hash_chain_detects_tampering() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let id = lab.client(UA).publish(&alert("Not for the log"))?.id;
     let token = text(
-        &vatra(
-            &lab,
+        &lab.json(
             UA,
             &format!(
                 "token add --name olena --role subscriber --token {}",
@@ -219,18 +201,18 @@ fn audit_log_hash_chain_detects_tampering() -> Result<()> {
     );
 
     let olena = lab.client(UA).with_token(&token);
-    olena.get("/api/v1/me")?.expect_status(200)?;
+    olena.read("/api/v1/me")?;
     olena
         .post("/api/v1/links/heal", &json!({}))?
         .expect_status(403)?;
     lab.amend_charter("retention", &["400d"])?;
     lab.client(UA).cut(json!("all"), 1, "cable works")?;
     lab.wait_until(30, "last line", || {
-        Ok(vatra(&lab, UA, "audit list --text cable")?[0]["act"] == "cutLinks")
+        Ok(lab.json(UA, "audit list --text cable")?[0]["act"] == "cutLinks")
     })?;
 
-    let head = text(&vatra(&lab, UA, "audit verify")?, "head");
-    let log = lab.cli(UA).run(["audit", "export"])?.expect_code(0)?.stdout;
+    let head = text(&lab.json(UA, "audit verify")?, "head");
+    let log = lab.run(UA, "audit export")?.stdout;
     for expected in [
         &id,
         "token add",

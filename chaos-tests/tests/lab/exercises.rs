@@ -1,11 +1,11 @@
 //! Exercises on real nodes.
 
 use anyhow::Result;
-use chaos_tests::lab::{Lab, LabConfig, Start, Topology, text};
+use chaos_tests::lab::{Lab, LabConfig, Start, Topology};
 use serde_json::json;
 use vatra_client::reqwest::Method;
 
-use crate::erasure::{alert, vatra};
+use crate::erasure::alert;
 
 const UA: usize = 0;
 const PL: usize = 1;
@@ -14,9 +14,9 @@ const LT: usize = 2;
 /// Starts an exercise between UA and LT. PL relays between them without taking part.
 pub(crate) fn lab_with_exercise() -> Result<Lab> {
     let lab = Lab::running(&LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line))?;
-    vatra(&lab, UA, "exercise start lantern --members LT --until 1h")?;
+    lab.json(UA, "exercise start lantern --members LT --until 1h")?;
     lab.wait_until(30, "exercise", || {
-        Ok(vatra(&lab, LT, "exercise status")?[0]["name"] == "LANTERN")
+        Ok(lab.json(LT, "exercise status")?[0]["name"] == "LANTERN")
     })?;
     Ok(lab)
 }
@@ -46,7 +46,7 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
         Ok(lab.client(LT).alert(&id)?["responses"]["UA"]["received_at"].is_string())
     })?;
     lab.node_mut(UA).stop()?;
-    vatra(&lab, UA, "fsck")?;
+    lab.json(UA, "fsck")?;
     lab.start(UA)?;
 
     let ua = lab.client(UA);
@@ -70,12 +70,10 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
         );
     }
 
-    let token = vatra(
-        &lab,
+    let platform = lab.token(
         UA,
-        "token add --name platform --role subscriber --tlp amber --exercises",
+        "--name platform --role subscriber --tlp amber --exercises",
     )?;
-    let platform = ua.with_token(&text(&token, "token"));
     for (path, mark) in [
         ("/api/v1/alerts?exercise=lantern", r#""name":"LANTERN""#),
         (
@@ -116,7 +114,7 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
     lab.cli(LT)
         .run(["exercise", "stop", "lantern"])?
         .expect_code(1)?;
-    vatra(&lab, UA, "exercise stop lantern")?;
+    lab.json(UA, "exercise stop lantern")?;
     ua.post("/api/v1/alerts", &draft)?
         .expect_status(409)
         .map(drop)
@@ -153,27 +151,18 @@ fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
     lab.cli(UA)
         .run(["exercise", "run", "lantern", &script])?
         .expect_code(1)?;
-    vatra(&lab, UA, "exercise skip lantern rail")?;
+    lab.json(UA, "exercise skip lantern rail")?;
 
     for node in [UA, LT, UA] {
-        lab.cli(node)
-            .run([
-                "exercise",
-                "run",
-                "lantern",
-                &script,
-                "--speed",
-                "60",
-                "--allow-cuts",
-                "1m",
-            ])?
-            .expect_code(0)?;
+        lab.run(
+            node,
+            &format!("exercise run lantern {script} --speed 60 --allow-cuts 1m"),
+        )?;
     }
 
-    vatra(&lab, UA, "exercise pause lantern")?;
+    lab.json(UA, "exercise pause lantern")?;
     let report = || {
-        vatra(
-            &lab,
+        lab.json(
             UA,
             &format!("exercise report lantern --script {script} --out {page}"),
         )
@@ -197,7 +186,7 @@ fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
     );
     assert_eq!(
         report["generated"]["time"],
-        vatra(&lab, UA, "exercise report lantern")?["generated"]["time"],
+        lab.json(UA, "exercise report lantern")?["generated"]["time"],
         "the exercise clock is paused"
     );
     Ok(())

@@ -14,6 +14,8 @@ use serde_json::Value;
 use vatra_projection::incarnations::describe_reason;
 use vatra_replica::IncarnationReason;
 
+use crate::full_disk::run;
+
 const SECONDS_MAX: u64 = 20;
 
 /// Serialises the tests in this file, because child processes inherit the resource limits of their parent.
@@ -41,7 +43,7 @@ fn check_read_only(lab: &Lab, corpus: &Corpus, count: &str, status: u16) -> anyh
     assert!(rejected.json()["remedy"].is_string(), "{}", rejected.text);
     ensure!(client.has_alert(count)?);
 
-    client.get("/api/v1/alerts?limit=10")?.expect_status(200)?;
+    client.read("/api/v1/alerts?limit=10")?;
     let store = client.status()?["store"].clone();
     assert_eq!(store["state"], "read-only", "{store}");
 
@@ -67,9 +69,7 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let first = lab.client(0).publish(&corpus.alert(1))?;
-    lab.wait_until(SECONDS_MAX, "alert at both", || {
-        lab.client(1).has_alert(&first.id)
-    })?;
+    lab.wait_alert(1, &first.id, SECONDS_MAX)?;
     let follower = lab.client(0).follow(Start::Now)?;
     set_writable(lab.node(0).pid(), false)?;
     for _ in 0..3 {
@@ -109,9 +109,7 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
             .status
             == 201)
     })?;
-    lab.wait_until(SECONDS_MAX, "other node's alert", || {
-        lab.client(0).has_alert(&elsewhere.id)
-    })?;
+    lab.wait_alert(0, &elsewhere.id, SECONDS_MAX)?;
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
 
     let held = lab.client(0).alert_count()?;
@@ -138,7 +136,7 @@ impl BindMount {
     fn over(dir: &Path) -> anyhow::Result<BindMount> {
         ensure!(rustix::process::geteuid().is_root(), "not root");
         let path = dir.to_string_lossy();
-        mount(&["--bind", &path, &path])?;
+        run("mount", &["--bind", &path, &path])?;
         Ok(BindMount(dir.to_owned()))
     }
 
@@ -148,7 +146,7 @@ impl BindMount {
         } else {
             "remount,bind,ro"
         };
-        mount(&["-o", access, &self.0.to_string_lossy()])
+        run("mount", &["-o", access, &self.0.to_string_lossy()])
     }
 }
 
@@ -157,16 +155,6 @@ impl Drop for BindMount {
         // Unmount lazily, because the node may still have files open.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
-}
-
-fn mount(arguments: &[&str]) -> anyhow::Result<()> {
-    let output = Command::new("mount").args(arguments).output()?;
-    ensure!(
-        output.status.success(),
-        "mount: {}",
-        String::from_utf8_lossy(&output.stderr).trim()
-    );
-    Ok(())
 }
 
 #[test]
@@ -199,7 +187,7 @@ fn mount_point_at_store_is_refused() -> anyhow::Result<()> {
     }
 
     drop(disk);
-    lab.cli(0).run(["node", "check"])?.expect_code(0)?;
+    lab.run(0, "node check")?;
     Ok(())
 }
 

@@ -100,16 +100,6 @@ fn delays(
     Ok(delays)
 }
 
-fn counter(client: &Client, name: &str) -> anyhow::Result<u64> {
-    let metrics = client.get("/metrics")?.text;
-    let line = metrics
-        .lines()
-        .find(|line| line.starts_with(name))
-        .with_context(|| format!("metric {name} not found"))?;
-    let value = line.rsplit(' ').next().context("the metric has no value")?;
-    value.parse().with_context(|| line.to_owned())
-}
-
 #[test]
 fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
@@ -175,9 +165,9 @@ fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
             usage.rss_peak_bytes
         );
 
-        throttled += counter(lab.client(index), "vatra_pushes_throttled_total")?;
+        throttled += lab.client(index).metric("vatra_pushes_throttled_total")?;
         ensure!(
-            counter(lab.client(index), "vatra_panics_total")? == 0,
+            lab.client(index).metric("vatra_panics_total")? == 0,
             "{} panicked",
             node.name()
         );

@@ -4,42 +4,21 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Client, Lab, LabConfig, Topology, text};
+use chaos_tests::lab::{Client, Lab, LabConfig, Topology, elements, text};
 use serde_json::Value;
 
 use crate::cutoffs::{sign, vatra};
+use crate::stores::copy_dir;
 
 const SECONDS_MAX: u64 = 30;
 const UA: usize = 0;
 const LT: usize = 1;
 const PL: usize = 2;
 const REVOKE: &str = "node revoke ua-1 --member @members/ua --dir @lt-1";
-
-/// Copies a directory recursively, even while its node is running.
-fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(to)?;
-    for item in fs::read_dir(from).with_context(|| from.display().to_string())? {
-        let item = item?;
-        let target = to.join(item.file_name());
-        if item.file_type()?.is_dir() {
-            copy_dir(&item.path(), &target)?;
-        } else if let Err(error) = fs::copy(item.path(), &target) {
-            // A running node can rename a temporary file after it was listed.
-            ensure!(
-                error.kind() == ErrorKind::NotFound,
-                "failed to copy {}: {error}",
-                item.path().display()
-            );
-        }
-    }
-
-    Ok(())
-}
 
 /// The parts of a node that a host snapshot captures: the store and its fence.
 struct Snapshot(PathBuf);
@@ -129,7 +108,7 @@ fn forked_lab() -> anyhow::Result<(Lab, [String; 4])> {
 
         let replicate = |from: usize, to: usize, number| {
             let id = lab.client(from).publish(&corpus.alert(number))?.id;
-            lab.wait_until(SECONDS_MAX, "the alert", || lab.client(to).has_alert(&id))?;
+            lab.wait_alert(to, &id, SECONDS_MAX)?;
             anyhow::Ok(id)
         };
 
@@ -192,12 +171,7 @@ fn rotation_keeps_both_branches_even_for_a_node_with_a_new_store() -> anyhow::Re
 
 /// Returns the `fork` finding of a node, or null.
 fn fork_finding(client: &Client) -> anyhow::Result<Value> {
-    let doctor = client.get("/api/v1/doctor")?.expect_status(200)?;
-    let mut findings = doctor["findings"].as_array().context("no findings")?.iter();
-    Ok(findings
-        .find(|it| it["code"] == "fork")
-        .cloned()
-        .unwrap_or_default())
+    Ok(client.finding("fork")?.unwrap_or_default())
 }
 
 /// A federation in which a revoked key of UA has a branch that its cutoff does not pin. Only LT and PL run.
@@ -221,7 +195,7 @@ impl RetiredKey {
         for node in [LT, PL] {
             lab.wait_until(SECONDS_MAX, "the critical finding", || {
                 let finding = fork_finding(lab.client(node))?;
-                let records = finding["records"].as_array().into_iter().flatten();
+                let records = elements(&finding["records"]);
                 let named = BTreeSet::from_iter(records.filter_map(Value::as_str));
                 let changed = BTreeSet::from([&*before, &*forged, &*at_fork]);
                 Ok(finding["severity"] == "critical" && named == changed)
@@ -284,7 +258,7 @@ fn unpinned_branch_is_retracted_with_keep_and_never_accepted_by_a_plain_revocati
     );
 
     // The pinned end of the log shows which branch is genuine.
-    let logs = key.lab.client(LT).get("/api/v1/logs")?.expect_status(200)?;
+    let logs = key.lab.client(LT).read("/api/v1/logs")?;
     let mut logs = logs["logs"].as_array().context("no logs")?.iter();
     let last = &logs.find(|log| log["log"] == key.log).context("no log")?["ranges"][0]["last"];
 
@@ -428,15 +402,11 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
     lab.client(ua)
         .cut(serde_json::json!(["PL"]), 600, "the cable is the copy's")?;
     cable.cut_all(true);
-    lab.wait_until(SECONDS_MAX, "loss of all links to PL", || {
-        Ok(lab.client(pl).links_up()?.is_empty())
-    })?;
+    lab.wait_link_count(pl, 0, SECONDS_MAX)?;
 
     let clone = clone_running(&mut lab, ua, Some(pl))?;
     lab.start(clone)?;
-    lab.wait_until(SECONDS_MAX, "link between the clone and PL", || {
-        Ok(lab.client(clone).links_up()?.len() == 1)
-    })?;
+    lab.wait_link_count(clone, 1, SECONDS_MAX)?;
     for round in 1..=5 {
         ids.extend(lab.publish(&corpus, ua, round * 100..round * 100 + 4)?);
         ids.extend(lab.publish(&corpus, clone, round * 1_000..round * 1_000 + 4)?);
@@ -480,14 +450,7 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
 
 /// Returns the number of connections that a node has established since it started.
 fn connection_count(lab: &Lab, index: usize) -> anyhow::Result<u64> {
-    let metrics = lab.client(index).get("/metrics")?.text;
-    let line = metrics
-        .lines()
-        .find(|line| line.starts_with("vatra_mesh_links_up_total "));
-    let count = line
-        .and_then(|line| line.rsplit(' ').next())
-        .context("the links_up metric is missing")?;
-    Ok(count.parse::<f64>()? as u64)
+    lab.client(index).metric("vatra_mesh_links_up_total")
 }
 
 #[test]

@@ -271,12 +271,7 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
     });
     let arrives = |countries: &Countries, from: usize, to: usize| {
         let id = countries.lab.client(from).publish(&sealed)?.id;
-        countries
-            .lab
-            .wait_until(SECONDS_MAX, "the sealed alert", || {
-                countries.lab.client(to).has_alert(&id)
-            })
-            .map(|_| id)
+        countries.lab.wait_alert(to, &id, SECONDS_MAX).map(|_| id)
     };
 
     let (mesh, api) = countries.lab.addresses(3);
@@ -339,11 +334,7 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
 
     countries.run_ok("member rekey --request @rekey --dir @ua-1")?;
     let key = text(&sign(&countries, "rekey")?, "sealing_key");
-    countries
-        .lab
-        .cli(0)
-        .run(["node", "key", "add", &key])?
-        .expect_code(0)?;
+    countries.lab.run(0, &format!("node key add {key}"))?;
     countries.run_ok("node accept @rekey.signed --dir @ua-1")?;
     countries.lab.wait_until(
         SECONDS_MAX,

@@ -93,7 +93,7 @@ fn check_views(client: &Client, kind: &str, expected: &Value) -> Result<()> {
 
     for record in items(expected) {
         let path = format!("/api/v1/{kind}/{}", text(record, "id"));
-        let mut served = client.get(&path)?.expect_status(200)?;
+        let mut served = client.read(&path)?;
 
         if record["indicators"].is_array() {
             let page = client.get(&format!("{path}/indicators?limit=1000"))?;
@@ -288,18 +288,18 @@ fn frozen_backup_restores_records_and_site_state() -> Result<()> {
         ("quarantine", "/0/origin", "PL"),
         ("quarantine", "/0/reason", "Flood of false alerts"),
     ] {
-        let listed = client.get(&format!("/api/v1/{path}"))?.expect_status(200)?;
+        let listed = client.read(&format!("/api/v1/{path}"))?;
         let found = listed["items"].pointer(pointer).and_then(Value::as_str);
         assert_eq!(found, Some(expected), "{listed}");
     }
 
     let token = fs::read_to_string(frozen("site.token"))?;
     let subscriber = client.with_token(token.trim());
-    subscriber.get("/api/v1/me")?.expect_status(200)?;
+    subscriber.read("/api/v1/me")?;
 
-    lab.cli(0).run(["audit", "verify"])?.expect_code(0)?;
+    lab.run(0, "audit verify")?;
 
-    let doctor = client.get("/api/v1/doctor")?.expect_status(200)?;
+    let doctor = client.read("/api/v1/doctor")?;
     let findings = items(&doctor["findings"]);
     let codes = BTreeSet::from_iter(findings.iter().map(|finding| text(finding, "code")));
     ensure!(codes.contains("sink-needs-approval"), "{doctor}");

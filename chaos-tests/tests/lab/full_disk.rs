@@ -68,7 +68,7 @@ fn copy_contents(from: &Path, to: &Path) -> anyhow::Result<()> {
     run("cp", &["-a", &contents, &to.to_string_lossy()])
 }
 
-fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let output = Command::new(program).args(arguments).output()?;
     if !output.status.success() {
         bail!(
@@ -130,9 +130,7 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
     // Reads, streams and links keep working.
     let count_when_full = lab.client(0).alert_count()?;
     assert!(lab.client(0).has_alert(&first.id)?);
-    lab.client(0)
-        .get("/api/v1/alerts?limit=10")?
-        .expect_status(200)?;
+    lab.client(0).read("/api/v1/alerts?limit=10")?;
     assert_eq!(follower.ended(), None, "the stream ended");
     assert_eq!(lab.client(0).links_up()?.len(), 1);
     let elsewhere = lab.client(1).publish(&corpus.alert(900_001))?;
@@ -152,9 +150,7 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
         later = response.json()["id"].as_str().map(str::to_owned);
         Ok(response.status == 201)
     })?;
-    lab.wait_until(SECONDS_MAX, "other node's alert", || {
-        lab.client(0).has_alert(&elsewhere.id)
-    })?;
+    lab.wait_alert(0, &elsewhere.id, SECONDS_MAX)?;
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
 
     let after = lab.client(0).alert_count()?;

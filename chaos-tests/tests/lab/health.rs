@@ -58,10 +58,7 @@ fn deliverer(site: &SiteLab, name: &str) -> Result<usize> {
 /// Waits until the items about the site on the first node's attention list have exactly these `kinds`.
 fn wait_for_site_items(site: &SiteLab, kinds: &[&str]) -> Result<()> {
     site.wait(&format!("the items {kinds:?}"), || {
-        let attention = site
-            .client(0)
-            .get("/api/v1/attention")?
-            .expect_status(200)?;
+        let attention = site.client(0).read("/api/v1/attention")?;
         let items = attention["items"].as_array().context("no items")?;
 
         let about_site = items.iter().filter(|item| item["alert"].is_null());
@@ -98,7 +95,7 @@ fn unsent_alert_is_rescued_from_a_deleted_store() -> Result<()> {
 fn restarting_and_shrinking_a_site_rejects_nothing() -> Result<()> {
     let mut site = SiteLab::start(3)?;
     let rejections = |site: &SiteLab, index: usize| -> Result<Option<u64>> {
-        let metrics = site.client(index).get("/metrics")?.text;
+        let metrics = site.client(index).metrics()?;
         Ok(metric_sum(&metrics, "vatra_rejects_total"))
     };
 
@@ -150,8 +147,7 @@ fn hung_disk_shows_everywhere_until_it_recovers() -> Result<()> {
     assert!(site.reports(0, "store-stalled")?);
     assert!(
         client
-            .get("/metrics")?
-            .text
+            .metrics()?
             .contains(r#"{code="store-stalled",severity="critical"} 1"#)
     );
     site.lab.cli(0).run(["status"])?.expect_code(1)?;
@@ -178,7 +174,7 @@ fn hung_disk_shows_everywhere_until_it_recovers() -> Result<()> {
 fn lag_behind_an_unreachable_member_is_not_reported() -> Result<()> {
     let mut site = SiteLab::start(1)?;
     let has_lag = |site: &SiteLab| -> Result<bool> {
-        let metrics = site.client(0).get("/metrics")?.text;
+        let metrics = site.client(0).metrics()?;
         Ok(metrics.contains(r#"vatra_behind_seconds{member="LT"}"#))
     };
     site.wait("the lag", || has_lag(&site))?;
@@ -243,11 +239,7 @@ fn removed_token_lists_what_it_pauses_unless_that_is_kept() -> Result<()> {
     site.wait("the source", || {
         Ok(site.run(0, "source list")?.contains("weather"))
     })?;
-    let output = site
-        .lab
-        .cli(0)
-        .run(["token", "remove", "stolen"])?
-        .expect_code(0)?;
+    let output = site.lab.run(0, "token remove stolen")?;
     for command in [
         "vatra sink resume pager",
         "vatra source run weather --approve",
@@ -259,11 +251,7 @@ fn removed_token_lists_what_it_pauses_unless_that_is_kept() -> Result<()> {
     site.run(0, "sink remove pager")?;
     site.run(0, "source remove weather")?;
     add_both(&site.token_on(&[0, 1], "leaver", "admin", "red")?[0])?;
-    let output = site
-        .lab
-        .cli(0)
-        .run(["token", "remove", "leaver", "--keep"])?
-        .expect_code(0)?;
+    let output = site.lab.run(0, "token remove leaver --keep")?;
     assert_eq!(
         output.stderr.matches("now belongs to your token").count(),
         2

@@ -3,7 +3,7 @@
 use std::fs;
 
 use chaos_tests::corpus::{Corpus, extracts_dir};
-use chaos_tests::lab::{Lab, LabConfig, text};
+use chaos_tests::lab::{Lab, LabConfig, elements, text};
 use serde_json::{Value, json};
 
 const SECONDS_MAX: u64 = 20;
@@ -11,6 +11,13 @@ const SECONDS_MAX: u64 = 20;
 #[test]
 fn repeated_import_is_idempotent() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let import = |file: &str| {
+        let command = "alert import --unlabelled-tlp green --include-unpublished";
+        lab.cli(0)
+            .run(command.split(' ').chain([file]))?
+            .expect_code(0)
+    };
+
     for name in [
         "kev/kev-extract.json",
         "misp/endor.json",
@@ -18,31 +25,13 @@ fn repeated_import_is_idempotent() -> anyhow::Result<()> {
     ] {
         let file = extracts_dir().join(name).display().to_string();
         let before = lab.client(0).alert_count()?;
-        lab.cli(0)
-            .run([
-                "alert",
-                "import",
-                &file,
-                "--unlabelled-tlp",
-                "green",
-                "--include-unpublished",
-            ])?
-            .expect_code(0)?;
+        import(&file)?;
 
         let alerts = lab.client(0).alert_count()?;
         let digest = lab.client(0).digest()?;
         assert!(alerts > before, "{name} imported no alerts");
 
-        lab.cli(0)
-            .run([
-                "alert",
-                "import",
-                &file,
-                "--unlabelled-tlp",
-                "green",
-                "--include-unpublished",
-            ])?
-            .expect_code(0)?;
+        import(&file)?;
         assert_eq!(lab.client(0).alert_count()?, alerts, "{name}");
         assert_eq!(lab.client(0).digest()?, digest, "{name}");
     }
@@ -79,7 +68,7 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
             file.as_os_str(),
         ];
         let summary = lab.cli(0).run(arguments)?.expect_code(code)?.json()?;
-        let problems = summary["problems"].as_array().into_iter().flatten();
+        let problems = elements(&summary["problems"]);
         let undecided = problems.filter(|problem| problem["kind"] == "undecided");
         Ok(json!([
             summary["new"],
@@ -104,9 +93,7 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
     assert_eq!(import(&first, 0)?, json!([3, 0, 0, 0, []]));
 
     let id = |cve: &str| -> anyhow::Result<String> {
-        let page = client
-            .get(&format!("/api/v1/alerts?external_id=kev:{cve}"))?
-            .expect_status(200)?;
+        let page = client.read(&format!("/api/v1/alerts?external_id=kev:{cve}"))?;
         Ok(text(&page["items"][0], "id"))
     };
     client.update(
@@ -149,12 +136,12 @@ fn reimport_after_partition_creates_no_duplicates() -> anyhow::Result<()> {
         .display()
         .to_string();
     lab.node_mut(1).stop()?;
-    lab.cli(0).run(["alert", "import", &file])?.expect_code(0)?;
+    lab.run(0, &format!("alert import {file}"))?;
 
     let alone = lab.client(0).alert_count()?;
     lab.start(1)?;
     lab.wait_alert_count(alone, SECONDS_MAX)?;
-    lab.cli(0).run(["alert", "import", &file])?.expect_code(0)?;
+    lab.run(0, &format!("alert import {file}"))?;
     assert_eq!(lab.client(0).alert_count()?, alone);
     Ok(())
 }
@@ -174,21 +161,15 @@ fn partitioned_nodes_of_one_member_import_same_records() -> anyhow::Result<()> {
         60,
         "both desks import while cut apart",
     )?;
-    lab.wait_until(SECONDS_MAX, "cut", || {
-        Ok(lab.client(0).links_up()?.is_empty())
-    })?;
+    lab.wait_link_count(0, 0, SECONDS_MAX)?;
 
     for index in [0, 1] {
-        lab.cli(index)
-            .run(["alert", "import", &file])?
-            .expect_code(0)?;
+        lab.run(index, &format!("alert import {file}"))?;
     }
 
     let alone = lab.client(0).alert_count()?;
     lab.client(0).heal()?;
-    lab.wait_until(SECONDS_MAX, "link", || {
-        Ok(lab.client(0).links_up()?.len() == 1)
-    })?;
+    lab.wait_link_count(0, 1, SECONDS_MAX)?;
     lab.wait_alert_count(alone, SECONDS_MAX)?;
     Ok(())
 }
@@ -310,10 +291,7 @@ fn stale_and_partial_imports_remove_no_data() -> anyhow::Result<()> {
     };
 
     let only = || -> anyhow::Result<Value> {
-        Ok(client
-            .get("/api/v1/alerts?external_id=report*")?
-            .expect_status(200)?["items"][0]
-            .clone())
+        Ok(client.read("/api/v1/alerts?external_id=report*")?["items"][0].clone())
     };
 
     let first = "2026-12-01T00:00:00Z";

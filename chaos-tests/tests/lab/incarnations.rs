@@ -1,21 +1,16 @@
 //! Restored stores. The node can keep writing, no acknowledged write is lost, and the node reports the event.
 
 use std::fs;
-use std::path::Path;
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{CommandOutput, Lab, LabConfig};
+use chaos_tests::lab::{CommandOutput, Lab, LabConfig, path_arg};
 use serde_json::Value;
 
 const SECONDS_MAX: u64 = 30;
 
-fn text(path: &Path) -> String {
-    path.display().to_string()
-}
-
 /// Returns the current incarnation of a node.
-fn incarnation(lab: &Lab, index: usize) -> anyhow::Result<String> {
+pub(crate) fn incarnation(lab: &Lab, index: usize) -> anyhow::Result<String> {
     let status = lab.client(index).status()?;
     Ok(status["incarnation"]
         .as_str()
@@ -65,7 +60,7 @@ fn restored_backup_starts_new_incarnation_and_catches_up(
     let mut ids = lab.publish(&corpus, 0, 0..20)?;
     let backup = lab.dir().join("backup");
     lab.cli(0)
-        .run(["node", "backup", "--to", &text(&backup)])?
+        .run(["node", "backup", "--to", &path_arg(&backup)])?
         .expect_code(0)?;
     ensure!(
         !lab.node(0).dir().join("store.snapshot").exists(),
@@ -75,7 +70,7 @@ fn restored_backup_starts_new_incarnation_and_catches_up(
     ids.extend(lab.publish(&corpus, 0, 100..120)?);
     lab.wait_alert_count(40, SECONDS_MAX)?;
 
-    let restore = ["node", "restore", "--from", &text(&backup)];
+    let restore = ["node", "restore", "--from", &path_arg(&backup)];
     let running = lab.cli(0).run(restore)?;
     ensure!(
         running.code == Some(1) && running.stderr.contains("stop the node first"),
@@ -103,7 +98,7 @@ fn restored_backup_starts_new_incarnation_and_catches_up(
     std::fs::remove_dir_all(lab.node(0).dir().join("store"))?;
     let done = lab
         .cli(0)
-        .run(["node", "restore", "--from", &text(&backup), "--json"])?
+        .run(["node", "restore", "--from", &path_arg(&backup), "--json"])?
         .expect_code(0)?
         .json()?;
     ensure!(done["kept"].is_null(), "a loss was reported: {done}");
@@ -147,14 +142,13 @@ fn restored_backup_starts_new_incarnation_and_catches_up(
 #[test]
 fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::new(&LabConfig::of(&["UA"]))?;
-    lab.start(0)?;
+    let mut lab = Lab::first_running(&["UA"])?;
     let ids = lab.publish(&corpus, 0, 0..20)?;
     lab.node_mut(0).stop()?;
 
     let backup = lab.dir().join("backup");
     lab.cli(0)
-        .run(["node", "backup", "--to", &text(&backup)])?
+        .run(["node", "backup", "--to", &path_arg(&backup)])?
         .expect_code(0)?;
 
     let mut bytes = fs::read(&backup)?;
@@ -170,7 +164,7 @@ fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
     let before = files()?;
     let rejected = lab
         .cli(0)
-        .run(["node", "restore", "--from", &text(&backup)])?;
+        .run(["node", "restore", "--from", &path_arg(&backup)])?;
     ensure!(
         rejected.code == Some(1) && rejected.stderr.contains("corrupt"),
         "{} {}",

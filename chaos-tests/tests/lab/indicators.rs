@@ -1,34 +1,19 @@
 //! Indicators from their input at the command line to searches and to the MISP and TAXII outputs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::process::Command;
 
 use anyhow::Result;
-use chaos_tests::lab::{Client, CommandOutput, Lab, LabConfig, text};
+use chaos_tests::lab::{Client, CommandOutput, Lab, elements, text};
 use chaos_tests::prerequisites::has_programs;
 use serde_json::{Value, json};
 
 use crate::blocklists::get_if_changed;
-use crate::erasure::vatra;
 use crate::search::{look_up, with};
 use crate::site_lab::alert;
 
 const PUBLISH: &str =
     "alert publish --kind threat --severity severe --sector energy --tlp green --title Pasted";
-
-/// Creates two members and starts only the first.
-fn lab() -> Result<Lab> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(0)?;
-    Ok(lab)
-}
-
-fn write(lab: &Lab, name: &str, content: &str) -> Result<String> {
-    let path = lab.dir().join(name);
-    fs::write(&path, content)?;
-    Ok(path.display().to_string())
-}
 
 fn run(lab: &Lab, command: &str, code: i32) -> Result<CommandOutput> {
     lab.cli(0).run(command.split(' '))?.expect_code(code)
@@ -50,24 +35,20 @@ fn assert_lines(output: &str, expected: &[&str]) {
     }
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
 /// Returns an object that maps each indicator value of an alert to whether it is meant for detection.
 fn flags(client: &Client, id: &str) -> Result<Value> {
     let alert = client.alert(id)?;
-    Ok(items(&alert["indicators"])
+    Ok(elements(&alert["indicators"])
         .map(|item| (text(item, "value"), item["to_ids"] != false))
         .collect())
 }
 
 #[test]
 fn pasted_text_is_published_only_after_confirmation() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let client = lab.client(0);
     let report = "Mail links to hxxps://bad[.]example/login (CVE-2024-21762).\nSent to 10.1.2.3 from 203.0.113.999.\n";
-    let report = write(&lab, "report.txt", report)?;
+    let report = lab.write("report.txt", report)?;
     let refused = run(&lab, &format!("{PUBLISH} --paste {report}"), 1)?;
     assert_lines(
         &refused.stdout,
@@ -87,8 +68,7 @@ fn pasted_text_is_published_only_after_confirmation() -> Result<()> {
 
     let victim = r#"{"value":"victim.example","to_ids":false}"#;
     let id = text(
-        &vatra(
-            &lab,
+        &lab.json(
             0,
             &format!("{PUBLISH} --indicator {victim} --paste {report} --yes"),
         )?,
@@ -134,9 +114,9 @@ fn pasted_text_is_published_only_after_confirmation() -> Result<()> {
 
 #[test]
 fn list_is_identified_by_its_content_unless_imported_by_name() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let import = |content: &str, options: &str| {
-        let file = write(&lab, "iocs.txt", content)?;
+        let file = lab.write("iocs.txt", content)?;
         anyhow::Ok(
             run(
                 &lab,
@@ -168,9 +148,9 @@ fn list_is_identified_by_its_content_unless_imported_by_name() -> Result<()> {
         assert!(output.starts_with(summary), "{content}: {output}");
     }
 
-    let page = lab.client(0).get("/api/v1/alerts")?.expect_status(200)?;
+    let page = lab.client(0).read("/api/v1/alerts")?;
     assert_eq!(
-        Value::from_iter(items(&page["items"]).map(|alert| alert["indicators_total"].clone())),
+        Value::from_iter(elements(&page["items"]).map(|alert| alert["indicators_total"].clone())),
         json!([1, 2, 3])
     );
     Ok(())
@@ -178,7 +158,7 @@ fn list_is_identified_by_its_content_unless_imported_by_name() -> Result<()> {
 
 #[test]
 fn search_command_finds_text_and_values() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let client = lab.client(0);
     let indicators = json!([
         {"iid": "net", "value": "203.0.113.0/24"}, {"iid": "victim", "value": "victim.example", "to_ids": false},
@@ -217,7 +197,7 @@ fn search_command_finds_text_and_values() -> Result<()> {
     );
 
     let log = "12:30:45 src=203.0.113.7 host=victim.example dst=192.0.2.1\n203.0.113.999\nloader.exe\nnonsense\n";
-    let log = write(&lab, "proxy.log", log)?;
+    let log = lab.write("proxy.log", log)?;
     let found = search(&format!("--indicators {log}"))?;
     let exact = format!("exact {code} active UA");
     let victim =
@@ -255,7 +235,7 @@ fn search_command_finds_text_and_values() -> Result<()> {
 
 #[test]
 fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let client = lab.client(0);
     let time = "2025-11-02T08:00:00.000Z";
     let common =
@@ -275,7 +255,7 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
             &lab,
             &format!(
                 "alert import {}",
-                write(&lab, "feed.json", &document.to_string())?
+                lab.write("feed.json", &document.to_string())?
             ),
             0,
         )?;
@@ -313,11 +293,9 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
         .into_iter()
         .flat_map(|events| events.keys())
     {
-        let event = client
-            .get(&format!("/feeds/misp/{uuid}.json"))?
-            .expect_status(200)?;
+        let event = client.read(&format!("/feeds/misp/{uuid}.json"))?;
         let attributes =
-            items(&event["Event"]["Attribute"]).filter(|attribute| attribute["to_ids"] == true);
+            elements(&event["Event"]["Attribute"]).filter(|attribute| attribute["to_ids"] == true);
         for_ids.extend(attributes.map(|attribute| text(attribute, "value")));
     }
     let actionable = ["203.0.113.9", "by-hand.example", "from-stix.example"];
@@ -328,11 +306,11 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
     };
     let live = objects("alerts/objects/?match[type]=indicator")?;
     assert!(
-        items(&live).all(|indicator| indicator["valid_until"].is_null()),
+        elements(&live).all(|indicator| indicator["valid_until"].is_null()),
         "{live}"
     );
     let values =
-        items(&live).filter_map(|indicator| indicator["pattern"].as_str()?.split('\'').nth(1));
+        elements(&live).filter_map(|indicator| indicator["pattern"].as_str()?.split('\'').nth(1));
     assert_eq!(BTreeSet::from_iter(values), BTreeSet::from(actionable));
 
     // A type filter skips records by their summary, which must not hide any object.
@@ -344,7 +322,7 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
 
         for collection in ["alerts", "responses", "sightings"] {
             let mut ids = BTreeMap::<String, BTreeSet<String>>::new();
-            for object in items(&objects(&format!("{collection}/objects/"))?) {
+            for object in elements(&objects(&format!("{collection}/objects/"))?) {
                 ids.entry(text(object, "type"))
                     .or_default()
                     .insert(text(object, "id"));
@@ -358,7 +336,7 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
             for (kind, expected) in ids {
                 let found = objects(&format!("{collection}/objects/?match[type]={kind}"))?;
                 assert_eq!(
-                    BTreeSet::from_iter(items(&found).map(|object| text(object, "id"))),
+                    BTreeSet::from_iter(elements(&found).map(|object| text(object, "id"))),
                     expected,
                     "{kind}"
                 );
@@ -368,9 +346,9 @@ fn misp_and_taxii_agree_on_what_is_for_detection() -> Result<()> {
 
     let sightings = objects("sightings/objects/?match[type]=sighting")?;
     let is_negative = |sighting: &&Value| sighting["x_opencti_negative"] == true;
-    assert_eq!(items(&sightings).count(), 2, "{sightings}");
+    assert_eq!(elements(&sightings).count(), 2, "{sightings}");
     assert_eq!(
-        items(&sightings).filter(is_negative).count(),
+        elements(&sightings).filter(is_negative).count(),
         2,
         "{sightings}"
     );

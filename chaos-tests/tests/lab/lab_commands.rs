@@ -199,10 +199,8 @@ fn lost_node_fails_the_verdict_and_revoked_node_does_not() -> anyhow::Result<()>
     assert_error(&run(&lab, "verify")?, 1, "the same API address");
     fs::remove_file(copy)?;
 
-    let member = lab.dir().join("lab/members/ua").display().to_string();
-    lab.cli(1)
-        .run(["node", "revoke", "ua-3", "--member", &member])?
-        .expect_code(0)?;
+    let member = lab.keys_of("ua");
+    lab.run(1, &format!("node revoke ua-3 --member {member}"))?;
     lab.wait_until(SECONDS_MAX, "the lab to leave out ua-3", || {
         Ok(run(&lab, "heal")?.stdout.contains("2 of 2 nodes"))
     })?;
@@ -218,10 +216,8 @@ fn node_that_never_learns_of_its_revocation_is_left_out() -> anyhow::Result<()> 
     verify(&lab, "", 0)?;
     lab.node_mut(2).stop()?;
 
-    let member = lab.dir().join("lab/members/ua").display().to_string();
-    lab.cli(1)
-        .run(["node", "revoke", "ua-3", "--member", &member])?
-        .expect_code(0)?;
+    let member = lab.keys_of("ua");
+    lab.run(1, &format!("node revoke ua-3 --member {member}"))?;
     lab.wait_until(SECONDS_MAX, "the lab to leave out ua-3", || {
         Ok(run(&lab, "heal")?.stdout.contains("2 of 2 nodes"))
     })?;

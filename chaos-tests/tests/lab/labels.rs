@@ -4,9 +4,12 @@ mod inbox;
 
 use std::fs;
 
-use chaos_tests::lab::{Client, Lab, LabConfig, Start, text};
+use chaos_tests::lab::{Client, Lab, LabConfig, Start, elements, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
+
+use crate::search::with;
+use crate::site_lab;
 
 const SECONDS_MAX: u64 = 30;
 const UA: usize = 0;
@@ -15,27 +18,17 @@ const PL: usize = 2;
 
 /// Returns a public alert, with `fields` overriding the defaults.
 fn alert(fields: Value) -> Value {
-    let mut draft = json!({"kind": "threat", "title": "Wiper", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
-    for (field, value) in fields.as_object().into_iter().flatten() {
-        draft[field] = value.clone();
-    }
-    draft
+    with(site_lab::alert("Wiper", "green"), fields)
 }
 
 /// Creates a token. `words` are its name and further options.
 fn token(lab: &Lab, node: usize, words: &str) -> anyhow::Result<Client> {
-    let added = lab
-        .cli(node)
-        .run("token add --json --name".split(' ').chain(words.split(' ')))?
-        .json()?;
-    Ok(lab.client(node).with_token(&text(&added, "token")))
+    lab.token(node, &format!("--name {words}"))
 }
 
 /// Starts only UA's node of a federation of three.
 fn lone_node() -> anyhow::Result<Lab> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    lab.start(UA)?;
-    Ok(lab)
+    Lab::first_running(&["UA", "LT", "PL"])
 }
 
 fn path(id: &str, suffix: &str) -> String {
@@ -412,9 +405,7 @@ fn may_address_applies_to_every_write() -> anyhow::Result<()> {
     let lab = lone_node()?;
     let ua = lab.client(UA);
     let bound = token(&lab, UA, "bound --role operator --tlp red --may-address LT")?;
-    lab.cli(UA)
-        .run("exercise start LANTERN --members PL --until 1h".split(' '))?
-        .expect_code(0)?;
+    lab.run(UA, "exercise start LANTERN --members PL --until 1h")?;
     bound
         .post(
             "/api/v1/exercises/LANTERN/control",
@@ -579,11 +570,7 @@ fn history_names_the_token_at_every_member() -> anyhow::Result<()> {
         );
 
         for name in ["Wiper", "Minister", "Director"] {
-            let item = items
-                .as_array()
-                .into_iter()
-                .flatten()
-                .find(|item| item.to_string().contains(name));
+            let item = elements(&items).find(|item| item.to_string().contains(name));
             assert!(
                 item.is_some_and(
                     |item| item["token"] == "intern" && !text(item, "at").starts_with("2020")
@@ -638,9 +625,7 @@ fn supplied_name_is_always_shown_with_its_credential() -> anyhow::Result<()> {
 #[test]
 fn exercise_above_clearance_appears_nonexistent() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    lab.cli(UA)
-        .run("exercise start LANTERN --members LT --until 1h".split(' '))?
-        .expect_code(0)?;
+    lab.run(UA, "exercise start LANTERN --members LT --until 1h")?;
     lab.wait_until(SECONDS_MAX, "exercise", || {
         Ok(lab
             .client(LT)
@@ -677,8 +662,7 @@ fn exercise_above_clearance_appears_nonexistent() -> anyhow::Result<()> {
 
 #[test]
 fn import_cannot_republish_an_alert_to_more_readers() -> anyhow::Result<()> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    lab.start(UA)?;
+    let lab = Lab::first_running(&["UA", "LT", "PL"])?;
     let put = |tlp: &str, audience: Value| {
         let alert = alert(json!({"tlp": tlp, "audience": audience}));
         lab.client(UA)
@@ -743,18 +727,13 @@ fn label_rises_in_every_state_on_every_read_path() -> anyhow::Result<()> {
         let with_text = json!({"tlp": "red", "title": "Other"});
         ua.json(Method::PATCH, &path(id, ""), &with_text)?
             .expect_status(409)?;
-        lab.cli(UA)
-            .run(["alert", "update", id, "--tlp", "red"])?
-            .expect_code(0)?;
+        lab.run(UA, &format!("alert update {id} --tlp red"))?;
 
         let patch = |tlp: &str| ua.json(Method::PATCH, &path(id, ""), &json!({"tlp": tlp}));
         assert_eq!(patch("red")?.expect_status(200)?["changed"], false);
         patch("green")?.expect_status(403)?;
     }
-    let output = lab
-        .cli(UA)
-        .run(["alert", "readdress", &second, "--to", "UA", "--tlp", "red"])?
-        .expect_code(0)?;
+    let output = lab.run(UA, &format!("alert readdress {second} --to UA --tlp red"))?;
     assert!(!output.stderr.contains("vatra erase"), "{output:?}");
 
     let raised = [
@@ -795,18 +774,7 @@ fn original_that_cannot_rise_is_reported_with_its_remedy() -> anyhow::Result<()>
 
     // A retry must say the same.
     for _ in 0..2 {
-        let output = lab
-            .cli(UA)
-            .run([
-                "alert",
-                "readdress",
-                &unsealed,
-                "--to",
-                "LT",
-                "--tlp",
-                "red",
-            ])?
-            .expect_code(0)?;
+        let output = lab.run(UA, &format!("alert readdress {unsealed} --to LT --tlp red"))?;
         assert!(output.stderr.contains("stays readable"), "{output:?}");
         assert!(output.stderr.contains(&format!("vatra erase {unsealed}")));
     }

@@ -22,9 +22,7 @@ fn values(client: &Client, id: &str) -> anyhow::Result<(BTreeSet<String>, u64, u
     let mut values = BTreeSet::new();
     let mut cursor = String::new();
     loop {
-        let page = client
-            .get(&format!("/api/v1/alerts/{id}/indicators?limit=700{cursor}"))?
-            .expect_status(200)?;
+        let page = client.read(&format!("/api/v1/alerts/{id}/indicators?limit=700{cursor}"))?;
         let items = page["items"].as_array().expect("items is an array");
         for item in items {
             assert!(
@@ -87,9 +85,7 @@ fn five_thousand_indicators_replicate_as_one_alert() -> anyhow::Result<()> {
         ),
         (2, Some(2))
     );
-    let reach = ua
-        .get(&format!("/api/v1/alerts/{id}/reach"))?
-        .expect_status(200)?;
+    let reach = ua.read(&format!("/api/v1/alerts/{id}/reach"))?;
     assert_eq!(reach["members"].as_array().map(Vec::len), Some(2));
 
     // Subscribers receive only alert events. The large alert is emitted again if one of its parts arrives later.
@@ -104,16 +100,13 @@ fn five_thousand_indicators_replicate_as_one_alert() -> anyhow::Result<()> {
         assert_eq!(event.body["data"]["record"], "alert", "{}", event.body);
     }
 
-    let output = lab.cli(1).run(["alert", "show", &id])?.expect_code(0)?;
+    let output = lab.run(1, &format!("alert show {id}"))?;
     assert!(
         output.stdout.contains("5,000 indicators"),
         "{}",
         output.stdout
     );
-    let table = lab
-        .cli(1)
-        .run(["alert", "indicators", &id, "--csv"])?
-        .expect_code(0)?;
+    let table = lab.run(1, &format!("alert indicators {id} --csv"))?;
     assert_eq!(table.stdout.lines().count(), 5001);
 
     // The indicators of an unknown alert return 404, as do those of an alert that the token may not read.
@@ -164,9 +157,7 @@ fn large_event_tracks_source_and_preserves_manual_edits() -> anyhow::Result<()> 
     assert_eq!(values(client, &id)?, (here.clone(), here.len() as u64, 0));
     assert_eq!(put(&source)?.expect_status(200)?["changed"], false);
 
-    let history = client
-        .get(&format!("/api/v1/alerts/{id}/history?limit=1000"))?
-        .expect_status(200)?;
+    let history = client.read(&format!("/api/v1/alerts/{id}/history?limit=1000"))?;
     let sections: BTreeSet<String> = history["items"]
         .as_array()
         .expect("items is an array")

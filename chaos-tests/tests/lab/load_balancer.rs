@@ -15,7 +15,6 @@ use chaos_tests::prerequisites::has_programs;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
-use crate::erasure::vatra;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
 
 const NODES: usize = 3;
@@ -85,10 +84,7 @@ impl Site {
             return Ok(None);
         }
 
-        let mut lab = Lab::new(&LabConfig {
-            nodes_per_site: NODES,
-            ..LabConfig::of(&["UA", "LT"])
-        })?;
+        let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_site_size(NODES))?;
         let certificate = lab.dir().join("certificate.pem");
         let key = lab.dir().join("certificate.pem.key");
         run(Command::new("openssl")
@@ -122,13 +118,12 @@ impl Site {
             )
             .replace("/etc/haproxy/vatra.pem", &certificate.display().to_string());
 
-        let created = vatra(&lab, 0, "token add --name desk --role contributor")?;
+        let created = lab.json(0, "token add --name desk --role contributor")?;
         let mut node_addresses = Vec::new();
         for node in 0..NODES {
             if node > 0 {
                 let hash = text(&created, "sha256");
-                vatra(
-                    &lab,
+                lab.json(
                     node,
                     &format!("token add --name desk --role contributor --sha256 {hash}"),
                 )?;
@@ -636,8 +631,10 @@ fn requests_avoid_a_node_without_the_current_sealing_key() -> Result<()> {
     site.sign_in()?;
     let cookie = site.cookie()?;
 
-    let member = crate::sealing::keys_of(&site.lab, "ua");
-    let rekeyed = vatra(&site.lab, 1, &format!("member rekey --member {member}"))?;
+    let member = site.lab.keys_of("ua");
+    let rekeyed = site
+        .lab
+        .json(1, &format!("member rekey --member {member}"))?;
     site.wait_for_node("ua-2")?;
 
     // A desk that stayed on its node would not see the new sealed alerts.

@@ -3,7 +3,7 @@
 use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::json;
 
-use crate::sealing::{amber, keys_of};
+use crate::sealing::amber;
 
 const SECONDS_MAX: u64 = 30;
 const MEMBERS: [&str; 8] = ["UA", "LT", "EE", "LV", "FI", "SE", "NO", "PL"];
@@ -27,18 +27,14 @@ fn node_with_many_audiences_and_rekeys_publishes_and_rotates_its_key() -> anyhow
         }
 
         for id in &ids[ids.len() - 36..] {
-            lab.wait_until(SECONDS_MAX, "alert at UA", || lab.client(UA).has_alert(id))?;
+            lab.wait_alert(UA, id, SECONDS_MAX)?;
             lab.client(UA)
                 .respond(id, &json!({"acknowledged": {"by": "Duty officer"}}))?;
         }
 
-        let rekeyed = lab.cli(LT).run([
-            "member",
-            "rekey",
-            "--json",
-            "--member",
-            &keys_of(&lab, "lt"),
-        ])?;
+        let rekeyed =
+            lab.cli(LT)
+                .run(["member", "rekey", "--json", "--member", &lab.keys_of("lt")])?;
         let key = text(&rekeyed.expect_code(0)?.json()?, "sealing");
         lab.wait_until(SECONDS_MAX, "new key at UA", || {
             Ok(lab.client(UA).get("/api/v1/charter")?.text.contains(&key))
@@ -46,9 +42,7 @@ fn node_with_many_audiences_and_rekeys_publishes_and_rotates_its_key() -> anyhow
     }
 
     let own = lab.client(UA).publish(&amber(json!(["LT"])))?.id;
-    lab.wait_until(SECONDS_MAX, "UA's alert at LT", || {
-        lab.client(LT).has_alert(&own)
-    })?;
+    lab.wait_alert(LT, &own, SECONDS_MAX)?;
     assert_eq!(
         lab.client(LT).get("/api/v1/logs")?.json()["logs"]
             .as_array()
@@ -58,13 +52,11 @@ fn node_with_many_audiences_and_rekeys_publishes_and_rotates_its_key() -> anyhow
 
     lab.node_mut(UA).stop()?;
     lab.cli(UA)
-        .run(["node", "rotate-key", "--member", &keys_of(&lab, "ua")])?
+        .run(["node", "rotate-key", "--member", &lab.keys_of("ua")])?
         .expect_code(0)?;
     lab.start(UA)?;
     let later = lab.client(UA).publish(&amber(json!(["LT"])))?.id;
-    lab.wait_until(SECONDS_MAX, "alert of the new key at LT", || {
-        lab.client(LT).has_alert(&later)
-    })?;
+    lab.wait_alert(LT, &later, SECONDS_MAX)?;
     for id in &ids {
         lab.wait_until(SECONDS_MAX, "response at LT", || {
             Ok(!lab.client(LT).alert(id)?["responses"]["UA"].is_null())

@@ -8,7 +8,7 @@ use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use crate::erasure::{alert, vatra};
+use crate::erasure::alert;
 use crate::exercises::lab_with_exercise;
 
 const UA: usize = 0;
@@ -22,7 +22,7 @@ fn sealed(title: &str, tlp: &str) -> Value {
 }
 
 fn stdout(lab: &Lab, command: &str) -> Result<String> {
-    Ok(lab.cli(UA).run(command.split(' '))?.expect_code(0)?.stdout)
+    Ok(lab.run(UA, command)?.stdout)
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn duty_summary_and_handover_carry_strictest_label() -> Result<()> {
 
     lab.client(UA).publish(&sealed("Mole", "red"))?;
     expect("TLP:RED", "[RED] Mole")?;
-    let duty = vatra(&lab, UA, "duty")?;
+    let duty = lab.json(UA, "duty")?;
     assert_eq!(
         [
             &duty["tlp"],
@@ -131,7 +131,7 @@ fn exercise_report_carries_strictest_label_of_alerts_and_script() -> Result<()> 
         let command = format!("exercise report lantern --out {page}{options}");
         let label = format!("TLP:{}", tlp.to_uppercase());
         assert_eq!(stdout(&lab, &command)?.lines().next(), Some(&*label));
-        assert_eq!(vatra(&lab, UA, &command)?["tlp"], tlp);
+        assert_eq!(lab.json(UA, &command)?["tlp"], tlp);
 
         let html = fs::read_to_string(&page)?;
         assert!(

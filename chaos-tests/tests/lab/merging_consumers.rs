@@ -11,7 +11,6 @@ use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use crate::erasure::vatra;
 use crate::search::with;
 use crate::site_lab::{SiteLab, alert};
 
@@ -59,12 +58,7 @@ fn publish(client: &Client, title: &str, tlp: &str, fields: Value) -> Result<Str
 }
 
 fn reader(lab: &Lab, tlp: &str) -> Result<Client> {
-    let added = vatra(
-        lab,
-        0,
-        &format!("token add --name {tlp} --role subscriber --tlp {tlp}"),
-    )?;
-    Ok(lab.client(0).with_token(&text(&added, "token")))
+    lab.token(0, &format!("--name {tlp} --role subscriber --tlp {tlp}"))
 }
 
 #[derive(Clone, Debug)]
@@ -163,8 +157,7 @@ fn ids_export_equals_actionable_indicators_after_any_edits_and_pulls() -> Result
 
 #[test]
 fn erased_alert_is_withdrawn_after_deletion_and_restart() -> Result<()> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(0)?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let fields = json!({"indicators": domains("secret", 0..600), "instruction": "secret", "vulnerabilities": ["CVE-2026-0001"]});
     let open = publish(
         lab.client(0),
@@ -189,15 +182,11 @@ fn erased_alert_is_withdrawn_after_deletion_and_restart() -> Result<()> {
     let values = actionable(lab.client(0))?;
     ensure!(values.len() == 602 && consumers.act_on(lab.client(0), &values)?);
 
-    let keys = lab.dir().join("lab/members/ua");
+    let keys = lab.keys_of("ua");
     for id in [&open, &sealed] {
-        vatra(
-            &lab,
+        lab.json(
             0,
-            &format!(
-                "erase {id} --reason personal --now --member {}",
-                keys.display()
-            ),
+            &format!("erase {id} --reason personal --now --member {keys}"),
         )?;
     }
 
@@ -385,7 +374,7 @@ fn alert_that_has_matched_a_filter_stays_in_it() -> Result<()> {
     );
 
     assert_eq!(
-        client.get("/taxii2/sector=water/")?.expect_status(200)?["default"],
+        client.read("/taxii2/sector=water/")?["default"],
         format!("{}/api/ops/sector=water/", client.url())
     );
     let feed = client.get("/feeds/cap.atom?sector=water&days=1")?.text;
@@ -410,11 +399,7 @@ fn raised_label_withdraws_an_alert_from_a_filter_and_after_an_erasure() -> Resul
     )?;
 
     let token = text(
-        &vatra(
-            &lab,
-            0,
-            "token add --name low --role subscriber --tlp clear",
-        )?,
+        &lab.json(0, "token add --name low --role subscriber --tlp clear")?,
         "token",
     );
     let mut low = Consumers::default();
@@ -463,11 +448,7 @@ fn stub_obeys_the_owner_filter() -> Result<()> {
         &json!({"reason": "test"}),
     )?;
 
-    let manifest = |owner: &str| {
-        client
-            .get(&format!("/feeds/misp/owner={owner}/manifest.json"))?
-            .expect_status(200)
-    };
+    let manifest = |owner: &str| client.read(&format!("/feeds/misp/owner={owner}/manifest.json"));
     lab.wait_until(SECONDS_MAX, "the stub", || {
         Ok(manifest("UA")?.to_string().contains("Erased"))
     })?;
@@ -496,9 +477,7 @@ fn csaf_metadata_leads_only_to_public_documents() -> Result<()> {
         ("?tlp=clear", "/feeds/csaf/tlp=clear/", 1),
         ("?tlp=red", "/feeds/csaf/tlp=red/tlp=clear/", 0),
     ] {
-        let metadata = client
-            .get(&format!("/feeds/csaf/provider-metadata.json{query}"))?
-            .expect_status(200)?;
+        let metadata = client.read(&format!("/feeds/csaf/provider-metadata.json{query}"))?;
         assert_eq!(
             metadata["distributions"],
             json!([{"directory_url": format!("{origin}{directory}")}])
@@ -514,9 +493,7 @@ fn csaf_metadata_leads_only_to_public_documents() -> Result<()> {
         );
 
         for path in index.lines() {
-            let document = client
-                .get(&format!("{directory}{path}"))?
-                .expect_status(200)?;
+            let document = client.read(&format!("{directory}{path}"))?;
             assert_eq!(document["document"]["tracking"]["id"], public);
             assert_eq!(document["document"]["publisher"], metadata["publisher"]);
         }
@@ -528,9 +505,7 @@ fn csaf_metadata_leads_only_to_public_documents() -> Result<()> {
         .json(Method::PATCH, &path, &json!({"tlp": "green"}))?
         .expect_status(200)?;
     let index = client.get("/feeds/csaf/tlp=clear/index.txt")?.text;
-    let stub = client
-        .get(&format!("/feeds/csaf/tlp=clear/{}", index.trim()))?
-        .expect_status(200)?;
+    let stub = client.read(&format!("/feeds/csaf/tlp=clear/{}", index.trim()))?;
     assert_eq!(stub["document"]["distribution"]["tlp"]["label"], "WHITE");
     assert!(!stub.to_string().contains("Flaw"), "{stub}");
     Ok(())

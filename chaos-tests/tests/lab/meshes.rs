@@ -70,7 +70,7 @@ fn three_nodes_serve_identical_views() -> anyhow::Result<()> {
         assert_eq!(bodies[0], bodies[1]);
         assert_eq!(bodies[1], bodies[2]);
     }
-    let roster = lab.client(0).get("/api/v1/roster/LT")?.expect_status(200)?;
+    let roster = lab.client(0).read("/api/v1/roster/LT")?;
     assert!(roster.to_string().contains("Duty desk"), "{roster}");
     Ok(())
 }
@@ -83,11 +83,10 @@ fn reach_lists_members_that_store_alert() -> anyhow::Result<()> {
 
     let id = lab.client(0).publish(&corpus.alert(1))?.id;
     let path = format!("/api/v1/alerts/{id}/reach");
-    let reach =
-        || Ok::<_, anyhow::Error>(lab.client(0).get(&path)?.expect_status(200)?.to_string());
+    let reach = || Ok::<_, anyhow::Error>(lab.client(0).read(&path)?.to_string());
     lab.wait_until(SECONDS_MAX, "reach to LT", || Ok(reach()?.contains("LT")))?;
     lab.start(2)?;
-    lab.wait_until(SECONDS_MAX, "alert at PL", || lab.client(2).has_alert(&id))?;
+    lab.wait_alert(2, &id, SECONDS_MAX)?;
     Ok(())
 }
 
@@ -110,9 +109,7 @@ fn line_topology_relays_end_to_end() -> anyhow::Result<()> {
     lab.node_mut(2).kill()?;
     let at_the_start = lab.client(0).publish(&corpus.alert(1_000))?;
     let at_the_end = lab.client(3).publish(&corpus.alert(1_001))?;
-    lab.wait_until(SECONDS_MAX, "alert at BB", || {
-        lab.client(1).has_alert(&at_the_start.id)
-    })?;
+    lab.wait_alert(1, &at_the_start.id, SECONDS_MAX)?;
     assert!(
         !lab.client(3).has_alert(&at_the_start.id)?,
         "an alert crossed the partition"
@@ -134,12 +131,8 @@ fn ring_topology_routes_around_failed_node() -> anyhow::Result<()> {
 
     let first = lab.client(0).publish(&corpus.alert(1_000))?;
     let second = lab.client(2).publish(&corpus.alert(1_001))?;
-    lab.wait_until(SECONDS_MAX, "alert relayed by DD", || {
-        lab.client(2).has_alert(&first.id)
-    })?;
-    lab.wait_until(SECONDS_MAX, "alert relayed by DD", || {
-        lab.client(0).has_alert(&second.id)
-    })?;
+    lab.wait_alert(2, &first.id, SECONDS_MAX)?;
+    lab.wait_alert(0, &second.id, SECONDS_MAX)?;
     lab.wait_converged(&[0, 2, 3], SECONDS_MAX)?;
     Ok(())
 }
@@ -155,9 +148,7 @@ fn star_topology_relays_through_hub() -> anyhow::Result<()> {
 
     let apart = lab.client(1).publish(&corpus.alert(1_000))?;
     lab.start(0)?;
-    lab.wait_until(SECONDS_MAX, "alert at another leaf", || {
-        lab.client(3).has_alert(&apart.id)
-    })?;
+    lab.wait_alert(3, &apart.id, SECONDS_MAX)?;
     lab.wait_converged(&[0, 1, 2, 3], SECONDS_MAX)?;
     Ok(())
 }
@@ -169,9 +160,7 @@ fn flash_alert_overtakes_backlog() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     lab.client(0).cut(json!("all"), 120, "backlog")?;
-    lab.wait_until(SECONDS_MAX, "cut", || {
-        Ok(lab.client(1).links_up()?.is_empty())
-    })?;
+    lab.wait_link_count(1, 0, SECONDS_MAX)?;
 
     // Publish one at a time, so that each alert is a separate entry. Skip the few flash alerts in the corpus.
     let routine = (0..)
@@ -212,7 +201,7 @@ fn duty_desk_lists_members_missing_alert_update() -> anyhow::Result<()> {
         "kind": "outage", "title": "Substation tripped", "severity": "moderate", "sectors": ["energy"], "tlp": "green",
     }))?;
     let mark = || -> anyhow::Result<String> {
-        let board = ua.get("/api/v1/board")?.expect_status(200)?;
+        let board = ua.read("/api/v1/board")?;
         Ok(board["items"][0]["members"]["LT"]["mark"]
             .as_str()
             .unwrap_or_default()
@@ -228,7 +217,7 @@ fn duty_desk_lists_members_missing_alert_update() -> anyhow::Result<()> {
         "missing",
         "LT has only the version with moderate severity"
     );
-    let duty = ua.get("/api/v1/duty")?.expect_status(200)?;
+    let duty = ua.read("/api/v1/duty")?;
     assert_eq!(duty["not_reached"][0]["missing"], json!(["LT"]), "{duty}");
 
     ua.heal()?;

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use chaos_tests::clients::run;
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::{Lab, LabConfig, text};
+use chaos_tests::lab::{Lab, LabConfig, elements, text};
 use serde_json::Value;
 use vatra_protocol::Sha256;
 
@@ -49,10 +49,7 @@ fn mount_tokens(dir: &Path, names: &[&str]) -> Result<()> {
 
 /// Installs a site of `size` nodes on empty volumes, as the chart does. Returns it with the directory of its tokens file.
 fn install(size: usize) -> Result<(SiteLab, PathBuf)> {
-    let mut lab = Lab::new(&LabConfig {
-        nodes_per_site: size,
-        ..LabConfig::of(&["UA", "LT"])
-    })?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_site_size(size))?;
     let tokens = lab.dir().join("tokens");
     mount_tokens(&tokens, &["desk", "stolen"])?;
 
@@ -85,7 +82,7 @@ fn accepts(site: &SiteLab, node: usize, token: &str) -> Result<bool> {
 /// Returns whether a node has a warning or a critical finding with `code`.
 fn warns(site: &SiteLab, node: usize, code: &str) -> Result<bool> {
     let status = site.client(node).status()?;
-    let mut issues = status["issues"].as_array().into_iter().flatten();
+    let mut issues = elements(&status["issues"]);
     Ok(issues.any(|issue| issue["code"] == code))
 }
 
@@ -247,7 +244,7 @@ fn restore_names_the_keys_that_a_read_only_mount_lacks() -> Result<()> {
     fs::create_dir(&keys)?;
     fs::set_permissions(&keys, Permissions::from_mode(0o500))?;
 
-    let restored = site.lab.cli(0).run(restore.split(' '))?.expect_code(0)?;
+    let restored = site.lab.run(0, &restore)?;
     ensure!(restored.stderr.contains("sealed to them: sealing-"));
     ensure!(fs::read_dir(keys)?.count() == 0);
     Ok(())

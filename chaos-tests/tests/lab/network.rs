@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use chaos_tests::lab::hosts::{Founder, Host, isolated};
-use chaos_tests::lab::wire::metric_sum;
 use chaos_tests::lab::{Lab, text};
 use serde_json::{Value, json};
 
@@ -64,7 +63,7 @@ fn alert(severity: &str, body: &str) -> Value {
 fn deliver(lab: &Lab, from: usize, to: usize, seconds_max: u64) -> anyhow::Result<String> {
     let body = hex::encode(Vec::from_iter((0..1_500).map(|_| rand::random::<u8>())));
     let id = lab.client(from).publish(&alert("extreme", &body))?.id;
-    let took = lab.wait_until(seconds_max, "the alert", || lab.client(to).has_alert(&id))?;
+    let took = lab.wait_alert(to, &id, seconds_max)?;
     println!(
         "{} to {}: {took:.1?}",
         lab.node(from).name(),
@@ -82,10 +81,6 @@ fn wait_transport(lab: &Lab, transport: &str, seconds_max: u64) -> anyhow::Resul
     let took = lab.wait_until(seconds_max, transport, || Ok(uses(UA)? && uses(LT)?))?;
     println!("on {transport} after {took:.1?}");
     Ok(())
-}
-
-fn metric(lab: &Lab, index: usize, name: &str) -> anyhow::Result<u64> {
-    metric_sum(&lab.client(index).get("/metrics")?.text, name).context("no such metric")
 }
 
 /// Waits until the output of `vatra doctor` contains all of `parts`.
@@ -132,13 +127,12 @@ fn link_uses_tcp_while_udp_is_blocked() -> anyhow::Result<()> {
         wait_doctor(&lab, UA, 10, &["link-fallback"])?;
         ensure!(
             lab.client(UA)
-                .get("/metrics")?
-                .text
+                .metrics()?
                 .contains(r#"node="lt-1",transport="tcp"} 1"#)
         );
 
         // Alerts cross in both directions during the migration, which replaces the link once.
-        let losses = metric(&lab, UA, "vatra_mesh_links_down_total")?;
+        let losses = lab.client(UA).metric("vatra_mesh_links_down_total")?;
         let mut alerts = 2_u64;
         internet.wan.nft("forward", "")?;
         let took = lab.wait_until(60, "QUIC", || {
@@ -150,7 +144,7 @@ fn link_uses_tcp_while_udp_is_blocked() -> anyhow::Result<()> {
         println!("back on QUIC after {took:.1?}");
         lab.wait_alert_count(alerts, 20)?;
         ensure!(
-            metric(&lab, UA, "vatra_mesh_links_down_total")? <= losses + 1,
+            lab.client(UA).metric("vatra_mesh_links_down_total")? <= losses + 1,
             "{}",
             lab.diagnostics()
         );
@@ -450,8 +444,7 @@ fn failed_dials_are_explained_and_isolation_is_critical() -> anyhow::Result<()> 
         let is_critical = || {
             Ok(lab
                 .client(UA)
-                .get("/metrics")?
-                .text
+                .metrics()?
                 .contains(r#"code="isolated",severity="critical""#))
         };
         lab.wait_until(60, "a critical finding", is_critical)

@@ -11,8 +11,6 @@ use chaos_tests::lab::{Start, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use crate::deletion::keys_of;
-use crate::quarantine::wait_replicated;
 use crate::search::look_up;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
 
@@ -53,7 +51,7 @@ const OTHER_PATHS: [&str; 15] = [
 
 /// Requests every GET route of the API except the streams and the binary frontier, with `id` as the record.
 fn read_all(client: &Client, id: &str) -> Result<BTreeMap<String, Value>> {
-    let document = client.get("/api/v1/openapi.json")?.expect_status(200)?;
+    let document = client.read("/api/v1/openapi.json")?;
     let mut paths = OTHER_PATHS.map(str::to_owned).to_vec();
     for (path, methods) in document["paths"].as_object().into_iter().flatten() {
         if methods["get"].is_object() && !path.contains("/stream") && !path.ends_with("/frontier") {
@@ -111,7 +109,7 @@ fn red_data_changes_no_response_to_a_green_caller() -> Result<()> {
     draft["indicators"] = json!([{"value": "shared.example"}]);
     let public = admin.publish(&draft)?.id;
     let observe = |hidden: &str| -> Result<Value> {
-        wait_replicated(&site.lab, &[0, 1])?;
+        site.lab.wait_replicated(&[0, 1], SECONDS_MAX)?;
         site.wait("the delivery", || {
             Ok(!admin
                 .get(&format!("/api/v1/alerts/{public}/reach"))?
@@ -196,7 +194,7 @@ fn raised_label_hides_the_past_from_a_green_caller() -> Result<()> {
             .contains("503"))
     })?;
     site.client(1).update(&cached, &json!({"tlp": "red"}))?;
-    wait_replicated(&site.lab, &[0, 1])?;
+    site.lab.wait_replicated(&[0, 1], SECONDS_MAX)?;
 
     receiver.respond_with(|_| 200);
     site.deliver(&receiver, "After the correction", "green")?;
@@ -208,7 +206,7 @@ fn raised_label_hides_the_past_from_a_green_caller() -> Result<()> {
     let late = publish_mislabelled(&site)?;
     site.client(1).update(&late, &json!({"tlp": "red"}))?;
     site.lab.start(0)?;
-    wait_replicated(&site.lab, &[0, 1])?;
+    site.lab.wait_replicated(&[0, 1], SECONDS_MAX)?;
     assert_hidden(&site, &green, &late)
 }
 
@@ -232,7 +230,7 @@ fn erasure_removes_claimants_names_and_desk_notes() -> Result<()> {
     let site = SiteLab::start(1)?;
     let ua = site.client(0);
     let id = site.client(1).publish(&alert("Claimed", "red"))?.id;
-    wait_replicated(&site.lab, &[0, 1])?;
+    site.lab.wait_replicated(&[0, 1], SECONDS_MAX)?;
     let has_name = || -> Result<bool> {
         let ledger = std::fs::read(site.path(0, "site-state"))?;
         Ok(String::from_utf8_lossy(&ledger).contains("Olena"))
@@ -254,7 +252,7 @@ fn erasure_removes_claimants_names_and_desk_notes() -> Result<()> {
     let erasure = format!("/api/v1/erasures/{note}");
     ua.get(&erasure)?.expect_status(404)?;
 
-    let keys = keys_of(&site.lab, "lt");
+    let keys = site.lab.keys_of("lt");
     let now = format!("erase {id} --reason personal --now --member {keys}");
     site.run(1, &now)?;
     site.wait("the erasure of the note", || {

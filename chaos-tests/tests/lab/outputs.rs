@@ -20,13 +20,6 @@ use vatra_schema::view::View;
 
 const SECONDS_MAX: u64 = 45;
 
-/// Creates two members and starts only the first.
-fn lab() -> anyhow::Result<Lab> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(0)?;
-    Ok(lab)
-}
-
 fn script_command(lab: &Lab, name: &str) -> Option<Command> {
     let mut command = Command::new(tools_dir()?.join("python"));
     command
@@ -40,7 +33,7 @@ fn script_command(lab: &Lab, name: &str) -> Option<Command> {
 }
 
 pub(crate) fn run_script(name: &str) -> anyhow::Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     script_command(&lab, name).map_or(Ok(()), |mut command| run(&mut command).map(drop))
 }
 
@@ -49,11 +42,7 @@ fn alert(title: &str, severity: &str) -> Value {
 }
 
 fn sink(lab: &Lab, arguments: &str) -> anyhow::Result<String> {
-    Ok(lab
-        .cli(0)
-        .run(["sink"].into_iter().chain(arguments.split(' ')))?
-        .expect_code(0)?
-        .stdout)
+    Ok(lab.run(0, &format!("sink {arguments}"))?.stdout)
 }
 
 #[test]
@@ -79,8 +68,7 @@ fn taxii_clients_receive_all_objects() -> anyhow::Result<()> {
 #[test]
 fn third_party_receivers_accept_sink_output() -> anyhow::Result<()> {
     // LT stays down. PL runs so that UA is not isolated, which would replace its pages about LT with a single one.
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    lab.start(0)?;
+    let mut lab = Lab::first_running(&["UA", "LT", "PL"])?;
     lab.start(2)?;
 
     script_command(&lab, "sinks.py").map_or(Ok(()), |mut command| run(&mut command).map(drop))
@@ -103,7 +91,7 @@ fn taxii_paging_resumes_after_kill_and_restarts_on_other_node() -> anyhow::Resul
             "next"
         )
     );
-    let rest = lab.client(0).get(&path)?.expect_status(200)?;
+    let rest = lab.client(0).read(&path)?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     assert_eq!(lab.client(0).get(&path)?.json(), rest);
@@ -119,7 +107,7 @@ fn taxii_paging_resumes_after_kill_and_restarts_on_other_node() -> anyhow::Resul
 
 #[test]
 fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
-    let mut lab = lab()?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let receiver = Receiver::start()?;
     receiver.subscribe(lab.client(0), "siem", &[])?;
     receiver.respond_with(|body| {
@@ -141,12 +129,7 @@ fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
     })?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;
-    assert!(
-        lab.client(0)
-            .get("/api/v1/doctor")?
-            .text
-            .contains("dead-letters")
-    );
+    assert!(lab.client(0).doctor()?.contains("dead-letters"));
 
     receiver.respond_with(|_| 200);
     sink(&lab, "resume siem")?;
@@ -158,7 +141,7 @@ fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
 
 #[test]
 fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let receiver = Receiver::start()?;
     receiver.subscribe(lab.client(0), "siem", &["sector=energy"])?;
     receiver.respond_with(|_| 410);
@@ -208,7 +191,7 @@ fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
 
 #[test]
 fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let receiver = Receiver::start()?;
     let cases = [
         (json!({"url": "ftp://siem.example"}), "url"),
@@ -262,20 +245,9 @@ fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
             .is_err()
     );
 
-    let added = lab
-        .cli(0)
-        .run([
-            "token", "add", "--name", "low", "--role", "admin", "--tlp", "clear", "--json",
-        ])?
-        .json()?;
+    let low = lab.token(0, "--name low --role admin --tlp clear")?;
     assert!(
-        receiver
-            .subscribe(
-                &lab.client(0).with_token(&text(&added, "token")),
-                "siem",
-                &[]
-            )
-            .is_err(),
+        receiver.subscribe(&low, "siem", &[]).is_err(),
         "the sink exceeds the token's clearance"
     );
     assert!(sink(&lab, "list")?.contains("no subscriptions"));
@@ -284,7 +256,7 @@ fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
 
 #[test]
 fn python_client_survives_node_kills() -> anyhow::Result<()> {
-    let mut lab = lab()?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let Some(mut command) = script_command(&lab, "example.py") else {
         return Ok(());
     };
@@ -347,7 +319,7 @@ fn is_severe(event: &Event) -> bool {
 
 #[test]
 fn rust_client_fails_over_publishes_once_and_reports_problems() -> anyhow::Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     assert_eq!(
         wait(rust_client(&lab)?.send(routes::ReadStatus {}))?
             .status
@@ -387,10 +359,8 @@ fn rust_client_fails_over_publishes_once_and_reports_problems() -> anyhow::Resul
 
 #[test]
 fn rust_client_resumes_after_last_received_or_acknowledged_event() -> anyhow::Result<()> {
-    let mut lab = lab()?;
-    lab.cli(0)
-        .run(["subscription", "add", "siem", "--for", "admin"])?
-        .expect_code(0)?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
+    lab.run(0, "subscription add siem --for admin")?;
     let client = rust_client(&lab)?;
     let publish = |title| {
         wait(client.publish(title, draft(title, Severity::Minor))).map(|written| Some(written.id))
@@ -428,18 +398,11 @@ fn rust_client_resumes_after_last_received_or_acknowledged_event() -> anyhow::Re
 
 #[test]
 fn rust_client_survives_node_kills_and_receives_replay() -> anyhow::Result<()> {
-    let mut lab = lab()?;
-    lab.cli(0)
-        .run([
-            "subscription",
-            "add",
-            "siem",
-            "--for",
-            "admin",
-            "--filter",
-            "severity=severe",
-        ])?
-        .expect_code(0)?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
+    lab.run(
+        0,
+        "subscription add siem --for admin --filter severity=severe",
+    )?;
 
     let client = rust_client(&lab)?;
     let mut events = follow_named(&client, "siem");
@@ -465,16 +428,12 @@ fn rust_client_survives_node_kills_and_receives_replay() -> anyhow::Result<()> {
     publishing.join().expect("the publisher panicked")?;
     assert_eq!(lab.client(0).alert_count()?, 120);
 
-    lab.cli(0)
-        .run(["subscription", "replay", "siem", "--from-start"])?
-        .expect_code(0)?;
+    lab.run(0, "subscription replay siem --from-start")?;
     while !received.is_empty() {
         received.remove(&next_event(&mut events)??.subject);
     }
 
-    lab.cli(0)
-        .run(["subscription", "remove", "siem"])?
-        .expect_code(0)?;
+    lab.run(0, "subscription remove siem")?;
 
     while let Ok(event) = next_event(&mut events)? {
         assert!(

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{CommandOutput, Lab, LabConfig};
+use chaos_tests::lab::{Lab, LabConfig};
 use chaos_tests::prerequisites::skip;
 
 /// ID of the node's user and group. No account has it, so the user has no supplementary groups.
@@ -23,8 +23,7 @@ fn lab_of_user() -> anyhow::Result<Option<Lab>> {
         return Ok(None);
     }
 
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(0)?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     lab.publish(&Corpus::load()?, 0, 0..1)?;
     lab.node_mut(0).stop()?;
     set_mode(lab.dir(), 0o755)?;
@@ -40,17 +39,12 @@ fn path(lab: &Lab, name: &str) -> PathBuf {
     lab.dir().join("lab").join(name)
 }
 
-/// Runs a command line in which `@` stands for the directory of the federation.
-fn vatra(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
-    lab.vatra(
-        line.split(' ')
-            .map(|word| word.replace('@', &path(lab, "").display().to_string())),
-    )
-}
-
 fn succeed(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
     for line in lines {
-        let output = vatra(lab, line)?.expect_code(0).context(line.to_string())?;
+        let output = lab
+            .command(line)?
+            .expect_code(0)
+            .context(line.to_string())?;
         let printed = output.stdout + &output.stderr;
         ensure!(
             !printed.contains("failed to") && !printed.contains("/proc/"),
@@ -110,7 +104,7 @@ fn plant(target: &Path, link: &Path) -> anyhow::Result<()> {
 fn ensure_private_is_safe(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
     let before = tree(&path(lab, "private"))?;
     for line in lines {
-        let output = vatra(lab, line)?;
+        let output = lab.command(line)?;
         ensure!(
             !(output.stdout + &output.stderr).contains(SECRET),
             "{line} printed a file of root"
@@ -191,7 +185,7 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
         &["node rotate-key --force --dir @ua-1 --member @members/ua"],
     )?;
 
-    let denied = vatra(&lab, "node check --dir @ua-1")?.expect_code(1)?;
+    let denied = lab.command("node check --dir @ua-1")?.expect_code(1)?;
     ensure!(
         denied.stderr.contains(&format!("as uid {USER}")),
         "{}",
@@ -268,7 +262,7 @@ fn root_does_not_send_linked_file_as_token() -> anyhow::Result<()> {
         "node reload --dir @ua-1",
         "bundle export @private/bundle --dir @ua-1",
     ] {
-        let error = vatra(&lab, line)?.expect_code(1)?.stderr;
+        let error = lab.command(line)?.expect_code(1)?.stderr;
         ensure!(error.contains("Permission denied"), "{line}: {error}");
     }
 
@@ -293,7 +287,7 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
         )?;
         fs::write(
             path(&lab, "private/peer"),
-            vatra(&lab, "node show --dir @lt-1")?.stdout,
+            lab.command("node show --dir @lt-1")?.stdout,
         )?;
 
         let addresses = "--mesh 127.0.0.1:9 --api 127.0.0.1:9";
@@ -335,12 +329,14 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
             ],
         )?;
 
-        let audit = vatra(&lab, "audit list --text siem --json --dir @ua-1")?.stdout;
+        let audit = lab
+            .command("audit list --text siem --json --dir @ua-1")?
+            .stdout;
         ensure!(
             audit.contains("uid 0\""),
             "the audit log must name the operator: {audit}"
         );
-        ensure!(vatra(&lab, "node show --dir @state/five --json")?.json()?["node"] == "five");
+        ensure!(lab.command("node show --dir @state/five --json")?.json()?["node"] == "five");
 
         lab.node_mut(0).stop()?;
         for (name, owner) in [
@@ -365,7 +361,8 @@ fn root_rejects_own_node_that_others_can_write() -> anyhow::Result<()> {
     };
 
     set_mode(&path(&lab, "lt-1"), 0o777)?;
-    let error = vatra(&lab, "node check --dir @lt-1")?
+    let error = lab
+        .command("node check --dir @lt-1")?
         .expect_code(1)?
         .stderr;
     ensure!(error.contains("chmod go-w"), "{error}");
@@ -422,10 +419,7 @@ fn node_started_by_root_runs_as_its_user() -> anyhow::Result<()> {
         "the node is dumpable"
     );
     ensure!(
-        lab.client(0)
-            .get("/metrics")?
-            .text
-            .contains("process_open_fds"),
+        lab.client(0).metrics()?.contains("process_open_fds"),
         "process metrics are missing"
     );
     Ok(())

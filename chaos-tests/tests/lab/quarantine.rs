@@ -6,7 +6,6 @@ use chaos_tests::lab::{Lab, LabConfig, Start, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use crate::erasure::vatra;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
 
 const UA: usize = 0;
@@ -27,17 +26,6 @@ fn replayed(lab: &Lab, node: usize, record: &str, last: &str) -> Result<Vec<Stri
         .collect())
 }
 
-/// Waits until `nodes` store the same entries. Their digests differ during a quarantine.
-pub(crate) fn wait_replicated(lab: &Lab, nodes: &[usize]) -> Result<()> {
-    let frontier = |node: usize| anyhow::Ok(lab.client(node).status()?["frontier"].take());
-    for node in &nodes[1..] {
-        lab.wait_until(SECONDS_MAX, "replication", || {
-            Ok(frontier(*node)? == frontier(nodes[0])?)
-        })?;
-    }
-    Ok(())
-}
-
 /// Returns everything that UA serves about `alert` to people, firewalls, TAXII and MISP.
 fn served(lab: &Lab, alert: &str) -> Result<String> {
     let mut paths = ["", "/history", "/comments", "/indicators"]
@@ -51,10 +39,7 @@ fn served(lab: &Lab, alert: &str) -> Result<String> {
         ]
         .map(str::to_owned),
     );
-    let manifest = lab
-        .client(UA)
-        .get("/feeds/misp/manifest.json")?
-        .expect_status(200)?;
+    let manifest = lab.client(UA).read("/feeds/misp/manifest.json")?;
     for (uuid, _) in manifest.as_object().into_iter().flatten() {
         paths.push(format!("/feeds/misp/{uuid}.json"));
     }
@@ -82,7 +67,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
         assert!(output.stderr.contains(problem), "{}", output.stderr);
     }
 
-    vatra(&lab, UA, "quarantine add LT --reason flood")?;
+    lab.json(UA, "quarantine add LT --reason flood")?;
 
     // PL relays everything from here on.
     lab.client(UA).cut(json!(["LT"]), 600, "relay")?;
@@ -95,16 +80,14 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
         .client(LT)
         .publish(&alert("Withheld and erased", "green"))?
         .id;
-    vatra(&lab, LT, &format!("erase {erased} --reason flood"))?;
+    lab.json(LT, &format!("erase {erased} --reason flood"))?;
 
     lab.client(LT)
         .update(&earlier, &json!({"title": "Withheld edit"}))?;
-    lab.wait_until(SECONDS_MAX, "the relay", || {
-        lab.client(PL).has_alert(&withheld)
-    })?;
+    lab.wait_alert(PL, &withheld, SECONDS_MAX)?;
     lab.client(PL)
         .respond(&withheld, &json!({"note": "Seen"}))?;
-    wait_replicated(&lab, &[UA, LT, PL])?;
+    lab.wait_replicated(&[UA, LT, PL], SECONDS_MAX)?;
 
     let check_hidden = |lab: &Lab| -> Result<()> {
         let last = lab.client(UA).publish(&alert("Own", "green"))?.id;
@@ -133,7 +116,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
             "/api/v1/duty",
             "/api/v1/attention",
         ] {
-            let page = lab.client(UA).get(path)?.expect_status(200)?.to_string();
+            let page = lab.client(UA).read(path)?.to_string();
             assert!(
                 !page.contains(&withheld) && !page.contains(&sealed),
                 "{path}: {page}"
@@ -142,22 +125,17 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
 
         let feed = lab
             .client(UA)
-            .get("/feeds/misp/manifest.json")?
-            .expect_status(200)?
+            .read("/feeds/misp/manifest.json")?
             .to_string();
         assert!(
             feed.contains("Own") && !feed.contains("Withheld") && !feed.contains("Erased"),
             "{feed}"
         );
         // The count includes the withdrawal of the erased alert.
-        assert_eq!(
-            vatra(lab, UA, "quarantine list")?["items"][0]["withheld"],
-            6
-        );
+        assert_eq!(lab.json(UA, "quarantine list")?["items"][0]["withheld"], 6);
         assert!(
             lab.client(UA)
-                .get("/api/v1/doctor")?
-                .expect_status(200)?
+                .read("/api/v1/doctor")?
                 .to_string()
                 .contains("origin-quarantined")
         );
@@ -165,8 +143,8 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
     };
     check_hidden(&lab)?;
     lab.node_mut(UA).stop()?;
-    vatra(&lab, UA, "fsck")?;
-    vatra(&lab, UA, "node rebuild")?;
+    lab.json(UA, "fsck")?;
+    lab.json(UA, "node rebuild")?;
     lab.start(UA)?;
     check_hidden(&lab)?;
 
@@ -183,7 +161,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
         .post(&format!("/api/v1/alerts/{earlier}/cancel"), &json!({}))?
         .expect_status(200)?;
     wait_for("vatra.alert.cancelled", &earlier)?;
-    vatra(&lab, UA, "quarantine release LT")?;
+    lab.json(UA, "quarantine release LT")?;
     assert!(lab.client(UA).has_alert(&withheld)?);
 
     wait_for("vatra.alert.created", &sealed)?;
@@ -193,8 +171,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
 
     let history = |node| {
         lab.client(node)
-            .get(&format!("/api/v1/alerts/{withheld}/history"))?
-            .expect_status(200)
+            .read(&format!("/api/v1/alerts/{withheld}/history"))
     };
     assert_eq!(history(UA)?["items"].as_array().map(Vec::len), Some(2));
     Ok(())
@@ -216,13 +193,13 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
         site.reports(1, "origin-quarantined")
     })?;
     let withheld = site.client(2).publish(&alert("Withheld", "green"))?.id;
-    wait_replicated(&site.lab, &[0, 1, 2])?;
+    site.lab.wait_replicated(&[0, 1, 2], SECONDS_MAX)?;
 
     // A node with a new disk receives both alerts during the quarantine, and must tell them apart.
     site.while_stopped(1, |site| {
         Ok(std::fs::remove_dir_all(site.path(1, "store"))?)
     })?;
-    wait_replicated(&site.lab, &[0, 1, 2])?;
+    site.lab.wait_replicated(&[0, 1, 2], SECONDS_MAX)?;
     assert!(site.client(1).has_alert(&earlier)?);
     assert!(!site.client(1).has_alert(&withheld)?);
     let own = site.client(0).publish(&alert("Own", "green"))?.id;
@@ -269,7 +246,7 @@ fn withheld_edit_changes_only_the_label() -> Result<()> {
     draft["indicators"] = json!([{"value": "kept.example"}]);
     let id = lab.client(PL).publish(&draft)?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
-    vatra(&lab, UA, "quarantine add PL")?;
+    lab.json(UA, "quarantine add PL")?;
 
     let pl = lab.client(PL);
     pl.update(&id, &json!({"body": "marker", "severity": "extreme"}))?;
@@ -278,7 +255,7 @@ fn withheld_edit_changes_only_the_label() -> Result<()> {
         &format!("/api/v1/alerts/{id}/comments"),
         &json!({"text": "marker", "to": "UA"}),
     )?;
-    wait_replicated(&lab, &[PL, UA, LT])?;
+    lab.wait_replicated(&[PL, UA, LT], SECONDS_MAX)?;
     lab.wait_until(SECONDS_MAX, "the stricter label", || {
         Ok(lab.client(UA).get(&format!("/api/v1/alerts/{id}"))?.json()["tlp"] == "green")
     })?;
@@ -293,7 +270,7 @@ fn withheld_edit_changes_only_the_label() -> Result<()> {
         "{text}"
     );
 
-    vatra(&lab, UA, "quarantine release PL")?;
+    lab.json(UA, "quarantine release PL")?;
     lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
     assert!(served(&lab, &id)?.contains("marker.example"));
     Ok(())
@@ -316,7 +293,7 @@ fn backdated_quarantine_withdraws_indicators_and_release_restores_them() -> Resu
     };
     let original = indicator()?;
 
-    vatra(&lab, UA, "quarantine add LT --since 1h")?;
+    lab.json(UA, "quarantine add LT --since 1h")?;
     lab.wait_until(SECONDS_MAX, "the withdrawal", || {
         Ok(!served(&lab, &id)?.contains("marker"))
     })?;
@@ -328,7 +305,7 @@ fn backdated_quarantine_withdraws_indicators_and_release_restores_them() -> Resu
         "a revocation is permanent: {withdrawn}"
     );
 
-    vatra(&lab, UA, "quarantine release LT")?;
+    lab.json(UA, "quarantine release LT")?;
     lab.wait_until(SECONDS_MAX, "the release", || {
         Ok(indicator()?["pattern"] == original["pattern"])
     })?;
@@ -346,14 +323,14 @@ fn ending_overrules_withheld_edits_at_every_member() -> Result<()> {
     let id = lab.client(UA).publish(&shared)?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
 
-    vatra(&lab, UA, "quarantine add LT")?;
+    lab.json(UA, "quarantine add LT")?;
     lab.client(LT).update(&id, &json!({"title": "Withheld"}))?;
-    wait_replicated(&lab, &[UA, LT])?;
+    lab.wait_replicated(&[UA, LT], SECONDS_MAX)?;
     lab.client(UA)
         .post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
         .expect_status(200)?;
 
-    vatra(&lab, UA, "quarantine release LT")?;
+    lab.json(UA, "quarantine release LT")?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     assert_eq!(lab.client(LT).alert(&id)?["status"], "cancelled");
     Ok(())
@@ -363,9 +340,7 @@ fn ending_overrules_withheld_edits_at_every_member() -> Result<()> {
 fn backdating_uses_the_first_arrival_after_a_release_and_a_rebuild() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let sealed = lab.client(LT).publish(&alert("Old", "amber"))?.id;
-    lab.wait_until(SECONDS_MAX, "the alert", || {
-        lab.client(UA).has_alert(&sealed)
-    })?;
+    lab.wait_alert(UA, &sealed, SECONDS_MAX)?;
 
     let rules = lab
         .client(UA)
@@ -373,8 +348,8 @@ fn backdating_uses_the_first_arrival_after_a_release_and_a_rebuild() -> Result<(
         .expect_status(200)?;
     let since = text(&rules["items"][0], "since");
     let is_kept_since = |lab: &Lab, since: &str| {
-        vatra(lab, UA, "quarantine release LT")?;
-        vatra(lab, UA, &format!("quarantine add LT --since {since}"))?;
+        lab.json(UA, "quarantine release LT")?;
+        lab.json(UA, &format!("quarantine add LT --since {since}"))?;
         lab.client(UA).has_alert(&sealed)
     };
 
@@ -382,7 +357,7 @@ fn backdating_uses_the_first_arrival_after_a_release_and_a_rebuild() -> Result<(
     assert!(is_kept_since(&lab, &since)?);
 
     lab.node_mut(UA).stop()?;
-    lab.cli(UA).run(["node", "rebuild"])?.expect_code(0)?;
+    lab.run(UA, "node rebuild")?;
     lab.start(UA)?;
     assert!(is_kept_since(&lab, &since)?);
     Ok(())

@@ -5,7 +5,6 @@ use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use crate::erasure::vatra;
 use crate::site_lab::SiteLab;
 
 const UA: usize = 0;
@@ -52,15 +51,15 @@ fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
     assert!(has_finding(&lab, UA, "quota-reached")? && has_finding(&lab, LT, "quota-reached")?);
 
     lab.wait_until(30, "metric", || {
-        let text = lab.client(LT).get("/metrics")?.text;
+        let text = lab.client(LT).metrics()?;
         let used = text
             .lines()
             .find_map(|line| line.strip_prefix("vatra_quota_used_bytes{member=\"UA\"} "));
         Ok(used.is_some_and(|used| used.parse::<u64>().is_ok_and(|used| used > 1 << 20)))
     })?;
     lab.node_mut(UA).stop()?;
-    vatra(&lab, UA, "fsck")?;
-    vatra(&lab, UA, "node rebuild")?;
+    lab.json(UA, "fsck")?;
+    lab.json(UA, "node rebuild")?;
     lab.start(UA)?;
     lab.client(UA)
         .post("/api/v1/alerts", &alert("minor"))?

@@ -11,8 +11,7 @@ use chaos_tests::prerequisites::has_programs;
 use serde_json::Value;
 use vatra_sim::rng::SimRng;
 
-use crate::deletion::finding;
-use crate::erasure::{alert, vatra};
+use crate::erasure::alert;
 use crate::stores::copy_dir;
 
 const SECONDS_MAX: u64 = 60;
@@ -106,10 +105,7 @@ impl LoneNode {
     /// Checks that the running node accepts alerts, and has or reports each earlier one. Returns the number that it lost.
     fn check_recovered(&self) -> Result<usize> {
         self.lab.client(0).publish(&alert("After the damage"))?;
-        self.lab
-            .client(0)
-            .get("/api/v1/alerts")?
-            .expect_status(200)?;
+        self.lab.client(0).read("/api/v1/alerts")?;
 
         // A corrupt entry in an otherwise intact store needs no rebuild. It is reported until a peer supplies it.
         let (missing, unreadable) = self.count_unavailable()?;
@@ -119,7 +115,7 @@ impl LoneNode {
             "{unreadable} alerts are unreadable, but {corrupt:?} rows are reported"
         );
         ensure!(
-            finding(&self.lab, 0, "rebuild-needed")?.is_none(),
+            self.lab.client(0).finding("rebuild-needed")?.is_none(),
             "the store has not been rebuilt"
         );
         if missing == 0 {
@@ -141,7 +137,7 @@ impl LoneNode {
             "{missing} alerts are lost, but the report is {loss}"
         );
         ensure!(
-            finding(&self.lab, 0, "entries-unrecovered")?.is_some(),
+            self.lab.client(0).finding("entries-unrecovered")?.is_some(),
             "the loss is not among the findings"
         );
         Ok(missing + unreadable)
@@ -264,7 +260,7 @@ fn kill_or_full_disk_at_each_step_of_rebuild_loses_nothing(engine: &'static str)
 fn rebuild_switches_engine_and_keeps_erasures() -> Result<()> {
     let LoneNode { mut lab, ids } = LoneNode::new("redb", 20)?;
     lab.start(0)?;
-    vatra(&lab, 0, &format!("erase {} --reason personal", ids[0]))?;
+    lab.json(0, &format!("erase {} --reason personal", ids[0]))?;
     lab.wait_until(SECONDS_MAX, "the erasure", || {
         Ok(!lab.client(0).has_alert(&ids[0])?)
     })?;
@@ -273,8 +269,8 @@ fn rebuild_switches_engine_and_keeps_erasures() -> Result<()> {
     for engine in ["sled", "redb"] {
         lab.node_mut(0).stop()?;
         lab.node(0).set_engine(engine)?;
-        vatra(&lab, 0, "node rebuild")?;
-        vatra(&lab, 0, "fsck")?;
+        lab.json(0, "node rebuild")?;
+        lab.json(0, "fsck")?;
 
         lab.start(0)?;
         assert_eq!(lab.client(0).status()?["store"]["engine"], engine);

@@ -3,11 +3,11 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use chaos_tests::lab::{Lab, LabConfig, Start, text};
+use chaos_tests::lab::{Lab, LabConfig, Start, elements, text};
 use serde_json::json;
 
-use crate::deletion::{finding, has_event, keys_of};
-use crate::erasure::{alert, vatra};
+use crate::deletion::has_event;
+use crate::erasure::alert;
 
 const SECONDS_MAX: u64 = 60;
 pub(crate) const BLOCKLIST: &str = "/feeds/indicators/ip.txt";
@@ -19,11 +19,11 @@ fn restore_keeps_unsent_alerts(engine: &'static str) -> Result<()> {
     let backup = lab.dir().join("backup.age").display().to_string();
     lab.start(0)?;
     let older = lab.client(0).publish(&alert("In the backup"))?.id;
-    vatra(&lab, 0, &format!("node backup --to {backup}"))?;
+    lab.json(0, &format!("node backup --to {backup}"))?;
     let unsent = lab.client(0).publish(&alert("Not in the backup"))?.id;
     lab.node_mut(0).kill()?;
 
-    vatra(&lab, 0, &format!("node restore --from {backup}"))?;
+    lab.json(0, &format!("node restore --from {backup}"))?;
     lab.start_all()?;
 
     lab.wait_alert_count(2, SECONDS_MAX)?;
@@ -53,10 +53,10 @@ fn recovering_node_withholds_feeds_until_catch_up_or_override() -> Result<()> {
         lab.start(0)?;
         lab.client(0).get(BLOCKLIST)?.expect_status(503)?;
         ensure!(lab.client(0).has_alert(&id)?);
-        ensure!(finding(&lab, 0, "recovering")?.is_some());
+        ensure!(lab.client(0).finding("recovering")?.is_some());
 
         if is_overridden {
-            vatra(&lab, 0, "node end-recovery")?;
+            lab.json(0, "node end-recovery")?;
         } else {
             lab.start(1)?;
         }
@@ -88,17 +88,16 @@ fn charter_erases_contacts_of_removed_member() -> Result<()> {
     let draft = lab.dir().join("draft").display().to_string();
     let amend = |change: &str| -> Result<()> {
         let epoch = lab.client(1).status()?["charter_epoch"].take();
-        vatra(&lab, 0, &format!("charter new --out {draft}"))?;
-        vatra(&lab, 0, &format!("charter {change} {draft} PL"))?;
+        lab.json(0, &format!("charter new --out {draft}"))?;
+        lab.json(0, &format!("charter {change} {draft} PL"))?;
         for member in ["ua", "lt"] {
-            vatra(
-                &lab,
+            lab.json(
                 0,
-                &format!("charter sign {draft} --member {}", keys_of(&lab, member)),
+                &format!("charter sign {draft} --member {}", lab.keys_of(member)),
             )?;
         }
 
-        vatra(&lab, 0, &format!("charter verify {draft}"))?;
+        lab.json(0, &format!("charter verify {draft}"))?;
         fs::remove_file(&draft)?;
         lab.wait_until(SECONDS_MAX, "the new epoch", || {
             Ok(lab.client(1).status()?["charter_epoch"] != epoch)
@@ -106,7 +105,7 @@ fn charter_erases_contacts_of_removed_member() -> Result<()> {
         .map(drop)
     };
     amend("remove")?;
-    lab.client(1).get(&path)?.expect_status(200)?;
+    lab.client(1).read(&path)?;
     amend("erase-contacts")?;
 
     for node in [0, 1] {
@@ -126,14 +125,9 @@ fn rebuild_keeps_withdrawals_for_consumers_that_missed_them() -> Result<()> {
     lab.wait_alert_count(2, SECONDS_MAX)?;
     lab.node_mut(2).stop()?;
 
-    let logs = lab.client(0).get("/api/v1/logs")?.expect_status(200)?;
-    let mut revoke = format!("node revoke pl-1 --member {}", keys_of(&lab, "pl"));
-    for log in logs["logs"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|log| log["member"] == "PL")
-    {
+    let logs = lab.client(0).read("/api/v1/logs")?;
+    let mut revoke = format!("node revoke pl-1 --member {}", lab.keys_of("pl"));
+    for log in elements(&logs["logs"]).filter(|log| log["member"] == "PL") {
         revoke += &format!(" --keep {}:none", text(log, "log"));
     }
     let preview = lab
@@ -145,13 +139,12 @@ fn rebuild_keeps_withdrawals_for_consumers_that_missed_them() -> Result<()> {
         "{preview:?}"
     );
 
-    vatra(&lab, 0, &revoke)?;
-    vatra(
-        &lab,
+    lab.json(0, &revoke)?;
+    lab.json(
         1,
         &format!(
             "erase {erased} --reason personal --now --member {}",
-            keys_of(&lab, "lt")
+            lab.keys_of("lt")
         ),
     )?;
     lab.wait_until(SECONDS_MAX, "the deletion", || {
@@ -159,8 +152,8 @@ fn rebuild_keeps_withdrawals_for_consumers_that_missed_them() -> Result<()> {
     })?;
 
     lab.node_mut(0).stop()?;
-    vatra(&lab, 0, "node rebuild")?;
-    vatra(&lab, 0, "fsck")?;
+    lab.json(0, "node rebuild")?;
+    lab.json(0, "fsck")?;
     lab.start(0)?;
 
     let stream = lab.client(0).follow(Start::First)?;

@@ -46,7 +46,7 @@ fn relay_follows_the_policy_of_its_site_and_cannot_change_it() -> Result<()> {
     site.wait("the revocation at the relay", || {
         Ok(script[0].get("/api/v1/me")?.status == 401)
     })?;
-    own[1].get("/api/v1/me")?.expect_status(200)?;
+    own[1].read("/api/v1/me")?;
 
     site.run(reader, "quarantine add LT")?;
     site.wait("the quarantine at the relay", || {

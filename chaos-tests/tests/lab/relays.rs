@@ -7,8 +7,6 @@ use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, Topology, Wan};
 use vatra_sim::scenario::network::{Direction, Network};
 
-use crate::partitions::{check_everywhere, publish};
-
 const SECONDS_MAX: u64 = 30;
 /// Maximum time to detect a cut. Both ends of a `wan` link time out within 3 seconds; the rest is margin for a busy
 /// host.
@@ -25,18 +23,11 @@ fn two_members() -> anyhow::Result<(Lab, Wan)> {
     Ok((lab, relay))
 }
 
-/// Waits until a node has no connections, and returns the elapsed time.
-fn wait_disconnected(lab: &Lab, index: usize) -> anyhow::Result<Duration> {
-    lab.wait_until(SECONDS_MAX, "loss of the link", || {
-        Ok(lab.client(index).links_up()?.is_empty())
-    })
-}
-
 /// Cuts the given `directions`, publishes at both ends, heals, and expects convergence without loss.
 fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let (lab, mut relay) = two_members()?;
-    let mut ids = publish(&lab, &corpus, 0, 0..10)?;
+    let mut ids = lab.publish(&corpus, 0, 0..10)?;
     lab.wait_alert_count(10, SECONDS_MAX)?;
 
     let begin = Instant::now();
@@ -45,7 +36,7 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
     }
 
     for index in [0, 1] {
-        wait_disconnected(&lab, index)?;
+        lab.wait_link_count(index, 0, SECONDS_MAX)?;
         let noticed = begin.elapsed();
         println!(
             "{} detected the cut after {noticed:?}",
@@ -58,8 +49,8 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
         );
     }
 
-    ids.extend(publish(&lab, &corpus, 0, 100..120)?);
-    ids.extend(publish(&lab, &corpus, 1, 200..220)?);
+    ids.extend(lab.publish(&corpus, 0, 100..120)?);
+    ids.extend(lab.publish(&corpus, 1, 200..220)?);
     for (index, other) in [(0, "LT"), (1, "UA")] {
         let output = lab.cli(index).run(["status"])?.expect_code(1)?.stdout;
         ensure!(
@@ -95,7 +86,7 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
         "reconnected only {relinked:?} after healing"
     );
     lab.wait_alert_count(50, SECONDS_MAX)?;
-    check_everywhere(&lab, &ids)
+    lab.check_everywhere(&ids)
 }
 
 #[test]
@@ -121,18 +112,18 @@ fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
     let relay = lab.emulate_link(1, 2)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Ring)?;
-    let mut ids = publish(&lab, &corpus, 1, 0..10)?;
+    let mut ids = lab.publish(&corpus, 1, 0..10)?;
     lab.wait_alert_count(10, SECONDS_MAX)?;
 
     // From now on, the ring is permanently a line from BB through AA and DD to CC.
     relay.cut_all(true);
     for index in 0..lab.len() {
         let first = 100 * (index as u64 + 1);
-        ids.extend(publish(&lab, &corpus, index, first..first + 20)?);
+        ids.extend(lab.publish(&corpus, index, first..first + 20)?);
     }
 
     lab.wait_alert_count(90, SECONDS_MAX)?;
-    check_everywhere(&lab, &ids)?;
+    lab.check_everywhere(&ids)?;
     lab.wait_until(SECONDS_MAX, "loss of the link between BB and CC", || {
         let up: Vec<String> = lab
             .client(1)
@@ -142,9 +133,9 @@ fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
             .collect();
         Ok(up == ["AA"])
     })?;
-    ids.extend(publish(&lab, &corpus, 2, 900..905)?);
+    ids.extend(lab.publish(&corpus, 2, 900..905)?);
     lab.wait_alert_count(95, SECONDS_MAX)?;
-    check_everywhere(&lab, &ids)?;
+    lab.check_everywhere(&ids)?;
 
     // No member is unreachable, because the others relay, and the status reports that.
     let status = lab.client(1).status()?;
@@ -176,8 +167,8 @@ fn high_latency_lossy_link_delivers_all_alerts() -> anyhow::Result<()> {
     // Repeat until the link has dropped at least one packet.
     for round in 0..ROUNDS_MAX {
         let first = 100 * round;
-        ids.extend(publish(&lab, &corpus, 0, first..first + 40)?);
-        ids.extend(publish(&lab, &corpus, 1, first + 50..first + 90)?);
+        ids.extend(lab.publish(&corpus, 0, first..first + 40)?);
+        ids.extend(lab.publish(&corpus, 1, first + 50..first + 90)?);
         lab.wait_alert_count(ids.len() as u64, 60)?;
         dropped = relay.counts()["lost_packets"];
         if dropped > 0 {
@@ -185,7 +176,7 @@ fn high_latency_lossy_link_delivers_all_alerts() -> anyhow::Result<()> {
         }
     }
 
-    check_everywhere(&lab, &ids)?;
+    lab.check_everywhere(&ids)?;
     ensure!(dropped > 0, "invalid test setup: no datagram was lost");
     Ok(())
 }

@@ -59,9 +59,7 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
 
     let stream = desk.follow(Start::Now)?;
     let own = lab.client(0).follow(Start::Now)?;
-    lab.cli(0)
-        .run(["token", "remove", "desk"])?
-        .expect_code(0)?;
+    lab.run(0, "token remove desk")?;
     assert_eq!(desk.get("/api/v1/alerts")?.status, 401);
     lab.wait_until(SECONDS_MAX, "end of the stream", || {
         Ok(stream.ended().is_some())
@@ -80,11 +78,7 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
             .status,
         200
     );
-    let listed = lab
-        .cli(0)
-        .run(["token", "list", "--json"])?
-        .expect_code(0)?
-        .json()?;
+    let listed = lab.json(0, "token list")?;
     assert_eq!(&listed[0]["file"], &json!("node.toml"), "{listed}");
     assert_eq!(&listed[1]["name"], &json!("night desk"), "{listed}");
     Ok(())
@@ -103,11 +97,7 @@ fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
         .run(["peer", "set", "lt-1", "--address", &lt.to_string()])?
         .expect_code(0)?;
     lab.wait_linked(Topology::Full)?;
-    let listed = lab
-        .cli(0)
-        .run(["peer", "list", "--json"])?
-        .expect_code(0)?
-        .json()?;
+    let listed = lab.json(0, "peer list")?;
     assert_eq!(&listed[0]["address"], &json!(lt.to_string()), "{listed}");
     assert_eq!(&listed[0]["linked"], &json!(true), "{listed}");
 
@@ -124,7 +114,7 @@ fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
     );
     let _only = lab.client(0).follow(Start::Now)?;
     assert_eq!(lab.client(0).get("/api/v1/stream")?.status, 503);
-    let findings = lab.client(0).get("/api/v1/doctor")?.expect_status(200)?["findings"].to_string();
+    let findings = lab.client(0).read("/api/v1/doctor")?["findings"].to_string();
     assert!(
         findings.contains("configuration changes have not been applied yet: mesh.listen"),
         "{findings}"
@@ -152,15 +142,7 @@ fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
     lab.wait_until(SECONDS_MAX, "original limit after SIGHUP", || {
         Ok(lab.client(0).follow(Start::Now).is_ok())
     })?;
-    lab.cli(0)
-        .run(["peer", "remove", "LT/lt-1"])?
-        .expect_code(0)?;
-    assert_eq!(
-        lab.cli(0)
-            .run(["peer", "list", "--json"])?
-            .expect_code(0)?
-            .json()?,
-        json!([])
-    );
+    lab.run(0, "peer remove LT/lt-1")?;
+    assert_eq!(lab.json(0, "peer list")?, json!([]));
     Ok(())
 }

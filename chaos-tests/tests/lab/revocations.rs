@@ -1,25 +1,20 @@
 //! Revocation of a stolen key. Entries past its last valid entry are retracted on every node, and users are notified.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{CommandOutput, Event, Lab, LabConfig, Start, text};
+use chaos_tests::lab::{CommandOutput, Event, Lab, LabConfig, Start, path_arg, text};
 
 use crate::cutoffs::vatra;
-use crate::sealing::keys_of;
 use crate::site_lab::alert;
 
 const SECONDS_MAX: u64 = 30;
 
-fn path_arg(path: &Path) -> String {
-    path.display().to_string()
-}
-
 /// Returns the log ID and last sequence number of the node called `name`, as stored by node `index`.
 fn log_of(lab: &Lab, index: usize, name: &str) -> anyhow::Result<(String, u64)> {
-    let response = lab.client(index).get("/api/v1/logs")?.expect_status(200)?;
+    let response = lab.client(index).read("/api/v1/logs")?;
     let logs = response["logs"]
         .as_array()
         .context("logs is not an array")?;
@@ -115,9 +110,7 @@ pub(crate) fn try_stolen_node(lab: &mut Lab, thief: usize, honest: usize) -> any
     })?;
 
     let bundle = path_arg(&lab.dir().join(format!("{forged}.bundle")));
-    lab.cli(thief)
-        .run(["bundle", "export", &bundle])?
-        .expect_code(0)?;
+    lab.run(thief, &format!("bundle export {bundle}"))?;
     let import = lab.cli(honest).run(["bundle", "import", &bundle])?;
     ensure!(
         !lab.client(honest).has_alert(&forged)?,
@@ -138,7 +131,7 @@ fn init_node(lab: &Lab, name: &str, dir: &str, site: &str) -> anyhow::Result<Str
 fn revoke_through_api(lab: &Lab, index: usize, node: &str) -> anyhow::Result<CommandOutput> {
     let client = lab.client(index);
     let target = ["--api", &client.url(), "--token", client.token()];
-    let keys = keys_of(lab, "ua");
+    let keys = lab.keys_of("ua");
     let command = ["node", "revoke", node, "--member", &keys, "--json"];
     lab.vatra(command.iter().chain(&target))
 }
@@ -228,13 +221,10 @@ fn revocation_retracts_stolen_key_writes_and_notifies_subscribers() -> anyhow::R
 
 #[test]
 fn standby_is_revoked_by_its_reused_name_after_a_restart() -> anyhow::Result<()> {
-    let mut lab = Lab::new(&LabConfig {
-        nodes_per_site: 2,
-        ..LabConfig::of(&["UA"])
-    })?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA"]).with_site_size(2))?;
     lab.start_all()?;
     let id = lab.client(1).publish(&alert("Predecessor", "green"))?.id;
-    lab.wait_until(SECONDS_MAX, "the alert", || lab.client(0).has_alert(&id))?;
+    lab.wait_alert(0, &id, SECONDS_MAX)?;
     lab.node_mut(1).stop()?;
     revoke_through_api(&lab, 0, "ua-2")?.expect_code(0)?;
 
@@ -251,7 +241,7 @@ fn standby_is_revoked_by_its_reused_name_after_a_restart() -> anyhow::Result<()>
     fs::remove_file(lab.dir().join("lab/members/ua/nodes.toml"))?;
     lab.node_mut(standby).stop()?;
     lab.node_mut(0).stop()?;
-    lab.cli(0).run(["node", "rebuild"])?.expect_code(0)?;
+    lab.run(0, "node rebuild")?;
     lab.start(0)?;
 
     let revoked = revoke_through_api(&lab, 0, "ua-2")?.expect_code(0)?;

@@ -1,24 +1,17 @@
 //! Imports that meet existing alerts: returning exports, partial results and chains of CAP messages.
 
-use std::fs;
-
 use anyhow::{Context, Result};
 use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
 
-use crate::erasure::{alert, vatra};
+use crate::erasure::alert;
 
 const UUID: &str = "5bad1dfe-05bc-4c68-a9f3-50e00a016219";
 
 /// Imports a document, and returns the numbers of new, updated, withdrawn and skipped items.
 fn import(lab: &Lab, node: usize, document: &impl ToString) -> Result<Value> {
-    let file = lab.dir().join("document");
-    fs::write(&file, document.to_string())?;
-    let summary = vatra(
-        lab,
-        node,
-        &format!("alert import --include-community {}", file.display()),
-    )?;
+    let file = lab.write("document", &document.to_string())?;
+    let summary = lab.json(node, &format!("alert import --include-community {file}"))?;
     Ok(json!([
         summary["new"],
         summary["updated"],
@@ -27,27 +20,23 @@ fn import(lab: &Lab, node: usize, document: &impl ToString) -> Result<Value> {
     ]))
 }
 
-fn get(lab: &Lab, node: usize, path: &str) -> Result<Value> {
-    lab.client(node).get(path)?.expect_status(200)
-}
-
 fn misp_events(lab: &Lab, node: usize) -> Result<Vec<Value>> {
-    let manifest = get(lab, node, "/feeds/misp/manifest.json")?;
+    let manifest = lab.client(node).read("/feeds/misp/manifest.json")?;
     let uuids = manifest
         .as_object()
         .context("the manifest is not an object")?
         .keys();
     uuids
-        .map(|uuid| get(lab, node, &format!("/feeds/misp/{uuid}.json")))
+        .map(|uuid| lab.client(node).read(&format!("/feeds/misp/{uuid}.json")))
         .collect()
 }
 
 fn stix_objects(lab: &Lab) -> Result<Value> {
-    get(lab, 0, "/api/ops/collections/alerts/objects/")
+    lab.client(0).read("/api/ops/collections/alerts/objects/")
 }
 
 fn newest(lab: &Lab) -> Result<Value> {
-    Ok(get(lab, 0, "/api/v1/alerts?limit=1")?["items"][0].clone())
+    Ok(lab.client(0).read("/api/v1/alerts?limit=1")?["items"][0].clone())
 }
 
 #[test]
@@ -64,7 +53,7 @@ fn own_alerts_are_skipped_even_if_unreadable_or_erased() -> Result<()> {
     lab.client(0).publish(&draft)?;
 
     let both = [json!(misp_events(&lab, 0)?), stix_objects(&lab)?];
-    vatra(&lab, 0, &format!("erase {id} --reason personal"))?;
+    lab.json(0, &format!("erase {id} --reason personal"))?;
     for (node, document) in [0, 2]
         .into_iter()
         .flat_map(|node| both.iter().map(move |document| (node, document)))
@@ -174,11 +163,7 @@ fn chain_of_cap_messages_is_one_alert_across_restarts() -> Result<()> {
         Ok(lab.client(1).has_alert(&id)? && lab.client(1).alert(&id)?["areas"] == areas)
     })?;
 
-    let shown = lab
-        .cli(1)
-        .run(["alert", "show", &id])?
-        .expect_code(0)?
-        .stdout;
+    let shown = lab.run(1, &format!("alert show {id}"))?.stdout;
     assert!(
         shown.contains("District 5 (polygon with 3 corners)"),
         "{shown}"

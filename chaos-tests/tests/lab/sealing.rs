@@ -16,28 +16,9 @@ pub(crate) fn amber(audience: Value) -> Value {
     json!({"kind": "threat", "title": "Wiper", "severity": "severe", "sectors": ["energy"], "tlp": "amber", "audience": audience})
 }
 
-pub(crate) fn keys_of(lab: &Lab, member: &str) -> String {
-    lab.dir()
-        .join("lab/members")
-        .join(member)
-        .display()
-        .to_string()
-}
-
 /// Waits until all nodes store the same entries, whether or not they can decrypt them.
 pub(crate) fn wait_relayed(lab: &Lab) -> anyhow::Result<()> {
-    let is_same = || {
-        let frontiers = lab
-            .nodes()
-            .iter()
-            .map(|node| Ok(node.client().status()?["frontier"].clone()));
-        Ok(frontiers
-            .collect::<anyhow::Result<Vec<_>>>()?
-            .windows(2)
-            .all(|pair| pair[0] == pair[1]))
-    };
-    lab.wait_until(SECONDS_MAX, "equal frontiers", is_same)
-        .map(drop)
+    lab.wait_replicated(&Vec::from_iter(0..lab.len()), SECONDS_MAX)
 }
 
 /// Adds a group of UA and LT to the charter, in an epoch that all members sign.
@@ -50,7 +31,7 @@ fn line_lab() -> anyhow::Result<Lab> {
 }
 
 fn wait_visible(lab: &Lab, node: usize, id: &str) -> anyhow::Result<Value> {
-    lab.wait_until(SECONDS_MAX, "alert", || lab.client(node).has_alert(id))?;
+    lab.wait_alert(node, id, SECONDS_MAX)?;
     lab.client(node).alert(id)
 }
 
@@ -153,15 +134,7 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
 fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
     let lab = line_lab()?;
     let token = |words: &str| -> anyhow::Result<_> {
-        let added = lab
-            .cli(UA)
-            .run(
-                "token add --json --role contributor"
-                    .split(' ')
-                    .chain(words.split(' ')),
-            )?
-            .json()?;
-        Ok(lab.client(UA).with_token(&text(&added, "token")))
+        lab.token(UA, &format!("--role contributor {words}"))
     };
 
     let admin = lab.client(UA);
@@ -234,10 +207,7 @@ fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
 
 #[test]
 fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&LabConfig {
-        nodes_per_site: 2,
-        ..LabConfig::of(&["UA", "LT"])
-    })?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]).with_site_size(2))?;
     let ua = 0;
     let lt = 2;
     let stolen = 3;
@@ -247,7 +217,7 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
     let config = lab.node(ua).dir().join("node.toml");
     let before = fs::read_to_string(&config)?;
     fs::write(&config, format!("{before}\n[sealing]\nhold = [\"LT\"]\n"))?;
-    lab.cli(ua).run(["node", "reload"])?.expect_code(0)?;
+    lab.run(ua, "node reload")?;
     lab.client(ua)
         .post("/api/v1/alerts", &amber(json!(["LT"])))?
         .expect_status(422)?;
@@ -265,13 +235,7 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
 
     let rekeyed = lab
         .cli(lt)
-        .run([
-            "member",
-            "rekey",
-            "--json",
-            "--member",
-            &keys_of(&lab, "lt"),
-        ])?
+        .run(["member", "rekey", "--json", "--member", &lab.keys_of("lt")])?
         .expect_code(0)?
         .json()?;
     lab.wait_until(SECONDS_MAX, "new key at UA", || {
@@ -282,7 +246,7 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
             .contains(&text(&rekeyed, "sealing")))
     })?;
     fs::write(&config, before)?;
-    lab.cli(ua).run(["node", "reload"])?.expect_code(0)?;
+    lab.run(ua, "node reload")?;
 
     let new = text(
         &lab.cli(ua)
@@ -314,15 +278,15 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
 
     // Move the keys to the service manager's credentials, and rebuild the store without them.
     lab.node_mut(stolen).stop()?;
-    lab.cli(stolen).run(["fsck"])?.expect_code(0)?;
+    lab.run(stolen, "fsck")?;
     let credentials = lab.dir().join("credentials");
     fs::rename(lab.node(stolen).dir().join("sealing"), &credentials)?;
-    lab.cli(stolen).run(["fsck"])?.expect_code(0)?;
+    lab.run(stolen, "fsck")?;
     lab.start(stolen)?;
     assert!(!lab.client(stolen).has_alert(&old)?);
     lab.node_mut(stolen).stop()?;
-    lab.cli(stolen).run(["fsck"])?.expect_code(0)?;
-    lab.cli(stolen).run(["node", "rebuild"])?.expect_code(0)?;
+    lab.run(stolen, "fsck")?;
+    lab.run(stolen, "node rebuild")?;
     lab.node_mut(stolen)
         .set_environment("CREDENTIALS_DIRECTORY", &credentials.display().to_string());
     lab.start(stolen)?;
@@ -349,14 +313,8 @@ fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
             .contains("--to")
     );
 
-    lab.cli(UA)
-        .run([
-            "alert", "import", &event, "--to", "LT", "--sector", "energy",
-        ])?
-        .expect_code(0)?;
-    lab.cli(UA)
-        .run(["bundle", "export", &bundle, "--sealed", "--to", "LT"])?
-        .expect_code(0)?;
+    lab.run(UA, &format!("alert import {event} --to LT --sector energy"))?;
+    lab.run(UA, &format!("bundle export {bundle} --sealed --to LT"))?;
     assert!(
         lab.cli(PL)
             .run(["bundle", "import", &bundle])?
@@ -364,9 +322,7 @@ fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
             .contains("failed to decrypt the bundle")
     );
 
-    lab.cli(LT)
-        .run(["bundle", "import", &bundle])?
-        .expect_code(0)?;
+    lab.run(LT, &format!("bundle import {bundle}"))?;
     lab.wait_until(SECONDS_MAX, "alert", || {
         Ok(lab.client(LT).alert_count()? == 1)
     })?;
@@ -382,7 +338,7 @@ fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
 #[test]
 fn encrypted_root_key_requires_passphrase() -> anyhow::Result<()> {
     let lab = Lab::new(&LabConfig::of(&["UA"]))?;
-    let keys = keys_of(&lab, "ua");
+    let keys = lab.keys_of("ua");
     let file = lab.dir().join("passphrase");
     let run = |command: &str, variable: &str, passphrase: &str| -> anyhow::Result<bool> {
         fs::write(&file, passphrase)?;

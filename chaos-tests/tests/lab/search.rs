@@ -11,7 +11,6 @@ use vatra_client::blocking::wait;
 use vatra_client::routes::ListAlerts;
 use vatra_client::types::{Filters, ListParameters};
 
-use crate::erasure::vatra;
 use crate::site_lab::{SECONDS_MAX, alert};
 
 const UA: usize = 0;
@@ -129,7 +128,7 @@ fn alerts_are_found_by_text_and_indicators_once_acknowledged() -> Result<()> {
     }
 
     assert_eq!(
-        ua.get("/api/v1/duty")?.expect_status(200)?["incidents"][0]["code"],
+        ua.read("/api/v1/duty")?["incidents"][0]["code"],
         ua.alert(&id)?["code"]
     );
 
@@ -238,11 +237,7 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
     lab.client(UA)
         .publish(&listing("Sealed", "amber", "sealed.example"))?;
 
-    let token = text(
-        &vatra(&lab, UA, "token add --name low --role subscriber")?,
-        "token",
-    );
-    let low = lab.client(UA).with_token(&token);
+    let low = lab.token(UA, "--name low --role subscriber")?;
     assert_eq!(search(&lab, lab.client(UA), "sealed")?, ["Sealed"]);
     assert_eq!(search(&lab, &low, "sealed")?, [""; 0]);
     assert_eq!(
@@ -254,18 +249,18 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
         json!([])
     );
     lab.wait_until(SECONDS_MAX, "the audit line", || {
-        Ok(vatra(&lab, UA, "audit list --text lookUpIndicators")?[0].is_object())
+        Ok(lab.json(UA, "audit list --text lookUpIndicators")?[0].is_object())
     })?;
 
-    vatra(&lab, UA, "quarantine add LT")?;
+    lab.json(UA, "quarantine add LT")?;
     lab.client(LT)
         .publish(&listing("Withheld", "green", "withheld.example"))?;
-    crate::quarantine::wait_replicated(&lab, &[UA, LT])?;
+    lab.wait_replicated(&[UA, LT], SECONDS_MAX)?;
     assert_eq!(
         look_up(&lab, lab.client(UA), "", &["withheld.example"])?["items"],
         json!([])
     );
-    vatra(&lab, UA, "quarantine release LT")?;
+    lab.json(UA, "quarantine release LT")?;
     lab.wait_until(SECONDS_MAX, "the release", || {
         Ok(search(&lab, &low, "withheld.example")? == ["Withheld"])
     })?;
@@ -285,14 +280,10 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
         "the index in memory is rebuilt"
     );
 
-    let keys = lab.dir().join("lab/members/ua");
-    vatra(
-        &lab,
+    let keys = lab.keys_of("ua");
+    lab.json(
         UA,
-        &format!(
-            "erase {erased} --reason personal --now --member {}",
-            keys.display()
-        ),
+        &format!("erase {erased} --reason personal --now --member {keys}"),
     )?;
 
     for node in [UA, LT] {
@@ -311,8 +302,7 @@ fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
 
 #[test]
 fn saved_index_of_sealed_alerts_catches_up_and_obeys_erasure() -> Result<()> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(UA)?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let file = index_dir(&lab, UA).join(vatra_search::SEALED_FILE);
     let erased = lab.client(UA).publish(&alert("Dispatcher", "amber"))?.id;
     let edited = lab.client(UA).publish(&alert("Earlier", "amber"))?.id;
@@ -336,12 +326,9 @@ fn saved_index_of_sealed_alerts_catches_up_and_obeys_erasure() -> Result<()> {
     assert!(lab.node(UA).log()?.contains("loaded the index of sealed"));
     assert!(fs::read(&file)? == saved && !index_dir(&lab, UA).join("purged").exists());
 
-    let keys = lab.dir().join("lab/members/ua");
-    let erase = format!(
-        "erase {erased} --reason personal --now --member {}",
-        keys.display()
-    );
-    vatra(&lab, UA, &erase)?;
+    let keys = lab.keys_of("ua");
+    let erase = format!("erase {erased} --reason personal --now --member {keys}");
+    lab.json(UA, &erase)?;
     lab.wait_until(SECONDS_MAX, "the purge", || Ok(!file.exists()))?;
 
     // A file from before an edit and an erasure changes no result, and is deleted.
@@ -357,12 +344,11 @@ fn saved_index_of_sealed_alerts_catches_up_and_obeys_erasure() -> Result<()> {
 
 #[test]
 fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(UA)?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let dir = index_dir(&lab, UA);
     let backup = lab.dir().join("backup");
     lab.client(UA).publish(&alert("Wiper", "green"))?;
-    vatra(&lab, UA, &format!("node backup --to {}", backup.display()))?;
+    lab.json(UA, &format!("node backup --to {}", backup.display()))?;
     lab.client(UA).publish(&alert("Lost", "green"))?;
 
     let corrupt = |lab: &Lab| -> Result<()> {
@@ -379,12 +365,8 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
     let remove = |lab: &Lab| Ok(fs::remove_dir_all(index_dir(lab, UA))?);
     let restore = |lab: &Lab| {
         fs::remove_dir_all(lab.node(UA).dir().join("store"))?;
-        vatra(
-            lab,
-            UA,
-            &format!("node restore --from {}", backup.display()),
-        )
-        .map(drop)
+        lab.json(UA, &format!("node restore --from {}", backup.display()))
+            .map(drop)
     };
     for damage in [&corrupt as &dyn Fn(&Lab) -> Result<()>, &remove, &restore] {
         assert_eq!(search(&lab, lab.client(UA), "lost")?, ["Lost"]);
@@ -397,10 +379,7 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
     assert_eq!(search(&lab, lab.client(UA), "lost")?, [""; 0]);
 
     assert!(
-        !lab.client(UA)
-            .get("/api/v1/doctor")?
-            .text
-            .contains("store.index"),
+        !lab.client(UA).doctor()?.contains("store.index"),
         "the index is not an unused store"
     );
 
@@ -411,18 +390,12 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
     lab.start(UA)?;
     lab.client(UA).publish(&alert("Still accepted", "green"))?;
     assert_eq!(
-        lab.client(UA)
-            .get("/api/v1/alerts?text=wiper")?
-            .expect_status(200)?["index_behind"],
+        lab.client(UA).read("/api/v1/alerts?text=wiper")?["index_behind"],
         true
     );
 
     lab.wait_until(SECONDS_MAX, "the finding", || {
-        Ok(lab
-            .client(UA)
-            .get("/api/v1/doctor")?
-            .text
-            .contains("search-index"))
+        Ok(lab.client(UA).doctor()?.contains("search-index"))
     })?;
     fs::remove_file(&dir)?;
     assert_eq!(

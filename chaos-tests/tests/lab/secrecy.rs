@@ -139,7 +139,7 @@ fn write(lab: &Lab, m: &[String], tlp: &str, audience: &Value) -> anyhow::Result
         &json!({"note": m[13]}),
     )?
     .expect_status(200)?;
-    lab.wait_until(20, "alert at LT", || lab.client(LT).has_alert(&id))?;
+    lab.wait_alert(LT, &id, 20)?;
 
     let response = json!({"note": m[14], "contact": m[15], "assistance_text": m[16], "acknowledged": {"by": m[17]}, "impact": {"text": m[18]}});
     lab.client(LT).respond(&id, &response)?;
@@ -165,10 +165,11 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
         found: BTreeMap::new(),
     };
 
-    let mut lab = Lab::new(&LabConfig {
-        nodes_per_site: 2,
-        ..LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line)
-    })?;
+    let mut lab = Lab::new(
+        &LabConfig::of(&["UA", "PL", "LT"])
+            .with_topology(Topology::Line)
+            .with_site_size(2),
+    )?;
     for border in BORDERS.iter() {
         fs::remove_dir_all(lab.node(*border).dir().join("sealing"))?;
     }
@@ -192,14 +193,9 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
             search.scan("health", admin.get(path)?.text.as_bytes());
         }
 
-        let green = lab
-            .cli(node)
-            .run([
-                "token", "add", "--json", "--name", "green", "--role", "operator",
-            ])?
-            .json()?;
+        let green = lab.token(node, "--name green --role operator")?;
         let unauthorised = if [UA, LT].contains(&node) {
-            admin.with_token(&text(&green, "token"))
+            green
         } else {
             admin
         };
@@ -268,7 +264,7 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
 
     for node in 0..lab.len() {
         lab.node_mut(node).stop()?;
-        lab.cli(node).run(["fsck"])?.expect_code(0)?;
+        lab.run(node, "fsck")?;
         search.scan_store(&lab.node(node).dir().join("store"))?;
     }
 

@@ -3,22 +3,19 @@
 use std::fs;
 
 use anyhow::{Context, Result};
-use chaos_tests::lab::{Client, Lab, LabConfig, text};
+use chaos_tests::lab::{Client, Lab, LabConfig, elements, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use crate::erasure::{alert, vatra};
+use crate::erasure::alert;
 use crate::exercises::lab_with_exercise;
+use crate::search::with;
 
 /// Writes a MISP event with the given additional fields, and returns the path of the file.
 fn write_event(lab: &Lab, fields: Value) -> Result<String> {
-    let mut event = json!({"uuid": "5bad1dfe-05bc-4c68-a9f3-50e00a016219", "info": "Botnet", "Tag": ["tlp:green"]});
-    for (name, value) in fields.as_object().into_iter().flatten() {
-        event[name] = value.clone();
-    }
-    let path = lab.dir().join("event.json");
-    fs::write(&path, json!({"Event": event}).to_string())?;
-    Ok(path.display().to_string())
+    let event = json!({"uuid": "5bad1dfe-05bc-4c68-a9f3-50e00a016219", "info": "Botnet", "Tag": ["tlp:green"]});
+    let document = json!({"Event": with(event, fields)});
+    lab.write("event.json", &document.to_string())
 }
 
 #[test]
@@ -27,7 +24,7 @@ fn misp_import_skips_and_counts_local_tags() -> Result<()> {
     let tags = json!([{"name": "tlp:green"}, {"name": "shared"}, {"name": "customer:acme", "local": true}]);
     let file = write_event(&lab, json!({"Tag": tags}))?;
     assert_eq!(
-        vatra(&lab, 0, &format!("alert import {file}"))?["left_out"],
+        lab.json(0, &format!("alert import {file}"))?["left_out"],
         json!({"local tag": 1})
     );
 
@@ -51,11 +48,7 @@ fn intelmq_record_labels_are_honoured() -> Result<()> {
     };
     let records = [record("192.0.2.1", "WHITE"), record("192.0.2.2", "AMBER")];
     let file = write_event(&lab, json!({"Tag": null, "Object": records}))?;
-    let summary = vatra(
-        &lab,
-        0,
-        &format!("alert import {file} --unlabelled-tlp green"),
-    )?;
+    let summary = lab.json(0, &format!("alert import {file} --unlabelled-tlp green"))?;
     assert_eq!(summary["left_out"], json!({"restricted attribute": 2}));
 
     let alerts = lab.client(0).get("/api/v1/alerts")?.text;
@@ -70,16 +63,14 @@ fn intelmq_record_labels_are_honoured() -> Result<()> {
 fn unpublished_event_is_skipped_unless_included() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let file = write_event(&lab, json!({"published": false}))?;
-    let output = lab.cli(0).run(["alert", "import", &file])?.expect_code(0)?;
+    let output = lab.run(0, &format!("alert import {file}"))?;
     assert!(
         output.stdout.contains("1 skipped as unpublished")
             && output.stderr.contains("--include-unpublished")
     );
 
     assert_eq!(lab.client(0).alert_count()?, 0);
-    lab.cli(0)
-        .run(["alert", "import", &file, "--include-unpublished"])?
-        .expect_code(0)?;
+    lab.run(0, &format!("alert import {file} --include-unpublished"))?;
     assert_eq!(lab.client(0).alert_count()?, 1);
     Ok(())
 }
@@ -171,23 +162,12 @@ fn taxii_and_feeds_serve_each_token_one_realm() -> Result<()> {
     draft["exercise"] = "lantern".into();
     let id = admin.publish(&draft)?.id;
     admin.publish(&alert("Genuine"))?;
-    let add = |options: &str| {
-        let added = vatra(
-            &lab,
-            0,
-            &format!("token add --role subscriber --name {options}"),
-        )?;
-        anyhow::Ok(admin.with_token(&text(&added, "token")))
-    };
+    let add = |options: &str| lab.token(0, &format!("--role subscriber --name {options}"));
     let ordinary = add("ordinary")?;
     let training = add("training --exercises")?;
 
-    let listed = vatra(&lab, 0, "token list")?;
-    let flagged = listed
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|token| token["exercises"] == true);
+    let listed = lab.json(0, "token list")?;
+    let flagged = elements(&listed).filter(|token| token["exercises"] == true);
     assert_eq!(
         Vec::from_iter(flagged.map(|token| text(token, "name"))),
         ["training"]

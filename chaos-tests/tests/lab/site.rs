@@ -13,10 +13,7 @@ const SECONDS_MAX: u64 = 30;
 
 /// Starts a site of three voters. Returns the lab and their indices, leader first.
 fn site() -> anyhow::Result<(Lab, [usize; 3])> {
-    let lab = Lab::running(&LabConfig {
-        nodes_per_site: 3,
-        ..LabConfig::of(&["UA"])
-    })?;
+    let lab = Lab::running(&LabConfig::of(&["UA"]).with_site_size(3))?;
 
     let mut leader = None;
     lab.wait_until(SECONDS_MAX, "three voters with a leader", || {
@@ -176,10 +173,7 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
 
     // Acknowledgements replicate in the background.
     let progress = |node: usize| {
-        let mut list = lab
-            .client(node)
-            .get("/api/v1/subscriptions")?
-            .expect_status(200)?;
+        let mut list = lab.client(node).read("/api/v1/subscriptions")?;
         anyhow::Ok(list["items"][0]["portable_cursor"].take())
     };
     lab.wait_until(SECONDS_MAX, "the acknowledgement", || {
@@ -188,19 +182,7 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
     let (pending, events) = publish(&lab, second, 4..7)?;
 
     lab.node_mut(leader).kill()?;
-    let added = lab
-        .cli(second)
-        .run([
-            "token",
-            "add",
-            "--name",
-            "other",
-            "--role",
-            "subscriber",
-            "--json",
-        ])?
-        .json()?;
-    let other = lab.client(second).with_token(&text(&added, "token"));
+    let other = lab.token(second, "--name other --role subscriber")?;
     lab.wait_until(SECONDS_MAX, "rejection", || {
         Ok(other.get("/api/v1/stream?name=siem")?.status == 403)
     })?;

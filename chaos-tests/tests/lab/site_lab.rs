@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, text};
+use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, elements, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
@@ -54,10 +54,7 @@ pub(crate) fn put_sink(
 impl SiteLab {
     /// Starts a site of `size` nodes and one node of LT, and waits for the site's group.
     pub(crate) fn start(size: usize) -> anyhow::Result<SiteLab> {
-        let mut lab = Lab::new(&LabConfig {
-            nodes_per_site: size,
-            ..LabConfig::of(&["UA", "LT"])
-        })?;
+        let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_site_size(size))?;
         for index in 0..=size {
             lab.start(index)?;
         }
@@ -120,13 +117,8 @@ impl SiteLab {
 
     /// Runs a command on a node and returns its output. `KEYS` stands for UA's key directory.
     pub(crate) fn run(&self, index: usize, command: &str) -> anyhow::Result<String> {
-        let command = command.replace("KEYS", &crate::sealing::keys_of(&self.lab, "ua"));
-        Ok(self
-            .lab
-            .cli(index)
-            .run(command.split(' '))?
-            .expect_code(0)?
-            .stdout)
+        let command = command.replace("KEYS", &self.lab.keys_of("ua"));
+        Ok(self.lab.run(index, &command)?.stdout)
     }
 
     /// Creates a token on a node and returns a client that uses it.
@@ -242,15 +234,8 @@ impl SiteLab {
 
     /// Returns the subscription `name` as a node lists it, or `null`.
     pub(crate) fn subscription(&self, index: usize, name: &str) -> anyhow::Result<Value> {
-        let items = self
-            .client(index)
-            .get("/api/v1/subscriptions")?
-            .expect_status(200)?["items"]
-            .take();
-        Ok(items
-            .as_array()
-            .into_iter()
-            .flatten()
+        let items = self.client(index).read("/api/v1/subscriptions")?["items"].take();
+        Ok(elements(&items)
             .find(|item| item["name"] == name)
             .cloned()
             .unwrap_or_default())
@@ -258,15 +243,7 @@ impl SiteLab {
 
     /// Returns whether `vatra doctor` reports `code` on a node.
     pub(crate) fn reports(&self, index: usize, code: &str) -> anyhow::Result<bool> {
-        let doctor = self
-            .client(index)
-            .get("/api/v1/doctor")?
-            .expect_status(200)?;
-        Ok(doctor["findings"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|finding| text(finding, "code") == code))
+        Ok(self.client(index).finding(code)?.is_some())
     }
 
     /// Publishes an alert at LT and waits until `receiver` has it.

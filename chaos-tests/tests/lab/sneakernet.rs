@@ -6,8 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::wire::metric_sum;
-use chaos_tests::lab::{CommandOutput, Lab, LabConfig, Topology};
+use chaos_tests::lab::{CommandOutput, Lab, LabConfig, Topology, path_arg};
 use serde_json::Value;
 
 use crate::cutoffs::vatra;
@@ -24,9 +23,7 @@ fn lab() -> anyhow::Result<Lab> {
     keep_peers(lab.node(PL).dir(), 1)?;
     keep_peers(lab.node(UA).dir(), 0)?;
     lab.start_all()?;
-    lab.wait_until(SECONDS_MAX, "link between LT and PL", || {
-        Ok(lab.client(PL).links_up()?.len() == 1)
-    })?;
+    lab.wait_link_count(PL, 1, SECONDS_MAX)?;
     ensure!(
         lab.client(UA).status()?["links"] == Value::Array(vec![]),
         "UA has a peer"
@@ -45,22 +42,6 @@ fn keep_peers(dir: &Path, count: usize) -> anyhow::Result<()> {
         &text[..cut.context("the configuration has no peer to remove")?],
     )?;
     Ok(())
-}
-
-fn publish(
-    lab: &Lab,
-    index: usize,
-    corpus: &Corpus,
-    numbers: std::ops::Range<u64>,
-) -> anyhow::Result<()> {
-    for number in numbers {
-        lab.client(index).publish(&corpus.alert(number))?;
-    }
-    Ok(())
-}
-
-fn path_arg(path: &Path) -> String {
-    path.display().to_string()
 }
 
 fn bundle(lab: &Lab, index: usize, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
@@ -131,9 +112,9 @@ fn state(lab: &Lab, index: usize) -> anyhow::Result<(Value, Value, Value, Value)
 fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = lab()?;
-    publish(&lab, UA, &corpus, 0..40)?;
-    publish(&lab, LT, &corpus, 100..120)?;
-    publish(&lab, PL, &corpus, 200..210)?;
+    lab.publish(&corpus, UA, 0..40)?;
+    lab.publish(&corpus, LT, 100..120)?;
+    lab.publish(&corpus, PL, 200..210)?;
     lab.wait_converged(&[LT, PL], SECONDS_MAX)?;
 
     // UA sends a bundle to LT, which replicates it to PL over their link.
@@ -152,11 +133,7 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     lab.wait_until(SECONDS_MAX, "UA's alerts at PL", || {
         Ok(lab.client(PL).alert_count()? == 70)
     })?;
-    let metrics = lab.client(LT).get("/metrics")?.text;
-    assert_eq!(
-        metric_sum(&metrics, "vatra_bundles_imported_total"),
-        Some(1)
-    );
+    assert_eq!(lab.client(LT).metric("vatra_bundles_imported_total")?, 1);
 
     // The receipt records which member imported which bundle.
     let receipt = lab.dir().join("ua.bundle.receipt");
@@ -200,7 +177,7 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     lab.wait_alert_count(70, SECONDS_MAX)?;
 
     // The next bundle contains only the entries written since LT's receipt.
-    publish(&lab, UA, &corpus, 300..303)?;
+    lab.publish(&corpus, UA, 300..303)?;
     let (next, exported) = export(&lab, UA, "ua-2.bundle", &["--since", &path_arg(&receipt)])?;
     let imported = import(&lab, LT, &next)?;
     assert_eq!(
@@ -217,7 +194,7 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
 fn bundle_import_is_idempotent() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = lab()?;
-    publish(&lab, UA, &corpus, 0..10)?;
+    lab.publish(&corpus, UA, 0..10)?;
     let (path, exported) = export(&lab, UA, "ua.bundle", &[])?;
     import(&lab, LT, &path)?;
 
@@ -231,7 +208,7 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
     assert_eq!(state(&lab, LT)?, before);
 
     // Importing an older bundle after a newer one, or a node's own bundle, is also harmless.
-    publish(&lab, UA, &corpus, 10..12)?;
+    lab.publish(&corpus, UA, 10..12)?;
     let (newer, _) = export(&lab, UA, "ua-2.bundle", &[])?;
     import(&lab, LT, &newer)?;
     assert_eq!(import(&lab, LT, &path)?["new"], 0);
@@ -256,7 +233,7 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
 fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = lab()?;
-    publish(&lab, UA, &corpus, 0..20)?;
+    lab.publish(&corpus, UA, 0..20)?;
     let (path, _) = export(&lab, UA, "ua.bundle", &[])?;
     let good = fs::read(&path)?;
     let before = state(&lab, LT)?;
@@ -316,7 +293,7 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
     // A bundle from another federation is well-formed, but is rejected here.
     let mut others = Lab::new(&LabConfig::of(&["UA"]))?;
     others.start_all()?;
-    publish(&others, 0, &corpus, 0..3)?;
+    others.publish(&corpus, 0, 0..3)?;
     let (foreign, _) = export(&others, 0, "foreign.bundle", &[])?;
     others
         .vatra(["bundle", "inspect", &path_arg(&foreign)])?
@@ -361,11 +338,7 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
         !lab.node(LT).dir().join("bundle.spool").exists(),
         "the spool file was not removed"
     );
-    let metrics = lab.client(LT).get("/metrics")?.text;
-    assert_eq!(
-        metric_sum(&metrics, "vatra_bundles_refused_total"),
-        Some(13)
-    );
+    assert_eq!(lab.client(LT).metric("vatra_bundles_refused_total")?, 13);
     Ok(())
 }
 

@@ -9,21 +9,13 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use chaos_tests::lab::{Lab, LabConfig, text};
+use chaos_tests::lab::{Lab, LabConfig, elements, text};
 use serde_json::{Value, json};
 
 use self::server::Server;
-use crate::erasure::vatra;
 use crate::site_lab::{SECONDS_MAX, SiteLab};
 
 const SECRET: &str = "MARKER0123456789";
-
-/// Creates two members and starts only the first, so that every test runs during a partition.
-fn lab() -> Result<Lab> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(0)?;
-    Ok(lab)
-}
 
 fn sample(name: &str) -> Result<String> {
     Ok(fs::read_to_string(
@@ -34,11 +26,7 @@ fn sample(name: &str) -> Result<String> {
 }
 
 fn status(lab: &Lab, node: usize) -> Result<Value> {
-    Ok(lab
-        .client(node)
-        .get("/api/v1/sources")?
-        .expect_status(200)?["items"][0]
-        .clone())
+    Ok(lab.client(node).read("/api/v1/sources")?["items"][0].clone())
 }
 
 /// Adds the source `feed`, which polls only on request, and returns its status after the first poll. `SECRET` in
@@ -50,7 +38,7 @@ fn add(lab: &Lab, kind: &str, url: &str, options: &str) -> Result<Value> {
     let options = options.replace("SECRET", &secret.display().to_string());
     let command = format!("source add {kind} feed --url {url} --every 1h --replace {options}");
     lab.wait_until(SECONDS_MAX, "the source to be added", || {
-        vatra(lab, 0, command.trim()).map(|_| true)
+        lab.json(0, command.trim()).map(|_| true)
     })?;
     lab.wait_until(SECONDS_MAX, "the first poll", || {
         Ok(status(lab, 0)?["pending"] == false)
@@ -81,19 +69,13 @@ fn counts(status: &Value) -> Value {
 }
 
 fn reports(lab: &Lab, code: &str) -> Result<bool> {
-    Ok(lab
-        .client(0)
-        .get("/api/v1/doctor")?
-        .text
-        .contains(&format!("\"{code}\"")))
+    Ok(lab.client(0).doctor()?.contains(&format!("\"{code}\"")))
 }
 
 /// Imports `content` from a file, and returns the report.
 fn import(lab: &Lab, content: &str, options: &str) -> Result<Value> {
-    let path = lab.dir().join("input");
-    fs::write(&path, content)?;
-
-    let command = format!("alert import {} --json {options}", path.display());
+    let path = lab.write("input", content)?;
+    let command = format!("alert import {path} --json {options}");
     lab.cli(0).run(command.split_whitespace())?.json()
 }
 
@@ -119,7 +101,7 @@ fn blocked(lab: &Lab) -> Result<Vec<String>> {
 }
 
 fn pending(lab: &Lab) -> Result<Vec<Value>> {
-    let mut all: Vec<Value> = serde_json::from_value(vatra(lab, 0, "inbox list")?)?;
+    let mut all: Vec<Value> = serde_json::from_value(lab.json(0, "inbox list")?)?;
     all.retain(|submission| submission["state"] == "pending");
     Ok(all)
 }
@@ -149,7 +131,7 @@ fn serve_feed(server: &Server, events: &[Value]) {
 
 #[test]
 fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
-    let mut lab = lab()?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     server.put("/kev.json", sample("cases/kev-v1.json")?);
     assert_eq!(
@@ -193,8 +175,7 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
     );
     assert!(
         lab.client(0)
-            .get("/metrics")?
-            .text
+            .metrics()?
             .contains("vatra_source_failing{source=\"feed\"} 1")
     );
     server.put("/kev.json", newer);
@@ -206,9 +187,9 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
         sample("cases/kev-v2.json")?.replace("99901", "99902"),
     );
     assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1, "withdrawn": 1}));
-    assert_eq!(vatra(&lab, 0, "subscription list")?, json!([]));
+    assert_eq!(lab.json(0, "subscription list")?, json!([]));
 
-    vatra(&lab, 0, "source remove feed")?;
+    lab.json(0, "source remove feed")?;
     assert_eq!(status(&lab, 0)?, Value::Null);
 
     // Whoever controls the feed can no longer publish.
@@ -219,7 +200,7 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
     lab.cli(0).run(["source", "run", "feed"])?.expect_code(1)?;
     assert_eq!(lab.client(0).alert_count()?, 2);
 
-    let audit = vatra(&lab, 0, "audit list --limit 1000")?.to_string();
+    let audit = lab.json(0, "audit list --limit 1000")?.to_string();
     for expected in [
         "configureSource",
         "pollSource",
@@ -234,7 +215,7 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
 
 #[test]
 fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     let real: Value = serde_json::from_str(&sample("misp/endor.json")?)?;
     let mut events = vec![
@@ -301,7 +282,7 @@ fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
 
 #[test]
 fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     let events = [
         event(1, 1_700_000_001, &["tlp:amber"]),
@@ -339,15 +320,8 @@ fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<
     run(&lab, 0, 0)?;
     assert_eq!(server.take_log(), ["200 /events/restSearch"; 2]);
 
-    let token = |options: &str| {
-        anyhow::Ok(lab.client(0).with_token(&text(
-            &vatra(&lab, 0, &format!("token add --name {options}"))?,
-            "token",
-        )))
-    };
-    let listed = token("green --role operator --tlp green")?
-        .get("/api/v1/sources")?
-        .expect_status(200)?;
+    let token = |options: &str| lab.token(0, &format!("--name {options}"));
+    let listed = token("green --role operator --tlp green")?.read("/api/v1/sources")?;
     assert!(added.to_string().contains(&uuid(2)) && !listed.to_string().contains(&uuid(2)));
     let stored =
         String::from_utf8_lossy(&fs::read(lab.node(0).dir().join("site-state"))?).into_owned();
@@ -371,7 +345,7 @@ fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<
     // The source that is replaced has a stricter label than the new one.
     put(&token("lesser --role admin --tlp amber")?)?.expect_status(403)?;
     put(&token("leaving --role admin --tlp amber+strict")?)?.expect_status(200)?;
-    vatra(&lab, 0, "token remove leaving")?;
+    lab.json(0, "token remove leaving")?;
     lab.wait_until(SECONDS_MAX, "the pause", || reports(&lab, "source-paused"))?;
     lab.cli(0)
         .run(["source", "run", "feed"])?
@@ -381,7 +355,7 @@ fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<
 
 #[test]
 fn csaf_provider_is_read_through_a_proxy() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let proxy = Server::start()?;
     let metadata = "http://csaf.invalid/.well-known/csaf/provider-metadata.json";
     proxy.put(
@@ -427,7 +401,7 @@ fn csaf_provider_is_read_through_a_proxy() -> Result<()> {
 
 #[test]
 fn cap_messages_inside_a_feed_are_imported() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     server.put("/", sample("cap/amber.atom")?);
 
@@ -553,7 +527,7 @@ fn source_fails_over_with_its_cursor() -> Result<()> {
 
 #[test]
 fn reviewed_source_publishes_nothing_until_release() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     serve_feed(&server, &[event(1, 1_700_000_001, &["tlp:green"])]);
     assert_eq!(
@@ -563,29 +537,19 @@ fn reviewed_source_publishes_nothing_until_release() -> Result<()> {
 
     serve_feed(&server, &[event(1, 1_700_000_002, &["tlp:green"])]);
     run(&lab, 0, 0)?;
-    let inbox = lab.client(0).get("/api/v1/inbox")?.expect_status(200)?["items"].take();
-    let pending = Vec::from_iter(
-        inbox
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|item| item["state"] == "pending"),
-    );
+    let inbox = lab.client(0).read("/api/v1/inbox")?["items"].take();
+    let pending = Vec::from_iter(elements(&inbox).filter(|item| item["state"] == "pending"));
     assert_eq!(pending.len(), 1);
     assert_eq!(lab.client(0).alert_count()?, 0);
 
-    vatra(
-        &lab,
-        0,
-        &format!("inbox release {}", text(pending[0], "id")),
-    )?;
+    lab.json(0, &format!("inbox release {}", text(pending[0], "id")))?;
     assert_eq!(lab.client(0).alert_count()?, 1);
     Ok(())
 }
 
 #[test]
 fn restricted_item_leaves_the_inbox() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     serve_feed(&server, &[event(1, 1_700_000_001, &["tlp:green"])]);
     assert_eq!(
@@ -595,16 +559,13 @@ fn restricted_item_leaves_the_inbox() -> Result<()> {
 
     serve_feed(&server, &[event(1, 1_700_000_002, &["tlp:red"])]);
     run(&lab, 0, 3)?;
-    assert_eq!(
-        lab.client(0).get("/api/v1/inbox")?.expect_status(200)?["items"],
-        json!([])
-    );
+    assert_eq!(lab.client(0).read("/api/v1/inbox")?["items"], json!([]));
     Ok(())
 }
 
 #[test]
 fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     serve_feed(
         &server,
@@ -615,21 +576,17 @@ fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
         json!({"new": 2})
     );
 
-    let alerts =
-        || anyhow::Ok(lab.client(0).get("/api/v1/alerts")?.expect_status(200)?["items"].take());
+    let alerts = || anyhow::Ok(lab.client(0).read("/api/v1/alerts")?["items"].take());
     let items = alerts()?;
-    let keys = lab.dir().join("lab/members/ua");
-    vatra(
-        &lab,
+    let keys = lab.keys_of("ua");
+    lab.json(
         0,
         &format!(
-            "erase {} --reason personal --now --member {}",
-            text(&items[0], "id"),
-            keys.display()
+            "erase {} --reason personal --now --member {keys}",
+            text(&items[0], "id")
         ),
     )?;
-    vatra(
-        &lab,
+    lab.json(
         0,
         &format!("alert cancel {} --reason false", text(&items[1], "id")),
     )?;
@@ -647,7 +604,7 @@ fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
 
 #[test]
 fn document_postpones_its_source_only_once() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     serve_feed(
         &server,
@@ -661,7 +618,7 @@ fn document_postpones_its_source_only_once() -> Result<()> {
 
 #[test]
 fn taxii_poll_fails_on_unreadable_references_and_oversized_pages() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     let indicator = format!("indicator--{}", uuid(1));
     let time = "2026-01-01T00:00:00.000Z";

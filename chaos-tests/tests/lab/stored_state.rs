@@ -4,21 +4,17 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::{Lab, LabConfig, text};
+use chaos_tests::lab::{Lab, text};
 use serde_json::json;
 use vatra_protocol::Sha256;
 use vatra_store::{Commit, MetaKey, OpenOptions, Store};
 
-use crate::quarantine::wait_replicated;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, put_sink};
 
 /// Returns the sorted subjects of the first node's findings about unreadable state.
 fn unreadable(lab: &Lab) -> Result<Vec<String>> {
-    let doctor = lab.client(0).get("/api/v1/doctor")?.expect_status(200)?;
-    let findings = doctor["findings"].as_array().into_iter().flatten();
-    let reported = findings.filter(|finding| finding["code"] == "state-unreadable");
-
-    let mut subjects = Vec::from_iter(reported.map(|it| text(it, "subject")));
+    let findings = lab.client(0).findings("state-unreadable")?;
+    let mut subjects = Vec::from_iter(findings.iter().map(|it| text(it, "subject")));
     subjects.sort();
     Ok(subjects)
 }
@@ -137,7 +133,7 @@ fn node_with_unreadable_state_replicates_reports_and_keeps_it() -> Result<()> {
     let withheld = site.client(1).publish(&alert("Withheld", "green"))?.id;
     let sent = site.client(0).publish(&alert("Sent", "green"))?.id;
     site.wait("the alert", || site.client(1).has_alert(&sent))?;
-    wait_replicated(&site.lab, &[0, 1])?;
+    site.lab.wait_replicated(&[0, 1], SECONDS_MAX)?;
     ensure!(!site.client(0).has_alert(&withheld)?);
 
     let release = site.lab.cli(0).run(["quarantine", "release", "LT"])?.stderr;
@@ -217,8 +213,7 @@ fn only_node_delivers_while_its_files_are_unreadable_and_reports_their_loss() ->
 
 #[test]
 fn downgraded_node_rebuilds_before_it_reads_derived_rows() -> Result<()> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(0)?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let mut newer = alert("New kind", "green");
     newer["kind"] = json!("campaign");
     let id = lab.client(0).publish(&newer)?.id;

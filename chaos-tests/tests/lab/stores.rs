@@ -1,40 +1,39 @@
 //! Restored, wiped and corrupt stores. The member can always keep writing, and no acknowledged write is lost.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, text};
 use vatra_store::engine::{Batch, Direction, KeyRange};
 use vatra_store::{OpenOptions, Space, Store};
 
+use crate::incarnations::incarnation;
+
 const SECONDS_MAX: u64 = 20;
 
-fn publish(lab: &Lab, corpus: &Corpus, numbers: std::ops::Range<u64>) -> anyhow::Result<()> {
-    for number in numbers {
-        lab.client(0).publish(&corpus.alert(number))?;
-    }
-    Ok(())
-}
-
+/// Copies a directory recursively, even while its node is running.
 pub(crate) fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
-    for item in fs::read_dir(from)? {
+    for item in fs::read_dir(from).with_context(|| from.display().to_string())? {
         let item = item?;
         let target = to.join(item.file_name());
         if item.file_type()?.is_dir() {
             copy_dir(&item.path(), &target)?;
-        } else {
-            fs::copy(item.path(), target)?;
+        } else if let Err(error) = fs::copy(item.path(), &target) {
+            // A running node can rename a temporary file after it was listed.
+            ensure!(
+                error.kind() == ErrorKind::NotFound,
+                "failed to copy {}: {error}",
+                item.path().display()
+            );
         }
     }
 
     Ok(())
-}
-
-fn incarnation(lab: &Lab) -> anyhow::Result<String> {
-    Ok(lab.client(0).status()?["incarnation"].to_string())
 }
 
 #[test]
@@ -43,23 +42,23 @@ fn restored_store_directory_starts_new_incarnation() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let store = lab.node(0).dir().join("store");
     let backup = lab.dir().join("backup");
-    publish(&lab, &corpus, 0..10)?;
+    lab.publish(&corpus, 0, 0..10)?;
     lab.node_mut(0).stop()?;
     copy_dir(&store, &backup)?;
     lab.start(0)?;
-    publish(&lab, &corpus, 10..20)?;
+    lab.publish(&corpus, 0, 10..20)?;
     lab.wait_alert_count(20, SECONDS_MAX)?;
-    let before = incarnation(&lab)?;
+    let before = incarnation(&lab, 0)?;
     lab.node_mut(0).stop()?;
 
     fs::remove_dir_all(&store)?;
     copy_dir(&backup, &store)?;
     lab.start(0)?;
     // Write immediately, before the lost tail of the log is fetched from LT.
-    publish(&lab, &corpus, 20..30)?;
+    lab.publish(&corpus, 0, 20..30)?;
     lab.wait_alert_count(30, SECONDS_MAX)?;
     assert_ne!(
-        incarnation(&lab)?,
+        incarnation(&lab, 0)?,
         before,
         "the rolled-back store kept its incarnation"
     );
@@ -70,16 +69,16 @@ fn restored_store_directory_starts_new_incarnation() -> anyhow::Result<()> {
 fn wiped_store_is_refilled_by_peers() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    publish(&lab, &corpus, 0..20)?;
+    lab.publish(&corpus, 0, 0..20)?;
     lab.wait_alert_count(20, SECONDS_MAX)?;
 
-    let before = incarnation(&lab)?;
+    let before = incarnation(&lab, 0)?;
     lab.node_mut(0).kill()?;
     fs::remove_dir_all(lab.node(0).dir().join("store"))?;
     lab.start(0)?;
-    publish(&lab, &corpus, 20..25)?;
+    lab.publish(&corpus, 0, 20..25)?;
     lab.wait_alert_count(25, SECONDS_MAX)?;
-    assert_ne!(incarnation(&lab)?, before);
+    assert_ne!(incarnation(&lab, 0)?, before);
     Ok(())
 }
 
@@ -89,7 +88,7 @@ fn fsck_passes_intact_store_and_reports_corruption() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     lab.client(0).bulk(corpus.lines(0..2_000))?;
     lab.node_mut(0).kill()?;
-    lab.cli(0).run(["fsck"])?.expect_code(0)?;
+    lab.run(0, "fsck")?;
 
     // Flip bits throughout the engine's file, except in its header.
     let path = lab.node(0).dir().join("store/store.redb");
@@ -149,7 +148,7 @@ fn corrupt_recent_ids(store: &Path) -> anyhow::Result<()> {
 fn node_rebuilds_store_after_corruption_of_metadata_or_id_rows() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    publish(&lab, &corpus, 0..20)?;
+    lab.publish(&corpus, 0, 0..20)?;
     lab.wait_alert_count(20, SECONDS_MAX)?;
     let digest = lab.client(1).digest()?;
     let store = lab.node(1).dir().join("store");
@@ -209,9 +208,7 @@ fn sled_nodes_converge_after_partition_kill_and_restart() -> anyhow::Result<()> 
 
     // LT holds the partition, so that it outlasts the restart of UA.
     lab.client(1).cut(serde_json::json!("all"), 600, "drill")?;
-    lab.wait_until(SECONDS_MAX, "the partition", || {
-        Ok(lab.client(0).links_up()?.is_empty())
-    })?;
+    lab.wait_link_count(0, 0, SECONDS_MAX)?;
     ids.extend(lab.publish(&corpus, 1, 10..20)?);
     ids.extend(lab.publish(&corpus, 0, 20..30)?);
 
@@ -235,7 +232,7 @@ fn sled_nodes_converge_after_partition_kill_and_restart() -> anyhow::Result<()> 
     let digest = lab.client(0).digest()?;
     for index in 0..lab.len() {
         assert_eq!(lab.node_mut(index).stop()?.0.code(), Some(0));
-        lab.cli(index).run(["fsck"])?.expect_code(0)?;
+        lab.run(index, "fsck")?;
     }
     lab.start(1)?;
     assert_eq!(

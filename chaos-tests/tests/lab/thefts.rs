@@ -6,26 +6,20 @@ use anyhow::{Result, ensure};
 use chaos_tests::lab::{Lab, LabConfig, text};
 
 use crate::cutoffs::{sign, vatra};
-use crate::sealing::keys_of;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
 
 fn isolate(lab: &Lab, node: usize) -> Result<()> {
     let cut = "link cut all --for 10m --reason theft".split(' ');
     lab.cli(node).run(cut)?.expect_code(0)?;
 
-    lab.wait_until(SECONDS_MAX, "the isolation", || {
-        Ok(lab.client(node).links_up()?.is_empty())
-    })
-    .map(drop)
+    lab.wait_link_count(node, 0, SECONDS_MAX).map(drop)
 }
 
 /// Publishes an alert at one node, offers it to another in a bundle, and returns whether that node shows it.
 fn is_accepted(lab: &Lab, from: usize, to: usize, tlp: &str) -> Result<bool> {
     let id = lab.client(from).publish(&alert("Attempt", tlp))?.id;
     let bundle = lab.dir().join(format!("{id}.bundle")).display().to_string();
-    lab.cli(from)
-        .run(["bundle", "export", &bundle])?
-        .expect_code(0)?;
+    lab.run(from, &format!("bundle export {bundle}"))?;
 
     lab.cli(to).run(["bundle", "import", &bundle])?;
     lab.client(to).has_alert(&id)
@@ -80,7 +74,7 @@ fn stolen_root_key_neither_certifies_nor_revokes_after_its_replacement() -> Resu
     vatra(&lab, "charter verify @draft --dir @lt-1")?;
 
     ensure!(!is_accepted(&lab, thief, lt, "green")?);
-    let stolen = keys_of(&lab, "ua");
+    let stolen = lab.keys_of("ua");
     let revoke = ["node", "revoke", "ua-9", "--force", "--member", &stolen];
     lab.cli(lt).run(revoke)?.expect_code(1).map(drop)
 }

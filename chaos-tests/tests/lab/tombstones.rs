@@ -6,7 +6,7 @@ use anyhow::Result;
 use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::json;
 
-use crate::erasure::{alert, vatra};
+use crate::erasure::alert;
 
 #[test]
 fn import_skips_ended_and_erased_items_until_they_are_republished() -> Result<()> {
@@ -36,17 +36,17 @@ fn import_skips_ended_and_erased_items_until_they_are_republished() -> Result<()
         .post(&format!("/api/v1/alerts/{}/cancel", ids[0]), &json!({}))?
         .expect_status(200)?;
 
-    vatra(&lab, 0, &format!("erase {} --reason personal", ids[1]))?;
+    lab.json(0, &format!("erase {} --reason personal", ids[1]))?;
     lab.amend_charter("retention", &["1s"])?;
     lab.wait_until(60, "pruning", || {
         Ok(!lab.client(0).has_alert(&ids[0])? && !lab.client(1).has_alert(&ids[0])?)
     })?;
     lab.node_mut(0).stop()?;
-    vatra(&lab, 0, "fsck")?;
+    lab.json(0, "fsck")?;
     lab.start(0)?;
 
     let import = format!("alert import {} --to LT", feed.display());
-    let summary = vatra(&lab, 0, &import)?;
+    let summary = lab.json(0, &import)?;
     assert_eq!(
         [&summary["new"], &summary["skipped"], &summary["rejected"]],
         [0, 2, 0],
@@ -64,15 +64,12 @@ fn import_skips_ended_and_erased_items_until_they_are_republished() -> Result<()
     lab.client(0)
         .post("/api/v1/alerts?republish=true", &drafts[1])?
         .expect_status(409)?;
-    vatra(
-        &lab,
+    lab.json(
         0,
         &format!("alert publish --republish --file {}", item.display()),
     )?;
-    lab.wait_until(30, "the republished alert", || {
-        lab.client(1).has_alert(&ids[0])
-    })?;
+    lab.wait_alert(1, &ids[0], 30)?;
     assert_eq!(lab.client(1).alert(&ids[0])?["status"], "active");
-    assert_eq!(vatra(&lab, 0, &import)?["skipped"], 1);
+    assert_eq!(lab.json(0, &import)?["skipped"], 1);
     Ok(())
 }

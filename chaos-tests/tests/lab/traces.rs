@@ -6,7 +6,6 @@ use chaos_tests::lab::{Lab, LabConfig, Topology, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
-use crate::erasure::vatra;
 use crate::site_lab::SECONDS_MAX;
 use crate::sources::server::Server;
 
@@ -100,8 +99,7 @@ fn record_is_followed_from_request_or_poll_to_delivery() -> Result<()> {
         json!({&uuid: {"timestamp": event["timestamp"]}}),
     );
     server.put(&format!("/{uuid}.json"), json!({"Event": event}));
-    vatra(
-        &lab,
+    lab.json(
         UA,
         &format!("source add misp-feed feed --url {} --every 1h", server.url),
     )?;
@@ -109,8 +107,7 @@ fn record_is_followed_from_request_or_poll_to_delivery() -> Result<()> {
 
     let found = lab
         .client(UA)
-        .get(&format!("/api/v1/alerts?text=Imported+{MARKER}"))?
-        .expect_status(200)?;
+        .read(&format!("/api/v1/alerts?text=Imported+{MARKER}"))?;
     let imported = json!({"record": text(&found["items"][0], "id")});
     wait_for_steps(
         &lab,
@@ -146,8 +143,7 @@ fn sealed_record_is_followed_by_its_entry_and_its_id_is_not_logged() -> Result<(
     lab.wait_alert_count(1, SECONDS_MAX)?;
     let history = lab
         .client(LT)
-        .get(&format!("/api/v1/alerts/{id}/history"))?
-        .expect_status(200)?;
+        .read(&format!("/api/v1/alerts/{id}/history"))?;
     let event = json!({"position": history["items"][0]["position"]});
     wait_for_steps(&lab, LT, &event, &["delivery: delivered"])?;
 

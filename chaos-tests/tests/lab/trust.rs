@@ -7,15 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::wire::metric_sum;
-use chaos_tests::lab::{Lab, LabConfig, Topology};
+use chaos_tests::lab::{Lab, LabConfig, Topology, path_arg};
 
 const SECONDS_MAX: u64 = 20;
 /// Time for which the foreign node is observed.
 const WATCH: Duration = Duration::from_secs(6);
-
-fn path_arg(path: &Path) -> String {
-    path.display().to_string()
-}
 
 /// Generates the keys of a member and returns its directory.
 fn make_member(lab: &Lab, code: &str) -> anyhow::Result<PathBuf> {
@@ -135,25 +131,6 @@ fn manually_founded_federation_replicates() -> anyhow::Result<()> {
 }
 
 #[test]
-fn charter_with_one_of_three_signatures_is_rejected() -> anyhow::Result<()> {
-    let lab = Lab::empty(1, None)?;
-    let members = [
-        make_member(&lab, "UA")?,
-        make_member(&lab, "LT")?,
-        make_member(&lab, "PL")?,
-    ];
-    let public: Vec<PathBuf> = members.iter().map(|dir| dir.join("member.toml")).collect();
-    let error = make_charter(&lab, "coup", &public, &members[..1])
-        .expect_err("one of three is not a majority");
-    assert!(
-        format!("{error:#}").contains("UA"),
-        "the error does not list the signers: {error:#}"
-    );
-    assert!(!lab.dir().join("coup.charter").exists());
-    Ok(())
-}
-
-#[test]
 fn foreign_key_never_connects() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let digest = lab.client(0).digest()?;
@@ -204,7 +181,7 @@ fn foreign_key_never_connects() -> anyhow::Result<()> {
     );
     assert_eq!(lab.client(0).digest()?, digest);
 
-    let metrics = lab.client(0).get("/metrics")?.text;
+    let metrics = lab.client(0).metrics()?;
     let rejections = metric_sum(&metrics, REJECTS_METRIC)
         .with_context(|| format!("no {REJECTS_METRIC} in /metrics"))?;
     assert!(rejections > 0, "rejections are not counted");

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use chaos_tests::lab::{Client, Lab, LabConfig, text};
+use chaos_tests::lab::{Client, Lab, LabConfig};
 use serde_json::{Value, json};
 
 use crate::erasure::alert;
@@ -27,10 +27,7 @@ fn upgrade(lab: &mut Lab, node: usize) -> Result<()> {
 
 /// Returns the node's finding `node-outdated` from the doctor, or null.
 fn outdated(client: &Client) -> Result<Value> {
-    let diagnosis = client.get("/api/v1/doctor")?.expect_status(200)?;
-    let mut findings = diagnosis["findings"].as_array().into_iter().flatten();
-    let found = findings.find(|finding| finding["code"] == "node-outdated");
-    Ok(found.cloned().unwrap_or_default())
+    Ok(client.finding("node-outdated")?.unwrap_or_default())
 }
 
 #[test]
@@ -49,12 +46,8 @@ fn outdated_node_asks_for_an_upgrade_and_passes_verify() -> Result<()> {
     lab.wait_until(SECONDS_MAX, "the finding", || is_listed(&lab))?;
     ensure!(outdated(lab.client(0))?.is_null());
 
-    let add = ["token", "add", "--name", "low", "--role", "operator"];
-    let added = lab
-        .cli(1)
-        .run(add.iter().chain(&["--tlp", "green", "--json"]))?;
-    let token = text(&added.expect_code(0)?.json()?, "token");
-    let uncleared = outdated(&lab.client(1).with_token(&token))?;
+    let low = lab.token(1, "--name low --role operator --tlp green")?;
+    let uncleared = outdated(&low)?;
     ensure!(
         uncleared.is_object() && !uncleared.to_string().contains(&id),
         "{uncleared}"

@@ -2,11 +2,12 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::{Client, Lab, LabConfig, text};
+use chaos_tests::lab::{Client, Lab, text};
 use serde_json::{Value, json};
 use vatra_client::Events;
 use vatra_client::types::{Event, StreamParameters, SubscriptionName};
 
+use crate::attention::comment;
 use crate::search::with;
 use crate::site_lab::{SECONDS_MAX, alert};
 use crate::subscriber_state::wait;
@@ -104,7 +105,7 @@ const KINDS: [Kind; 10] = [
 
 #[test]
 fn every_urgent_change_arrives_in_the_next_round_behind_every_backlog() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let client = lab.client(0);
 
     for class in ["bulk", "routine", "priority", "flash"] {
@@ -152,7 +153,7 @@ fn every_urgent_change_arrives_in_the_next_round_behind_every_backlog() -> Resul
 
 #[test]
 fn urgent_changes_still_overtake_after_a_restart() -> Result<()> {
-    let mut lab = lab()?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let client = lab.client(0).clone();
     let targets = [
         publish_targets(&client, "clear")?,
@@ -188,7 +189,7 @@ fn urgent_changes_still_overtake_after_a_restart() -> Result<()> {
 
 #[test]
 fn cancellation_follows_the_event_that_a_sink_is_retrying() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let client = lab.client(0);
     let warning = client.publish(&alert("Evacuate", "green"))?.id;
     let receiver = Receiver::start()?;
@@ -210,13 +211,6 @@ fn cancellation_follows_the_event_that_a_sink_is_retrying() -> Result<()> {
         "{types:?}"
     );
     Ok(())
-}
-
-/// Creates two members and starts only the first.
-fn lab() -> Result<Lab> {
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
-    lab.start(0)?;
-    Ok(lab)
 }
 
 /// Publishes an alert for each of the [`KINDS`], and returns their IDs.
@@ -279,10 +273,6 @@ impl Subscriber {
 
 fn cancel(client: &Client, id: &str) -> Result<Value> {
     post(client, &format!("alerts/{id}/cancel"), json!({}))
-}
-
-fn comment(client: &Client, id: &str, body: Value) -> Result<Value> {
-    post(client, &format!("alerts/{id}/comments"), body)
 }
 
 fn post(client: &Client, path: &str, body: Value) -> Result<Value> {

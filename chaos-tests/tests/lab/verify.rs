@@ -177,7 +177,7 @@ fn watch_tells_which_probes_a_lost_disk_had_passed_on() -> anyhow::Result<()> {
     watch.wait_for("lt-1 is available again")?;
 
     // The lost probes use up the whole timeout, which is therefore short, and must not include the recovery.
-    crate::quarantine::wait_replicated(&lab, &[0, 1])?;
+    lab.wait_replicated(&[0, 1], 60)?;
     let report = watch.verdict(1)?;
     let lost = report["lost_probes"].as_array().context("no list")?;
     assert!(!lost.is_empty());
@@ -214,7 +214,7 @@ fn probes_are_invisible_and_cannot_carry_content() -> anyhow::Result<()> {
             "/api/v1/duty",
             "/api/v1/exercises",
         ] {
-            let body = client.get(path)?.expect_status(200)?.to_string();
+            let body = client.read(path)?.to_string();
             assert!(!body.contains("Probe of vatra verify"), "{path}: {body}");
         }
     }
@@ -278,9 +278,7 @@ fn relay_only_node_passes_only_while_it_stores_the_probes() -> anyhow::Result<()
 
     // Probes are sealed, so the relay's digest stays equal to that of the others.
     site.client(1).cut(json!("all"), 600, "test")?;
-    site.lab.wait_until(30, "the relay to lose its links", || {
-        Ok(site.client(1).links_up()?.is_empty())
-    })?;
+    site.lab.wait_link_count(1, 0, 30)?;
 
     running.extend(["--timeout", "1s"].map(String::from));
     let report = site.lab.vatra(&running)?.expect_code(1)?.json()?;
@@ -376,11 +374,11 @@ fn records_that_a_node_cannot_show_are_not_compared() -> anyhow::Result<()> {
         &config,
         format!("{without_hold}\n[sealing]\nhold = [\"LT\"]\n"),
     )?;
-    lab.cli(0).run(["node", "reload"])?.expect_code(0)?;
+    lab.run(0, "node reload")?;
     lab.client(0).update(&id, &json!({"title": "Held back"}))?;
 
     fs::write(&config, without_hold)?;
-    lab.cli(0).run(["node", "reload"])?.expect_code(0)?;
+    lab.run(0, "node reload")?;
     passes_because("lt-1 was given no key")?;
 
     let quarantine = ["quarantine", "add", "PL", "--since", "2h"];
@@ -413,7 +411,7 @@ fn removed_member_is_named_and_the_others_are_verified() -> anyhow::Result<()> {
     cutoffs::sign(&lab, "@draft", &["ua", "lt"])?;
     cutoffs::vatra(&lab, "charter verify @draft --dir @ua-1")?;
     lab.wait_until(30, "the new charter at lt-1", || {
-        Ok(lab.client(1).get("/api/v1/charter")?.expect_status(200)?["epoch"] == 2)
+        Ok(lab.client(1).read("/api/v1/charter")?["epoch"] == 2)
     })?;
 
     let report = lab.vatra(arguments(&lab))?.expect_code(1)?.json()?;

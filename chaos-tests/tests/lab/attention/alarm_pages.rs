@@ -44,7 +44,7 @@ fn page_names_the_host_only_with_whole_and_resolution_needs_no_acknowledgement()
         .find(|block| block.contains("vatra sink add"));
     assert!(recipe.is_some_and(|block| block.contains(RECIPE)));
 
-    vatra(&lab, UA, "sink remove pager")?;
+    lab.json(UA, "sink remove pager")?;
     let mut gateway = Gateway::add(&lab, UA, RECIPE)?;
     notify("build-cache", "firing")?;
     gateway.wait_for(&lab, "opened", "build-cache]\n> Backups fail.")?;

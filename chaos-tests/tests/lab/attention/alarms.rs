@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use chaos_tests::prerequisites::has_programs;
 use vatra_protocol::WallMs;
 
-use super::paging::{now, write};
+use super::paging::now;
 use super::*;
 
 const WEBHOOK: &str = "/api/v1/imports/alertmanager";
@@ -50,7 +50,7 @@ fn start_alertmanager(lab: &Lab, address: SocketAddr, token: &str) -> Result<Pro
         "route": {"receiver": "vatra", "group_wait": "0s", "group_interval": "1s", "repeat_interval": "1s"},
         "receivers": [{"name": "vatra", "webhook_configs": [webhook]}],
     });
-    let config = write(lab, "alertmanager.yml", &config.to_string())?;
+    let config = lab.write("alertmanager.yml", &config.to_string())?;
     let storage = lab.dir().join("alertmanager");
 
     let process = Command::new("prometheus-alertmanager")
@@ -68,10 +68,10 @@ fn start_prometheus(lab: &Lab, name: &str, address: SocketAddr) -> Result<Progra
     let rule = json!({"alert": "Link", "expr": "vector(1)"});
     let rules = json!({"groups": [{"name": name, "interval": "500ms", "rules": [rule]}]});
     let config = json!({
-        "rule_files": [write(lab, &format!("{name}.rules"), &rules.to_string())?],
+        "rule_files": [lab.write(&format!("{name}.rules"), &rules.to_string())?],
         "alerting": {"alertmanagers": [{"static_configs": [{"targets": [address]}]}]},
     });
-    let config = write(lab, &format!("{name}.yml"), &config.to_string())?;
+    let config = lab.write(&format!("{name}.yml"), &config.to_string())?;
     let storage = lab.dir().join(name);
 
     // Each post is valid for four times the delay, which must outlast a stall of the machine.
@@ -87,7 +87,7 @@ fn start_prometheus(lab: &Lab, name: &str, address: SocketAddr) -> Result<Progra
 
 fn add_token(lab: &Lab) -> Result<String> {
     let command = "token add --name monitoring --role alarm-sender --may-address @federation";
-    let added = vatra(lab, UA, command)?;
+    let added = lab.json(UA, command)?;
     Ok(text(&added, "token"))
 }
 
@@ -117,7 +117,7 @@ fn alarm_of_two_prometheus_replicas_stays_one_alert_across_a_restart() -> Result
             Ok(count.is_some_and(|count| !["0", "1"].contains(&count)))
         })?;
 
-        let mut alarms = alertmanager.get("/api/v2/alerts")?.expect_status(200)?;
+        let mut alarms = alertmanager.read("/api/v2/alerts")?;
         Ok((alarms[0]["startsAt"].take(), lab.client(UA).alerts("")?))
     };
 
@@ -131,10 +131,7 @@ fn alarm_of_two_prometheus_replicas_stays_one_alert_across_a_restart() -> Result
 
 #[test]
 fn siblings_that_cannot_reach_each_other_agree_on_one_alert_and_on_its_ending() -> Result<()> {
-    let mut lab = Lab::running(&LabConfig {
-        nodes_per_site: 2,
-        ..LabConfig::of(&["UA"])
-    })?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]).with_site_size(2))?;
     let notify = |lab: &Lab, node: usize, status: &str| {
         let alarm = json!({"status": status, "labels": {"alertname": "Link"}, "startsAt": now(), "endsAt": now()});
         let client = lab.client(node);
@@ -156,7 +153,7 @@ fn siblings_that_cannot_reach_each_other_agree_on_one_alert_and_on_its_ending() 
     wait_for_alerts(&lab, lab.client(1), 0, 1)?;
     let second = text(&notify(&lab, 1, "firing")?[0], "id");
 
-    vatra(&lab, 1, &format!("alert cancel {second}"))?;
+    lab.json(1, &format!("alert cancel {second}"))?;
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
     assert_eq!(notify(&lab, 0, "firing")?, [""; 0]);
     notify(&lab, 0, "resolved")?;
@@ -245,7 +242,7 @@ fn notification_stays_at_home_and_revives_nothing_that_a_person_ended() -> Resul
     )?;
     elsewhere.expect_status(422)?;
 
-    vatra(&lab, UA, &format!("alert resolve {}", text(&first, "id")))?;
+    lab.json(UA, &format!("alert resolve {}", text(&first, "id")))?;
     assert_eq!(fire(1, "93 %")?, [""; 0]);
     assert_eq!(fire(0, "90 %")?, [""; 0]);
 
@@ -260,7 +257,7 @@ fn notification_stays_at_home_and_revives_nothing_that_a_person_ended() -> Resul
     let second = text(&fire(2, "94 %")?[0], "id");
     assert_eq!(wait_for(&lab, ua, &["new"])?[0]["urgent"], true);
 
-    vatra(&lab, UA, &format!("erase {second} --reason mistake"))?;
+    lab.json(UA, &format!("erase {second} --reason mistake"))?;
     assert_eq!(fire(3, "95 %")?, [""; 0]);
 
     resolve()?;
@@ -295,13 +292,13 @@ fn alarm_under_an_external_id_recurs_only_after_its_source_has_resolved_it() -> 
     );
     assert_eq!(report(4, None)?.expect_status(200)?["id"], second);
 
-    vatra(&lab, UA, &format!("alert cancel {second}"))?;
+    lab.json(UA, &format!("alert cancel {second}"))?;
     report(5, None)?.expect_status(409)?;
     report(6, Some("resolved"))?.expect_status(200)?;
     assert_eq!(ua.alert(&second)?["status"], "cancelled");
 
     let third = text(&report(7, None)?.expect_status(201)?, "id");
-    vatra(&lab, UA, &format!("erase {third} --reason mistake"))?;
+    lab.json(UA, &format!("erase {third} --reason mistake"))?;
     assert!(report(8, None)?.status >= 400);
     assert_eq!(ua.alerts("status=active")?, [""; 0]);
     Ok(())
@@ -324,12 +321,7 @@ fn alarm_sender_pages_other_members_only_if_its_token_names_them() -> Result<()>
         ("any --may-address @federation", [200; 4]),
     ];
     for (options, statuses) in tokens {
-        let added = vatra(
-            &lab,
-            UA,
-            &format!("token add --role alarm-sender --name {options}"),
-        )?;
-        let sender = lab.client(UA).with_token(&text(&added, "token"));
+        let sender = lab.token(UA, &format!("--role alarm-sender --name {options}"))?;
 
         for (to, status) in ["UA", "LT", "@all", "@federation"]
             .into_iter()
@@ -350,8 +342,7 @@ fn alarm_sender_resolves_the_copy_that_a_person_has_readdressed() -> Result<()> 
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     lab.start(UA)?;
     let ua = lab.client(UA);
-    let added = vatra(&lab, UA, "token add --role alarm-sender --name own")?;
-    let sender = ua.with_token(&text(&added, "token"));
+    let sender = lab.token(UA, "--role alarm-sender --name own")?;
 
     let notify = |status: &str| {
         let alarm = alarm(status, "Disk");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::paging::{Gateway, now, write};
+use super::paging::{Gateway, now};
 use super::*;
 
 const MEMBERS: [&str; 13] = [
@@ -36,19 +36,12 @@ fn warning(lab: &Lab, number: u64, issued_ms: u64) -> Result<String> {
         sent(number),
         time(issued_ms + (number + 2) * 3_600_000),
     );
-    write(lab, &format!("warning-{number:02}.cap"), &message)
+    lab.write(&format!("warning-{number:02}.cap"), &message)
 }
 
 /// Waits until all nodes have the same entries. Their digests differ, because only the desk can read its notes.
 fn wait_replicated(lab: &Lab) -> Result<()> {
-    lab.wait_until(SECONDS_MAX, "equal frontiers", || {
-        let mut frontiers = BTreeSet::new();
-        for node in lab.nodes() {
-            frontiers.insert(text(&node.client().status()?["frontier"], "hash"));
-        }
-        Ok(frontiers.len() == 1)
-    })?;
-    Ok(())
+    lab.wait_replicated(&Vec::from_iter(0..lab.len()), SECONDS_MAX)
 }
 
 #[test]
@@ -63,22 +56,20 @@ fn night_with_13_members_pages_as_the_table_says() -> Result<()> {
 
     let mut gateway = Gateway::add(&lab, DESK, "--escalate-after 2s")?;
     let backup = lab.dir().join("desk.age").display().to_string();
-    vatra(&lab, DESK, &format!("node backup --to {backup}"))?;
+    lab.json(DESK, &format!("node backup --to {backup}"))?;
 
     // A warning pages until it is acknowledged, and its reissues do not.
     let issued_ms = now().0 - 600_000;
-    vatra(
-        &lab,
+    lab.json(
         SENDER,
         &format!("alert import {}", warning(&lab, 0, issued_ms)?),
     )?;
     gateway.wait_for(&lab, "escalated", "Storm warning")?;
     let storm = text(&wait_for(&lab, desk, &["new"])?[0], "code");
-    vatra(&lab, DESK, &format!("alert ack {storm}"))?;
+    lab.json(DESK, &format!("alert ack {storm}"))?;
     gateway.wait_until_quiet(&lab)?;
     for number in 1..=50 {
-        vatra(
-            &lab,
+        lab.json(
             SENDER,
             &format!("alert import {}", warning(&lab, number, issued_ms)?),
         )?;
@@ -147,7 +138,7 @@ fn night_with_13_members_pages_as_the_table_says() -> Result<()> {
     );
     gateway.wait_for(&lab, "escalated", "Call UA about")?;
     for member in &MEMBERS[1..] {
-        vatra(&lab, DESK, &format!("duty note Called --reached {member}"))?;
+        lab.json(DESK, &format!("duty note Called --reached {member}"))?;
     }
     wait_for(&lab, desk, &[])?;
     gateway.wait_until_quiet(&lab)?;
@@ -157,7 +148,7 @@ fn night_with_13_members_pages_as_the_table_says() -> Result<()> {
     // The backup is older than all of this. An alert that is new afterwards shows that the pager works again.
     lab.node_mut(DESK).stop()?;
     fs::remove_dir_all(lab.node(DESK).dir().join("store"))?;
-    vatra(&lab, DESK, &format!("node restore --from {backup}"))?;
+    lab.json(DESK, &format!("node restore --from {backup}"))?;
     lab.start(DESK)?;
     wait_replicated(&lab)?;
     sender.publish(&alert("Morning", "green"))?;

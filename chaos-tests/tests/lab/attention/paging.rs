@@ -98,7 +98,7 @@ impl Gateway {
             "sink add webhook pager --attention urgent --url {url}/page --allow-private {options}"
         );
         lab.wait_until(SECONDS_MAX, "the sink", || {
-            vatra(lab, node, &add).map(|_| true)
+            lab.json(node, &add).map(|_| true)
         })?;
         Ok(Gateway {
             server,
@@ -163,12 +163,6 @@ pub(super) fn now() -> WallMs {
     WallMs(elapsed.as_millis().try_into().unwrap_or_default())
 }
 
-pub(super) fn write(lab: &Lab, name: &str, content: &str) -> Result<String> {
-    let path = lab.dir().join(name);
-    fs::write(&path, content)?;
-    Ok(path.display().to_string())
-}
-
 #[test]
 fn primary_and_then_backup_are_paged_at_a_partitioned_site() -> Result<()> {
     let SiteLab { mut lab, size, .. } = SiteLab::start(2)?;
@@ -177,30 +171,25 @@ fn primary_and_then_backup_are_paged_at_a_partitioned_site() -> Result<()> {
     };
 
     let events = ["Olena", "Backup: Taras"].map(|summary| format!("BEGIN:VEVENT\nUID:{summary}\nSUMMARY:{summary}\nDTSTART;TZID=Europe/Kyiv:20260105T080000\nDURATION:P7D\nRRULE:FREQ=WEEKLY\nEND:VEVENT\n"));
-    let rota = write(
-        &lab,
+    let rota = lab.write(
         "rota.ics",
         &format!(
             "BEGIN:VCALENDAR\nVERSION:2.0\n{}END:VCALENDAR\n",
             events.concat()
         ),
     )?;
-    let desk = text(&vatra(&lab, 0, "contact add --name Desk")?, "id");
+    let desk = text(&lab.json(0, "contact add --name Desk")?, "id");
     for name in ["Olena", "Taras"] {
-        vatra(&lab, 0, &format!("contact add --name {name}"))?;
+        lab.json(0, &format!("contact add --name {name}"))?;
     }
-    vatra(&lab, 0, &format!("contact import-rota {desk} {rota}"))?;
+    lab.json(0, &format!("contact import-rota {desk} {rota}"))?;
 
-    let recipients = write(&lab, "recipients", "Olena = olena\nTaras = taras")?;
-    vatra(
-        &lab,
-        0,
-        &format!(
+    let recipients = lab.write("recipients", "Olena = olena\nTaras = taras")?;
+    lab.json(0, &format!(
             "sink add webhook pager --preset ntfy --url http://{}/desk --allow-private --escalate-after 10s --recipients-file {recipients}",
             ntfy.address
-        ),
-    )?;
-    assert_eq!(vatra(&lab, 0, "sink test pager")?[1]["person"], "Taras");
+        ))?;
+    assert_eq!(lab.json(0, "sink test pager")?[1]["person"], "Taras");
     ntfy.wait_for(&lab, "taras", "TEST")?;
 
     let instruction = "Негайно виїжджайте. ".repeat(300);
@@ -224,7 +213,7 @@ fn primary_and_then_backup_are_paged_at_a_partitioned_site() -> Result<()> {
     );
 
     // The node that has paged fails, which leaves the other one without a quorum.
-    let paging = usize::from(vatra(&lab, 0, "sink list")?[0]["sink"]["delivered_by"] != "ua-1");
+    let paging = usize::from(lab.json(0, "sink list")?[0]["sink"]["delivered_by"] != "ua-1");
     lab.node_mut(paging).kill()?;
     let second = ntfy.wait_for(&lab, "taras", &code)?.remove(0);
     assert!(
@@ -252,14 +241,12 @@ fn restricted_alert_pages_without_content_and_a_failure_is_reported() -> Result<
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let ua = lab.client(UA);
     let server = Server::start()?;
-    let key = write(&lab, "key", "0123456789abcdef0123456789abcdef")?;
+    let key = lab.write("key", "0123456789abcdef0123456789abcdef")?;
     let add = format!(
         "sink add webhook pager --preset pagerduty --url {}/v2/enqueue --allow-private --secret-file {key}",
         server.url
     );
-    lab.wait_until(SECONDS_MAX, "the sink", || {
-        vatra(&lab, UA, &add).map(|_| true)
-    })?;
+    lab.wait_until(SECONDS_MAX, "the sink", || lab.json(UA, &add).map(|_| true))?;
 
     let id = lab
         .client(LT)
@@ -324,16 +311,14 @@ fn added_contact_does_not_redirect_a_page() -> Result<()> {
             .expect_status(201)?;
     }
 
-    let recipients = write(&lab, "recipients", "Olena = +15550101\nTaras = +15550102")?;
+    let recipients = lab.write("recipients", "Olena = +15550101\nTaras = +15550102")?;
     let add = format!(
         "sink add webhook sms --attention urgent --url {}/sms --allow-private --recipients-file {recipients}",
         server.url
     );
-    lab.wait_until(SECONDS_MAX, "the sink", || {
-        vatra(&lab, UA, &add).map(|_| true)
-    })?;
+    lab.wait_until(SECONDS_MAX, "the sink", || lab.json(UA, &add).map(|_| true))?;
     lab.wait_until(SECONDS_MAX, "a test page", || {
-        vatra(&lab, UA, "sink test sms").map(|_| true)
+        lab.json(UA, "sink test sms").map(|_| true)
     })?;
 
     let pages = server.take_requests();
@@ -355,7 +340,7 @@ fn rota_pages_the_contact_that_it_named_whatever_happens_to_the_roster() -> Resu
     let ua = lab.client(UA);
     let add = |name: &str| {
         anyhow::Ok(text(
-            &vatra(&lab, UA, &format!("contact add --name {name}"))?,
+            &lab.json(UA, &format!("contact add --name {name}"))?,
             "id",
         ))
     };
@@ -375,8 +360,8 @@ fn rota_pages_the_contact_that_it_named_whatever_happens_to_the_roster() -> Resu
             "BEGIN:VEVENT\nUID:{days}\nSUMMARY:{title}\nDTSTART:{start}Z\nDURATION:P1D\nEND:VEVENT\n"
         );
     }
-    let path = write(&lab, "rota.ics", &(calendar + "END:VCALENDAR\n"))?;
-    let rota = vatra(&lab, UA, &format!("contact import-rota {desk} {path}"))?;
+    let path = lab.write("rota.ics", &(calendar + "END:VCALENDAR\n"))?;
+    let rota = lab.json(UA, &format!("contact import-rota {desk} {path}"))?;
     assert_eq!(
         json!([rota["shifts"][0]["person"], rota["shifts"][1]]),
         json!(["Olena", null])
@@ -402,7 +387,7 @@ fn rota_pages_the_contact_that_it_named_whatever_happens_to_the_roster() -> Resu
         "{preview:?}"
     );
 
-    let recipients = write(&lab, "recipients", "\nOlena = olena\nIvan = ivan")?;
+    let recipients = lab.write("recipients", "\nOlena = olena\nIvan = ivan")?;
     let refused = lab.cli(UA).run(
         format!("sink add webhook pager --preset ntfy --url https://ntfy.example/duty --recipients-file {recipients}").split(' '),
     )?;
@@ -411,20 +396,16 @@ fn rota_pages_the_contact_that_it_named_whatever_happens_to_the_roster() -> Resu
         "{refused:?}"
     );
 
-    write(&lab, "recipients", "Olena = olena")?;
+    lab.write("recipients", "Olena = olena")?;
     let gateway = Gateway::add(&lab, UA, &format!("--recipients-file {recipients}"))?;
     let paged = || {
         lab.wait_until(SECONDS_MAX, "a test page", || {
-            vatra(&lab, UA, "sink test pager").map(|_| true)
+            lab.json(UA, "sink test pager").map(|_| true)
         })?;
         anyhow::Ok(gateway.server.take_requests()[0].body["data"]["address"].clone())
     };
 
-    vatra(
-        &lab,
-        UA,
-        &format!("contact update {olena} --name Olena-Maria"),
-    )?;
+    lab.json(UA, &format!("contact update {olena} --name Olena-Maria"))?;
     add("Olena")?;
     assert_eq!(paged()?, "olena");
 
@@ -454,7 +435,7 @@ fn restart_continues_a_page_and_restore_holds_it_until_the_acknowledgement_arriv
     let old = lab.client(UA).publish(&alert("Dam", "green"))?.id;
     gateway.wait_for(&lab, "escalated", "Dam")?;
     let backup = lab.dir().join("lt.age").display().to_string();
-    vatra(&lab, LT, &format!("node backup --to {backup}"))?;
+    lab.json(LT, &format!("node backup --to {backup}"))?;
 
     lab.node_mut(UA).stop()?;
     lab.node_mut(LT).stop()?;
@@ -472,7 +453,7 @@ fn restart_continues_a_page_and_restore_holds_it_until_the_acknowledgement_arriv
     lab.node_mut(UA).stop()?;
     lab.node_mut(LT).stop()?;
     fs::remove_dir_all(lab.node(LT).dir().join("store"))?;
-    vatra(&lab, LT, &format!("node restore --from {backup}"))?;
+    lab.json(LT, &format!("node restore --from {backup}"))?;
     gateway.discard_events();
     lab.start(LT)?;
 
@@ -481,7 +462,7 @@ fn restart_continues_a_page_and_restore_holds_it_until_the_acknowledgement_arriv
     let response = lab.client(LT).json(Method::PUT, path, &alarm)?;
     let new = text(&response.expect_status(201)?, "id");
     gateway.wait_for(&lab, "opened", "Sensor")?;
-    vatra(&lab, LT, &format!("alert resolve {new}"))?;
+    lab.json(LT, &format!("alert resolve {new}"))?;
     gateway.wait_for(&lab, "closed", "")?;
 
     lab.start(UA)?;
@@ -509,7 +490,7 @@ fn page_continues_if_its_alert_is_cancelled_before_anybody_reacts() -> Result<()
         format!("https://vatra.cert.example/#/alert/{id}")
     );
 
-    vatra(&lab, UA, &format!("alert cancel {id}"))?;
+    lab.json(UA, &format!("alert cancel {id}"))?;
     gateway.wait_for(&lab, "escalated", "since cancelled")?;
     acknowledge(lab.client(LT), &id)?;
     gateway.wait_until_quiet(&lab)?;
@@ -518,7 +499,7 @@ fn page_continues_if_its_alert_is_cancelled_before_anybody_reacts() -> Result<()
 
     let id = lab.client(UA).publish(&alert("Rail", "green"))?.id;
     gateway.wait_for(&lab, "opened", "Rail")?;
-    vatra(&lab, UA, &format!("alert resolve {id}"))?;
+    lab.json(UA, &format!("alert resolve {id}"))?;
     gateway.wait_for(&lab, "closed", "The alert was resolved")?;
 
     // The label that counts is the one at the closing, and not the one with which the page was opened.
@@ -534,7 +515,7 @@ fn page_continues_if_its_alert_is_cancelled_before_anybody_reacts() -> Result<()
 
     let id = lab.client(UA).publish(&alert("Grid", "green"))?.id;
     gateway.wait_for(&lab, "opened", "Grid")?;
-    vatra(&lab, UA, &format!("erase {id} --reason mistake"))?;
+    lab.json(UA, &format!("erase {id} --reason mistake"))?;
     assert_eq!(
         gateway.wait_for(&lab, "closed", "WITHDRAWN")?["urgent"],
         true

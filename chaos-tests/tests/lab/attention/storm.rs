@@ -73,7 +73,7 @@ fn storm_is_acknowledged_in_one_round_except_for_what_was_not_listed() -> Result
         [late.clone(), changed.clone()]
     );
     lab.cli(LT).run(["alert", "ack", "--all"])?.expect_code(1)?;
-    vatra(&lab, LT, &format!("alert ack {late} {changed}"))?;
+    lab.json(LT, &format!("alert ack {late} {changed}"))?;
     gateway.wait_until_quiet(&lab)?;
 
     // The first 3 alerts have their own pages, and the fourth heads the shared one. No other has ever paged.
@@ -104,8 +104,7 @@ fn reply_and_call_close_only_the_items_that_they_name() -> Result<()> {
     comment(lt, &id, json!({"text": "Disconnect?", "to": "UA"}))?;
     wait_for(&lab, ua, &["question", "question"])?;
 
-    vatra(
-        &lab,
+    lab.json(
         UA,
         &format!("alert comment {id} 4.2 --ask LT --seen {tags}"),
     )?;
@@ -137,11 +136,7 @@ fn reply_and_call_close_only_the_items_that_they_name() -> Result<()> {
     ua.update(&changed, &json!({"instruction": "Stop the trains."}))?;
     let late = ua.publish(&alert("Water", "green"))?.id;
     wait_for_calls(3)?;
-    vatra(
-        &lab,
-        UA,
-        &format!("duty note Told --reached LT --seen {tags}"),
-    )?;
+    lab.json(UA, &format!("duty note Told --reached LT --seen {tags}"))?;
 
     for call in wait_for_calls(2)? {
         assert!([&changed, &late].contains(&&text(&call, "alert")), "{call}");

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use chaos_tests::lab::faults::FailingCalls;
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream_consumer::AlertCopy;
-use chaos_tests::lab::text;
+use chaos_tests::lab::{elements, text};
 use chaos_tests::prerequisites::has_programs;
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
@@ -58,11 +58,8 @@ fn erase(site: &SiteLab, id: &str) -> Result<()> {
 }
 
 fn removals(site: &SiteLab, node: usize) -> Result<Vec<Value>> {
-    let attention = site
-        .client(node)
-        .get("/api/v1/attention")?
-        .expect_status(200)?;
-    let items = attention["items"].as_array().into_iter().flatten();
+    let attention = site.client(node).read("/api/v1/attention")?;
+    let items = elements(&attention["items"]);
     Ok(items
         .filter(|it| it["kind"] == "removed")
         .cloned()

@@ -52,12 +52,9 @@ fn put(site: &SiteLab, name: &str, body: &Value) -> Result<()> {
 
 /// Returns the severity of each late consumer that `client`'s node reports.
 fn late_at(client: &Client) -> Result<BTreeMap<String, String>> {
-    let doctor = client.get("/api/v1/doctor")?.expect_status(200)?;
-    let findings = doctor["findings"].as_array().context("no findings")?;
-
-    let late = findings.iter().filter(|it| it["code"] == "delivery-late");
+    let late = client.findings("delivery-late")?.into_iter();
     Ok(late
-        .map(|it| (text(it, "subject"), text(it, "severity")))
+        .map(|it| (text(&it, "subject"), text(&it, "severity")))
         .collect())
 }
 
@@ -149,7 +146,7 @@ fn site_reports_exactly_the_consumers_for_which_an_urgent_event_waits() -> Resul
 
     // Any token learns that an event is late, but not whose filter it has matched.
     let outsider = site.token(0, "outsider", "subscriber", "clear")?;
-    let metrics = outsider.get("/metrics")?.text;
+    let metrics = outsider.metrics()?;
     let age = metric_sum(&metrics, "vatra_delivery_oldest_waiting_seconds");
     assert!(age >= Some(45), "{metrics}");
 

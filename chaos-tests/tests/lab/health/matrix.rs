@@ -251,10 +251,7 @@ fn await_health(site: &SiteLab) -> Result<()> {
     site.lab
         .wait_until(GUARANTEE_SECONDS, "the findings to end", || {
             for node in 0..site.size {
-                let doctor = site
-                    .client(node)
-                    .get("/api/v1/doctor")?
-                    .expect_status(200)?;
+                let doctor = site.client(node).read("/api/v1/doctor")?;
                 for finding in doctor["findings"].as_array().context("no findings")? {
                     ensure!(
                         finding["severity"] == "note",

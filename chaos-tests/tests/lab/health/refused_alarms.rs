@@ -36,7 +36,7 @@ pub(super) fn expire(site: &SiteLab, node: usize) -> Result<()> {
 }
 
 fn has_expiry_warning(site: &SiteLab) -> Result<bool> {
-    let metrics = site.client(0).get("/metrics")?.text;
+    let metrics = site.client(0).metrics()?;
     Ok(metrics.contains(r#"vatra_finding{code="token-expiry",severity="warning"} 1"#))
 }
 
@@ -82,10 +82,7 @@ fn delivery_and_refusal_survive_a_crash_until_the_token_is_removed() -> Result<(
     assert_eq!(notify(&monitoring, "Disk")?, 401);
     crash(&mut site)?;
 
-    let attention = site
-        .client(0)
-        .get("/api/v1/attention")?
-        .expect_status(200)?;
+    let attention = site.client(0).read("/api/v1/attention")?;
     let items = attention["items"].as_array().context("no items")?;
     let item = items.iter().find(|item| item["kind"] == "feed_failed");
     let item = item.context("the item is missing directly after the start")?;
@@ -106,14 +103,14 @@ fn delivery_and_refusal_survive_a_crash_until_the_token_is_removed() -> Result<(
 #[test]
 fn only_a_token_in_use_gets_a_warning_about_its_expiry() -> Result<()> {
     let site = SiteLab::start(1)?;
-    let now = site.client(0).get("/api/v1/doctor")?.expect_status(200)?["at"].take();
+    let now = site.client(0).read("/api/v1/doctor")?["at"].take();
     let now: WallMs = serde_json::from_value(now)?;
     let day = |number: u64| WallMs(now.0 - 100 * 86_400_000 + number * 86_400_000).to_string();
 
     let collector = site.token(0, "collector", "subscriber", "green")?;
     set_lifetime(&site, 0, &day(0), &day(105))?;
     assert!(site.reports(0, "token-expiry")? && !has_expiry_warning(&site)?);
-    collector.get("/api/v1/me")?.expect_status(200)?;
+    collector.read("/api/v1/me")?;
     site.wait("the warning", || has_expiry_warning(&site))?;
 
     set_lifetime(&site, 0, &day(90), &day(105))?;

@@ -21,10 +21,7 @@ pub(super) fn valid_for_an_hour(title: &str) -> Value {
 /// Starts a site of `size` nodes whose clocks have an adjustable `offset`, and one node of another member. Returns `None`
 /// if libfaketime is not installed.
 pub(super) fn start_site(size: usize, offset: &str) -> Result<Option<SiteLab>> {
-    let mut lab = Lab::new(&LabConfig {
-        nodes_per_site: size,
-        ..LabConfig::of(&["UA", "LT"])
-    })?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_site_size(size))?;
     for index in 0..size {
         if !use_cached_clock(&mut lab, index)? {
             return Ok(None);
@@ -71,7 +68,7 @@ fn correction_of_a_clock_that_differs_from_a_sibling_pages_nobody() -> Result<()
     site.while_stopped(0, |site| set_offset(&site.lab, 0, "-3h"))?;
     site.wait("the difference", || site.reports(0, "clock"))?;
     site.wait("the published finding", || {
-        let metrics = site.client(0).get("/metrics")?.text;
+        let metrics = site.client(0).metrics()?;
         Ok(metrics.contains(r#"vatra_finding{code="clock""#))
     })?;
 

@@ -80,9 +80,7 @@ fn submission_cannot_overwrite_or_relabel_a_restricted_alert() -> anyhow::Result
         );
         assert_eq!(release(ua, &submission, "LT", 403)?["field"], "tlp");
 
-        let preview = junior
-            .get(&format!("/api/v1/inbox/{submission}"))?
-            .expect_status(200)?;
+        let preview = junior.read(&format!("/api/v1/inbox/{submission}"))?;
         let seen = json!([preview, release(&junior, &submission, "LT", 409)?]).to_string();
         assert!(!seen.contains(id) && !seen.contains("Secret"), "{seen}");
     }
@@ -181,7 +179,7 @@ fn each_draft_is_announced_and_released_with_its_own_audience() -> anyhow::Resul
             "{shown}"
         );
     }
-    assert!(!ua.get("/api/v1/doctor")?.text.contains("old-copy"));
+    assert!(!ua.doctor()?.contains("old-copy"));
 
     let items = ua.get("/api/v1/inbox")?.json()["items"].take();
     let [open, secret] = [0, 1].map(|index| text(&items[index], "id"));
@@ -236,9 +234,7 @@ fn inbox_follows_the_raised_label_and_the_erasure_of_an_alert() -> anyhow::Resul
         .expect_status(404)?;
 
     assert!(shows(admin, "Informant again")?);
-    lab.cli(UA)
-        .run(["erase", id, "--reason", "personal"])?
-        .expect_code(0)?;
+    lab.run(UA, &format!("erase {id} --reason personal"))?;
     lab.wait_until(super::SECONDS_MAX, "the removal of the drafts", || {
         Ok(!shows(admin, "Informant")?)
     })?;

@@ -51,8 +51,8 @@ fn send(lab: &Lab, server: &Server, entrance: Entrance, objects: &[Value]) -> Re
 
     for submission in pending(lab)? {
         let id = text(&submission, "id");
-        if vatra(lab, 0, &format!("inbox release {id}")).is_err() {
-            vatra(lab, 0, &format!("inbox reject {id} --reason refused"))?;
+        if lab.json(0, &format!("inbox release {id}")).is_err() {
+            lab.json(0, &format!("inbox reject {id} --reason refused"))?;
         }
     }
 
@@ -97,7 +97,7 @@ fn every_entrance_blocks_the_same_values() -> Result<()> {
         Entrance::ReviewedSource,
         Entrance::Inbox,
     ] {
-        let lab = lab()?;
+        let lab = Lab::first_running(&["UA", "LT"])?;
         let server = Server::start()?;
         server.put(PAGE, "{}");
         let options = if matches!(entrance, Entrance::ReviewedSource) {
@@ -113,11 +113,7 @@ fn every_entrance_blocks_the_same_values() -> Result<()> {
         }
 
         for alert in lab.client(0).alerts("")? {
-            vatra(
-                &lab,
-                0,
-                &format!("erase {} --reason mistake", text(&alert, "id")),
-            )?;
+            lab.json(0, &format!("erase {} --reason mistake", text(&alert, "id")))?;
         }
         send(
             &lab,

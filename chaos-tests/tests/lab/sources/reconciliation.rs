@@ -13,7 +13,7 @@ fn events(numbers: impl IntoIterator<Item = u64>) -> Vec<Value> {
 
 #[test]
 fn absent_item_is_withdrawn_only_after_a_complete_poll_and_can_return() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     serve_feed(&server, &events([1, 2]));
     add(&lab, "misp-feed", &server.url, "")?;
@@ -37,7 +37,7 @@ fn absent_item_is_withdrawn_only_after_a_complete_poll_and_can_return() -> Resul
 
 #[test]
 fn mass_withdrawal_waits_for_review() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     serve_feed(&server, &events(1..=5));
     add(&lab, "misp-feed", &server.url, "")?;
@@ -50,9 +50,7 @@ fn mass_withdrawal_waits_for_review() -> Result<()> {
     run(&lab, 0, 0)?;
     assert_eq!(pending(&lab)?.len(), 3);
 
-    lab.cli(0)
-        .run(["inbox", "release", "--from", "feed"])?
-        .expect_code(0)?;
+    lab.run(0, "inbox release --from feed")?;
     assert_eq!(active(&lab)?, ["Event 1", "Event 2"]);
     assert_eq!(run(&lab, 0, 0)?["problems"], json!([]));
     Ok(())
@@ -60,7 +58,7 @@ fn mass_withdrawal_waits_for_review() -> Result<()> {
 
 #[test]
 fn blocklist_follows_a_polled_list() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     let serve = |names: &str| {
         server.put(
@@ -87,7 +85,7 @@ fn blocklist_follows_a_polled_list() -> Result<()> {
         assert_eq!(blocked(&lab)?.concat(), expected);
     }
 
-    vatra(&lab, 0, "inbox release --from feed")?;
+    lab.json(0, "inbox release --from feed")?;
     server.put("/list.txt", "<html>Blocked by proxy.example</html>");
     run(&lab, 0, 1)?;
     assert_eq!(blocked(&lab)?, ["z"]);
@@ -96,7 +94,7 @@ fn blocklist_follows_a_polled_list() -> Result<()> {
 
 #[test]
 fn alert_belongs_to_its_source() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     serve_feed(&server, &events([1]));
     add(&lab, "misp-feed", &server.url, "")?;
@@ -112,7 +110,7 @@ fn alert_belongs_to_its_source() -> Result<()> {
 
 #[test]
 fn community_only_event_needs_an_option() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let mut event = event(1, 1_700_000_000, &["tlp:green"]);
     event["Event"]["distribution"] = json!("1");
 
@@ -126,7 +124,7 @@ fn community_only_event_needs_an_option() -> Result<()> {
 
 #[test]
 fn document_keeps_the_format_that_it_was_added_with() -> Result<()> {
-    let mut lab = lab()?;
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     let url = format!("{}/list.txt", server.url);
     let line = json!({
@@ -184,7 +182,7 @@ fn document_keeps_the_format_that_it_was_added_with() -> Result<()> {
 
     let repeated =
         format!("source add document feed --url {url} --every 1h --unlabelled-tlp clear");
-    assert_eq!(vatra(&lab, 0, &repeated)?["format"], "list");
+    assert_eq!(lab.json(0, &repeated)?["format"], "list");
     assert_eq!(add(&lab, "document", &url, "")?["format"], "misp");
 
     server.respond("/list.txt", 503, "");

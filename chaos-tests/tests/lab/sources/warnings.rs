@@ -2,6 +2,8 @@
 
 use super::*;
 
+use chaos_tests::lab::elements;
+
 /// Returns the message that `spec` describes as `<number> <kind> <areas> <references>`, with one character for each
 /// area and reference. It is sent at the hour of its number, and its headline is that number.
 fn message(sender: &str, spec: &str) -> String {
@@ -47,7 +49,7 @@ fn in_force(lab: &Lab, sender: &str) -> Result<String> {
         .client(0)
         .alerts(&format!("status=active&external_id=cap:{sender}*"))?
     {
-        for area in alert["areas"].as_array().into_iter().flatten() {
+        for area in elements(&alert["areas"]) {
             warnings.push(text(area, "description") + &text(&alert, "title"));
         }
     }
@@ -58,7 +60,7 @@ fn in_force(lab: &Lab, sender: &str) -> Result<String> {
 
 #[test]
 fn warnings_in_force_do_not_depend_on_the_order_of_arrival() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let table = [
         ("chain", ["1 Alert A", "2 Update A 1", "3 Update A 2"], "A3"),
         ("star", ["1 Alert A", "2 Update A 1", "3 Update A 1"], "A3"),
@@ -138,7 +140,7 @@ fn warnings_in_force_do_not_depend_on_the_order_of_arrival() -> Result<()> {
 
 #[test]
 fn update_without_info_changes_nothing_but_continues_the_chain() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     import(&lab, &message("kept", "1 Alert A"), "")?;
     let before = lab.client(0).alerts("")?;
 
@@ -183,7 +185,7 @@ fn update_without_info_changes_nothing_but_continues_the_chain() -> Result<()> {
 
 #[test]
 fn warning_without_expiry_that_leaves_its_feed_needs_a_decision() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
     server.put("/now.xml", message("desk", "1 Alert A"));
     add(&lab, "cap", &format!("{}/now.xml", server.url), "")?;
@@ -195,19 +197,19 @@ fn warning_without_expiry_that_leaves_its_feed_needs_a_decision() -> Result<()> 
     }
     assert_eq!(in_force(&lab, "desk")?, "A2 B3");
 
-    vatra(&lab, 0, "inbox release --from feed")?;
+    lab.json(0, "inbox release --from feed")?;
     assert_eq!(in_force(&lab, "desk")?, "B3");
     Ok(())
 }
 
 #[test]
 fn local_decision_holds_for_the_whole_chain_unless_the_warning_spreads() -> Result<()> {
-    let lab = lab()?;
+    let lab = Lab::first_running(&["UA", "LT"])?;
     for (sender, command, spread) in [("erased", "erase", ""), ("ended", "alert resolve", "A5 B5")]
     {
         import(&lab, &message(sender, "1 Alert A"), "")?;
         let id = text(&lab.client(0).alerts("status=active")?[0], "id");
-        vatra(&lab, 0, &format!("{command} {id} --reason mistake"))?;
+        lab.json(0, &format!("{command} {id} --reason mistake"))?;
 
         for spec in ["2 Update A 1", "3 Empty - 2", "4 Update A 3"] {
             assert_eq!(
