@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_core::{CoreInput, NodeCore};
 use vatra_protocol::{RecordId, WallMs};
-use vatra_replica::Input;
+use vatra_replica::{Input, Replica};
 use vatra_schema::draft::{AlertCreates, AlertDraft};
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::View;
@@ -28,6 +28,16 @@ impl World {
             .core
             .as_ref()
             .unwrap_or_else(|| panic!("node {node} is down"))
+    }
+
+    /// Returns the replica of `node`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the node is down.
+    #[must_use]
+    pub fn replica(&self, node: usize) -> &Replica {
+        self.core(node).replica()
     }
 
     /// Returns the view of `record` that `node` serves from its store, if the record is visible.
@@ -87,6 +97,11 @@ impl World {
     /// Panics if the node is not running or does not respond within a virtual minute.
     pub fn call(&mut self, node: usize, ops: Vec<LocalOp>) -> Vec<LocalResult> {
         self.call_with(node, ops, CallOptions::with_clearance(Tlp::Red))
+    }
+
+    /// Like [`World::call`], for a single operation.
+    pub fn call_one(&mut self, node: usize, op: LocalOp) -> LocalResult {
+        self.call(node, vec![op]).remove(0)
     }
 
     /// Like [`World::call`], with the permissions and the precondition in `options`.

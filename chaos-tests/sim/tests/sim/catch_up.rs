@@ -7,6 +7,8 @@ use vatra_replica::{Cost, Input};
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Setup, Shape, Topology, World, seeds, workload};
 
+use crate::operations::stores;
+
 /// Creates a partitioned world in which node 1 is missing `entries` entries of node 0.
 fn backlog(seed: u64, entries: u64, shape: Shape) -> World {
     let mut world = World::new(Setup {
@@ -25,10 +27,6 @@ fn backlog(seed: u64, entries: u64, shape: Shape) -> World {
     world
 }
 
-fn stores(world: &World, node: usize, log: LogId, seq: u64) -> bool {
-    world.nodes[node].disk.durable().hash(log, seq).is_some()
-}
-
 #[test]
 fn flash_overtakes_backlog_of_five_thousand() {
     for seed in seeds(300, 1) {
@@ -42,10 +40,7 @@ fn flash_overtakes_backlog_of_five_thousand() {
             .expect("catch-up begins");
         world.publish(0, Class::Flash);
 
-        let log = world.nodes[0]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let log = world.replica(0).own_log();
         world.run_for(20);
 
         let seq = world.nodes[0].disk.durable().height(&log) - 1;
@@ -79,10 +74,7 @@ fn urgent_entry_inside_backlog_is_fetched_first() {
         world.publish(0, Class::Flash);
         world.run_for(10);
 
-        let log = world.nodes[0]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let log = world.replica(0).own_log();
         let seq = world.nodes[0].disk.durable().height(&log) - 1;
         for _ in 0..600 {
             world.publish(0, Class::Routine);
@@ -110,7 +102,7 @@ fn publish_flash(world: &mut World) -> (LogId, u64) {
     world.publish(0, Class::Flash);
     world.run_for(20);
 
-    let replica = world.nodes[0].replica().expect("the node is running");
+    let replica = world.replica(0);
     let log = replica.own_log();
     (log, world.nodes[0].disk.durable().height(&log) - 1)
 }
@@ -174,7 +166,7 @@ fn flash_does_not_wait_until_a_dead_link_is_detected() {
 #[test]
 fn flash_is_awaited_until_the_peer_confirms_it() {
     let awaiting = |world: &World| {
-        let replica = world.nodes[0].replica().expect("the node is running");
+        let replica = world.replica(0);
         replica
             .nodes_awaiting_flash(world.nodes[0].now(world.now_us()))
             .len()
@@ -246,10 +238,7 @@ fn false_heights_cause_no_stall_or_request_storm() {
 
         // Node 1 claims impossible heights for the log of node 0 and for a nonexistent log.
         let liar = world.nodes[1].key();
-        let log = world.nodes[0]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let log = world.replica(0).own_log();
         let before = world.tally.messages_of("want");
 
         for round in 0..20_u8 {

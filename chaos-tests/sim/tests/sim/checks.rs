@@ -47,10 +47,7 @@ fn unsigned_entries_are_detected() {
 #[test]
 fn sending_before_durable_is_detected() {
     let world = settled();
-    let log = world.nodes[0]
-        .replica()
-        .expect("the node is running")
-        .own_log();
+    let log = world.replica(0).own_log();
     let height = world.nodes[0].disk.durable().height(&log);
     let have = |height| Message::Have {
         heights: vec![(log, height)],
@@ -106,7 +103,7 @@ fn transfer_time_follows_the_missing_bytes_and_the_bandwidth() {
     world.run_for(5_000);
     assert_eq!(transfer_ms(&world), 0, "node 2 has only unlimited links");
 
-    let log = world.core(0).replica().own_log();
+    let log = world.replica(0).own_log();
     let disk = world.nodes[0].disk.durable();
     let bytes = entry_bytes(&disk.entries[&(log, disk.height(&log) - 1)]) as u64;
     world.reshape(1, 2, shape(500));
@@ -236,7 +233,7 @@ fn every_checked_invariant_appears_in_reports() {
 fn repeated_empty_responses_are_detected() {
     let run_requests = |times: u32| {
         let mut world = settled();
-        let log = world.nodes[0].replica().expect("it runs").own_log();
+        let log = world.replica(0).own_log();
         for request in 1_000..1_000 + times {
             let tracker = world.monitor.requests.entry((0, 1)).or_default();
             let classes = vatra_protocol::wire::WantClasses::All;

@@ -13,6 +13,8 @@ use vatra_sim::federation::Federation;
 use vatra_sim::{Setup, World};
 use vatra_stream::EventType;
 
+use crate::operations::{call, status_op};
+
 const OWNER: usize = 0;
 const READER: usize = 1;
 /// A member outside the audience of the sealed alerts.
@@ -91,13 +93,9 @@ impl Fixture {
     }
 
     fn call(&mut self, node: usize, op: LocalOp) -> RecordId {
-        let written = self
-            .world
-            .call(node, vec![op])
-            .remove(0)
-            .expect("the operation succeeds");
+        let record = call(&mut self.world, node, op);
         self.world.run_for(3_000);
-        written.record
+        record
     }
 
     /// Makes the stolen key sign `statement`.
@@ -348,13 +346,7 @@ fn no_honest_key_repeats_statement_during_grace_period() {
 
         // This alert gives the owner's node a reason to sign a checkpoint of its own.
         let record = fixture.publish(None);
-        fixture.call(
-            OWNER,
-            LocalOp::PatchAlert {
-                record,
-                patch: Box::new(AlertPatch::status(AlertStatus::Resolved)),
-            },
-        );
+        fixture.call(OWNER, status_op(record, AlertStatus::Resolved));
         fixture.forge_removal(is_checkpoint);
         fixture.wait(GRACE_MS / 2);
         assert!(fixture.world.view(READER, record).is_none());

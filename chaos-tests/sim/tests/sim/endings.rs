@@ -15,6 +15,8 @@ use vatra_schema::{Change, Op};
 use vatra_sim::{Federation, Setup, World};
 use vatra_stream::EventType;
 
+use crate::operations::{call, patch_op};
+
 /// The owner's first node, the nodes of two other members, and the owner's second node.
 const OWNER: usize = 0;
 const READER: usize = 1;
@@ -33,14 +35,6 @@ fn world(seed: u64, siblings: usize) -> World {
     let mut world = World::with_sites(Setup::new(seed, sites.len()), federation, sites);
     world.run_for(2_000);
     world
-}
-
-fn call(world: &mut World, node: usize, op: LocalOp) -> RecordId {
-    world
-        .call(node, vec![op])
-        .remove(0)
-        .expect("the operation should succeed")
-        .record
 }
 
 fn codes(world: &World, nodes: &[usize]) -> Vec<String> {
@@ -64,9 +58,7 @@ fn publish(world: &mut World, fields: Value) -> RecordId {
 }
 
 fn patch(world: &mut World, node: usize, record: RecordId, fields: Value) {
-    let patch =
-        Box::new(AlertPatch::from_json(fields.to_string().as_bytes()).expect("the patch is valid"));
-    call(world, node, LocalOp::PatchAlert { record, patch });
+    call(world, node, patch_op(record, &fields));
 }
 
 fn end(world: &mut World, node: usize, record: RecordId, status: AlertStatus) {
@@ -388,10 +380,7 @@ fn clocks_of_one_member_neither_cause_nor_prevent_pruning() {
 
 fn import(world: &mut World, node: usize, item: u64) -> Result<RecordId, LocalError> {
     let op = world.import_op(node, item, 1);
-    world
-        .call(node, vec![op])
-        .remove(0)
-        .map(|written| written.record)
+    world.call_one(node, op).map(|written| written.record)
 }
 
 /// Returns the types of the events that `node` has for `record`, and its status in the node's list.
@@ -668,15 +657,14 @@ fn imports_are_pruned_when_the_quota_admits_no_more_endings() {
         });
         records.extend(
             world
-                .call(
+                .call_one(
                     OWNER,
-                    vec![LocalOp::Create {
+                    LocalOp::Create {
                         create,
                         parts,
                         class,
-                    }],
+                    },
                 )
-                .remove(0)
                 .map(|at| at.record),
         );
     }

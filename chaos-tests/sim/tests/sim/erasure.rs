@@ -8,13 +8,15 @@ use vatra_core::local::LocalOp;
 use vatra_projection::listing::Listing;
 use vatra_protocol::charter::Retention;
 use vatra_protocol::{LogId, Position, Realm, RecordId, Seq};
-use vatra_schema::draft::{AlertPatch, ResponseDraft};
+use vatra_schema::draft::ResponseDraft;
 use vatra_schema::enums::AlertStatus;
 use vatra_sim::checks::l2_convergence::subset_converged;
 use vatra_sim::disk::{Backup, Keep};
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Setup, World};
 use vatra_store::Space;
+
+use crate::operations::status_op;
 
 const MEMBERS: usize = 3;
 const RETENTION_MS: u64 = 400_000;
@@ -257,10 +259,7 @@ impl Harness {
                 });
             }
             Step::End => self.change(node, Some(AlertState::Ended), |record| {
-                LocalOp::PatchAlert {
-                    record,
-                    patch: Box::new(AlertPatch::status(AlertStatus::Resolved)),
-                }
+                status_op(record, AlertStatus::Resolved)
             }),
             Step::Erase => self.change(node, Some(AlertState::Erased), |record| LocalOp::Erase {
                 record,

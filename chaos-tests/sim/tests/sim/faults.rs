@@ -111,10 +111,7 @@ fn restored_backup_starts_new_incarnation() {
         world.run_for(3_000);
         world.work_for(30, 20);
         world.converge(SETTLE_MS);
-        let before = world.nodes[0]
-            .replica()
-            .expect("the node is running")
-            .incarnation();
+        let before = world.replica(0).incarnation();
 
         // Restore the backup while no peer is reachable, and keep writing.
         world.crash(0, Keep::Unsynced);
@@ -128,10 +125,7 @@ fn restored_backup_starts_new_incarnation() {
         world.work_for(20, 20);
         world.heal_all();
         world.converge(SETTLE_MS);
-        let after = world.nodes[0]
-            .replica()
-            .expect("the node is running")
-            .incarnation();
+        let after = world.replica(0).incarnation();
         assert_ne!(before, after, "seed {seed}");
     }
 }
@@ -309,10 +303,7 @@ fn entries_beyond_permanent_gap_reach_all_nodes() {
         }
 
         world.publish(0, Class::Flash);
-        let log = world.nodes[0]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let log = world.replica(0).own_log();
         let gap = world.run_until(10_000, |world| {
             let disk = world.nodes[1].disk.durable();
             disk.entries

@@ -55,10 +55,7 @@ fn undetected_rollback_forks_log_without_loss() {
             "seed {seed}: no node can have detected the fork yet"
         );
 
-        let old = world.nodes[0]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let old = world.replica(0).own_log();
         world.heal_all();
         world.run_for(6_000);
         world.converge(SETTLE_MS);
@@ -71,7 +68,7 @@ fn undetected_rollback_forks_log_without_loss() {
             );
         }
 
-        let replica = world.nodes[0].replica().expect("the node is running");
+        let replica = world.replica(0);
         assert_ne!(
             replica.own_log(),
             old,

@@ -37,10 +37,7 @@ fn honest_entries_reach_all(world: &mut World, name: &str) {
     world.publish(0, Class::Flash);
     world.run_for(30);
 
-    let log = world.nodes[0]
-        .replica()
-        .expect("the node is running")
-        .own_log();
+    let log = world.replica(0).own_log();
     let seq = world.nodes[0].disk.durable().height(&log) - 1;
     let arrived = |world: &World| {
         (0..NODES - 1).all(|node| world.nodes[node].disk.durable().hash(log, seq).is_some())

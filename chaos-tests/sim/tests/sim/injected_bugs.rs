@@ -3,7 +3,6 @@
 
 use vatra_protocol::charter::Revocation;
 use vatra_protocol::{Class, Seq};
-use vatra_replica::Input;
 use vatra_sim::checks::{code_of, r4_traffic};
 use vatra_sim::disk::Keep;
 use vatra_sim::hostile::Act;
@@ -11,6 +10,7 @@ use vatra_sim::injected_bugs::Bug;
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Fidelity, Setup, Shape, World};
 
+use crate::operations::{deliver, descriptors};
 use crate::priority::{self, Backlog, Path, Sealing};
 
 /// Number of seeds within which a bug must be reported.
@@ -114,37 +114,9 @@ fn reordering(setup: Setup) -> Vec<String> {
         .collect();
     SimRng::new(world.setup.seed, "disorder").shuffle(&mut entries);
 
-    let descriptors: Vec<_> = world.nodes[0]
-        .disk
-        .durable()
-        .logs
-        .values()
-        .map(|row| row.descriptor.clone())
-        .collect();
+    let logs = descriptors(&world, 0);
     for (number, entry) in entries.iter().enumerate() {
-        let trust = world.nodes[3]
-            .replica()
-            .expect("the node is running")
-            .trust();
-        let logs = descriptors
-            .iter()
-            .map(|log| {
-                trust
-                    .check_log(log.clone())
-                    .expect("the logs belong to members")
-            })
-            .collect();
-
-        let entries = vec![entry.clone()];
-        world.feed(
-            3,
-            Input::Entries {
-                peer: None,
-                request: None,
-                logs,
-                entries,
-            },
-        );
+        deliver(&mut world, 3, &logs, entry);
         world.run_for(7);
 
         if number % 8 == 0 {

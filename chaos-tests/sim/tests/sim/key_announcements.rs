@@ -18,8 +18,7 @@ use vatra_sim::rng::derive_bytes;
 use vatra_sim::world::{Setup, World};
 
 use crate::sealing::{
-    core, create, forged_key, import_entry, line, publish, restart_with, sealed_records, settle,
-    signed,
+    create, forged_key, import_entry, line, publish, restart_with, sealed_records, settle, signed,
 };
 
 /// Number of members. The subsets of all but the first two give 512 audiences.
@@ -84,8 +83,8 @@ fn compare_gossip(count: u64) {
         assert_eq!(sealed_records(&world, 1).len() as u64, 2 * count);
 
         let heights = Vec::from_iter(
-            core(&world, 2)
-                .replica()
+            world
+                .replica(2)
                 .frontier()
                 .0
                 .values()
@@ -150,12 +149,12 @@ fn flash_alert_and_its_key_overtake_backlog_and_are_confirmed() {
 
     let record = publish_to(&mut world, 62, 1_000, Class::Flash);
     world.run_for(100);
-    let log = core(&world, 0).replica().own_log();
-    let seq = Seq(core(&world, 0).replica().next_seq().0 - 1);
+    let log = world.replica(0).own_log();
+    let seq = Seq(world.replica(0).next_seq().0 - 1);
     world.heal_all();
 
     let is_shown = |world: &World| {
-        let views = core(world, 1).views();
+        let views = world.core(1).views();
         views.reader.snapshot().is_ok_and(|snapshot| {
             views
                 .view(&snapshot, record)
@@ -167,8 +166,8 @@ fn flash_alert_and_its_key_overtake_backlog_and_are_confirmed() {
         .expect("the alert does not wait for the backlog");
 
     let is_confirmed = |world: &World| {
-        core(world, 0)
-            .replica()
+        world
+            .replica(0)
             .reach(&log, seq)
             .holders
             .contains(&world.nodes[1].key())
@@ -177,7 +176,7 @@ fn flash_alert_and_its_key_overtake_backlog_and_are_confirmed() {
         .run_until(10_000, is_confirmed)
         .expect("the origin learns of the delivery");
     assert!(
-        core(&world, 1).replica().head(&log).height < seq.0,
+        world.replica(1).head(&log).height < seq.0,
         "the alert is still beyond a gap"
     );
 }
@@ -199,8 +198,8 @@ fn trial_decryption_is_rate_limited_per_origin_and_not_repeated() {
     );
 
     let logs = vec![
-        core(&world, 0)
-            .replica()
+        world
+            .replica(0)
             .trust()
             .check_log(keys[0].1.clone())
             .expect("the log is valid"),
@@ -229,17 +228,17 @@ fn trial_decryption_is_rate_limited_per_origin_and_not_repeated() {
     let own = publish(&mut world, &[0, 2], 0);
     world.run_for(100);
     assert!(
-        sealed_records(&world, 0).contains_key(&own) && core(&world, 0).has_unprojected_entries()
+        sealed_records(&world, 0).contains_key(&own) && world.core(0).has_unprojected_entries()
     );
 
     world.run_for(10_000);
-    assert!(!core(&world, 0).has_unprojected_entries());
+    assert!(!world.core(0).has_unprojected_entries());
 
     let sealing_keys = world.nodes[0].site.sealing.clone();
     restart_with(&mut world, 0, sealing_keys);
     world.run_for(1_000);
     assert!(
-        !core(&world, 0).has_unprojected_entries(),
+        !world.core(0).has_unprojected_entries(),
         "the trials were repeated after a restart"
     );
 }
@@ -368,16 +367,16 @@ fn key_with_corrupt_announcement_is_not_reloaded() {
     }
     settle(&mut world);
 
-    let log = core(&world, 0).replica().own_log();
+    let log = world.replica(0).own_log();
     world.crash(0, Keep::Unsynced);
     world.nodes[0].disk.corrupt.insert((log, 1));
     world.nodes[0].disk.flip(log, 1, 100);
     world.start(0);
-    assert_eq!(core(&world, 0).replica().own_log(), log);
+    assert_eq!(world.replica(0).own_log(), log);
     assert!(needs_new_key(&mut world, &[0, 1]));
 
     // The copy that repaired the announcement came from another node.
-    assert_ne!(core(&world, 0).replica().own_log(), log);
+    assert_ne!(world.replica(0).own_log(), log);
 }
 
 #[test]
@@ -385,7 +384,7 @@ fn key_planted_with_stolen_node_key_is_not_reloaded() {
     let mut world = line(11, 2);
     assert!(needs_new_key(&mut world, &[0, 1]));
 
-    let replica = core(&world, 0).replica();
+    let replica = world.replica(0);
     let head = replica.head(&replica.own_log());
     let (key, descriptor) = forged_key(&world, &[0, 1], replica.incarnation().0, head.height);
     let draft = EntryDraft {
@@ -393,7 +392,7 @@ fn key_planted_with_stolen_node_key_is_not_reloaded() {
         log: key.log(),
         seq: Seq(head.height),
         prev: head.head,
-        hlc: Hlc(core(&world, 0).state().hlc.0 + 1),
+        hlc: Hlc(world.core(0).state().hlc.0 + 1),
         class: Class::Flash,
         key: Some(key.reference()),
     };
@@ -450,10 +449,11 @@ fn announcements_of_ended_exercises_are_pruned_with_their_log() {
     }
 
     settle(&mut world);
-    let log = core(&world, 0).replica().own_log();
+    let log = world.replica(0).own_log();
     let rows = |world: &World, node| {
         let count = |prefix: &str| {
-            core(world, node)
+            world
+                .core(node)
                 .views()
                 .reader
                 .index_with_prefix(prefix.as_bytes(), None, 99)
@@ -472,7 +472,8 @@ fn announcements_of_ended_exercises_are_pruned_with_their_log() {
     for node in 0..3 {
         assert_eq!(rows(&world, node), [0; 3], "node {node}");
         assert!(
-            core(&world, node)
+            world
+                .core(node)
                 .views()
                 .reader
                 .entry(log, Seq(1))

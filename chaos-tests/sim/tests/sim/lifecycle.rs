@@ -1,12 +1,12 @@
 //! Stolen keys, the end of a membership, and imports of items that were cancelled or erased.
 
-use vatra_core::local::LocalOp;
 use vatra_protocol::charter::Retention;
 use vatra_protocol::{Class, RecordId};
-use vatra_schema::draft::AlertPatch;
 use vatra_schema::enums::AlertStatus;
 use vatra_sim::hostile::Act;
 use vatra_sim::{Federation, Setup, World};
+
+use crate::operations::{call, status_op};
 
 /// The second node of the first member.
 const SIBLING: usize = 3;
@@ -64,22 +64,11 @@ fn alert_counts(world: &World) -> Vec<u64> {
 
 fn import(world: &mut World, node: usize, revision: u64) -> Option<RecordId> {
     let op = world.import_op(node, 1, revision);
-    world
-        .call(node, vec![op])
-        .remove(0)
-        .ok()
-        .map(|written| written.record)
+    world.call_one(node, op).ok().map(|written| written.record)
 }
 
 fn cancel(world: &mut World, node: usize, record: RecordId) {
-    let op = LocalOp::PatchAlert {
-        record,
-        patch: Box::new(AlertPatch::status(AlertStatus::Cancelled)),
-    };
-    world
-        .call(node, vec![op])
-        .remove(0)
-        .expect("the owner may cancel");
+    call(world, node, status_op(record, AlertStatus::Cancelled));
 }
 
 #[test]

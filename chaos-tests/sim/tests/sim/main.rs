@@ -16,6 +16,7 @@ mod lifecycle;
 mod merging;
 mod meshes;
 mod nodes;
+mod operations;
 mod parts;
 mod priority;
 mod push_tree;

@@ -1,31 +1,15 @@
 //! Automatic writes and the removal of a co-writer's changes never undo a cancellation.
 
 use serde_json::json;
-use vatra_core::local::LocalOp;
 use vatra_protocol::RecordId;
-use vatra_schema::draft::AlertPatch;
 use vatra_schema::enums::AlertStatus;
 use vatra_schema::view::AlertView;
 use vatra_sim::federation::Federation;
 use vatra_sim::{Setup, World};
 
+use crate::operations::{call, patch_op};
+
 const SETTLE_MS: u64 = 20_000;
-
-fn call(world: &mut World, node: usize, op: LocalOp) -> RecordId {
-    world
-        .call(node, vec![op])
-        .remove(0)
-        .expect("the operation succeeds")
-        .record
-}
-
-fn patch(record: RecordId, patch: &serde_json::Value) -> LocalOp {
-    let patch = AlertPatch::from_json(patch.to_string().as_bytes()).expect("the patch is valid");
-    LocalOp::PatchAlert {
-        record,
-        patch: Box::new(patch),
-    }
-}
 
 fn alert(world: &World, node: usize, record: RecordId) -> AlertView {
     world
@@ -49,7 +33,7 @@ fn update_from_the_source_does_not_dispute_a_cancellation() {
     call(
         &mut world,
         0,
-        patch(record, &json!({"status": "cancelled"})),
+        patch_op(record, &json!({"status": "cancelled"})),
     );
 
     let import = world.import_op(second, 1, 2);
@@ -79,7 +63,7 @@ fn co_writer_that_revokes_its_key_does_not_undo_the_owners_cancellation() {
     call(
         &mut world,
         1,
-        patch(record, &json!({"title": "Theirs", "body": "Theirs"})),
+        patch_op(record, &json!({"title": "Theirs", "body": "Theirs"})),
     );
     world.run_for(2_000);
     assert_eq!(alert(&world, 0, record).title, "Theirs");
@@ -87,7 +71,7 @@ fn co_writer_that_revokes_its_key_does_not_undo_the_owners_cancellation() {
     call(
         &mut world,
         0,
-        patch(
+        patch_op(
             record,
             &json!({"status": "cancelled", "title": "False alarm"}),
         ),

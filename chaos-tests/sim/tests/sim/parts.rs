@@ -109,10 +109,7 @@ fn revocation_retracts_parts() {
         };
 
         let before = visible_indicators(&world, 0, alert).0;
-        let log = world.nodes[3]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let log = world.replica(3).own_log();
         let head = world.nodes[0].disk.durable().logs[&log].head;
         world.publish_op(3, workload::change_indicators(alert, 5_000..5_400, 350));
         world.converge(SETTLE_MS);

@@ -1,10 +1,12 @@
 //! Push along the shortest-path broadcast tree: one copy per node in meshes of every size and topology, and the cost of
 //! a failed tree edge.
 
-use vatra_protocol::{Class, LogId};
+use vatra_protocol::Class;
 use vatra_replica::Cost;
 use vatra_sim::link_delays::LinkDelays;
 use vatra_sim::{Setup, Shape, Topology, World, seeds};
+
+use crate::operations::stores;
 
 /// Publishes at all nodes in rotation while round-trip times are remeasured. Returns the converged world and its link
 /// delays.
@@ -124,10 +126,6 @@ fn announcements_do_not_grow_quadratically() {
     );
 }
 
-fn stores(world: &World, node: usize, log: LogId, seq: u64) -> bool {
-    world.nodes[node].disk.durable().hash(log, seq).is_some()
-}
-
 /// Infers the parent of `node` in the push tree of node 0, from the `arrivals` (node and latency in microseconds) of
 /// one entry.
 fn tree_parent(world: &World, arrivals: &[(usize, u64)], node: usize) -> usize {
@@ -166,10 +164,7 @@ fn failed_tree_edge_costs_one_timeout_and_loses_nothing() {
         let publish = |world: &mut World| {
             world.latencies.start();
             world.publish(0, Class::Routine);
-            let log = world.nodes[0]
-                .replica()
-                .expect("the node is running")
-                .own_log();
+            let log = world.replica(0).own_log();
             world.run_for(10);
             (log, world.nodes[0].disk.durable().height(&log) - 1)
         };

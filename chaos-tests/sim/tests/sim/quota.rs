@@ -5,11 +5,12 @@ use vatra_core::local::{LocalError, LocalOp, LocalResult};
 use vatra_protocol::charter::{Quota, Retention};
 use vatra_protocol::{Class, RecordId};
 use vatra_replica::Input;
-use vatra_schema::draft::AlertPatch;
 use vatra_schema::enums::AlertStatus;
 use vatra_schema::{Change, record_id};
 use vatra_sim::checks::r2_disk;
 use vatra_sim::world::{Setup, World};
+
+use crate::operations::status_op;
 
 const SHARE: u64 = Quota::BYTES_MIN;
 
@@ -33,7 +34,7 @@ fn large_alert(world: &mut World, node: usize, severity: &str) -> LocalOp {
 
 fn publish(world: &mut World, node: usize, severity: &str) -> LocalResult {
     let op = large_alert(world, node, severity);
-    world.call(node, vec![op]).remove(0)
+    world.call_one(node, op)
 }
 
 /// Publishes alerts until the quota rejects one, and returns the others.
@@ -50,15 +51,7 @@ fn fill(world: &mut World, node: usize, severity: &str) -> Vec<RecordId> {
 }
 
 fn end(world: &mut World, record: RecordId, status: AlertStatus) -> LocalResult {
-    world
-        .call(
-            0,
-            vec![LocalOp::PatchAlert {
-                record,
-                patch: Box::new(AlertPatch::status(status)),
-            }],
-        )
-        .remove(0)
+    world.call_one(0, status_op(record, status))
 }
 
 /// Makes `node` sign an alert without checking its quota, as a modified program would.
@@ -82,7 +75,7 @@ fn force(world: &mut World, node: usize, class: Class) -> RecordId {
 }
 
 fn used(world: &World, node: usize, origin: usize) -> u64 {
-    let mut usage = world.core(node).replica().quota_usage();
+    let mut usage = world.replica(node).quota_usage();
     usage
         .find(|usage| usage.node == world.nodes[origin].key())
         .map_or(0, |usage| usage.bytes)
@@ -153,13 +146,7 @@ fn flood_is_bounded_and_flash_alerts_pass_the_gap_until_the_quota_is_raised() {
         "{}",
         used(&world, 1, 0)
     );
-    assert!(
-        world
-            .core(1)
-            .replica()
-            .quota_usage()
-            .any(|usage| usage.is_blocked)
-    );
+    assert!(world.replica(1).quota_usage().any(|usage| usage.is_blocked));
 
     world.amend_charter(1, |epoch| epoch.quota.node_bytes = 2 * SHARE);
     world.converge(60_000);

@@ -29,7 +29,7 @@ fn satellites(nodes: usize, topology: Topology) -> World {
 
 /// Performs `op` at `node`, and returns its record and entry.
 fn write(world: &mut World, node: usize, op: LocalOp) -> (RecordId, Place) {
-    let written = world.call(node, vec![op]).remove(0);
+    let written = world.call_one(node, op);
     let written = written.expect("the operation is accepted");
     (written.record, (written.log, written.seq))
 }
@@ -59,7 +59,7 @@ fn response(json: &str) -> ResponseDraft {
 
 /// Returns whether `sender` knows that all nodes have the entries at `places`.
 fn is_confirmed(world: &World, sender: usize, places: &[Place]) -> bool {
-    let replica = world.core(sender).replica();
+    let replica = world.replica(sender);
     places
         .iter()
         .all(|(log, seq)| replica.reach(log, *seq).holders.len() == world.nodes.len())
@@ -203,7 +203,7 @@ fn raised_alert_is_confirmed_with_its_parts() {
     let patch = Box::new(patch);
     let (_, (log, seq)) = write(&mut world, 0, LocalOp::PatchAlert { record, patch });
 
-    let last = Seq(world.core(0).replica().next_seq().0 - 1);
+    let last = Seq(world.replica(0).next_seq().0 - 1);
     assert!(seq < last, "the parts have an entry of their own");
     assert_confirmed(&mut world, 0, &[(log, seq), (log, last)], HOP_MS);
 }
@@ -271,7 +271,7 @@ fn catching_up(age_ms: u64) -> (World, Vec<Place>) {
 }
 
 fn assert_beyond_gap(world: &World, (log, seq): Place) {
-    let height = world.core(1).replica().head(&log).height;
+    let height = world.replica(1).head(&log).height;
     assert!(height < seq.0, "the catch-up has ended too early");
 }
 

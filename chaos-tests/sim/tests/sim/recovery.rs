@@ -1,12 +1,12 @@
 //! Lost nodes, restores and escalations behind a backlog.
 
 use serde_json::{Value, json};
-use vatra_core::local::LocalOp;
 use vatra_protocol::{Class, RecordId};
 use vatra_replica::Input;
-use vatra_schema::draft::AlertPatch;
 use vatra_sim::disk::Keep;
 use vatra_sim::{Setup, Shape, Topology, World, rng, seeds};
+
+use crate::operations::{call, patch_op};
 
 /// A link with 256 kbit/s and a round trip of 200 ms.
 const SLOW: Shape = Shape {
@@ -18,23 +18,11 @@ const SLOW: Shape = Shape {
 fn publish(world: &mut World, severity: &str) -> RecordId {
     let draft = json!({"kind": "outage", "title": "Substation", "severity": severity, "sectors": ["energy"], "tlp": "green"});
     let op = world.create_op(0, &draft);
-    world
-        .call(0, vec![op])
-        .remove(0)
-        .expect("the alert is valid")
-        .record
+    call(world, 0, op)
 }
 
 fn edit(world: &mut World, record: RecordId, patch: &Value) {
-    let patch = AlertPatch::from_json(patch.to_string().as_bytes()).expect("the patch is valid");
-    let op = LocalOp::PatchAlert {
-        record,
-        patch: Box::new(patch),
-    };
-    world
-        .call(0, vec![op])
-        .remove(0)
-        .expect("the edit is accepted");
+    call(world, 0, patch_op(record, patch));
 }
 
 /// Writes `mebibytes` of incompressible bulk entries on node 0.

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde_json::json;
+use vatra_core::ReaddressParams;
 use vatra_core::local::LocalOp;
-use vatra_core::{NodeCore, ReaddressParams};
 use vatra_protocol::control::KeyAnnouncement;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::LogDescriptor;
@@ -14,7 +15,7 @@ use vatra_protocol::{
 };
 use vatra_replica::Input;
 use vatra_schema::change::{Initiator, Seen};
-use vatra_schema::draft::{AlertDraft, AlertPatch, ResponseDraft};
+use vatra_schema::draft::{AlertDraft, ResponseDraft};
 use vatra_schema::enums::{AlertKind, Sector, Severity, Tlp};
 use vatra_schema::view::View;
 use vatra_schema::{Change, Create, Edit, Op, SectionId, Value, record_id};
@@ -24,6 +25,8 @@ use vatra_sim::disk::Keep;
 use vatra_sim::rng::SimRng;
 use vatra_sim::world::{Setup, Topology, World, seeds};
 
+use crate::operations::patch_op;
+
 pub(crate) fn line(seed: u64, nodes: usize) -> World {
     let mut world = World::new(Setup {
         topology: Topology::Line,
@@ -31,13 +34,6 @@ pub(crate) fn line(seed: u64, nodes: usize) -> World {
     });
     world.run_for(2_000);
     world
-}
-
-pub(crate) fn core(world: &World, node: usize) -> &NodeCore {
-    world.nodes[node]
-        .core
-        .as_ref()
-        .expect("the node is running")
 }
 
 fn audience(world: &World, nodes: &[usize]) -> Audience {
@@ -91,16 +87,11 @@ fn respond(record: RecordId, note: u64) -> LocalOp {
 }
 
 fn retitle(record: RecordId, title: u64) -> LocalOp {
-    let patch = AlertPatch::from_json(format!(r#"{{"title":"secret {title}"}}"#).as_bytes())
-        .expect("the patch is valid");
-    LocalOp::PatchAlert {
-        record,
-        patch: Box::new(patch),
-    }
+    patch_op(record, &json!({"title": format!("secret {title}")}))
 }
 
 pub(crate) fn sealed_records(world: &World, node: usize) -> BTreeMap<RecordId, View> {
-    s9_sealed::sealed_records(core(world, node).views()).expect("an in-memory store is readable")
+    s9_sealed::sealed_records(world.core(node).views()).expect("an in-memory store is readable")
 }
 
 pub(crate) fn settle(world: &mut World) {
@@ -123,8 +114,8 @@ pub(crate) fn import_entry(
     entry: Arc<CheckedEntry>,
 ) {
     let logs = vec![
-        core(world, node)
-            .replica()
+        world
+            .replica(node)
             .trust()
             .check_log(log)
             .expect("the log belongs to a member"),
@@ -488,7 +479,8 @@ fn all_readers_suppress_invalid_sealed_changes_identically() {
     settle(&mut world);
     for reader in [0, 2] {
         let mut reasons = Vec::from_iter(
-            core(&world, reader)
+            world
+                .core(reader)
                 .suppressions()
                 .newest()
                 .iter()

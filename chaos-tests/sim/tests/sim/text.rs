@@ -37,10 +37,7 @@ fn publish(world: &mut World, seed: u64, paragraphs: &[String]) -> RecordId {
     }
 
     let op = world.create_op(0, &draft);
-    let written = world
-        .call(0, vec![op])
-        .remove(0)
-        .expect("the report is valid");
+    let written = world.call_one(0, op).expect("the report is valid");
     world.converge(60_000);
     written.record
 }

@@ -6,6 +6,8 @@ use vatra_replica::{Cost, Input};
 use vatra_sim::rng;
 use vatra_sim::{Setup, Shape, Topology, World, seeds};
 
+use crate::operations::stores;
+
 /// A link with 64 kbit/s, a 1.2 s round trip and 1% packet loss.
 const LOW_BANDWIDTH: Shape = Shape {
     delay_us: 600_000,
@@ -116,10 +118,7 @@ fn flash_overtakes_hundred_megabytes_on_every_hop() {
 
         for round in 0..3 {
             world.publish(0, Class::Flash);
-            let log = world.nodes[0]
-                .replica()
-                .expect("the node is running")
-                .own_log();
+            let log = world.replica(0).own_log();
             world.run_for(20);
 
             let seq = world.nodes[0].disk.durable().height(&log) - 1;
@@ -138,10 +137,6 @@ fn flash_overtakes_hundred_megabytes_on_every_hop() {
         );
         world.assert_invariants();
     }
-}
-
-fn stores(world: &World, node: usize, log: LogId, seq: u64) -> bool {
-    world.nodes[node].disk.durable().hash(log, seq).is_some()
 }
 
 /// Forges the hello of a stopped node, as an attacker with its key would send it.
@@ -195,14 +190,7 @@ fn lying_unresponsive_peer_cannot_block_catch_up() {
             },
         );
 
-        let logs: Vec<LogId> = (0..2)
-            .map(|n| {
-                world.nodes[n]
-                    .replica()
-                    .expect("the node is running")
-                    .own_log()
-            })
-            .collect();
+        let logs: Vec<LogId> = (0..2).map(|n| world.replica(n).own_log()).collect();
         let mut heights: Vec<(LogId, u64)> = logs.iter().map(|log| (*log, 301)).collect();
         heights.extend((0..50).map(|number| (LogId([number; 16]), 1 << 40)));
         world.feed(
@@ -236,9 +224,8 @@ fn lying_unresponsive_peer_cannot_block_catch_up() {
         );
         assert!(copies <= 1.05, "seed {seed}: {copies} copies of each entry");
 
-        let status = world.nodes[2]
-            .replica()
-            .expect("the node is running")
+        let status = world
+            .replica(2)
             .status(world.nodes[2].now(world.now_ms() * 1000));
         assert!(
             status

@@ -11,16 +11,12 @@ use vatra_replica::{Event, Input, Reject};
 use vatra_sim::federation::Site;
 use vatra_sim::{Federation, Setup, Topology, World, seeds};
 
+use crate::operations::{deliver, descriptors};
+
 const SETTLE_MS: u64 = 10_000;
 
 fn epoch_of(world: &World, node: usize) -> u64 {
-    world.nodes[node]
-        .replica()
-        .expect("the node is running")
-        .trust()
-        .charter()
-        .current()
-        .epoch
+    world.replica(node).trust().charter().current().epoch
 }
 
 #[test]
@@ -73,10 +69,7 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
         world.converge(SETTLE_MS);
 
         let revoked = world.nodes[3].key();
-        let log = world.nodes[3]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let log = world.replica(3).own_log();
         let head = world.nodes[0].disk.durable().logs[&log].head;
         world.federation.next_epoch(|epoch| {
             epoch.revocations = vec![Revocation {
@@ -152,10 +145,7 @@ fn revocation_converges_in_every_arrival_order() {
         world.publish(3, Class::Flash);
         world.run_for(100);
 
-        let log = world.nodes[3]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let log = world.replica(3).own_log();
         let disk = world.nodes[3].disk.durable();
         let entries: Vec<_> = disk.entries.values().cloned().collect();
         let [before, after] = entries
@@ -194,10 +184,7 @@ fn revocation_converges_in_every_arrival_order() {
                     _ => vec![after.clone()],
                 };
 
-                let trust = world.nodes[node]
-                    .replica()
-                    .expect("the node is running")
-                    .trust();
+                let trust = world.replica(node).trust();
                 let logs = vec![
                     trust
                         .check_log(descriptor.clone())
@@ -294,10 +281,7 @@ fn foreign_federation_node_is_rejected() {
             );
         }
 
-        let own = world.nodes[3]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let own = world.replica(3).own_log();
         for (index, node) in world.nodes.iter().enumerate() {
             let foreign = node
                 .disk
@@ -326,10 +310,7 @@ fn node_survives_protocol_violations() {
 
         let peer = world.nodes[1].key();
         let unknown_peer = vatra_protocol::NodeKey([7; 32]);
-        let log = world.nodes[0]
-            .replica()
-            .expect("the node is running")
-            .own_log();
+        let log = world.replica(0).own_log();
 
         let hello = |version: u16, certificate: &SignedCertificate| Hello {
             version,
@@ -516,42 +497,14 @@ fn duplicated_and_reordered_entries_converge() {
         let mut rng = vatra_sim::rng::SimRng::new(seed, "disorder");
         rng.shuffle(&mut entries);
 
-        let descriptors: Vec<_> = world.nodes[0]
-            .disk
-            .durable()
-            .logs
-            .values()
-            .map(|row| row.descriptor.clone())
-            .collect();
+        let logs = descriptors(&world, 0);
 
         for (slot, signed) in &world.ledger {
             fresh.ledger.entry(*slot).or_default().extend(signed);
         }
 
         for entry in &entries {
-            let trust = fresh.nodes[1]
-                .replica()
-                .expect("the node is running")
-                .trust();
-            let logs = descriptors
-                .iter()
-                .map(|descriptor| {
-                    trust
-                        .check_log(descriptor.clone())
-                        .expect("the logs belong to members")
-                })
-                .collect();
-
-            let entries = vec![entry.clone()];
-            fresh.feed(
-                1,
-                Input::Entries {
-                    peer: None,
-                    request: None,
-                    logs,
-                    entries,
-                },
-            );
+            deliver(&mut fresh, 1, &logs, entry);
             fresh.run_for(7);
         }
 

@@ -62,8 +62,7 @@ fn publish(
         "tlp": if audience.is_some() { "amber" } else { "green" }, "audience": audience, "exercise": exercise});
     let op = world.create_op(node, &draft);
     world
-        .call(node, vec![op])
-        .remove(0)
+        .call_one(node, op)
         .expect("no operation is refused")
         .record
 }
@@ -126,7 +125,7 @@ fn check_cursor(world: &World, issuer: usize, resolver: usize) -> usize {
         None,
     );
 
-    let frontier = world.core(issuer).replica().frontier();
+    let frontier = world.replica(issuer).frontier();
     let heights: Heights = frontier
         .0
         .iter()
@@ -212,7 +211,7 @@ fn aged_federation_refuses_nothing_and_stays_small() {
         println!("quarter {quarter} done after {:.0?}", started.elapsed());
     }
 
-    let logs = world.core(1).replica().known_logs().count();
+    let logs = world.replica(1).known_logs().count();
     assert!(logs > size.restarts, "{logs} logs");
 
     let cursor_bytes = check_cursor(&world, sibling, RESTARTED);
@@ -235,7 +234,7 @@ fn aged_federation_refuses_nothing_and_stays_small() {
     );
 
     // A beacon lists few logs, yet the heights at nodes without a direct link are known.
-    let replica = world.core(1).replica();
+    let replica = world.replica(1);
     assert!(
         (0..nodes)
             .filter(|node| *node != 1)
