@@ -82,33 +82,19 @@ impl ItemDeduplicator {
 
 #[cfg(test)]
 mod tests {
-    use vatra_protocol::Class;
-    use vatra_schema::change::RecordKind;
     use vatra_schema::enums::Tlp;
 
     use super::*;
+    use crate::testing::summary;
 
     fn alert(severity: Severity) -> Summary {
         Summary {
-            record_kind: RecordKind::Alert,
             tlp: Tlp::Clear,
             alert_kind: None,
             severity,
-            status: AlertStatus::Active,
-            cancel_disputed: false,
-            has_conflicts: false,
-            class: Some(Class::Flash),
-            sectors: 1,
             owner: "UA".parse().unwrap(),
             item: Some(ItemTag([1; 8])),
-            is_expired: false,
-            text_hash: 0,
-            ack_hash: 0,
-            content_hash: 0,
-            attention: vatra_schema::view::AttentionLevel::None,
-            contents: Default::default(),
-            is_sealed: false,
-            is_exercise: false,
+            ..summary()
         }
     }
 

@@ -495,10 +495,9 @@ fn write_infallible(frame: &mut Vec<u8>, text: fmt::Arguments<'_>) {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use vatra_protocol::Class;
-    use vatra_schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 
     use super::*;
+    use crate::testing::summary;
 
     const STORE: StoreId = StoreId([7; 16]);
 
@@ -506,30 +505,6 @@ mod tests {
         Origin {
             member: "LT".parse().unwrap(),
             node: NodeKey([2; 32]),
-        }
-    }
-
-    fn summary() -> Summary {
-        Summary {
-            record_kind: RecordKind::Alert,
-            tlp: Tlp::Green,
-            alert_kind: Some(AlertKind::Outage),
-            severity: Severity::Severe,
-            status: AlertStatus::Active,
-            cancel_disputed: false,
-            has_conflicts: false,
-            class: Some(Class::Flash),
-            sectors: 1,
-            owner: "LT".parse().unwrap(),
-            item: None,
-            is_expired: false,
-            text_hash: 0,
-            ack_hash: 0,
-            content_hash: 0,
-            attention: vatra_schema::view::AttentionLevel::None,
-            contents: Default::default(),
-            is_sealed: false,
-            is_exercise: false,
         }
     }
 

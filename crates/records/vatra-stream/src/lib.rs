@@ -62,6 +62,8 @@ mod position_set;
 mod provider;
 mod ring;
 mod subscription;
+#[cfg(test)]
+mod testing;
 
 pub use backlog::{Backlog, Consumption, WaitingEvent};
 pub use cursor::{

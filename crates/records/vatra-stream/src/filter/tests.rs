@@ -3,28 +3,12 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::testing::summary;
 
 fn alert() -> Summary {
     Summary {
-        record_kind: RecordKind::Alert,
-        tlp: Tlp::Green,
-        alert_kind: Some(AlertKind::Outage),
-        severity: Severity::Severe,
-        status: AlertStatus::Active,
-        cancel_disputed: false,
-        has_conflicts: false,
-        class: Some(Class::Flash),
         sectors: Sector::Energy.bit() | Sector::Water.bit(),
-        owner: "LT".parse().unwrap(),
-        item: None,
-        is_expired: false,
-        text_hash: 0,
-        ack_hash: 0,
-        content_hash: 0,
-        attention: vatra_schema::view::AttentionLevel::None,
-        contents: Default::default(),
-        is_sealed: false,
-        is_exercise: false,
+        ..summary()
     }
 }
 

@@ -20,6 +20,7 @@ use crate::event::{EventType, Origin, StoredEvent};
 use crate::filter::Filter;
 use crate::hub::{Hub, HubConfig, SubscribeError};
 use crate::provider::{EventBatch, EventProvider};
+use crate::testing::summary;
 
 mod overtaking;
 mod selection;
@@ -71,29 +72,13 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
         doubt: Doubt::NONE,
         earlier: [None; 2],
         summary: Some(Summary {
-            record_kind: RecordKind::Alert,
             tlp: if position.is_multiple_of(5) {
                 Tlp::Green
             } else {
                 Tlp::Clear
             },
-            alert_kind: Some(AlertKind::Outage),
             severity,
-            status: AlertStatus::Active,
-            cancel_disputed: false,
-            has_conflicts: false,
-            class: Some(Class::Flash),
-            sectors: 1,
-            owner: "LT".parse().unwrap(),
-            item: None,
-            is_expired: false,
-            text_hash: 0,
-            ack_hash: 0,
-            content_hash: 0,
-            attention: vatra_schema::view::AttentionLevel::None,
-            contents: Default::default(),
-            is_sealed: false,
-            is_exercise: false,
+            ..summary()
         }),
         view: Arc::from(format!("{{\"title\":\"number {position}\"}}").into_bytes()),
     }

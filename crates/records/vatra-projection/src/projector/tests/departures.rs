@@ -56,7 +56,7 @@ fn id(number: u32) -> RecordId {
     record_id(member(UA), &create(number))
 }
 
-fn types(events: &[StoredEvent]) -> Vec<(EventType, RecordId)> {
+pub(super) fn types(events: &[StoredEvent]) -> Vec<(EventType, RecordId)> {
     events
         .iter()
         .map(|event| (event.event_type, event.record))

@@ -3,6 +3,7 @@
 use vatra_schema::draft::AlertDraft;
 use vatra_stream::StoredEvent;
 
+use super::departures::types;
 use super::*;
 
 /// Returns the create of an alert that expires at `at`.
@@ -68,13 +69,6 @@ impl ProjectorFixture {
     }
 }
 
-fn types_and_records(events: &[StoredEvent]) -> Vec<(EventType, RecordId)> {
-    events
-        .iter()
-        .map(|event| (event.event_type, event.record))
-        .collect()
-}
-
 #[test]
 fn expiry_is_emitted_once_across_restarts() {
     let mut fixture = ProjectorFixture::new();
@@ -86,10 +80,7 @@ fn expiry_is_emitted_once_across_restarts() {
     assert_eq!(fixture.emit_notices(4_999), []);
 
     let emitted = fixture.emit_notices(5_000);
-    assert_eq!(
-        types_and_records(&emitted),
-        [(EventType::AlertExpired, id(1))]
-    );
+    assert_eq!(types(&emitted), [(EventType::AlertExpired, id(1))]);
 
     let now = emitted[0].summary.expect("record should be visible");
     assert!(
@@ -101,7 +92,7 @@ fn expiry_is_emitted_once_across_restarts() {
 
     fixture.restart_with_watermark();
     assert_eq!(
-        types_and_records(&fixture.emit_notices(9_000)),
+        types(&fixture.emit_notices(9_000)),
         [(EventType::AlertExpired, id(2))],
         "a record that expired during downtime must be reported"
     );
@@ -161,7 +152,7 @@ fn extended_alert_becomes_active_and_expires_again() {
     );
     assert_eq!(fixture.emit_notices(7_999), []);
     assert_eq!(
-        types_and_records(&fixture.emit_notices(8_000)),
+        types(&fixture.emit_notices(8_000)),
         [(EventType::AlertExpired, id(1))]
     );
 }
@@ -200,7 +191,7 @@ fn clock_step_back_reverts_expiries() {
     );
     assert_eq!(fixture.emit_notices(DAY / 2 + 1), []);
     assert_eq!(
-        types_and_records(&fixture.emit_notices(DAY)),
+        types(&fixture.emit_notices(DAY)),
         (0..4)
             .map(|_| EventType::AlertExpired)
             .zip(sorted(0..4))

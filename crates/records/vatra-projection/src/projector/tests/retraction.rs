@@ -4,6 +4,7 @@
 
 use vatra_protocol::charter::Charter;
 
+use super::departures::types;
 use super::*;
 use crate::listing::Listing;
 use crate::projector::retraction::RETRACTED_MAX;
@@ -55,13 +56,6 @@ impl ProjectorFixture {
     }
 }
 
-fn kinds(events: &[StoredEvent]) -> Vec<(EventType, RecordId)> {
-    events
-        .iter()
-        .map(|event| (event.event_type, event.record))
-        .collect()
-}
-
 fn permutations(count: usize) -> Vec<Vec<usize>> {
     if count == 0 {
         return vec![vec![]];
@@ -90,7 +84,7 @@ fn record_created_past_end_is_hidden_and_retracted() {
 
     let emitted = fixture.ingest_charter(&revoking_charter(UA, Some(&kept)));
     assert_eq!(
-        kinds(&emitted),
+        types(&emitted),
         [(EventType::AlertRetracted, record); 2],
         "both the create and the response must be retracted"
     );
@@ -115,7 +109,7 @@ fn record_created_past_end_is_hidden_and_retracted() {
         .into_iter()
         .filter(|event| event.record == record)
         .collect();
-    assert_eq!(kinds(&about), [(EventType::AlertRetracted, record); 2]);
+    assert_eq!(types(&about), [(EventType::AlertRetracted, record); 2]);
     assert_eq!(
         fixture
             .ingest_charter(&revoking_charter(UA, Some(&kept)))
@@ -151,7 +145,7 @@ fn edit_past_end_is_retracted() {
     assert_ne!(fixture.visible_state(), before);
 
     let emitted = fixture.ingest_charter(&revoking_charter(LT, Some(&first)));
-    assert_eq!(kinds(&emitted), [(EventType::AlertRetracted, record)]);
+    assert_eq!(types(&emitted), [(EventType::AlertRetracted, record)]);
     assert_eq!(emitted[0].change, id_of(&revoked));
     assert_eq!(
         emitted[0].view,
@@ -205,7 +199,7 @@ fn edit_depending_on_revoked_change_becomes_pending() {
     assert_eq!(fixture.alert(record).title, "built on it");
 
     let emitted = fixture.ingest_charter(&revoking_charter(LT, Some(&opened)));
-    assert_eq!(kinds(&emitted), [(EventType::AlertRetracted, record); 2]);
+    assert_eq!(types(&emitted), [(EventType::AlertRetracted, record); 2]);
 
     let mut other = ProjectorFixture {
         heads: fixture.heads.clone(),
@@ -386,7 +380,7 @@ fn valid_create_in_another_log_restores_record() {
 
     let batch = batch_from_another_node(named);
     assert_eq!(
-        kinds(&fixture.commit_chunk(&batch)),
+        types(&fixture.commit_chunk(&batch)),
         [(EventType::AlertCreated, record)]
     );
     assert_eq!(
