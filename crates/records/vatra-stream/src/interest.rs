@@ -169,3 +169,68 @@ impl Interest {
         summary.tlp <= self.clearance
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::summary;
+
+    fn labelled(tlp: Tlp) -> Summary {
+        Summary { tlp, ..summary() }
+    }
+
+    #[test]
+    fn subscriber_learns_of_a_record_only_while_or_just_after_it_is_cleared_for_it() {
+        for &clearance in Tlp::ALL {
+            let interest = Interest {
+                filter: Filter::default(),
+                clearance,
+            };
+
+            for &before in Tlp::ALL {
+                // Without a label, the record has been removed.
+                for after in Tlp::ALL.iter().copied().map(Some).chain([None]) {
+                    let expected = match after {
+                        Some(after) if after <= clearance => Verdict::Matches,
+                        _ if before > clearance => Verdict::Irrelevant,
+                        Some(_) => Verdict::Left { is_readable: false },
+                        None => Verdict::Matches,
+                    };
+
+                    let outline = Outline {
+                        summary: after.map(labelled),
+                        earlier: [Some(labelled(before)), None],
+                        doubt: Doubt::ALL,
+                    };
+                    assert_eq!(
+                        interest.judge(&outline, None),
+                        expected,
+                        "{clearance}: {before} to {after:?}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn record_may_have_matched_on_a_sibling_if_a_filtered_field_was_assigned() {
+        let interest = Interest {
+            filter: Filter::parse([("severity", "extreme")]).unwrap(),
+            clearance: Tlp::Green,
+        };
+
+        for (doubt, tlp, expected) in [
+            (Doubt::SEVERITY, Tlp::Green, Verdict::MayHaveLeft),
+            (Doubt::LABEL, Tlp::Red, Verdict::MayHaveLeft),
+            (Doubt::SECTORS, Tlp::Green, Verdict::Irrelevant),
+            (Doubt::NONE, Tlp::Red, Verdict::Irrelevant),
+        ] {
+            let outline = Outline {
+                summary: Some(labelled(tlp)),
+                earlier: [Some(summary()), None],
+                doubt,
+            };
+            assert_eq!(interest.judge(&outline, None), expected, "{doubt:?}");
+        }
+    }
+}
