@@ -589,3 +589,18 @@ fn newest_sealing_key_applies_until_root_key_is_replaced() {
         (Some(SealingPublicKey::new([5; _]).id()), None)
     );
 }
+
+#[test]
+fn revocation_is_valid_only_in_its_own_federation() {
+    let epoch = CharterEpoch {
+        federation: "Trial".into(),
+        ..founding()
+    };
+    let mut trial = Charter::from_first_epoch(signed(epoch, &[1, 2])).expect("enough votes");
+    assert!(trial.revoke(own(1, 1, None)).is_err());
+
+    let mut charter = two_of_three();
+    assert_eq!(charter.revoke(own(1, 1, None)), Ok(true));
+    assert_eq!(charter.revocations().len(), 1);
+    assert_ne!(charter.short_hash(1), trial.short_hash(1));
+}

@@ -147,3 +147,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn signed_header_must_state_the_true_count_and_length() {
+    let good = Entry::sign(&draft(3), vec![b"one".to_vec()], &secret()).expect("small");
+
+    for (count, len, is_valid) in [(1, 3, true), (2, 3, false), (1, 2, false), (1, 4, false)] {
+        let mut entry = good.entry().clone();
+        entry.header.change_count = count;
+        entry.header.changes_len = len;
+        entry.signature = secret().sign(LABEL_ENTRY, &entry.header.encode());
+
+        assert_eq!(entry.check(&public()).is_ok(), is_valid, "{count}, {len}");
+    }
+}
