@@ -107,8 +107,15 @@ impl JournaledEngine {
         engine: Box<dyn Engine>,
         dir: &Path,
     ) -> Result<JournaledEngine, EngineError> {
-        let (file, first) = open_file(dir, FILE_NAMES[0])?;
-        let (standby, second) = open_file(dir, FILE_NAMES[1])?;
+        let (mut file, first) = open_file(dir, FILE_NAMES[0])?;
+        let (mut standby, second) = open_file(dir, FILE_NAMES[1])?;
+
+        // The standby file is cleared first, so it must be the older one. After another crash, the older commits alone
+        // would be replayed over the newer rows.
+        let last_of = |records: &[Record]| records.last().map(|record| record.number);
+        if last_of(&first) < last_of(&second) {
+            std::mem::swap(&mut file, &mut standby);
+        }
 
         let Replay {
             rows,
@@ -436,3 +443,6 @@ impl fmt::Debug for JournaledEngine {
             .finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+mod tests;
