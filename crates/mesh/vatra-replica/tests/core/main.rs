@@ -5,6 +5,7 @@ mod support;
 
 mod broadcast;
 mod catch_up;
+mod confirmation;
 mod durability;
 mod exhaustion;
 mod fork_sync;
