@@ -321,3 +321,29 @@ fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn replaced_file_is_synced_before_and_after_its_rename() -> anyhow::Result<()> {
+    if !has_programs(&["strace"]) {
+        return Ok(());
+    }
+
+    let _guard = serialise_tests();
+    let lab = Lab::new(&LabConfig::of(&["UA"]))?;
+    let output = Command::new("strace")
+        .args(["-e", "trace=/sync$|^rename"])
+        .arg(lab.binary())
+        .args("token add --name desk --role subscriber --dir".split(' '))
+        .arg(lab.node(0).dir())
+        .output()?;
+
+    let trace = String::from_utf8(output.stderr)?;
+    let calls = Vec::from_iter(trace.lines());
+    let is_durable = |calls: &[&str]| {
+        calls[0].starts_with("fsync(")
+            && calls[1].starts_with("rename")
+            && calls[2].starts_with("fsync(")
+    };
+    assert!(calls.windows(3).any(is_durable), "{trace}");
+    Ok(())
+}

@@ -159,3 +159,11 @@ fn store_lock_and_open_store_exclude_each_other() {
     ));
     drop(open);
 }
+
+#[test]
+fn parent_is_synced_and_not_the_working_directory() {
+    let sync_parent = |path: &str| crate::durable_file::sync_parent(path.as_ref());
+
+    assert!(sync_parent("missing/file").is_err());
+    assert!(sync_parent("file").is_ok());
+}
