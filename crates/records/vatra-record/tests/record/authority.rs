@@ -310,3 +310,24 @@ fn part_must_identify_its_alert() {
 fn create_template() -> TestChange {
     create(1, 0, Vec::new())
 }
+
+#[test]
+fn audience_must_include_every_writer() {
+    for (other, expected) in [
+        ("LT", ApplyOutcome::Applied),
+        ("PL", ApplyOutcome::Rejected(RejectReason::OtherAudience)),
+    ] {
+        let audience = vec![member(other), member("UA")].try_into().unwrap();
+        let sealed = Create {
+            audience: Some(audience),
+            ..joint_create(alert_ops())
+        };
+
+        let id = vatra_schema::record_id(member("UA"), &sealed);
+        let signed = TestChange {
+            change: Change::Create(sealed),
+            ..create(1, 0, Vec::new())
+        };
+        assert_eq!(Record::new(id).apply(signed.authored()), expected);
+    }
+}
