@@ -3,7 +3,7 @@
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{Charter, MemberRole, Revocation, SealingPublicKey};
 use vatra_protocol::wire::{Beacon, EntriesFrame, Message, SignedBeacon};
-use vatra_protocol::{Class, Frontier, Seq};
+use vatra_protocol::{Class, Frontier, Secret, Seq, Sha256};
 use vatra_replica::{
     Cost, Effect, Event, Input, ReceivedDescriptors, Reject, SentDescriptors, Trust,
 };
@@ -584,4 +584,18 @@ fn hello_or_beacon_overrides_configured_certificate() {
     for node in [greeted, gossiped] {
         assert_eq!(node.replica.trust().member(&key(1)), Some(code(1)));
     }
+}
+
+#[test]
+fn certificates_of_one_member_leave_room_for_the_others() {
+    let mut trust = Trust::new(charter(3));
+    for number in 0..300_u16 {
+        let seed = Sha256::digest(number.to_be_bytes());
+        let mut extra = certificate(1).certificate().clone();
+        extra.key = Secret::from_seed(&seed).node_key();
+        trust.learn(&extra.sign(&root(1)).unwrap()).unwrap();
+    }
+
+    assert_eq!(trust.nodes().count(), 256);
+    assert_eq!(trust.learn(&certificate(2)), Ok(true));
 }
