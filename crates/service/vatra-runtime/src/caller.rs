@@ -287,3 +287,31 @@ fn revoked_error() -> ServiceError {
         "the token or session was revoked, changed or expired during the request",
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clearance_covers_exactly_the_labels_up_to_it() {
+        let labels = [
+            Tlp::Clear,
+            Tlp::Green,
+            Tlp::Amber,
+            Tlp::AmberStrict,
+            Tlp::Red,
+        ];
+
+        for (rank, clearance) in labels.into_iter().enumerate() {
+            let expected = std::array::from_fn(|label| label <= rank);
+            for caller in [
+                Caller::new("desk", Role::Admin, clearance).limited_to(Tlp::Red),
+                Caller::unrestricted("desk").limited_to(clearance),
+                Caller::of_sink("siem", clearance),
+                Caller::of_source("feed", clearance),
+            ] {
+                assert_eq!(labels.map(|label| caller.is_cleared_for(label)), expected);
+            }
+        }
+    }
+}
