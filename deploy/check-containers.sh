@@ -176,7 +176,7 @@ check_engine() {
   step "haproxy.cfg in front of the site"
   token=$(openssl rand -hex 32)
   for node in "${nodes[@]}"; do
-    in_container "$node" token add --name desk --role operator --sha256 "$(printf %s "$token" | sha256sum | cut -c -64)"
+    in_container "$node" token add --name desk --role operator --tlp red --sha256 "$(printf %s "$token" | sha256sum | cut -c -64)"
   done
   mount -t tmpfs tmpfs /etc/haproxy
   cat tls.crt tls.key | install -m 600 /dev/stdin /etc/haproxy/vatra.pem

@@ -19,6 +19,7 @@ use vatra_config::{
     TokenSource, TokensFile, check_token_name, default_may_address, parse_may_address,
     parse_token_hash,
 };
+use vatra_formats::export::tlp_label;
 use vatra_protocol::{Sha256, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_store::replace_file;
@@ -177,6 +178,13 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     } else {
         out.line(&format!("installed token {}", print::sanitize(name)))?;
     }
+
+    let mut clearance = format!("the token's clearance is {}", tlp_label(tlp));
+    if tlp < Tlp::Red {
+        clearance
+            .push_str("; its client sees no trace of alerts with a stricter label (see --tlp)");
+    }
+    print::note(&clearance);
 
     if has_only_tokens(dir) {
         print::hint(&format!(
