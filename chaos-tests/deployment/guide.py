@@ -97,7 +97,9 @@ def unit_command(unit, key):
 
 def start(unit, command=None):
     if unit not in units:
-        sh(unit_command(unit, "ExecStartPre"))
+        # A failing step would stop replication and paging, although the node could run.
+        assert "ExecStartPre" not in (ROOT / "deploy/vatra@.service").read_text()
+
         command = command or unit_command(unit, "ExecStart")
         units[unit] = subprocess.Popen(
             shlex.split(command),
