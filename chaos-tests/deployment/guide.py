@@ -12,6 +12,7 @@ import json
 import os
 import pathlib
 import re
+import resource
 import shlex
 import subprocess
 import sys
@@ -102,11 +103,14 @@ def start(unit, command=None):
 
         command = command or unit_command(unit, "ExecStart")
         units[unit] = subprocess.Popen(
-            shlex.split(command),
+            ["prlimit", "--nofile=256:", *shlex.split(command)],
             stdout=subprocess.DEVNULL,
             stderr=open(f"{unit}.log", "a"),
         )
         sh(f"vatra digest --dir {NODES / unit.split('@')[1]}")
+
+        soft, hard = resource.prlimit(units[unit].pid, resource.RLIMIT_NOFILE)
+        assert soft == hard, f"{unit} has not raised its limit of open files"
 
 
 def stop(unit):

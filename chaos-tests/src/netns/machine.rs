@@ -415,6 +415,9 @@ impl Machine {
         state.pid = node.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
         state.starts += 1;
 
+        // A starting node raises its limit of open files, which must not end a fault.
+        state.apply_limits();
+
         if state.starts > 1 && state.undisturbed().is_some() {
             run.record(Event::Started {
                 node: self.index,

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use prometheus_client::registry::Registry;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -50,6 +51,7 @@ enum StopReason {
 pub(crate) fn run(config: NodeConfig, format: LogFormat) -> anyhow::Result<ExitCode> {
     vatra_runtime::maintenance::check_store_location(&config.store.path)?;
     let log = logging::start(format, config.log_level)?;
+    raise_open_files_limit();
 
     // Repair before listening, so that clients fail over to other nodes, and before installing signal handlers, so that
     // a signal can still terminate the process.
@@ -81,6 +83,21 @@ pub(crate) fn stop_with_parent(pid: u32) -> anyhow::Result<()> {
         "the supervisor (PID {pid}) has exited"
     );
     Ok(())
+}
+
+/// Raises the soft limit of open files to the hard limit. The usual 1,024 are fewer than the connections of the API.
+fn raise_open_files_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+
+    // The systemd unit sets both limits, and filters the system call that changes them.
+    if limit.current == limit.maximum {
+        return;
+    }
+
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "failed to raise the limit of open files");
+    }
 }
 
 fn build_runtime(name: &str) -> anyhow::Result<Runtime> {
