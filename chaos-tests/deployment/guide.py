@@ -139,7 +139,7 @@ def play(page, before={}, unhealthy=()):
     lines = "".join(blocks(page, "sh")).replace("\\\n", " ").splitlines()
 
     for line in lines:
-        if not re.match(r" *(vatra|systemctl|age-keygen) ", line):
+        if not re.match(r" *(vatra|systemctl|age-keygen|openssl req) ", line):
             continue
 
         command = " ".join(line.split())
@@ -337,11 +337,8 @@ def daily_operation():
             words[example] = f"http://127.0.1.{HOSTS[node]}:4101={code}.token"
 
     def enable_tls():
-        new = "openssl req -x509 -newkey ed25519 -nodes -days 90"
-        sh(f"""{new} -subj /CN=CA -keyout ca.key -out site-ca.pem
-            {new} -subj /CN=node -CA site-ca.pem -CAkey ca.key -addext basicConstraints=CA:false \
-                -addext subjectAltName=DNS:vatra.cert.example -keyout key.pem -out fullchain.pem
-            cat key.pem fullchain.pem > desk.pem; install -D -m 600 -t kyiv-1/tls fullchain.pem key.pem""")
+        sh("cat key.pem fullchain.pem > desk.pem")
+        sh("install -D -m 600 -t kyiv-1/tls fullchain.pem key.pem")
         configure("tls.md", "[api.tls]")
 
         os.environ["VATRA_TOKEN"] = (NODES / "kyiv-1/admin.token").read_text()

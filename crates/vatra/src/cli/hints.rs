@@ -4,6 +4,7 @@
 //! instead, so the error and its hint must name those.
 
 use clap::{ArgMatches, Command};
+use rustls::CertificateError;
 use vatra_api_types::{Problem, ProblemDetails};
 use vatra_client::Error;
 
@@ -29,12 +30,35 @@ pub(super) fn for_error(error: &Error) -> Option<String> {
             reason: rustls::Error::InvalidMessage(_),
             ..
         } => "this port does not use TLS; connect with http://",
-        Error::Tls { .. } => {
-            "pass the CA certificate that signed the node's certificate with --ca FILE"
-        }
+        Error::Tls {
+            reason: rustls::Error::InvalidCertificate(problem),
+            ..
+        } => certificate_remedy(problem),
+        Error::Tls { .. } => "check that this is the address in the node's [api.tls] section",
         Error::Usage(_) | Error::Unexpected { .. } | Error::File { .. } => return None,
     };
     Some(hint.to_owned())
+}
+
+fn certificate_remedy(problem: &CertificateError) -> &'static str {
+    match problem {
+        CertificateError::Other(other)
+            if matches!(
+                other.0.downcast_ref(),
+                Some(webpki::Error::CaUsedAsEndEntity)
+            ) =>
+        {
+            "the node presents the certificate of a CA, which is what `openssl req -x509` makes by default; give the node \
+             a certificate with basicConstraints=CA:FALSE, as in operations/tls.md of the manual"
+        }
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            "connect with a name in the subjectAltName of the node's certificate, or issue a certificate for this name"
+        }
+        CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } => {
+            "check this host's clock, and renew the node's certificate if it has expired"
+        }
+        _ => "pass the CA certificate that signed the node's certificate with --ca FILE",
+    }
 }
 
 /// Rewrites a remedy from the node so that it names options instead of API syntax.

@@ -135,6 +135,15 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
     // The probe of a container needs no client certificate.
     succeed(home, "status --ready --dir lab/ua-1");
 
+    // No value of --ca helps if the name is wrong, or if the node presents the certificate of a CA.
+    let by_address = command("--ca ca.pem").replace("localhost", "127.0.0.1");
+    assert!(fail(home, &by_address).contains("subjectAltName"));
+
+    fs::write(home.join("node.pem"), other_ca.certificate.pem()).unwrap();
+    fs::write(home.join("node.key"), other_ca.key.serialize_pem()).unwrap();
+    succeed(home, "node reload --dir lab/ua-1");
+    assert!(fail(home, &command("--ca stranger.pem")).contains("CA:FALSE"));
+
     // Renew the node's certificate with another CA.
     other_ca.issue(home, "node");
     succeed(home, "node reload --dir lab/ua-1");
