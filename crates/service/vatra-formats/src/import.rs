@@ -63,7 +63,7 @@ use vatra_protocol::{Class, MemberCode, Sha256, WallMs};
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, Sector, Tlp};
 
-pub use detect::{DETECT_HEAD_BYTES, detect};
+pub use detect::{DETECT_HEAD_BYTES, detect, detect_for_import};
 pub use json::{ITEMS_MAX, NESTING_MAX};
 pub use ndjson::LINE_BYTES_MAX;
 pub(crate) use partial::merge_partial;

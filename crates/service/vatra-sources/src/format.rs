@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use vatra_api_types::{DocumentFormat, SourceConfig, SourceKind};
+use vatra_formats::import::detect_for_import;
 use vatra_formats::{Format, detect};
 use vatra_protocol::FieldError;
 
@@ -62,7 +63,10 @@ pub(crate) fn importer_for(config: &SourceConfig, document: &[u8]) -> Result<For
 
 /// Detects the format of a `document` that was downloaded from `path`.
 fn format_of(document: &[u8], path: &str) -> Result<DocumentFormat, FieldError> {
-    let detected = detect(document, path);
+    let detected = detect_for_import(document, path).map_err(|problem| {
+        let detail = format!("cannot be imported: {problem}");
+        FieldError::new("url", detail, problem.remedy.unwrap_or_default())
+    })?;
     if detected == Some(Format::Ndjson) {
         return Err(FieldError::new(
             "url",
@@ -130,6 +134,15 @@ mod tests {
         ("192.0.2.1\n", DocumentFormat::List),
         ("value,tlp\n192.0.2.1,red\n", DocumentFormat::Csv),
     ];
+
+    #[test]
+    fn table_without_a_known_heading_needs_its_format() {
+        let table = b"Position,Removed,Adres\n1,2026-01-01,a.example\n";
+        let error = format_of(table, "/").unwrap_err();
+
+        assert!(error.remedy.contains("--format csv"), "{error}");
+        assert!(has_format(table, DocumentFormat::Csv));
+    }
 
     #[test]
     fn ndjson_and_error_pages_are_refused_under_any_name() {

@@ -1,6 +1,6 @@
 //! Format detection from the first bytes and the name of a file.
 
-use crate::import::{Format, cap, list};
+use crate::import::{Format, ImportProblem, cap, list};
 
 /// Number of leading bytes that [`detect`] inspects.
 pub const DETECT_HEAD_BYTES: usize = 64 * 1024;
@@ -35,6 +35,28 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
         Some(outline) => detect_json(&outline),
         None => list::detect(&String::from_utf8_lossy(head)),
     }
+}
+
+/// Like [`detect`], for a file that is imported in the detected format without anyone confirming it.
+///
+/// # Errors
+/// Fails for a file that resembles a list or table, but may have values that must not be blocked: a response policy zone,
+/// or a table without a known heading.
+pub fn detect_for_import(head: &[u8], name: &str) -> Result<Option<Format>, ImportProblem> {
+    let format = detect(head, name);
+    let text = String::from_utf8_lossy(&head[..head.len().min(DETECT_HEAD_BYTES)]);
+    let text = text.trim_start_matches('\u{feff}');
+
+    if matches!(format, None | Some(Format::List | Format::Csv)) {
+        list::refuse_zone(text)?;
+    }
+    if format == Some(Format::Csv) && list::has_unknown_columns(text) {
+        let detail = "the table has no known heading, so it may list values that are not threats";
+        let remedy = "check that every row is a threat, and then add --format csv";
+        return Err(ImportProblem::new("", detail).with_remedy(remedy));
+    }
+
+    Ok(format)
 }
 
 /// Detects a JSON format from the keys that are characteristic of it.

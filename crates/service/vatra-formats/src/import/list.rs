@@ -12,6 +12,7 @@ use vatra_schema::alert_elements::Indicator;
 use vatra_schema::enums::{AlertKind, Handling, Severity};
 use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 
+pub(super) use self::table::has_unknown_columns;
 use super::Converted;
 use crate::identity::fingerprint;
 use crate::import::builder::{DraftBuilder, comment};
@@ -74,6 +75,8 @@ impl List<'_> {
         id: &str,
         skipped: &mut BTreeMap<String, usize>,
     ) -> Result<Vec<Imported>, ImportProblem> {
+        refuse_zone(self.text)?;
+
         let rows_max = if self.defaults.is_polled {
             POLLED_VALUES_MAX
         } else {
@@ -226,6 +229,46 @@ fn handling_beside_values(data: &str) -> BTreeSet<Handling> {
     }
 
     handling::find_in_text(&words.join(" "))
+}
+
+/// Fails if `text` is a DNS zone (RFC 1035, section 5). As a list, its exemptions and name servers would be blocked.
+pub(super) fn refuse_zone(text: &str) -> Result<(), ImportProblem> {
+    if !data_lines(text).any(is_zone_line) {
+        return Ok(());
+    }
+
+    let detail = "the file is a DNS response policy zone, which is not a supported format";
+    Err(ImportProblem::new("", detail).with_remedy("use a plain list of the names to block"))
+}
+
+/// Returns whether `line` is a directive, a start of authority or a policy action. A report can quote other records.
+fn is_zone_line(line: &str) -> bool {
+    let data = line
+        .split([';', '#'])
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let words = Vec::from_iter(data.split_whitespace());
+
+    // A record has its owner, and optionally a TTL and a class, before its type.
+    let Some((owner, rest)) = words.split_first() else {
+        return false;
+    };
+    let is_ttl_or_class =
+        |word: &&&str| **word == "in" || word.starts_with(|c: char| c.is_ascii_digit());
+    let type_at = rest.iter().take_while(is_ttl_or_class).count();
+
+    match rest[type_at..] {
+        ["soa", _server, _mailbox, serial, ..] => {
+            serial.starts_with('(') || serial.parse::<u32>().is_ok()
+        }
+        ["cname", target] => {
+            matches!(target, "." | "*.")
+                || target.starts_with("rpz-")
+                || target.trim_end_matches('.') == *owner
+        }
+        _ => matches!(*owner, "$ttl" | "$origin"),
+    }
 }
 
 /// Detects a list or table from its first lines.

@@ -1,6 +1,7 @@
 //! Tests for the importers of plain lists, CSV tables and loose STIX indicators.
 
 use serde_json::{Value, json};
+use vatra_formats::import::detect_for_import;
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{Handling, Tlp};
@@ -263,4 +264,48 @@ fn loose_stix_indicators_are_grouped_by_marking() {
         result(&first[1]),
         Ok(ImportedItem::Withdrawn { reason: None })
     );
+}
+
+#[test]
+fn policy_zone_is_refused_whichever_format_is_named() {
+    for zone in [
+        "$TTL 300\nbad.example A 192.0.2.1\n",
+        "rpz.example.\t60\tIN\tSOA\tns.example. admin.example. (\n",
+        "bad.example CNAME . # phishing\n",
+        "@ 300 SOA ns admin 1 60 60 600 60\n",
+        "good.example CNAME good.example.\n",
+        "good.example 60 in cname rpz-passthru.;exempt\n",
+    ] {
+        assert!(detect_for_import(zone.as_bytes(), "a").is_err(), "{zone}");
+
+        for format in [Format::List, Format::Csv] {
+            let found = problems(zone.as_bytes(), format, &named("a"));
+            assert!(found[0].1.contains("policy zone"), "{zone}");
+        }
+    }
+}
+
+#[test]
+fn table_is_detected_only_with_a_known_heading() {
+    for (text, is_detected) in [
+        (
+            "PozycjaRejestru\tAdresDomeny\tDataWpisu\tDataWykreslenia\n1\ta.example\t2026-01-01\t2026-02-01\n",
+            false,
+        ),
+        ("1,link.example,removed\n", false),
+        (
+            "\u{feff}domain,seen\na.example,same mail in SOA record\n",
+            true,
+        ),
+        (
+            "# id,url,seen\n\"1\", \"http://a.example/x,y\", \"today\"\n",
+            true,
+        ),
+        ("a.example\nb.example CNAME c.example\n", true),
+    ] {
+        for name in ["a", "a.csv"] {
+            let format = detect_for_import(text.as_bytes(), name);
+            assert_eq!(format.is_ok(), is_detected, "{name}: {text}");
+        }
+    }
 }

@@ -16,7 +16,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use vatra_api_types::routes::{ImportItems, ReadCharter};
 use vatra_api_types::{ImportRequest, ItemContent};
 use vatra_formats::import::{
-    DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, check_syntax, detect, import,
+    Format, INPUT_BYTES_MAX, ImportDefaults, check_syntax, detect_for_import, import,
 };
 use vatra_formats::origin::federation_id;
 use vatra_protocol::{MemberCode, Sha256};
@@ -89,11 +89,14 @@ fn import_file(
     api: Option<&Api>,
 ) -> anyhow::Result<(Tally, anyhow::Result<()>)> {
     let bytes = input::read_bounded(file, INPUT_BYTES_MAX as u64)?;
-    let head = bytes.get(..DETECT_HEAD_BYTES).unwrap_or(&bytes);
-    let Some(format) = args
-        .format
-        .or_else(|| detect(head, &file.to_string_lossy()))
-    else {
+    let format = match args.format {
+        Some(format) => Some(format),
+        None => detect_for_import(&bytes, &file.to_string_lossy()).map_err(|problem| {
+            let remedy = problem.remedy.as_deref().unwrap_or_default();
+            anyhow::anyhow!("cannot import {}: {problem}; {remedy}", file.display())
+        })?,
+    };
+    let Some(format) = format else {
         let supported = Format::ALL.map(Format::as_str).join(", ");
         anyhow::bail!(
             "cannot detect the format of {}; specify it with --format ({supported})",

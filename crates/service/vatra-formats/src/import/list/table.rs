@@ -136,27 +136,73 @@ pub(super) fn is_table(lines: &[&str]) -> bool {
         && lines.iter().any(|line| has_value(line))
 }
 
+/// Returns whether a table has several columns, and no heading that says what any of them means.
+pub(in crate::import) fn has_unknown_columns(text: &str) -> bool {
+    let Some(first) = data_lines(text).next() else {
+        return false;
+    };
+
+    let delimiter = char::from(detect_delimiter(first));
+    if !first.contains(delimiter) {
+        return false;
+    }
+
+    // If the first row has values, the header may be one of the leading comments.
+    let mut headings = read_records(&normalise_quotes(first), detect_delimiter(first))
+        .find_map(Result::ok)
+        .unwrap_or_default();
+    if !is_header(&headings) {
+        let comments = &text[..body_start(text)];
+        headings = commented_header(comments, delimiter, headings.len()).unwrap_or_default();
+    }
+
+    headings.iter().all(|it| Column::of(it) == Column::Other)
+}
+
+/// Returns the byte offset of the first line that is neither blank nor a comment.
+fn body_start(text: &str) -> usize {
+    text.split_inclusive('\n')
+        .take_while(|line| data_lines(line).next().is_none())
+        .map(str::len)
+        .sum()
+}
+
+/// Returns the last of the `comments` that has the `width` of the table.
+fn commented_header(comments: &str, delimiter: char, width: usize) -> Option<StringRecord> {
+    comments
+        .lines()
+        .map(|line| StringRecord::from_iter(line.trim_start_matches('#').split(delimiter)))
+        .rfind(|comment| width > 2 && comment.len() == width)
+}
+
+/// Removes the space that abuse.ch writes before each opening quote, which CSV does not allow.
+fn normalise_quotes(text: &str) -> String {
+    text.replace(r#"", ""#, r#"",""#)
+}
+
+fn read_records(body: &str, delimiter: u8) -> csv::StringRecordsIntoIter<&[u8]> {
+    csv::ReaderBuilder::new()
+        .delimiter(delimiter)
+        .has_headers(false)
+        .flexible(true)
+        .trim(csv::Trim::All)
+        .comment(Some(b'#'))
+        .from_reader(body.as_bytes())
+        .into_records()
+}
+
+fn is_header(record: &StringRecord) -> bool {
+    record.iter().all(|cell| extract(cell).found.is_empty())
+}
+
 /// Reads the rows of a table, stopping once there are too many.
 pub(super) fn rows(text: &str, rows_max: usize) -> Result<Vec<Row>, ImportProblem> {
     let Some(first) = data_lines(text).next() else {
         return Ok(Vec::new());
     };
-    let start: usize = text
-        .split_inclusive('\n')
-        .take_while(|line| data_lines(line).next().is_none())
-        .map(str::len)
-        .sum();
-
-    let mut builder = csv::ReaderBuilder::new();
-    builder
-        .delimiter(detect_delimiter(first))
-        .has_headers(false)
-        .flexible(true)
-        .trim(csv::Trim::All)
-        .comment(Some(b'#'));
-    // abuse.ch writes a space before each opening quote, which CSV does not allow.
-    let body = text[start..].replace(r#"", ""#, r#"",""#);
-    let records = || builder.from_reader(body.as_bytes()).into_records();
+    let start = body_start(text);
+    let body = normalise_quotes(&text[start..]);
+    let records = || read_records(&body, detect_delimiter(first));
 
     let mut sample = Vec::from_iter(records().take(SAMPLE_ROWS).flatten());
     let mut columns = header(&sample);
@@ -166,10 +212,7 @@ pub(super) fn rows(text: &str, rows_max: usize) -> Result<Vec<Row>, ImportProble
     {
         // The header may be one of the leading comments.
         let delimiter = char::from(detect_delimiter(first));
-        let mut comments = text[..start]
-            .lines()
-            .map(|line| StringRecord::from_iter(line.trim_start_matches('#').split(delimiter)));
-        if let Some(comment) = comments.rfind(|comment| width > 2 && comment.len() == width) {
+        if let Some(comment) = commented_header(&text[..start], delimiter, width) {
             sample.insert(0, comment);
             columns = header(&sample);
         }
@@ -203,7 +246,7 @@ fn header(records: &[StringRecord]) -> Vec<Column> {
     let Some((first, body)) = records.split_first() else {
         return Vec::new();
     };
-    if first.iter().any(|cell| !extract(cell).found.is_empty()) {
+    if !is_header(first) {
         return Vec::new();
     }
 
