@@ -75,6 +75,12 @@ pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Event>, F
         Vec::from_iter(events.zip(lines.map(|(number, _)| number).chain(std::iter::repeat(1))));
     events.sort_by_key(|(event, _)| !event.is_recurrence_override());
 
+    let mut revisions = Revisions::default();
+    for (event, _) in &events {
+        revisions.add(event, &expansion);
+    }
+    events.retain(|(event, _)| !revisions.is_outdated(event, &expansion));
+
     let mut overridden = BTreeMap::<_, Vec<LocalTime>>::new();
     let mut occurrences = Vec::new();
     for (event, line) in events {
@@ -166,6 +172,57 @@ impl LocalTime {
     }
 }
 
+/// The highest `SEQUENCE` (section 3.8.7.4) of each series, and of each occurrence that is overridden or deleted.
+///
+/// Invalid times are ignored here, because the expansion reports them.
+#[derive(Default)]
+struct Revisions<'a> {
+    latest: BTreeMap<(&'a str, Option<WallMs>), i64>,
+    /// The revisions that cancel a whole series, with its overrides.
+    cancellations: BTreeSet<(&'a str, i64)>,
+}
+
+impl<'a> Revisions<'a> {
+    fn add(&mut self, event: &'a ICalendarComponent, expansion: &Expansion<'_>) {
+        let Some((uid, occurrence)) = expansion.identity(event) else {
+            return;
+        };
+
+        // A series that deletes an occurrence also replaces the earlier overrides of it.
+        let mut subjects = vec![occurrence];
+        if occurrence.is_none() {
+            let deleted = expansion.times(event, &Property::Exdate);
+            subjects.extend(deleted.iter().flatten().map(|time| Some(time.instant())));
+
+            if event.status() == Some(&ICalendarStatus::Cancelled) {
+                self.cancellations.insert((uid, sequence(event)));
+            }
+        }
+
+        for subject in subjects {
+            let latest = self.latest.entry((uid, subject)).or_insert(i64::MIN);
+            *latest = sequence(event).max(*latest);
+        }
+    }
+
+    fn is_outdated(&self, event: &'a ICalendarComponent, expansion: &Expansion<'_>) -> bool {
+        let Some((uid, occurrence)) = expansion.identity(event) else {
+            return false;
+        };
+
+        let series = self.latest.get(&(uid, None));
+        let cancelled = series.filter(|latest| self.cancellations.contains(&(uid, **latest)));
+        let latest = self.latest.get(&(uid, occurrence)).max(cancelled);
+        latest.is_some_and(|latest| sequence(event) < *latest)
+    }
+}
+
+fn sequence(event: &ICalendarComponent) -> i64 {
+    value_of(event, &Property::Sequence)
+        .and_then(Value::as_integer)
+        .unwrap_or(0)
+}
+
 struct Expansion<'a> {
     zones: Zones<'a>,
     default_zone: Option<&'a str>,
@@ -175,6 +232,12 @@ struct Expansion<'a> {
 }
 
 impl Expansion<'_> {
+    /// Returns the `UID` of an event and, for an override, the original start of its occurrence.
+    fn identity<'e>(&self, event: &'e ICalendarComponent) -> Option<(&'e str, Option<WallMs>)> {
+        let original = self.times(event, &Property::RecurrenceId).ok()?.pop();
+        Some((event.uid()?, original.map(|time| time.instant())))
+    }
+
     /// Expands one event. An override adds its original start to `replaced`, and a series omits those.
     fn expand(
         &mut self,
@@ -182,13 +245,16 @@ impl Expansion<'_> {
         line: usize,
         replaced: &mut Vec<LocalTime>,
     ) -> Result<Vec<Event>, String> {
-        let mut omitted = self.times(event, &Property::Exdate)?;
+        let mut omitted = Vec::new();
         match event.property(&Property::RecurrenceId) {
             Some(id) if id.has_parameter(&ICalendarParameterName::Range) => {
                 return Err("uses RANGE, which is not supported".to_owned());
             }
             Some(_) => replaced.extend(self.times(event, &Property::RecurrenceId)?),
-            None => omitted.extend(replaced.iter().cloned()),
+            None => {
+                omitted = self.times(event, &Property::Exdate)?;
+                omitted.extend(replaced.iter().cloned());
+            }
         }
         if event.status() == Some(&ICalendarStatus::Cancelled) {
             return Ok(Vec::new());
@@ -211,8 +277,12 @@ impl Expansion<'_> {
             });
         }
 
-        let mut starts = self.times(event, &Property::Rdate)?;
-        starts.extend(self.recurrences(event, &first)?);
+        // An override is one occurrence, even if it has a copy of the rule of its series.
+        let mut starts = Vec::new();
+        if !event.is_recurrence_override() {
+            starts = self.times(event, &Property::Rdate)?;
+            starts.extend(self.recurrences(event, &first)?);
+        }
         starts.push(first);
         starts.retain(|start| excluded.insert(start.instant()));
 
@@ -565,5 +635,32 @@ mod tests {
             assert!(problem.contains("line 10"), "{old}: {problem}");
         }
         assert!(read("BEGIN:VCALENDAR\r\nVERSION:2.0\r\n", None, WallMs(0)).is_err());
+    }
+
+    #[test]
+    fn highest_sequence_decides_in_any_order() {
+        let deletion = format!("{NIGHTS}|SEQUENCE:3|EXDATE:20261025T180000Z");
+        let cancellation = format!("{NIGHTS}|SEQUENCE:1|STATUS:CANCELLED");
+        let revision = format!("{NIGHTS}|SEQUENCE:3");
+        let swap = |name: &str, sequence: u8| {
+            format!(
+                "UID:a|SUMMARY:{name}|SEQUENCE:{sequence}|RECURRENCE-ID:20261025T180000Z|\
+                 DTSTART:20261025T180000Z|DURATION:PT12H|RRULE:FREQ=DAILY;COUNT=3"
+            )
+        };
+
+        let deleted = ["24T17 13h Ada", "26T18 12h Ada"];
+        let swapped = ["24T17 13h Ada", "25T18 12h Eva", "26T18 12h Ada"];
+        for (mut events, expected) in [
+            (vec![NIGHTS, &deletion], &deleted[..]),
+            (vec![NIGHTS, &swap("Eva", 0), &cancellation], &[]),
+            (vec![&swap("Eva", 1), &deletion], &deleted),
+            (vec![&swap("Ivo", 1), &swap("Eva", 2), &revision], &swapped),
+        ] {
+            assert_eq!(rota(&events).unwrap(), expected);
+
+            events.reverse();
+            assert_eq!(rota(&events).unwrap(), expected);
+        }
     }
 }
