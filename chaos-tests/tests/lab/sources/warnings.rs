@@ -1,5 +1,7 @@
 //! CAP messages that split, join, clear and cancel warnings, in every order of arrival.
 
+use std::collections::BTreeMap;
+
 use super::*;
 
 use chaos_tests::lab::elements;
@@ -135,6 +137,48 @@ fn warnings_in_force_do_not_depend_on_the_order_of_arrival() -> Result<()> {
             assert_eq!(alert["audience"], json!(["UA"]), "{alert}");
         }
     }
+    Ok(())
+}
+
+#[test]
+fn reissued_bulletin_leaves_each_period_with_its_alert() -> Result<()> {
+    let mut blocks = String::new();
+    for area in ["A", "B", "C"] {
+        for (hour, severity) in [(1, "Moderate"), (2, "Severe"), (3, "Severe")] {
+            blocks += &format!(
+                "<info><category>Met</category><event>Wind</event><severity>{severity}</severity>\
+                 <expires>2099-01-01T0{hour}:00:00Z</expires><headline>{area}{hour}</headline>\
+                 <area><areaDesc>{area}</areaDesc></area></info>"
+            );
+        }
+    }
+
+    let lab = Lab::first_running(&["UA", "LT"])?;
+    let issue = |spec: &str| -> Result<BTreeMap<String, String>> {
+        let bulletin = message("met", spec).replace("</alert>", &format!("{blocks}</alert>"));
+        import(&lab, &bulletin, "")?;
+
+        let alerts = lab.client(0).alerts("status=active")?;
+        Ok(alerts
+            .iter()
+            .map(|it| (text(it, "title"), text(it, "id")))
+            .collect())
+    };
+
+    let mut ids = issue("1 Empty")?;
+    assert_eq!(ids.len(), 9);
+    assert_eq!(issue("2 Empty - 1")?, ids);
+
+    for title in ["A1", "B2", "C3"] {
+        let id = ids.remove(title).context("the warning is active")?;
+        lab.json(0, &format!("alert resolve {id} --reason over"))?;
+    }
+    assert_eq!(issue("3 Empty - 2")?, ids);
+    assert_eq!(issue("4 Empty - 3")?, ids);
+
+    let id = ids.remove("B1").context("the warning is active")?;
+    lab.json(0, &format!("erase {id} --reason mistake"))?;
+    assert_eq!(issue("5 Empty - 4")?, ids);
     Ok(())
 }
 

@@ -16,6 +16,11 @@ pub(super) fn overlap(one: &[Area], other: &[Area]) -> bool {
     one.is_empty() || subtract(one, other) != one
 }
 
+/// Returns whether two messages name the same places, in any order.
+pub(super) fn are_equal(one: &[Area], other: &[Area]) -> bool {
+    one.len() == other.len() && one.iter().all(|area| other.contains(area))
+}
+
 /// Returns what remains of `areas` after an all-clear for `cleared`. An all-clear without areas leaves nothing.
 pub(super) fn subtract(areas: &[Area], cleared: &[Area]) -> Vec<Area> {
     if cleared.is_empty() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
 use vatra_formats::import::cap::{Lineage, Role};
-use vatra_protocol::Class;
+use vatra_protocol::{Class, WallMs};
 use vatra_runtime::errors::service_error;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, AlertStatus, Handling, Severity};
@@ -59,6 +59,48 @@ impl Relative<'_> {
         let has_new_areas = !areas::subtract(&draft.areas, &self.alert.areas).is_empty();
         !is_readdressed(self.alert)
             && (draft.severity > self.alert.severity || !self.has_same_event || has_new_areas)
+    }
+
+    /// Returns whether a later part of `message` is more likely than `draft` to continue this alert.
+    ///
+    /// A mistake costs little: `draft` gets a new alert, and the last part supersedes this one.
+    fn awaits_another_part(&self, draft: &AlertDraft, message: &Lineage<'_>) -> bool {
+        if !self.has_same_event {
+            return true;
+        }
+
+        let alert = self.alert;
+        let is_before = |end: Option<WallMs>, start: Option<WallMs>| end.is_some() && end <= start;
+        if !self.is_active() || is_before(alert.expires, Some(message.sent)) {
+            return false;
+        }
+
+        let is_disjoint =
+            is_before(draft.expires, alert.onset) || is_before(alert.expires, draft.onset);
+        let is_worse_phase = alert.severity > draft.severity && alert.expires != draft.expires;
+        !self.overlaps || is_disjoint || is_worse_phase
+    }
+
+    /// Returns which of its fields `draft` has too, starting with the one that best tells the parts of a bulletin apart.
+    fn resemblance(&self, draft: &AlertDraft) -> [bool; 5] {
+        [
+            areas::are_equal(&self.alert.areas, &draft.areas),
+            self.alert.expires == draft.expires,
+            self.alert.severity == draft.severity,
+            self.alert.onset == draft.onset,
+            *self.alert.title == *draft.title,
+        ]
+    }
+
+    /// Returns whether `draft` has the place, severity and period of this alert.
+    fn is_repeated_by(&self, draft: &AlertDraft) -> bool {
+        // The note of a skipped message has no period.
+        let has_same_period = self.alert.kind == AlertKind::Note
+            || (self.alert.onset == draft.onset && self.alert.expires == draft.expires);
+
+        has_same_period
+            && self.alert.severity == draft.severity
+            && areas::are_equal(&self.alert.areas, &draft.areas)
     }
 
     /// Returns the step that makes `change` to this alert, and applies `successors` that were not known to follow it.
@@ -189,14 +231,22 @@ impl Planner<'_> {
             let predecessors = replaced
                 .iter()
                 .copied()
-                .filter(|it| it.has_same_event || !message.has_more_parts());
+                .filter(|it| !message.has_more_parts() || !it.awaits_another_part(&draft, message));
+            let last_sent = replaced.iter().map(|it| it.lineage.sent).max();
             let continued = candidates.chain(predecessors).max_by_key(|it| {
+                // A part that a person has ended must not take the alert of another part of its bulletin. After one
+                // reissue, a private note stands for it.
+                let is_repeated = Some(it.lineage.sent) == last_sent && it.is_repeated_by(&draft);
+                let is_its_note = is_repeated && it.alert.kind == AlertKind::Note;
+
                 (
                     it.has_applied(message),
-                    it.alert.audience == self.audience,
+                    it.alert.audience == self.audience || is_its_note,
                     it.has_same_event,
                     it.overlaps,
+                    is_repeated,
                     it.is_active(),
+                    it.resemblance(&draft),
                 )
             });
 
