@@ -228,6 +228,31 @@ fn update_without_info_changes_nothing_but_continues_the_chain() -> Result<()> {
 }
 
 #[test]
+fn feed_without_content_is_empty() -> Result<()> {
+    for (kind, document) in [
+        ("cap", message("desk", "1 Alert A")),
+        ("document", "# TLP:GREEN\nbad.example\n".to_owned()),
+    ] {
+        let lab = Lab::first_running(&["UA", "LT"])?;
+        let server = Server::start()?;
+        server.put("/feed", document);
+        add(
+            &lab,
+            kind,
+            &format!("{}/feed", server.url),
+            "--unlabelled-tlp green",
+        )?;
+
+        server.respond("/feed", 204, "");
+        run(&lab, 0, 0)?;
+        assert_eq!(active(&lab)?.len(), 1, "{kind}");
+        assert_eq!(pending(&lab)?.len(), 1, "{kind}");
+    }
+
+    Ok(())
+}
+
+#[test]
 fn warning_without_expiry_that_leaves_its_feed_needs_a_decision() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;

@@ -55,6 +55,8 @@ pub(crate) struct Response {
     pub(crate) body: Vec<u8>,
     /// Whether the server has confirmed the validator. The body is then empty.
     pub(crate) is_unchanged: bool,
+    /// Whether the status is 204. Unlike an empty body, that cannot be a truncated download.
+    pub(crate) has_no_content: bool,
 }
 
 impl Response {
@@ -273,6 +275,7 @@ async fn read(
         headers,
         body,
         is_unchanged,
+        has_no_content: status == StatusCode::NO_CONTENT,
     })
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use url::Url;
-use vatra_api_types::SourceKind;
+use vatra_api_types::{DocumentFormat, SourceKind};
 use vatra_formats::identity::fingerprint;
 
 use crate::cursor::{Inventory, Validator};
@@ -147,6 +147,7 @@ impl Source {
                 .insert(fingerprint(url.as_str()), validator);
         }
         match self.config.kind {
+            _ if response.has_no_content => self.list_nothing(listing),
             SourceKind::Kev | SourceKind::Document => listing.inline = Some(response.body),
             SourceKind::Cap => {
                 listing.inline = Some(response.body.clone());
@@ -158,6 +159,18 @@ impl Source {
         }
 
         Ok(true)
+    }
+
+    /// Makes `listing` that of a feed without any item.
+    fn list_nothing(&self, listing: &mut Listing) {
+        match (self.config.kind, self.config.format) {
+            (SourceKind::Cap, _) | (_, Some(DocumentFormat::Cap)) => listing.is_rolling = true,
+            // The alert of a list stays, so that the loss of all its values is reviewed.
+            (_, Some(DocumentFormat::List | DocumentFormat::Csv)) => {
+                listing.inline = Some(b"# empty".to_vec())
+            }
+            _ => {}
+        }
     }
 
     async fn index_urls(&mut self) -> Result<Vec<Url>, PollError> {
@@ -231,6 +244,9 @@ impl Source {
         for page in 1..=usize::MAX {
             search["page"] = json!(page);
             let response = self.rest_search(search.clone()).await?;
+            if response.has_no_content {
+                break;
+            }
 
             let count_before = seen.len();
             seen.extend(self.add_entries(response, listing).await?);
