@@ -120,7 +120,7 @@ check_day_two() {
   vilnius charter new --member ee.join --out with-ee
   vatra charter sign --member ua-keys with-ee --yes
   vatra charter sign --member lt-keys with-ee --yes
-  vilnius charter verify with-ee --out new.charter
+  vilnius charter apply with-ee --out new.charter
   wait_until prints Estonia in_container kyiv-1 charter show node/charter.vatra
 
   step "replace the sealing key"

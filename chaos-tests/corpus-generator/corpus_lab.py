@@ -107,7 +107,7 @@ class Lab(driver.Lab):
 
         for member in signers:
             self.vatra("charter", "sign", draft, "--member", keys_of(member))
-        node.cli("charter", "verify", draft)
+        node.cli("charter", "apply", draft)
 
 
 def keys_of(member):

@@ -249,7 +249,7 @@ def found_federation(work):
         sh(f"vatra alert show {words['ID']} {KYIV}")
 
         sh("".join(signed_copy("without-ee", member) for member in ("ua", "lt", "pl")))
-        sh(f"vatra charter verify without-ee.from-* {KYIV}")
+        sh(f"vatra charter apply without-ee.from-* {KYIV}")
         stop("vatra@tallinn-1")
 
     def make_new_keys():
@@ -267,12 +267,12 @@ def found_federation(work):
             "--address 127.0.0.1:4100": enter_trial,
             "vatra doctor": leave_trial,
             "--member ee.join": f"vatra join request --code EE --name Estonia --address 192.0.2.40:4100 --dir {NODES}/tallinn-1",
-            "verify with-ee": signed_copy("with-ee", "lt")
+            "apply with-ee": signed_copy("with-ee", "lt")
             + signed_copy("with-ee", "pl"),
             "--out without-ee": start_newcomer,
             "--out extension": remove_newcomer,
             "--out first": make_new_keys,
-            "verify first": "".join(
+            "apply first": "".join(
                 signed_copy("first", member) for member in ("ua", "lt", "pl")
             ),
         },
@@ -423,7 +423,7 @@ def recovery(work):
         {
             "member new": replace_root_key,
             "--out new-ua": "cp ua-keys/member.toml .",
-            "verify new-ua": signed_copy("new-ua", "pl"),
+            "apply new-ua": signed_copy("new-ua", "pl"),
             "systemctl stop": wait_until_logs_are_confirmed,
             "node rotate-key": f"cp new.charter {NODES}/kyiv-1/charter.vatra; cp new.charter charter.vatra",
         },

@@ -139,7 +139,7 @@ impl Federation {
             self.vatra(&format!("charter sign draft --member {}", self.keys(*node)))?;
         }
 
-        self.vatra("charter verify draft --out next")?;
+        self.vatra("charter apply draft --out next")?;
         fs::remove_file(self.work.join("draft"))?;
         Ok(fs::rename(
             self.work.join("next"),

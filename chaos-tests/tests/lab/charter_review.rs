@@ -260,7 +260,7 @@ fn draft_of_other_charter_is_reported() -> anyhow::Result<()> {
         &first.stdout,
         &["founds a new federation", "deleted on all nodes after 1d"],
     )?;
-    lab.command("charter verify @first --out @forged")?
+    lab.command("charter apply @first --out @forged")?
         .expect_code(0)?;
     lab.command("charter new --from @forged --out @second")?
         .expect_code(0)?;
@@ -278,7 +278,7 @@ fn draft_of_other_charter_is_reported() -> anyhow::Result<()> {
     for line in [
         "sign @draft --member @members/ua",
         "sign @draft --member @members/lt",
-        "verify @draft --dir @lt-1",
+        "apply @draft --dir @lt-1",
     ] {
         lab.command(&format!("charter {line}"))?.expect_code(0)?;
     }

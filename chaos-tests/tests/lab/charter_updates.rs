@@ -118,7 +118,7 @@ fn amendment_needs_an_admin_token_and_valid_signatures() -> Result<()> {
     }
     sign(&lab, "@draft", &["ua"])?;
     vatra(&lab, "charter sign @rival --member @members/ua --force")?;
-    vatra(&lab, "charter verify @draft --out @next")?;
+    vatra(&lab, "charter apply @draft --out @next")?;
 
     let genuine = fs::read(lab.dir().join("lab/next"))?;
     let mut forged = genuine.clone();
@@ -134,11 +134,14 @@ fn amendment_needs_an_admin_token_and_valid_signatures() -> Result<()> {
         let response = client.send_with(Method::POST, "/api/v1/charter", &headers, body)?;
         response.expect_status(status)?;
     }
+
+    let verified = remote(&lab, 0, "charter verify @draft")?.expect_code(0)?;
+    assert!(verified.stderr.contains("nothing was installed"));
     ensure!(lab.client(0).status()?["charter_epoch"] == 1);
 
-    remote(&lab, 0, "charter verify @draft")?.expect_code(0)?;
+    remote(&lab, 0, "charter apply @draft")?.expect_code(0)?;
     ensure!(lab.client(0).status()?["charter_epoch"] == 2);
-    expect_refusal(&lab, 0, "charter verify @rival", "the federation is split")?;
+    expect_refusal(&lab, 0, "charter apply @rival", "the federation is split")?;
 
     let output = remote(&lab, 0, "join accept @next")?.expect_code(0)?;
     ensure!(

@@ -76,7 +76,7 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
         lab.node_mut(node).stop()?;
     }
 
-    vatra(&lab, "charter verify @draft --out @lt-1/next.vatra")?;
+    vatra(&lab, "charter apply @draft --out @lt-1/next.vatra")?;
     std::fs::rename(
         lab.node(LT).dir().join("next.vatra"),
         lab.node(LT).dir().join("charter.vatra"),
@@ -210,7 +210,7 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
     };
     let reports = taxii(&lab)?;
     let follower = lab.client(UA).follow_lines(Start::Now)?;
-    vatra(&lab, "charter verify @draft --dir @ua-1")?;
+    vatra(&lab, "charter apply @draft --dir @ua-1")?;
 
     for (subject, kind, field, value) in [
         (
@@ -283,7 +283,7 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
     )?;
     sign(&lab, "@back", &["ua", "lt"])?;
     for node in ["ua-1", "pl-1"] {
-        vatra(&lab, &format!("charter verify @back --dir @{node}"))?;
+        vatra(&lab, &format!("charter apply @back --dir @{node}"))?;
     }
 
     lab.wait_until(SECONDS_MAX, "epoch 3 at LT", || {
@@ -331,7 +331,7 @@ fn extended_cutoff_closes_gap_left_by_deletion_during_removal() -> anyhow::Resul
     )?;
     lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
     lab.node_mut(PL).stop()?;
-    vatra(&lab, "charter verify @draft --dir @ua-1")?;
+    vatra(&lab, "charter apply @draft --dir @ua-1")?;
 
     let wait_for_gap = |lab: &Lab, node: usize, is_reported: bool| {
         lab.wait_until(
@@ -368,7 +368,7 @@ fn extended_cutoff_closes_gap_left_by_deletion_during_removal() -> anyhow::Resul
     );
 
     sign(&lab, "@extension", &["ua", "lt"])?;
-    vatra(&lab, "charter verify @extension --dir @ua-1")?;
+    vatra(&lab, "charter apply @extension --dir @ua-1")?;
     for node in [UA, LT, new] {
         wait_for(&lab, node, &kept, true)?;
         wait_for(&lab, node, &erased, false)?;

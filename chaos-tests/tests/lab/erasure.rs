@@ -218,7 +218,7 @@ fn audit_log_hash_chain_detects_tampering() -> Result<()> {
         "token add",
         r#""token olena","act":"signIn""#,
         r#""healLinks","outcome":"forbidden""#,
-        "charter verify",
+        "charter apply",
         "applyCharter",
     ] {
         assert!(log.contains(expected), "{expected} is missing from {log}");

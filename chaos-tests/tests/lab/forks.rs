@@ -242,7 +242,7 @@ impl RetiredKey {
         let edit = edit.replace("DRAFT", &draft);
         let output = vatra(&self.lab, &format!("charter {edit} --dir @lt-1"))?;
         sign(&self.lab, &draft, &["lt", "pl"])?;
-        vatra(&self.lab, &format!("charter verify {draft} --dir @lt-1"))?;
+        vatra(&self.lab, &format!("charter apply {draft} --dir @lt-1"))?;
         Ok(output.stderr)
     }
 }

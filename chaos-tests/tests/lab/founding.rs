@@ -149,7 +149,7 @@ fn fourth_member_joins_running_federation_without_restarts() -> anyhow::Result<(
     fs::copy(countries.path("draft"), countries.path("copy"))?;
     countries.run_ok("charter sign @draft --member @lt-keys")?;
     countries.run_ok("charter sign @copy --member @pl-keys")?;
-    countries.run_ok("charter verify @draft @copy --dir @lt-1 --out @charter-3")?;
+    countries.run_ok("charter apply @draft @copy --dir @lt-1 --out @charter-3")?;
     countries.wait_epoch(&[0, 1, 2], 3)?;
     countries.run_ok("join accept @charter-3 --dir @ee-1")?;
     countries.start("EE")?;

@@ -324,7 +324,7 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
                 "charter new --member @private/ee.join --out @private/draft --dir @ua-1",
                 "charter sign @private/draft --member @members/ua --dir @ua-1",
                 "charter sign @private/draft --member @members/lt",
-                "charter verify @private/draft --out @private/charter --dir @ua-1",
+                "charter apply @private/draft --out @private/charter --dir @ua-1",
                 "join accept @private/charter --dir @state/five",
             ],
         )?;

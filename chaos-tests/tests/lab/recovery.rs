@@ -97,7 +97,7 @@ fn charter_erases_contacts_of_removed_member() -> Result<()> {
             )?;
         }
 
-        lab.json(0, &format!("charter verify {draft}"))?;
+        lab.json(0, &format!("charter apply {draft}"))?;
         fs::remove_file(&draft)?;
         lab.wait_until(SECONDS_MAX, "the new epoch", || {
             Ok(lab.client(1).status()?["charter_epoch"] != epoch)

@@ -85,7 +85,7 @@ fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<Pat
 
     lab.vatra([
         "charter",
-        "verify",
+        "apply",
         &path_arg(&draft),
         "--out",
         &path_arg(&charter),

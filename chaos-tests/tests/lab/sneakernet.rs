@@ -436,7 +436,7 @@ fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
     }
 
     let next = lab.dir().join("charter-2.vatra");
-    lab.vatra(["charter", "verify", &draft, "--out", &path_arg(&next)])?
+    lab.vatra(["charter", "apply", &draft, "--out", &path_arg(&next)])?
         .expect_code(0)?;
     lab.node_mut(UA).stop()?;
     fs::copy(&next, &charter)?;

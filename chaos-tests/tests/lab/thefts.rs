@@ -71,7 +71,7 @@ fn stolen_root_key_neither_certifies_nor_revokes_after_its_replacement() -> Resu
         "charter new --dir @lt-1 --member @members/ua-new/member.toml --out @draft",
     )?;
     sign(&lab, "@draft", &["lt", "pl"])?;
-    vatra(&lab, "charter verify @draft --dir @lt-1")?;
+    vatra(&lab, "charter apply @draft --dir @lt-1")?;
 
     ensure!(!is_accepted(&lab, thief, lt, "green")?);
     let stolen = lab.keys_of("ua");
@@ -94,7 +94,7 @@ fn removed_member_cannot_publish() -> Result<()> {
     vatra(&lab, "charter new --dir @ua-1 --out @draft")?;
     vatra(&lab, "charter remove @draft PL")?;
     sign(&lab, "@draft", &["ua", "lt"])?;
-    vatra(&lab, "charter verify @draft --dir @ua-1")?;
+    vatra(&lab, "charter apply @draft --dir @ua-1")?;
     vatra(&lab, "quarantine release PL --dir @ua-1")?;
 
     ensure!(!is_accepted(&lab, hostile, ua, "green")?);

@@ -47,7 +47,7 @@ fn make_charter(
             .expect_code(0)?;
     }
 
-    lab.vatra(["charter", "verify", &draft, "--out", &path_arg(&charter)])?
+    lab.vatra(["charter", "apply", &draft, "--out", &path_arg(&charter)])?
         .expect_code(0)?;
     Ok(charter)
 }

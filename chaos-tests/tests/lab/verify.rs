@@ -409,7 +409,7 @@ fn removed_member_is_named_and_the_others_are_verified() -> anyhow::Result<()> {
     cutoffs::vatra(&lab, "charter new --dir @ua-1 --out @draft")?;
     cutoffs::vatra(&lab, "charter remove @draft PL")?;
     cutoffs::sign(&lab, "@draft", &["ua", "lt"])?;
-    cutoffs::vatra(&lab, "charter verify @draft --dir @ua-1")?;
+    cutoffs::vatra(&lab, "charter apply @draft --dir @ua-1")?;
     lab.wait_until(30, "the new charter at lt-1", || {
         Ok(lab.client(1).read("/api/v1/charter")?["epoch"] == 2)
     })?;

@@ -46,7 +46,7 @@ impl FileKind {
     fn description(self) -> &'static str {
         match self {
             FileKind::Charter => {
-                "a charter (sent by the founder or another member, or written by `vatra charter verify DRAFT \
+                "a charter (sent by the founder or another member, or written by `vatra charter apply DRAFT \
                      --out FILE`)"
             }
             FileKind::Draft => "a charter draft (written by `vatra charter new`)",

@@ -160,7 +160,7 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
 /// Returns whether the subcommand `words` is recorded in the audit log.
 fn is_audited(words: &[&str], matches: &ArgMatches) -> bool {
     match words {
-        [.., "run" | "show" | "check" | "list" | "reload"] => false,
+        [.., "run" | "show" | "check" | "list" | "reload" | "verify"] => false,
         // A verification exports nothing.
         ["node", "backup"] => !matches.contains_id("from"),
         [

@@ -14,7 +14,7 @@ mod review;
 mod revoke;
 mod sign;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -97,8 +97,10 @@ that the selected node stores of the member becomes valid. The member regains no
     EraseContacts(erase::EraseArgs),
     /// Display a draft and sign it with a member's root key.
     Sign(sign::SignArgs),
-    /// Verify a charter or draft, merge signed copies of a draft, and install the result.
+    /// Check the signatures of a charter, or of a draft and its signed copies. Installs nothing.
     Verify(VerifyArgs),
+    /// Merge the signed copies of a draft, and install the new epoch on a node or write it to a file.
+    Apply(ApplyArgs),
     /// Show a charter, draft or join request, or the current charter of the selected node.
     Show(ShowArgs),
 }
@@ -146,11 +148,20 @@ pub(crate) struct RemoveArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct VerifyArgs {
+    /// Charter or draft file.
+    file: PathBuf,
+    /// Copies of the draft signed by other members.
+    #[arg(value_name = "COPY")]
+    copies: Vec<PathBuf>,
+}
+
+#[derive(Debug, Args)]
 #[command(
     after_help = "With --api or --dir, a draft that has enough signatures is sent to that node, which replicates it to the others."
 )]
-pub(crate) struct VerifyArgs {
-    /// Charter or draft file to verify.
+pub(crate) struct ApplyArgs {
+    /// Draft file.
     file: PathBuf,
     /// Copies of the draft signed by other members.
     #[arg(value_name = "COPY")]
@@ -224,7 +235,8 @@ pub(crate) fn run(
         }
         CharterCommand::Quota(args) => print_draft(&quota::run(&args)?, target, out),
         CharterCommand::Sign(args) => sign::run(&args, target, out),
-        CharterCommand::Verify(args) => verify(&args, target, out),
+        CharterCommand::Verify(args) => verify(&args, out),
+        CharterCommand::Apply(args) => apply(&args, target, out),
         CharterCommand::Show(args) => show(&args, target, out),
     }
 }
@@ -279,13 +291,16 @@ fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     print_draft(&draft, target, out)
 }
 
-fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+fn verify(args: &VerifyArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     if is_draft(&args.file)? {
-        return verify_draft(args, target, out);
+        let (draft, _) = finish_draft(&args.file, &args.copies)?;
+        print_votes(&draft, None, out)?;
+        print::hint("nothing was installed; install the epoch with `vatra charter apply`");
+        return Ok(Exit::Success);
     }
-    if !args.copies.is_empty() || args.out.is_some() {
+    if !args.copies.is_empty() {
         return Err(usage(
-            "signed copies and --out apply only to a draft, but this file is a finished charter",
+            "signed copies apply only to a draft, but this file is a finished charter",
         ));
     }
 
@@ -303,22 +318,44 @@ fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         ))?;
     }
 
-    if target.is_selected() {
-        print::hint("nothing was installed; install a finished charter with `vatra join accept`");
-    }
-
+    print::hint("nothing was installed; install a finished charter with `vatra join accept`");
     Ok(Exit::Success)
 }
 
-fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut draft = CharterDraft::read(&args.file)?;
-    for path in &args.copies {
+fn apply(args: &ApplyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    if !is_draft(&args.file)? {
+        read_charter(&args.file)?;
+        return Err(usage(
+            "this file is a finished charter; install it with `vatra join accept`",
+        ));
+    }
+
+    let (draft, charter) = finish_draft(&args.file, &args.copies)?;
+    if let Some(path) = &args.out {
+        write_public(path, &charter.encode())?;
+
+        if !target.is_selected() {
+            print_votes(&draft, None, out)?;
+            print::hint("nothing was installed; install the new file with `vatra join accept`");
+            return Ok(Exit::Success);
+        }
+    }
+
+    let installed = CharterHolder::select(target)?.install(&charter)?;
+    print_votes(&draft, Some(&installed), out)?;
+    installed.report(out)
+}
+
+/// Merges the signed `copies` into the draft in `file`, and returns it with the charter that has its epoch.
+fn finish_draft(file: &Path, copies: &[PathBuf]) -> anyhow::Result<(CharterDraft, Charter)> {
+    let mut draft = CharterDraft::read(file)?;
+    for path in copies {
         draft.merge(&CharterDraft::read(path)?)?;
     }
 
     let votes = draft.votes()?;
-    let charter = match draft.finish() {
-        Ok(charter) => charter,
+    match draft.finish() {
+        Ok(charter) => Ok((draft, charter)),
         Err(_) if votes.have < votes.need => {
             let signers = codes(&draft.signers()?);
             anyhow::bail!(
@@ -326,35 +363,24 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
                 draft.epoch_number()
             );
         }
-        Err(error) => return Err(error),
-    };
-    if let Some(path) = &args.out {
-        write_public(path, &charter.encode())?;
+        Err(error) => Err(error),
     }
+}
 
-    let mut installed = None;
-    if target.is_selected() {
-        installed = Some(CharterHolder::select(target)?.install(&charter)?);
-    }
-
+fn print_votes(
+    draft: &CharterDraft,
+    installed: Option<&Installed>,
+    out: &mut Printer,
+) -> anyhow::Result<()> {
+    let votes = draft.votes()?;
     let result = json!({
         "epoch": draft.epoch_number(), "signatures": votes.have, "signatures_required": votes.need, "valid": true,
-        "held": installed.as_ref().map(Installed::to_json),
+        "held": installed.map(Installed::to_json),
     });
+
     let line = format!("epoch {} is valid: {votes}", draft.epoch_number());
     out.json_or_line(&result, &line)?;
-
-    if let Some(installed) = installed {
-        return installed.report(out);
-    }
-    if args.out.is_none() {
-        print::hint(
-            "nothing was installed; add --api URL or --dir DIR to send the charter to a node, which replicates it to \
-             all others, or --out FILE to save it",
-        );
-    }
-
-    Ok(Exit::Success)
+    Ok(())
 }
 
 fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {

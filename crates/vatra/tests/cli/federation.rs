@@ -32,7 +32,7 @@ fn federation(home: &Path) {
     );
     succeed(home, "charter sign draft --member UA");
     succeed(home, "charter sign draft --member PL");
-    succeed(home, "charter verify draft --out charter.vatra");
+    succeed(home, "charter apply draft --out charter.vatra");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn charter_requires_majority_and_detects_tampering() {
 
     for (draft, signer) in [("draft", "LT"), ("coup", "UA")] {
         succeed(home, &format!("charter sign {draft} --member {signer}"));
-        let error = fail(home, &format!("charter verify {draft} --out charter.vatra"));
+        let error = fail(home, &format!("charter apply {draft} --out charter.vatra"));
         let expected = format!("1 of 2 required signatures; signed by {signer}");
         assert!(error.contains(&expected), "{error}");
         assert!(!home.join("charter.vatra").exists());
@@ -146,7 +146,7 @@ fn charter_requires_majority_and_detects_tampering() {
     let error = fail(home, "charter new --from draft --out third");
     assert!(
         error.contains("draft is a draft of epoch 1 of a charter")
-            && error.contains("charter verify DRAFT --out"),
+            && error.contains("charter apply DRAFT --out"),
         "{error}"
     );
 
@@ -157,7 +157,7 @@ fn charter_requires_majority_and_detects_tampering() {
     );
     succeed(home, "charter sign copy --member PL");
     assert!(
-        succeed(home, "charter verify draft copy --out charter.vatra")
+        succeed(home, "charter apply draft copy --out charter.vatra")
             .contains("2 of 2 required signatures")
     );
     assert!(succeed(home, "charter verify charter.vatra").contains("is valid"));
@@ -183,7 +183,7 @@ fn charter_requires_majority_and_detects_tampering() {
         fail(home, "charter add second EE/member.toml").contains("cannot change a signed draft")
     );
     succeed(home, "charter sign second --member LT");
-    succeed(home, "charter verify second --out charter-2.vatra");
+    succeed(home, "charter apply second --out charter-2.vatra");
     assert!(succeed(home, "charter show charter-2.vatra").contains("epoch 2"));
 }
 

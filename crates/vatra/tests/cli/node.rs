@@ -622,7 +622,7 @@ fn revoked_node_reports_revocation_and_remedy() {
         );
     }
 
-    succeed(home, "charter verify draft-2 --out charter-2.vatra");
+    succeed(home, "charter apply draft-2 --out charter-2.vatra");
     fs::copy(
         home.join("charter-2.vatra"),
         home.join("lab/lt-1/charter.vatra"),
