@@ -285,6 +285,22 @@ def found_federation(work):
     sh(f"mkdir keys; ln -s ../ua-keys keys/ua; cp {NODES}/kyiv-1/charter.vatra .")
 
 
+def default_node():
+    """Checks that a command without a target uses an installed node only if there is no other."""
+    sh("vatra alert list", (2,))
+
+    others = [node for node in NODES.iterdir() if node.name != "kyiv-1"]
+    hide_others = "".join(f"mount -t tmpfs none {node}; " for node in others)
+    for command, code in (
+        ("vatra alert list", 0),
+        ("VATRA_TOKEN=wrong vatra alert list", 1),
+        ("VATRA_TOKEN= vatra alert list", 2),
+        ("VATRA_API= vatra alert list", 2),
+        ("vatra token list", 2),
+    ):
+        sh(f"unshare --mount sh -ec '{hide_others}{command}'", (code,))
+
+
 def paging():
     """Plays the page about paging, with a local gateway that records the pages."""
     pages = []
@@ -347,6 +363,7 @@ def daily_operation():
     play("sizing.md")
     play("network.md")
     play("running.md")
+    default_node()
     play(
         "access.md", {"vatra node reload": lambda: configure("access.md", "[api.oidc]")}
     )

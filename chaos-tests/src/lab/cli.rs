@@ -53,7 +53,8 @@ impl<'a> Cli<'a> {
 ///
 /// Kills the command and fails if it exceeds the timeout.
 pub(crate) fn run(command: &mut Command) -> anyhow::Result<CommandOutput> {
-    command.env_remove("VATRA_API").env_remove("VATRA_TOKEN");
+    // An empty address also keeps the command away from a node that is installed on this host.
+    command.env("VATRA_API", "").env_remove("VATRA_TOKEN");
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -49,6 +49,7 @@ mod tlp;
 mod token;
 mod verify;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -179,13 +180,15 @@ pub(crate) fn main() -> ExitCode {
     if let Err(error) = vatra_config::privileges::disable_core_dumps() {
         print::warning(&format!("failed to disable core dumps: {error}"));
     }
-    let matches = match privileges::switch_user(matches) {
+
+    let default_dir = target::default_directory(&matches);
+    let matches = match privileges::switch_user(matches, default_dir.as_deref()) {
         Ok(matches) => matches,
         Err(error) => return exit::report(&error).into(),
     };
 
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let code = match run(cli) {
+    let code = match run(cli, default_dir) {
         Ok(code) => code,
         Err(error) => exit::report(&hints::name_options(error, &command, &matches)).into(),
     };
@@ -193,8 +196,15 @@ pub(crate) fn main() -> ExitCode {
     code
 }
 
-fn run(cli: Cli) -> anyhow::Result<ExitCode> {
-    let Cli { target, command } = cli;
+fn run(cli: Cli, default_dir: Option<PathBuf>) -> anyhow::Result<ExitCode> {
+    let Cli {
+        mut target,
+        command,
+    } = cli;
+    if let Some(dir) = default_dir {
+        target.use_default(dir)?;
+    }
+
     let mut out = Printer::new(target.json);
     let exit: Exit = match command {
         Command::Alert(command) => alert::run(command, &target, &mut out)?,

@@ -22,7 +22,7 @@ use super::exit::{Exit, usage};
 use super::input;
 use super::node::parse_socket_address;
 use super::print::{self, Printer};
-use super::target::Target;
+use super::target::{NODES_DIR, Target};
 
 /// Default port for links.
 const MESH_PORT: u16 = 4100;
@@ -328,7 +328,7 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
 
     let exit = installed.report(out)?;
     if let Some(dir) = new_dir {
-        let start = match dir.strip_prefix("/var/lib/vatra") {
+        let start = match dir.strip_prefix(NODES_DIR) {
             Ok(name) if name.components().count() == 1 => {
                 format!("systemctl enable --now vatra@{}", name.display())
             }

@@ -10,7 +10,10 @@ use vatra_config::privileges;
 /// Switches from root to the user of the selected node, and returns the arguments with which to run the command.
 ///
 /// The switch is irreversible, unless the command has other files to access on behalf of the operator.
-pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
+pub(super) fn switch_user(
+    matches: ArgMatches,
+    default_dir: Option<&Path>,
+) -> anyhow::Result<ArgMatches> {
     let mut words = Vec::new();
     let mut leaf = &matches;
     while let Some((word, inner)) = leaf.subcommand() {
@@ -27,7 +30,7 @@ pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
             .map(PathBuf::as_path)
     };
 
-    let dir = paths("dir").next();
+    let dir = paths("dir").next().or(default_dir);
     if let Some(dir) = dir {
         privileges::become_node_user(dir)?;
     }

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
-use clap::Args;
+use clap::{ArgMatches, Args};
 use vatra_api_types::routes::Live;
 use vatra_client::Error;
 use vatra_client::blocking::wait;
-use vatra_config::{ADMIN_TOKEN_FILE, ConfigFile, HELPER_TOKEN_FILE};
+use vatra_config::{ADMIN_TOKEN_FILE, CONFIG_FILE, ConfigFile, HELPER_TOKEN_FILE};
 
 use super::api::{Api, IO_TIMEOUT, TlsArgs};
 use super::exit::usage;
@@ -20,7 +20,8 @@ use super::exit::usage;
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Node and output")]
 pub(crate) struct Target {
-    /// Node directory. The API address is read from its node.toml and the token from its admin.token.
+    /// Node directory. The API address is read from its node.toml and the token from its admin.token. Without this
+    /// option, --api and VATRA_API, commands that only call the API use the only node in /var/lib/vatra.
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// URL of the node's API, such as http://127.0.0.1:4101 (https:// for TLS). Overrides --dir, which overrides the
@@ -42,6 +43,8 @@ pub(crate) struct Target {
 
 /// Maximum size of a token file in bytes.
 const TOKEN_BYTES_MAX: u64 = 4096;
+/// The parent of the node directories that the systemd unit runs.
+pub(super) const NODES_DIR: &str = "/var/lib/vatra";
 
 impl Target {
     /// Selects the node in `dir`, as `--dir` does.
@@ -50,6 +53,22 @@ impl Target {
             dir: Some(dir.to_owned()),
             ..Target::default()
         }
+    }
+
+    /// Selects the node that [`default_directory`] has found.
+    pub(super) fn use_default(&mut self, dir: PathBuf) -> anyhow::Result<()> {
+        self.dir = Some(dir);
+
+        // Whoever has set a token must not act with the admin token of a directory that they did not name.
+        if self.token.is_none() && std::env::var_os("VATRA_TOKEN").is_some() {
+            let token = env_var("VATRA_TOKEN")?;
+            self.token =
+                Some(token.ok_or_else(|| {
+                    usage("VATRA_TOKEN is empty; set it to a token, or unset it")
+                })?);
+        }
+
+        Ok(())
     }
 
     /// Returns a client for the selected node, with the default timeout. Sends no request.
@@ -172,6 +191,39 @@ impl Target {
             usage("this command requires a node directory; specify it with --dir DIR")
         })
     }
+}
+
+/// Returns the directory of this host's only installed node, if the command selects no node and only calls the API.
+pub(super) fn default_directory(matches: &ArgMatches) -> Option<PathBuf> {
+    let (command, inner) = matches.subcommand()?;
+    let only_calls_api = match command {
+        "alert" | "audience" | "console" | "contact" | "digest" | "doctor" | "duty" | "erase"
+        | "exercise" | "inbox" | "link" | "quarantine" | "search" | "sink" | "source"
+        | "status" | "subscription" | "tail" => true,
+        "bundle" => inner.subcommand_name() != Some("inspect"),
+        "node" => inner.subcommand_name() == Some("reload"),
+        _ => false,
+    };
+
+    // An empty variable counts too, because a script that meant another node must not reach this one.
+    let is_selected = matches.contains_id("dir")
+        || matches.contains_id("api")
+        || std::env::var_os("VATRA_API").is_some();
+    if is_selected || !only_calls_api {
+        return None;
+    }
+
+    only_node_in(Path::new(NODES_DIR))
+}
+
+fn only_node_in(parent: &Path) -> Option<PathBuf> {
+    let entries = fs::read_dir(parent).ok()?.flatten();
+    let mut nodes = entries
+        .map(|entry| entry.path())
+        .filter(|dir| dir.join(CONFIG_FILE).exists());
+
+    let first = nodes.next()?;
+    nodes.next().is_none().then_some(first)
 }
 
 /// Returns the trimmed value of an environment variable, treating an empty value as unset.

@@ -8,7 +8,8 @@ pub(crate) fn run(home: &Path, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_vatra"))
         .args(arguments)
         .current_dir(home)
-        .env_remove("VATRA_API")
+        // An empty address also keeps the command away from a node that is installed on this host.
+        .env("VATRA_API", "")
         .env_remove("VATRA_TOKEN")
         .stdin(Stdio::null())
         .output()
