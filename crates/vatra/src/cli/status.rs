@@ -286,18 +286,13 @@ fn details(status: &Status) -> Vec<(&'static str, String)> {
         .unwrap_or_default();
     let mut details = vec![
         ("name", status.name.clone()),
-        ("node", status.node.to_string()),
         ("member", status.member.to_string()),
         ("site", status.site.clone()),
-        ("incarnation", format!("{:016x}", status.incarnation.0)),
         ("version", status.version.clone()),
         ("started_at", status.started_at.to_string()),
         ("charter_epoch", status.charter_epoch.to_string()),
-        ("charter_hash", status.charter_hash.clone()),
-        ("position", status.position.0.to_string()),
         ("alerts", status.alerts.to_string()),
         ("contacts", status.contacts.to_string()),
-        ("digest", status.digest.to_string()),
         (
             "store",
             format!(

@@ -99,7 +99,10 @@ fn publish_sends_fields_idempotency_key_and_token() {
     let node = FakeNode::start(|_| Response::json(201, &write_result()));
     let output = vatra(&node, &PUBLISH);
     assert_eq!(output.status.code(), Some(0));
-    assert_eq!(stdout(&output), format!("published {id} at position 7\n"));
+    assert_eq!(
+        stdout(&output),
+        format!("published {id} (reference NENT-QAXB) at position 7\n")
+    );
 
     let request = node.requests().remove(0);
     assert_eq!(request.method.as_str(), "POST");

@@ -154,7 +154,8 @@ pub(crate) fn publish(
     } else {
         "already published:"
     };
-    print_write_result(&written, &format!("{verb} {}", written.id), out)
+    let summary = format!("{verb} {} (reference {})", written.id, written.id.code());
+    print_write_result(&written, &summary, out)
 }
 
 /// Updates fields of an alert.
@@ -225,8 +226,10 @@ pub(crate) fn readdress(
     out.json_or_line(
         &result,
         &format!(
-            "{} replaces {id} at position {}",
-            result.written.id, result.written.position
+            "{} (reference {}) replaces {id} at position {}",
+            result.written.id,
+            result.written.id.code(),
+            result.written.position
         ),
     )?;
 
