@@ -17,7 +17,7 @@ mkdir -p "$work"/{package,image,root/etc,state/var/lib/vatra}
 
 dpkg-deb -x "$package" "$work/package"
 time=$(stat -c %Y "$work/package/usr/bin/vatra")
-(cd "$work/package" && cp --parents usr/bin/vatra usr/share/doc/vatra/copyright "$work/root")
+(cd "$work/package" && cp --parents usr/bin/vatra usr/share/doc/vatra/{copyright,LICENSES.gz} "$work/root")
 ldd "$work/root/usr/bin/vatra" | grep -o '/[^ ]*' | xargs cp -L --parents -t "$work/root"
 cp -L --parents -t "$work/root" /usr/share/doc/{libc6,libgcc-s1}/copyright
 echo 'vatra:x:65532:65532::/var/lib/vatra:/' > "$work/root/etc/passwd"

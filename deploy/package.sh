@@ -4,12 +4,12 @@
 #   vatra_VERSION_ARCH.deb   vatra and vatra-chaos, manual, manual pages, completions, systemd units and their service user
 #   vatra_VERSION_ARCH.tar.gz  the same files, for /usr/local on other distributions
 #   vatra_VERSION.cdx.json   CycloneDX SBOM of the binaries
+#   vatra-VERSION-*.whl      the Python client
 #   SHA256SUMS               checksums of these files
 #
 # The build is reproducible: the same commit and toolchain produce byte-identical files. All timestamps are set to the
 # commit time, and the binary contains no paths from the build host.
-set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source "$(dirname "${BASH_SOURCE[0]}")/../.ci/environment.sh"
 umask 022
 export LC_ALL=C
 
@@ -44,7 +44,7 @@ cp -r --no-preserve=mode deploy/chart deploy/compose.node.yaml "$share/doc/vatra
   python3 deploy/sbom.py licences
   printf '\n%s\n\n' "They also include some of the following sample data:"
   cat crates/service/vatra-formats/data/{NOTICE.md,kev/LICENSE,misp/LICENSE}
-} > "$share/doc/vatra/copyright"
+} > "$share/doc/vatra/LICENSES"
 
 rm -rf dist
 mkdir dist
@@ -57,6 +57,11 @@ rm -r "$tree/local"
 # Adapt file locations and formats to Debian conventions.
 gzip -9n "$share"/man/man1/*.1
 mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
+
+# Debian Policy, section 12.5: the copyright file refers to common licences instead of repeating them.
+gzip -9n "$share/doc/vatra/LICENSES"
+cat deploy/debian/copyright LICENSE-MIT > "$share/doc/vatra/copyright"
+
 mkdir "$tree/DEBIAN"
 install -m 755 deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm "$tree/DEBIAN/"
 (cd "$tree" && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
@@ -67,4 +72,9 @@ sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \
 
 dpkg-deb --root-owner-group --build "$tree" "dist/vatra_${version}_$architecture.deb" >/dev/null
 python3 deploy/sbom.py sbom "$build" > "dist/vatra_$version.cdx.json"
+
+.ci/install-tools.sh python
+"$tools/python/bin/pip" wheel --quiet --disable-pip-version-check --no-build-isolation --no-index --wheel-dir dist \
+  ./clients/python
+
 (cd dist && sha256sum -- * > SHA256SUMS && cat SHA256SUMS)
