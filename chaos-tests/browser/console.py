@@ -561,6 +561,10 @@ def incident_on_a_phone(ua, lt):
     ua.go("#/board")
     ua.find("tr[data-id]")
     ua.check_width("the board")
+    ua.find("#bar .clearance", "TLP:")
+    top = "return document.querySelector('main').getBoundingClientRect().top"
+    ua.until("a header within a sixth of the screen", lambda: ua.run(top) <= 844 / 6)
+
     ua.go(f"#/alert/{alert}")
     ua.find(".todo ol li:nth-child(2)", "Report it.")
     ua.find(".prose", "203.0.113[.]10\n203.0.113[.]11\nDo not open <img src=x>")

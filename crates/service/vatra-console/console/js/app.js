@@ -29,7 +29,7 @@ import {
   switchLanguage,
   t,
 } from './lib/i18n.js';
-import { tlpText } from './lib/icons.js';
+import { tlpBadge } from './lib/icons.js';
 import { openInbox, openSubmission } from './alert/inbox.js';
 import { openIntegrations } from './mesh/integrations.js';
 import { markPrintedPages } from './lib/marking.js';
@@ -186,12 +186,15 @@ function renderHeader() {
     clockText,
     h(
       'span',
-      {
-        class: 'me',
-        title: t('app.clearance', { tlp: tlpText(me.clearance) }),
-      },
+      { class: 'me' },
       me.name,
       me.name !== me.role && h('b', label('role', me.role)),
+    ),
+    h(
+      'span',
+      { class: 'clearance', title: t('app.clearanceHint') },
+      h('small', t('app.clearance')),
+      tlpBadge(me.clearance),
     ),
     alarmButton,
     themeButton,

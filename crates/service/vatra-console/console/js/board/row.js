@@ -164,8 +164,6 @@ function tags(alert, text) {
       h('b', { class: 'tag warn' }, t('tag.statusConflict')),
     alert.responses[ownMember()]?.outdated &&
       h('b', { class: 'tag warn' }, t('tag.changed')),
-    !['green', 'clear'].includes(alert.tlp) &&
-      h('b', { class: 'tag' }, tlpText(alert.tlp)),
     alert.audience && sealedBadge(alert.audience),
     comments > 0 &&
       h('span', { class: 'tag' }, t('tag.comments', { count: comments })),
@@ -273,6 +271,9 @@ export function alertRow(id, alert, columns, isWide, isNew) {
       ),
       h(
         'small',
+        // The label comes first, because a narrow screen cuts off the end of this line.
+        !['green', 'clear'].includes(alert.tlp) &&
+          h('b', { class: 'tag label' }, tlpText(alert.tlp)),
         categories.join(' · '),
         ended &&
           alert.exercise &&

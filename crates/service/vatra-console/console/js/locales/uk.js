@@ -28,7 +28,8 @@ export const MESSAGES = {
   'app.searchLabel': 'Пошук',
   'app.clockTooltip': 'Час вузла',
   'app.clockSeconds': ':{seconds} UTC',
-  'app.clearance': 'Допуск: {tlp}',
+  'app.clearance': 'Допуск',
+  'app.clearanceHint': 'Оповіщення із суворішою позначкою не показано.',
   'app.themeTooltip': 'Тема: автоматична, темна або світла',
   'app.signOut': 'Вийти',
   'app.unexpectedError':
