@@ -9,7 +9,7 @@ use vatra_formats::import::cap::{FeedLink, Lineage, XML_BYTES_MAX, feed_links};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
 use vatra_protocol::Class;
 use vatra_schema::draft::AlertDraft;
-use vatra_schema::enums::{AlertStatus, Severity, Tlp};
+use vatra_schema::enums::{AlertStatus, Severity, Tlp, Urgency};
 
 use crate::{all, drafts, problems, skipped};
 
@@ -315,4 +315,19 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn merged_blocks_have_the_highest_urgency() {
+    let blocks = ["Future", "Immediate", "Past"].map(|urgency| {
+        format!("<info><event>Flood</event><urgency>{urgency}</urgency><severity>Severe</severity></info>")
+    });
+    let text = format!(
+        "<alert xmlns='urn:oasis:names:tc:emergency:cap:1.2'><identifier>1</identifier><sender>a</sender>\
+         <sent>2026-11-02T01:00:00Z</sent><status>Actual</status><msgType>Alert</msgType><scope>Public</scope>{}</alert>",
+        blocks.concat()
+    );
+
+    let found = drafts(text.as_bytes(), Format::Cap, &ImportDefaults::default());
+    assert_eq!(found[0].urgency, Some(Urgency::Immediate));
 }

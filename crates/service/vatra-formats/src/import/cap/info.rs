@@ -107,7 +107,11 @@ pub(super) fn build(
     }
 
     builder.lang = Some(warning.lang.clone());
-    builder.urgency = word(main, "urgency").and_then(|word| Urgency::find(&word));
+
+    // The most urgent block decides, because a warning for the future pages nobody.
+    let urgencies = infos.iter().filter_map(|info| word(*info, "urgency"));
+    builder.urgency = urgencies.filter_map(|word| Urgency::find(&word)).min();
+
     // CAP 1.0 had the value "Very Likely", which later versions treat as "Likely".
     builder.certainty =
         word(main, "certainty").and_then(|word| Certainty::find(word.trim_start_matches("very ")));
