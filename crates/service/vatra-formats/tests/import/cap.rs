@@ -93,6 +93,30 @@ fn real_messages_keep_their_areas_languages_and_encoding() {
 }
 
 #[test]
+fn order_within_an_area_does_not_change_it() {
+    let mut parts = Vec::new();
+    for number in 1..=2 {
+        parts.push(format!("<polygon>0,0 0,{number} 1,1 0,0</polygon>"));
+        parts.push(format!("<circle>1,1 {number}</circle>"));
+        for scheme in ["ISO 3166-2", "EMMA_ID"] {
+            parts.push(format!(
+                "<geocode><valueName>{scheme}</valueName><value>UA-1{number}</value></geocode>"
+            ));
+        }
+    }
+
+    let areas = |parts: &[String]| {
+        let ending = format!("{}</area>", parts.concat());
+        let text = message(1, "Alert", &[]).replace("</area>", &ending);
+        draft(text.as_bytes()).areas
+    };
+    let original = areas(&parts);
+
+    parts.reverse();
+    assert_eq!(areas(&parts), original);
+}
+
+#[test]
 fn messages_of_one_chain_yield_only_the_latest() {
     let ids = |draft: &AlertDraft| {
         Vec::from_iter(

@@ -57,7 +57,19 @@ pub(super) fn read(
         collector.invalid,
         "polygons, circles or codes were invalid; see the source.",
     );
-    builder.areas = collector.areas.into_values().collect();
+    builder.areas = collector.areas.into_values().map(normalise).collect();
+}
+
+/// Sorts the parts of an area, so that a reissue that lists them in another order is not a material change.
+fn normalise(mut area: Area) -> Area {
+    area.codes.sort();
+    area.polygons.sort();
+    area.circles.sort();
+    for codes in area.geocodes.values_mut() {
+        codes.sort();
+    }
+
+    area
 }
 
 /// Returns the descriptions in `translated` by those in `original`, as far as they differ.
