@@ -30,6 +30,8 @@ pub const ID_PREFIX: &str = "rota-";
 const HORIZON_MS: u64 = 366 * 24 * 3_600_000;
 /// Maximum number of occurrences, including past ones, that are computed for one file.
 const OCCURRENCES_MAX: usize = 500_000;
+/// Maximum difference between our midnight and that of the organiser of an all-day series.
+const MIDNIGHT_TOLERANCE_MS: u64 = 12 * 3_600_000;
 
 /// One occurrence of an event.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +64,7 @@ pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Event>, F
         default_zone: calendar_zone(&calendar).or(zone),
         horizon: now.plus(HORIZON_MS),
         budget: OCCURRENCES_MAX,
+        last_starts: BTreeMap::new(),
     };
 
     let lines = (1..)
@@ -82,7 +85,7 @@ pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Event>, F
     events.retain(|(event, _)| !revisions.is_outdated(event, &expansion));
 
     let mut overridden = BTreeMap::<_, Vec<LocalTime>>::new();
-    let mut occurrences = Vec::new();
+    let mut expanded = Vec::new();
     for (event, line) in events {
         let replaced = overridden.entry(event.uid()).or_default();
         let mut found = expansion
@@ -90,7 +93,15 @@ pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Event>, F
             .map_err(|problem| invalid(line, &format!("the event {problem}")))?;
 
         found.retain(|event| event.to > now && event.from < expansion.horizon);
-        occurrences.append(&mut found);
+        expanded.push((event, found));
+    }
+
+    // The end of a series is known only after its expansion, which needs its overrides first.
+    let mut occurrences = Vec::new();
+    for (event, found) in expanded {
+        if !revisions.is_cut_off(event, &expansion) {
+            occurrences.extend(found);
+        }
     }
 
     occurrences.sort();
@@ -178,6 +189,8 @@ impl LocalTime {
 #[derive(Default)]
 struct Revisions<'a> {
     latest: BTreeMap<(&'a str, Option<WallMs>), i64>,
+    /// The latest `DTSTAMP` of each revision, which decides between its copies (RFC 5546, section 2.1.5).
+    stamps: BTreeMap<(&'a str, Option<WallMs>, i64), Option<WallMs>>,
     /// The revisions that cancel a whole series, with its overrides.
     cancellations: BTreeSet<(&'a str, i64)>,
 }
@@ -187,6 +200,10 @@ impl<'a> Revisions<'a> {
         let Some((uid, occurrence)) = expansion.identity(event) else {
             return;
         };
+
+        let revision = (uid, occurrence, sequence(event));
+        let latest_stamp = self.stamps.entry(revision).or_default();
+        *latest_stamp = stamp(event).max(*latest_stamp);
 
         // A series that deletes an occurrence also replaces the earlier overrides of it.
         let mut subjects = vec![occurrence];
@@ -210,11 +227,37 @@ impl<'a> Revisions<'a> {
             return false;
         };
 
+        let latest_stamp = self.stamps.get(&(uid, occurrence, sequence(event)));
+        if latest_stamp.is_some_and(|latest| stamp(event) < *latest) {
+            return true;
+        }
+
         let series = self.latest.get(&(uid, None));
         let cancelled = series.filter(|latest| self.cancellations.contains(&(uid, **latest)));
         let latest = self.latest.get(&(uid, occurrence)).max(cancelled);
         latest.is_some_and(|latest| sequence(event) < *latest)
     }
+
+    /// Returns whether `event` overrides an occurrence after the end of a later revision of its series.
+    fn is_cut_off(&self, event: &'a ICalendarComponent, expansion: &Expansion<'_>) -> bool {
+        let Some((uid, Some(original))) = expansion.identity(event) else {
+            return false;
+        };
+        let Some(last_start) = expansion.last_starts.get(uid) else {
+            return false;
+        };
+
+        let series = self.latest.get(&(uid, None));
+        let is_older = series.is_some_and(|latest| sequence(event) < *latest);
+
+        // The expansion stops at the horizon, but the series may continue.
+        is_older && original > *last_start && original < expansion.horizon
+    }
+}
+
+fn stamp(event: &ICalendarComponent) -> Option<WallMs> {
+    let time = value_of(event, &Property::Dtstamp)?.as_partial_date_time()?;
+    Some(local_time(time, Some(TimeZone::UTC))?.instant())
 }
 
 fn sequence(event: &ICalendarComponent) -> i64 {
@@ -229,6 +272,8 @@ struct Expansion<'a> {
     horizon: WallMs,
     /// The number of occurrences that may still be computed.
     budget: usize,
+    /// The latest time that can name an occurrence of each expanded series, by `UID`.
+    last_starts: BTreeMap<String, WallMs>,
 }
 
 impl Expansion<'_> {
@@ -284,6 +329,7 @@ impl Expansion<'_> {
             starts.extend(self.recurrences(event, &first)?);
         }
         starts.push(first);
+        self.record_last_start(event, &starts);
         starts.retain(|start| excluded.insert(start.instant()));
 
         let title = Arc::<str>::from(texts_of(event, &Property::Summary));
@@ -298,6 +344,22 @@ impl Expansion<'_> {
             line,
         };
         Ok(starts.into_iter().map(occurrence).collect())
+    }
+
+    fn record_last_start(&mut self, event: &ICalendarComponent, starts: &[LocalTime]) {
+        let Some((uid, None)) = self.identity(event) else {
+            return;
+        };
+
+        let tolerance_ms = if is_whole_day(event) {
+            MIDNIGHT_TOLERANCE_MS
+        } else {
+            0
+        };
+        let last = self.last_starts.entry(uid.to_owned()).or_insert(WallMs(0));
+        for start in starts {
+            *last = start.instant().plus(tolerance_ms).max(*last);
+        }
     }
 
     /// Returns the length of an event on the wall clock of its start.
@@ -364,7 +426,7 @@ impl Expansion<'_> {
 
             // Exchange ends an all-day series at the midnight of its last day, in a zone that need not be ours.
             let tolerance_ms = if is_midnight_elsewhere {
-                12 * 3_600_000
+                MIDNIGHT_TOLERANCE_MS
             } else {
                 0
             };
@@ -638,10 +700,14 @@ mod tests {
     }
 
     #[test]
-    fn highest_sequence_decides_in_any_order() {
+    fn latest_revision_decides_in_any_order() {
         let deletion = format!("{NIGHTS}|SEQUENCE:3|EXDATE:20261025T180000Z");
         let cancellation = format!("{NIGHTS}|SEQUENCE:1|STATUS:CANCELLED");
         let revision = format!("{NIGHTS}|SEQUENCE:3");
+        let earlier_copy = format!("{revision}|DTSTAMP:20261001T080000Z");
+        let later_copy = format!("{deletion}|DTSTAMP:20261002T080000Z");
+        let one_night = revision.replace("UNTIL=20261026T180000Z", "COUNT=1");
+        let two_nights = revision.replace("UNTIL=20261026", "UNTIL=20261025");
         let swap = |name: &str, sequence: u8| {
             format!(
                 "UID:a|SUMMARY:{name}|SEQUENCE:{sequence}|RECURRENCE-ID:20261025T180000Z|\
@@ -655,6 +721,10 @@ mod tests {
             (vec![NIGHTS, &deletion], &deleted[..]),
             (vec![NIGHTS, &swap("Eva", 0), &cancellation], &[]),
             (vec![&swap("Eva", 1), &deletion], &deleted),
+            (vec![&earlier_copy, &later_copy], &deleted),
+            (vec![&swap("Eva", 1), &one_night], &swapped[..1]),
+            (vec![&swap("Eva", 1), &two_nights], &swapped[..2]),
+            (vec![&swap("Eva", 3), &one_night], &swapped[..2]),
             (vec![&swap("Ivo", 1), &swap("Eva", 2), &revision], &swapped),
         ] {
             assert_eq!(rota(&events).unwrap(), expected);
