@@ -50,13 +50,19 @@ pub fn detect_for_import(head: &[u8], name: &str) -> Result<Option<Format>, Impo
     if matches!(format, None | Some(Format::List | Format::Csv)) {
         list::refuse_zone(text)?;
     }
-    if format == Some(Format::Csv) && list::has_unknown_columns(text) {
-        let detail = "the table has no known heading, so it may list values that are not threats";
-        let remedy = "check that every row is a threat, and then add --format csv";
-        return Err(ImportProblem::new("", detail).with_remedy(remedy));
-    }
 
-    Ok(format)
+    let remedy = match format {
+        Some(Format::Csv) if list::has_unknown_columns(text) => {
+            "check that every row is a threat, and then add --format csv"
+        }
+        Some(Format::List | Format::Csv) if list::has_unknown_bar_columns(text) => {
+            "check that every row is a threat, and then add --format list"
+        }
+        _ => return Ok(format),
+    };
+
+    let detail = "the table has no known heading, so it may list values that are not threats";
+    Err(ImportProblem::new("", detail).with_remedy(remedy))
 }
 
 /// Detects a JSON format from the keys that are characteristic of it.

@@ -12,7 +12,7 @@ use vatra_schema::alert_elements::Indicator;
 use vatra_schema::enums::{AlertKind, Handling, Severity};
 use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 
-pub(super) use self::table::has_unknown_columns;
+pub(super) use self::table::{has_unknown_bar_columns, has_unknown_columns};
 use super::Converted;
 use crate::identity::fingerprint;
 use crate::import::builder::{DraftBuilder, comment};

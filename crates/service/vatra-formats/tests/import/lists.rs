@@ -293,6 +293,10 @@ fn table_is_detected_only_with_a_known_heading() {
             false,
         ),
         ("1,link.example,removed\n", false),
+        ("Adres,Removed,Notes\na.example,2026-02-01,sold\n", false),
+        ("Adres | Removed\na.example | 2026-02-01\n", false),
+        ("Domain | Seen\na.example | 2026-02-01\n", true),
+        ("a.example | phishing\nb.example | spam\n", true),
         (
             "\u{feff}domain,seen\na.example,same mail in SOA record\n",
             true,

@@ -97,6 +97,14 @@ impl Column {
         }
     }
 
+    /// Returns whether any table could have the column, whatever it lists.
+    fn is_generic(&self) -> bool {
+        matches!(
+            self,
+            Column::Other | Column::Tags | Column::Reference | Column::Bystander | Column::Comment
+        )
+    }
+
     /// Returns how likely the column is to have a row's indicator, or `None` if it has another field.
     fn rank(&self) -> Option<u8> {
         match self {
@@ -136,7 +144,7 @@ pub(super) fn is_table(lines: &[&str]) -> bool {
         && lines.iter().any(|line| has_value(line))
 }
 
-/// Returns whether a table has several columns, and no heading that says what any of them means.
+/// Returns whether a table has several columns, and no heading that is specific to indicators.
 pub(in crate::import) fn has_unknown_columns(text: &str) -> bool {
     let Some(first) = data_lines(text).next() else {
         return false;
@@ -156,7 +164,20 @@ pub(in crate::import) fn has_unknown_columns(text: &str) -> bool {
         headings = commented_header(comments, delimiter, headings.len()).unwrap_or_default();
     }
 
-    headings.iter().all(|it| Column::of(it) == Column::Other)
+    headings.iter().all(|it| Column::of(it).is_generic())
+}
+
+/// Like [`has_unknown_columns`], for a list that starts with a header and has vertical bars between its columns.
+pub(in crate::import) fn has_unknown_bar_columns(text: &str) -> bool {
+    let mut lines = data_lines(text);
+    let (Some(first), Some(second)) = (lines.next(), lines.next()) else {
+        return false;
+    };
+
+    let cells = first.split('|').map(str::trim);
+    let headings = StringRecord::from_iter(cells.filter(|cell| !cell.is_empty()));
+    let is_table = headings.len() > 1 && is_header(&headings) && second.contains('|');
+    is_table && headings.iter().all(|it| Column::of(it).is_generic())
 }
 
 /// Returns the byte offset of the first line that is neither blank nor a comment.
