@@ -49,6 +49,8 @@ mod tlp;
 mod token;
 mod verify;
 
+use std::env;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -164,9 +166,35 @@ fn command() -> clap::Command {
     help::apply(Cli::command())
 }
 
+/// Returns the command tree with which to parse `arguments`.
+///
+/// clap checks the required options of a subcommand before it passes down the global ones, so it would miss the
+/// directory in `vatra --dir DIR fsck`.
+fn parser_for(arguments: impl IntoIterator<Item = OsString>) -> clap::Command {
+    for argument in arguments {
+        if argument == "--dir" || argument.to_string_lossy().starts_with("--dir=") {
+            return with_optional_dir(command());
+        }
+    }
+
+    command()
+}
+
+fn with_optional_dir(command: clap::Command) -> clap::Command {
+    command
+        .mut_subcommands(with_optional_dir)
+        .mut_args(|argument| {
+            if argument.get_long() == Some("dir") {
+                argument.required(false)
+            } else {
+                argument
+            }
+        })
+}
+
 /// Parses the arguments, runs the command and returns the process exit code.
 pub(crate) fn main() -> ExitCode {
-    let mut command = command();
+    let mut command = parser_for(env::args_os());
     let matches = command.get_matches_mut();
     if matches
         .subcommand_matches("node")
@@ -244,8 +272,25 @@ fn run(cli: Cli, default_dir: Option<PathBuf>) -> anyhow::Result<ExitCode> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
     fn command_tree_is_consistent() {
-        super::command().debug_assert();
+        command().debug_assert();
+    }
+
+    #[test]
+    fn required_directory_may_precede_the_command() {
+        for (line, is_valid) in [
+            ("vatra --dir node fsck", true),
+            ("vatra node --dir=node check", true),
+            ("vatra node check --dir node", true),
+            ("vatra node check", false),
+        ] {
+            let arguments = Vec::from_iter(line.split(' ').map(OsString::from));
+            let matches = parser_for(arguments.clone()).try_get_matches_from(arguments);
+            let cli = matches.and_then(|matches| Cli::from_arg_matches(&matches));
+            assert_eq!(cli.is_ok(), is_valid, "{line}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Privilege dropping at the start of every command. See [`vatra_config::privileges`].
 
 use std::any::TypeId;
+use std::env;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
@@ -52,7 +53,7 @@ pub(super) fn switch_user(
     }
 
     Ok(if has_aliases {
-        with_aliases(super::command()).get_matches()
+        with_aliases(super::parser_for(env::args_os())).get_matches()
     } else {
         matches
     })
