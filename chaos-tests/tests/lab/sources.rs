@@ -281,6 +281,18 @@ fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
 }
 
 #[test]
+fn misp_search_without_content_is_empty() -> Result<()> {
+    let lab = Lab::first_running(&["UA", "LT"])?;
+    let server = Server::start()?;
+    server.respond("/events/restSearch", 204, "");
+    add(&lab, "misp", &server.url, "--secret-file SECRET")?;
+
+    run(&lab, 0, 0)?;
+    assert_eq!(counts(&status(&lab, 0)?), json!({}));
+    Ok(())
+}
+
+#[test]
 fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
