@@ -951,8 +951,25 @@ impl Site {
         self.shared.election.polled.subscribe()
     }
 
+    /// Waits until the linked siblings have handled what this node has sent, for at most [`ATTEMPT_TIMEOUT`].
+    async fn flush_links(&self) {
+        let mut calls = JoinSet::new();
+        for sibling in self.shared.host.siblings() {
+            // A link keeps the order of packets, so the response to any request confirms the earlier ones.
+            let request = Request::Offers(Vec::new());
+            let shared = self.shared.clone();
+            calls
+                .spawn(async move { shared.rpc.call(sibling.key, request, ATTEMPT_TIMEOUT).await });
+        }
+
+        calls.join_all().await;
+    }
+
     /// Saves the ledger, and stops the background tasks and the Raft instance. The stored state is kept.
     pub async fn stop(&self) {
+        // A sibling takes over as soon as the link closes, and would repeat events without the last progress.
+        self.flush_links().await;
+
         self.shared.ledger.save_progress();
         let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
 

@@ -900,6 +900,24 @@ async fn handed_over_sink_returns_only_after_every_sibling_has_had_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn siblings_have_the_shared_progress_once_a_node_has_stopped() {
+    let world = Arc::<World>::default();
+    let sites = start_three(&world).await;
+    let version = set_sink(&sites[0], "siem", Some("secret")).await;
+    *world.extra_latency.lock() = Duration::from_millis(100);
+
+    let place = crate::StreamPosition::default();
+    assert!(sites[0].acknowledge("siem", version.generation, place, "last".into()));
+    sites[0].share_progress("siem");
+    sites[0].stop().await;
+
+    for sibling in &sites[1..] {
+        let report = sibling.read(|state| state.subscriptions["siem"].report.clone());
+        assert_eq!(report, "last");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn siblings_that_respond_slowly_keep_one_deliverer() {
     let world = Arc::<World>::default();
     let sites = start_three(&world).await;
