@@ -137,7 +137,7 @@ install-chaos: ## Install vatra-chaos, which runs chaos scenarios, the simulator
 	$(BUILD_RELEASE) --bin vatra-chaos
 	install -D -m 755 -t "$(DESTDIR)$(PREFIX)/bin" $(OUT)/release/vatra-chaos
 
-dist: ## Build a Debian package, a tarball, the SBOM and checksums in dist/.
+dist: ## Build a Debian package, a tarball, the Python client's wheel, the SBOM and checksums in dist/.
 	@deploy/package.sh
 
 image: dist ## Build the package and a container image for Docker and Podman.
