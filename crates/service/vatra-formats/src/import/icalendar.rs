@@ -183,6 +183,27 @@ impl LocalTime {
     }
 }
 
+/// What the copies of one revision have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Revision<'a> {
+    uid: &'a str,
+    occurrence: Option<WallMs>,
+    sequence: i64,
+    /// Some scripts give all shifts the same `UID`, so only the start tells them apart.
+    start: Option<WallMs>,
+}
+
+impl<'a> Revision<'a> {
+    fn of(event: &ICalendarComponent, uid: &'a str, occurrence: Option<WallMs>) -> Revision<'a> {
+        Revision {
+            uid,
+            occurrence,
+            sequence: sequence(event),
+            start: read_as_utc(event, &Property::Dtstart),
+        }
+    }
+}
+
 /// The highest `SEQUENCE` (section 3.8.7.4) of each series, and of each occurrence that is overridden or deleted.
 ///
 /// Invalid times are ignored here, because the expansion reports them.
@@ -190,7 +211,7 @@ impl LocalTime {
 struct Revisions<'a> {
     latest: BTreeMap<(&'a str, Option<WallMs>), i64>,
     /// The latest `DTSTAMP` of each revision, which decides between its copies (RFC 5546, section 2.1.5).
-    stamps: BTreeMap<(&'a str, Option<WallMs>, i64), Option<WallMs>>,
+    stamps: BTreeMap<Revision<'a>, Option<WallMs>>,
     /// The revisions that cancel a whole series, with its overrides.
     cancellations: BTreeSet<(&'a str, i64)>,
 }
@@ -201,7 +222,7 @@ impl<'a> Revisions<'a> {
             return;
         };
 
-        let revision = (uid, occurrence, sequence(event));
+        let revision = Revision::of(event, uid, occurrence);
         let latest_stamp = self.stamps.entry(revision).or_default();
         *latest_stamp = stamp(event).max(*latest_stamp);
 
@@ -227,7 +248,7 @@ impl<'a> Revisions<'a> {
             return false;
         };
 
-        let latest_stamp = self.stamps.get(&(uid, occurrence, sequence(event)));
+        let latest_stamp = self.stamps.get(&Revision::of(event, uid, occurrence));
         if latest_stamp.is_some_and(|latest| stamp(event) < *latest) {
             return true;
         }
@@ -256,7 +277,11 @@ impl<'a> Revisions<'a> {
 }
 
 fn stamp(event: &ICalendarComponent) -> Option<WallMs> {
-    let time = value_of(event, &Property::Dtstamp)?.as_partial_date_time()?;
+    read_as_utc(event, &Property::Dtstamp)
+}
+
+fn read_as_utc(event: &ICalendarComponent, name: &Property) -> Option<WallMs> {
+    let time = value_of(event, name)?.as_partial_date_time()?;
     Some(local_time(time, Some(TimeZone::UTC))?.instant())
 }
 
@@ -732,5 +757,17 @@ mod tests {
             events.reverse();
             assert_eq!(rota(&events).unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn different_shifts_with_one_uid_are_all_kept() {
+        let first =
+            "UID:a|SUMMARY:Ada|DTSTAMP:20261001T080000Z|DTSTART:20261025T080000Z|DURATION:PT8H";
+        let second =
+            "UID:a|SUMMARY:Bo|DTSTAMP:20261001T080001Z|DTSTART:20261026T080000Z|DURATION:PT8H";
+        assert_eq!(
+            rota(&[first, second]).unwrap(),
+            ["25T08 8h Ada", "26T08 8h Bo"]
+        );
     }
 }
