@@ -53,10 +53,10 @@ pub fn detect_for_import(head: &[u8], name: &str) -> Result<Option<Format>, Impo
 
     let remedy = match format {
         Some(Format::Csv) if list::has_unknown_columns(text) => {
-            "check that every row is a threat, and then add --format csv"
+            "check that every value in every column is a threat, and then add --format csv"
         }
         Some(Format::List | Format::Csv) if list::has_unknown_bar_columns(text) => {
-            "check that every row is a threat, and then add --format list"
+            "check that every value in every column is a threat, and then add --format list"
         }
         _ => return Ok(format),
     };

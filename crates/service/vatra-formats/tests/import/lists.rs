@@ -295,6 +295,10 @@ fn table_is_detected_only_with_a_known_heading() {
         ("1,link.example,removed\n", false),
         ("Adres,Removed,Notes\na.example,2026-02-01,sold\n", false),
         ("Adres | Removed\na.example | 2026-02-01\n", false),
+        ("Adres | Removed\n---+---\na.example | 2026-02-01\n", false),
+        ("Domains,Notes\na.example,phishing\n", true),
+        ("Malicious IP,Notes\n203.0.113.9,scanner\n", true),
+        ("IOCs | Notes\na.example | phishing\n", true),
         ("Domain | Seen\na.example | 2026-02-01\n", true),
         ("a.example | phishing\nb.example | spam\n", true),
         (

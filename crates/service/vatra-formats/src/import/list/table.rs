@@ -97,14 +97,6 @@ impl Column {
         }
     }
 
-    /// Returns whether any table could have the column, whatever it lists.
-    fn is_generic(&self) -> bool {
-        matches!(
-            self,
-            Column::Other | Column::Tags | Column::Reference | Column::Bystander | Column::Comment
-        )
-    }
-
     /// Returns how likely the column is to have a row's indicator, or `None` if it has another field.
     fn rank(&self) -> Option<u8> {
         match self {
@@ -164,20 +156,44 @@ pub(in crate::import) fn has_unknown_columns(text: &str) -> bool {
         headings = commented_header(comments, delimiter, headings.len()).unwrap_or_default();
     }
 
-    headings.iter().all(|it| Column::of(it).is_generic())
+    !headings.iter().any(is_known_heading)
 }
 
 /// Like [`has_unknown_columns`], for a list that starts with a header and has vertical bars between its columns.
 pub(in crate::import) fn has_unknown_bar_columns(text: &str) -> bool {
     let mut lines = data_lines(text);
-    let (Some(first), Some(second)) = (lines.next(), lines.next()) else {
+    let Some(first) = lines.next() else {
         return false;
     };
 
+    // The line below the header may be a rule.
+    let has_rows = lines.take(2).any(|line| line.contains('|'));
+
     let cells = first.split('|').map(str::trim);
     let headings = StringRecord::from_iter(cells.filter(|cell| !cell.is_empty()));
-    let is_table = headings.len() > 1 && is_header(&headings) && second.contains('|');
-    is_table && headings.iter().all(|it| Column::of(it).is_generic())
+    let is_table = headings.len() > 1 && is_header(&headings) && has_rows;
+    is_table && !headings.iter().any(is_known_heading)
+}
+
+/// Returns whether `heading` shows that its table lists indicators.
+fn is_known_heading(heading: &str) -> bool {
+    match Column::of(heading) {
+        // Any table can have these columns, whatever it lists.
+        Column::Tags | Column::Reference | Column::Bystander | Column::Comment => false,
+        Column::Other => {
+            let heading = heading.to_ascii_lowercase();
+            let mut words = heading.split(|c: char| !c.is_alphanumeric());
+            words.any(is_indicator_word)
+        }
+        _ => true,
+    }
+}
+
+fn is_indicator_word(word: &str) -> bool {
+    let singular = word.strip_suffix('s').unwrap_or(word);
+    matches!(word, "hash" | "hashes")
+        || matches!(singular, "c2" | "indicator" | "ioc")
+        || ValueType::of(singular).is_some()
 }
 
 /// Returns the byte offset of the first line that is neither blank nor a comment.
