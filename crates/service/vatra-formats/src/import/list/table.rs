@@ -38,6 +38,19 @@ const THREAT_WORDS: [&str; 4] = ["c2", "control", "downloadlink", "phishinglink"
 const FILE_WORDS: [&str; 7] = [
     "command", "file", "package", "process", "script", "service", "tool",
 ];
+/// Words that may accompany the name of a type in a known heading.
+const QUALIFIER_WORDS: [&str; 10] = [
+    "address",
+    "addresses",
+    "attacker",
+    "compromise",
+    "malicious",
+    "malware",
+    "name",
+    "names",
+    "of",
+    "phishing",
+];
 /// Number of leading rows that show whether a column has values.
 const SAMPLE_ROWS: usize = 200;
 
@@ -182,8 +195,12 @@ fn is_known_heading(heading: &str) -> bool {
         Column::Tags | Column::Reference | Column::Bystander | Column::Comment => false,
         Column::Other => {
             let heading = heading.to_ascii_lowercase();
-            let mut words = heading.split(|c: char| !c.is_alphanumeric());
-            words.any(is_indicator_word)
+            let mut words = heading
+                .split(|c: char| !c.is_alphanumeric())
+                .filter(|word| !word.is_empty() && !QUALIFIER_WORDS.contains(word));
+
+            // One unknown word can reverse the meaning, as in "Allowed IPs".
+            words.next().is_some_and(is_indicator_word) && words.all(is_indicator_word)
         }
         _ => true,
     }
