@@ -953,8 +953,9 @@ impl Site {
 
     /// Waits until the linked siblings have handled what this node has sent, for at most [`ATTEMPT_TIMEOUT`].
     async fn flush_links(&self) {
+        let siblings = self.shared.host.siblings();
         let mut calls = JoinSet::new();
-        for sibling in self.shared.host.siblings() {
+        for sibling in siblings.into_iter().filter(|sibling| sibling.is_linked) {
             // A link keeps the order of packets, so the response to any request confirms the earlier ones.
             let request = Request::Offers(Vec::new());
             let shared = self.shared.clone();
@@ -962,7 +963,9 @@ impl Site {
                 .spawn(async move { shared.rpc.call(sibling.key, request, ATTEMPT_TIMEOUT).await });
         }
 
-        calls.join_all().await;
+        if calls.join_all().await.iter().any(Option::is_none) {
+            tracing::warn!("a sibling did not confirm the last progress, and may repeat events");
+        }
     }
 
     /// Saves the ledger, and stops the background tasks and the Raft instance. The stored state is kept.
