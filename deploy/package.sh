@@ -29,9 +29,6 @@ chmod 755 "$tree"
 share=$tree/usr/share
 make --no-print-directory install install-chaos PREFIX=/usr DESTDIR="$tree"
 
-# The profile's `strip` does not apply to a package that has its own settings, as both programs do.
-strip --remove-section=.comment "$tree"/usr/bin/*
-
 # 0.1.0+15f4bbd becomes 0.1.0+20261220.0752.15f4bbd: apt then prefers the package built from the later commit.
 build=$("$tree/usr/bin/vatra" --version | cut -d ' ' -f 2)
 version=${build/+/+$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M).}
