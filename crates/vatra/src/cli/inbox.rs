@@ -65,7 +65,7 @@ pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow
     let items = api.call(ListSubmissions {})?.items;
     match command {
         InboxCommand::List if out.is_json() => out.json(&items)?,
-        InboxCommand::List if items.is_empty() => out.line("the inbox is empty")?,
+        InboxCommand::List if items.is_empty() => out.line("this node's inbox is empty")?,
         InboxCommand::List => {
             out.table(
                 &["id", "at", "by", "state", "tlp", "title"],

@@ -211,6 +211,12 @@ fn poll(name: String, approve: bool, api: &Api, out: &mut Printer) -> anyhow::Re
     }
     print::counts("not mapped to any alert", &source.left_out);
 
+    if source.last_poll.submitted > 0
+        && let Some(node) = &source.polled_by
+    {
+        print::hint(&format!("the items for review are in the inbox of {node}"));
+    }
+
     Ok(match failure(&source) {
         Some(_) => Exit::Failure,
         None if source.last_poll.rejected > 0 => Exit::Partial,
