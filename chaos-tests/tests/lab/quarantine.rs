@@ -1,6 +1,6 @@
 //! Local quarantine of a member or a node.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Lab, LabConfig, Start, text};
 use serde_json::{Value, json};
@@ -236,6 +236,42 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
     site.lab.node_mut(0).kill()?;
     site.run(1, &format!("quarantine release {name}"))?;
     site.wait("the withheld alert", || Ok(has_seen(&receiver, "Withheld")))
+}
+
+#[test]
+fn revocation_names_the_limit_that_retracts_withheld_entries() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let genuine = lab.client(LT).publish(&alert("Genuine", "green"))?.id;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
+
+    lab.json(UA, "quarantine add lt-1")?;
+    let forged = lab.client(LT).publish(&alert("Forged", "green"))?.id;
+    lab.wait_replicated(&[UA, LT], SECONDS_MAX)?;
+
+    let revoke = format!("node revoke lt-1 --member {}", lab.keys_of("lt"));
+    let warnings = lab.run(UA, &format!("{revoke} --dry-run"))?.stderr;
+    let (_, limit) = warnings
+        .lines()
+        .find_map(|line| line.split_once("revoke it with "))
+        .context("no warning about the withheld entries")?;
+
+    // The signers of a new epoch get the same advice.
+    let draft = lab.dir().join("draft").display().to_string();
+    lab.run(UA, &format!("charter new --out {draft}"))?;
+    let review = lab.run(UA, &format!("charter revoke {draft} lt-1"))?.stderr;
+    assert!(review.contains(limit), "{review}");
+
+    // The operator may read the warning only after the key has been revoked.
+    lab.run(UA, &revoke)?;
+    let limited = lab.run(UA, &format!("{revoke} {limit}"))?.stderr;
+    assert!(!limited.contains("WITHHELD"), "{limited}");
+
+    lab.json(UA, "quarantine release lt-1")?;
+    let last = lab.client(UA).publish(&alert("Last", "green"))?.id;
+    assert!(replayed(&lab, UA, &forged, &last)?.is_empty());
+    assert!(!lab.client(UA).has_alert(&forged)?);
+    assert!(lab.client(UA).has_alert(&genuine)?);
+    Ok(())
 }
 
 #[test]

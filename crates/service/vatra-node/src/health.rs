@@ -106,7 +106,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
             "{by} has quarantined {origin}; its changes are withheld from this site's users, and digests are not compared"
         );
         let remedy = format!(
-            "once it can be trusted again or is revoked, run `vatra quarantine release {origin}`"
+            "once it can be trusted again, or a revocation has retracted its false changes, run `vatra quarantine release {origin}`"
         );
         let warning = finding(Warning, Code::OriginQuarantined, message, remedy);
         findings.add(warning.about(origin).since(Some(*since)));

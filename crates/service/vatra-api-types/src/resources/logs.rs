@@ -39,6 +39,9 @@ pub struct LogHead {
     /// First sequence number at which the log has valid branches that its cutoff does not pin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unpinned_fork: Option<Seq>,
+    /// First sequence number that this site withholds. Present only while the log's writer is in quarantine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub withheld_from: Option<Seq>,
     /// The valid erasures and checkpoints in the log.
     pub statements: Vec<LogStatement>,
     /// The erasures and checkpoints in the log that have no effect, usually because a cutoff has voided them.

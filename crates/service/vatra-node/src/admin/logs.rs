@@ -78,6 +78,7 @@ impl Admin {
             }
         }
 
+        let quarantine = self.rules_in_force();
         let store = self.logs.clone();
         read_store(move || {
             let ledger = store.origins.erasure_ledger();
@@ -97,6 +98,11 @@ impl Admin {
                 };
                 head.statements = valid.remove(&status.log).unwrap_or_default();
                 head.void_statements = void.remove(&status.log).unwrap_or_default();
+                head.withheld_from = quarantine
+                    .iter()
+                    .filter(|(origin, _)| origin.includes(status.member, status.origin))
+                    .map(|(_, rule)| Seq(rule.kept.first_withheld(status.log)))
+                    .min();
                 heads.push(head);
             }
 
@@ -126,7 +132,7 @@ impl Admin {
     }
 }
 
-/// Describes one log and its last entry, or the requested entry, without its statements.
+/// Describes one log and its last entry, or the requested entry, without its statements and its quarantine.
 ///
 /// Returns `None` if nothing of the log is on disk yet.
 fn head(
@@ -171,6 +177,7 @@ fn head(
         pins: stored.branch_pins().collect(),
         branch,
         unpinned_fork: status.unpinned_fork.map(Seq),
+        withheld_from: None,
         statements: Vec::new(),
         void_statements: Vec::new(),
         contents,

@@ -161,7 +161,7 @@ impl Admin {
             .collect()
     }
 
-    fn rules_in_force(&self) -> BTreeMap<QuarantinedOrigin, QuarantineRule> {
+    pub(super) fn rules_in_force(&self) -> BTreeMap<QuarantinedOrigin, QuarantineRule> {
         self.context.site().read(|state| state.quarantined())
     }
 

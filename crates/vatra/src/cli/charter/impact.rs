@@ -219,6 +219,21 @@ pub(super) fn dropped_branch_warning(
     ))
 }
 
+/// Returns a warning if `end` keeps entries of `log` that the signer cannot review, because a quarantine hides them.
+pub(super) fn withheld_warning(log: &LogHead, end: &LogEnd) -> Option<String> {
+    let id = log.log;
+    let first = log.withheld_from.filter(|first| first.0 < end.height())?;
+    let last_visible = match first.0.checked_sub(1) {
+        Some(seq) => seq.to_string(),
+        None => "none".to_owned(),
+    };
+
+    Some(format!(
+        "the cut KEEPS WITHHELD ENTRIES of log {id} from entry {first}; the quarantine hides them only at this site, \
+         and only until its release; if the key was stolen, revoke it with --keep {id}:{last_visible}"
+    ))
+}
+
 /// Returns warnings about the members that have not confirmed the entries of `subject`.
 pub(super) fn unconfirmed_warnings(members: &UnconfirmedMembers, subject: &str) -> Vec<String> {
     let mut warnings = Vec::new();

@@ -175,6 +175,9 @@ impl Witness {
             review
                 .warnings
                 .extend(impact::branch_warning(&log.head, &end));
+            review
+                .warnings
+                .extend(impact::withheld_warning(&log.head, &end));
             review_statements(log, &next, review);
         }
 

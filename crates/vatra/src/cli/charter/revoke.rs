@@ -324,6 +324,7 @@ impl RevocationPlan {
         let mut warnings = voided.warnings(api);
         for planned in &self.logs {
             warnings.extend(impact::branch_warning(&planned.head, &planned.kept));
+            warnings.extend(impact::withheld_warning(&planned.head, &planned.kept));
             if let Some(previous) = &planned.previous {
                 let log = planned.head.log;
                 warnings.extend(impact::dropped_branch_warning(log, previous, &planned.kept));
