@@ -110,6 +110,8 @@ struct NodeObservations<'h> {
     dials: Vec<(u64, u64)>,
     /// If the node was revoked: the witness, and the start and end times of the revocation.
     revoked: Option<(usize, u64, u64)>,
+    /// Whether the removal of its member has begun.
+    is_removed: bool,
     /// Marks that the node shows at the end, or `None` if it is no longer a member.
     final_marks: Option<BTreeSet<u64>>,
 }
@@ -378,8 +380,15 @@ impl<'h> Checker<'h> {
             .cancels
             .get(&alert.mark)
             .is_some_and(|cancels| !cancels.is_empty());
-        let is_genuine =
-            self.marks_of(alert).iter().all(is_sent) && (is_cancel_sent || !alert.is_cancelled);
+
+        // The removal of a member ends its alerts, although no client cancels them.
+        let is_owner_removed = self
+            .writes
+            .get(&alert.mark)
+            .is_some_and(|(write, _)| self.nodes[write.node].is_removed);
+
+        let has_genuine_status = !alert.is_cancelled || is_cancel_sent || is_owner_removed;
+        let is_genuine = self.marks_of(alert).iter().all(is_sent) && has_genuine_status;
         self.require("S3", at, is_genuine, || {
             format!("node {node} shows data that no client wrote: {alert:?}")
         });
@@ -464,6 +473,7 @@ impl<'h> Checker<'h> {
                 witness,
                 ended,
             } => self.nodes[*node].revoked = Some((*witness, at, *ended)),
+            Event::Removed { node } => self.nodes[*node].is_removed = true,
             Event::Usage {
                 node,
                 memory,

@@ -189,6 +189,10 @@ impl Federation {
     }
 
     pub(super) fn leave(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
+        run.record(Event::Removed {
+            node: machine.index,
+        });
+
         self.signers.lock().retain(|node| *node != machine.index);
         self.next_epoch(
             run,

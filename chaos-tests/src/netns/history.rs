@@ -72,6 +72,8 @@ pub enum Event {
         witness: usize,
         ended: u64,
     },
+    /// The removal of the node's member from the federation began.
+    Removed { node: usize },
     /// Resource usage of a process. `dials` counts connection attempts since its previous sample.
     Usage {
         node: usize,
@@ -128,6 +130,7 @@ impl Event {
             Event::Read { node, .. }
             | Event::Down { node }
             | Event::Destroyed { node }
+            | Event::Removed { node }
             | Event::Usage { node, .. }
             | Event::Holds { node, .. }
             | Event::Compared { node, .. }

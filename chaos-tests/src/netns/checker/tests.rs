@@ -91,6 +91,23 @@ fn check(events: Vec<(u64, Event)>) -> Vec<String> {
 }
 
 #[test]
+fn only_an_earlier_removal_of_its_owner_ends_an_alert_without_a_write() {
+    let published = || Event::Write(write(Verb::Publish, 4, 4));
+    let ended = || read(1, Reader::Subscriber(0), "f", alert(4, &[], true));
+    let removed = |node| Event::Removed { node };
+
+    for (injected, is_fabricated) in [
+        (vec![published(), removed(0), ended()], false),
+        (vec![published(), removed(1), ended()], true),
+        (vec![published(), ended(), removed(0)], true),
+    ] {
+        let violated = violated_invariants(injected.clone(), &[]);
+        let is_reported = violated.iter().any(|invariant| invariant == "S3");
+        assert_eq!(is_reported, is_fabricated, "{injected:?}");
+    }
+}
+
+#[test]
 fn checker_detects_injected_violations() {
     let new = write(Verb::Publish, 4, 4);
     let shown = |alert| read(1, Reader::Subscriber(0), "f", alert);
