@@ -6,7 +6,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
 options=("$@")
 # Scenarios with a performance target or with many consumers, which need the host to themselves.
-exclusive=(chaos-tests/scenarios/{big-heal,cnw-replay,site-swarm}.toml)
+exclusive=(chaos-tests/scenarios/{big-heal,cable-cut,cnw-replay,full-partition,site-swarm}.toml)
 # Starting the longest scenarios first keeps them from running on their own at the end.
 parallel=(chaos-tests/scenarios/{urgent-first,power-cuts,satellite}.toml)
 for scenario in chaos-tests/scenarios/*.toml; do
