@@ -160,11 +160,12 @@ impl World {
         self.reset_session(node);
     }
 
-    /// Stops expecting lost entries that no admitted node stores, because they cannot be recovered.
+    /// Stops expecting lost entries that only revoked or retired nodes store, because they cannot be recovered.
     pub(crate) fn drop_unrecoverable(&mut self) {
         let charter = self.federation.charter();
-        let is_admitted = |node: &&Node| charter.admit(&node.site.certificate).is_ok();
-        let nodes: Vec<&Node> = self.nodes.iter().filter(is_admitted).collect();
+        let can_serve =
+            |node: &&Node| !node.is_retired && charter.admit(&node.site.certificate).is_ok();
+        let nodes: Vec<&Node> = self.nodes.iter().filter(can_serve).collect();
         self.recoverable.retain(|(log, seq, hash)| {
             nodes
                 .iter()

@@ -197,6 +197,7 @@ impl World {
     pub fn retire(&mut self, node: usize) {
         self.crash(node, Keep::Unsynced);
         self.nodes[node].is_retired = true;
+        self.drop_unrecoverable();
     }
 
     /// Advances all monotonic and wall clocks by `ms` without running any node, as if all hosts were suspended.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use vatra_protocol::{CheckedEntry, EntryHash};
 use vatra_replica::Input;
 
-use crate::disk::{Image, Keep};
+use crate::disk::Image;
 use crate::hostile::Act;
 use crate::scenario::format::quantity::{Between, Share, Span};
 use crate::scenario::format::selector::Label;
@@ -89,7 +89,7 @@ impl Simulation {
             .collect();
         for clone in own {
             self.members[clone] = false;
-            self.world.crash(clone, Keep::Unsynced);
+            self.world.retire(clone);
         }
     }
 
