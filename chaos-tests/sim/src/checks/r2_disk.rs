@@ -33,7 +33,7 @@ pub fn by_origin(core: &NodeCore) -> BTreeMap<(MemberCode, NodeKey), u64> {
             continue;
         };
 
-        let mut bytes = core.replica().trust().charter().current().quota.log_bytes();
+        let mut bytes = 0;
         let strays = snapshot.strays(log, limits).expect("readable").rows;
         for stored in strays
             .iter()
@@ -54,6 +54,18 @@ pub fn by_origin(core: &NodeCore) -> BTreeMap<(MemberCode, NodeKey), u64> {
             }
         }
 
+        // Once pruning has deleted all that a cutoff keeps, the log's row stays only for the void entries. Like them, it
+        // is not charged.
+        let ledger = views.origins.erasure_ledger();
+        let is_deleted = ledger.deleted(origin.member).pruned.next_kept(log, 0) >= end;
+        if is_deleted && bytes == 0 && core.replica().descriptor(&log).is_none() {
+            let void = snapshot.entries(log, Seq(end), Seq(u64::MAX), limits);
+            if !void.expect("readable").rows.is_empty() {
+                continue;
+            }
+        }
+
+        bytes += core.replica().trust().charter().current().quota.log_bytes();
         *origins.entry((origin.member, origin.node)).or_default() += bytes;
     }
 
