@@ -55,7 +55,7 @@ pub fn by_origin(core: &NodeCore) -> BTreeMap<(MemberCode, NodeKey), u64> {
         }
 
         // Once pruning has deleted all that a cutoff keeps, the log's row stays only for the void entries. Like them, it
-        // is not charged.
+        // is not charged, unless the replica still tracks the log. A row without any entries is a leak, so it counts.
         let ledger = views.origins.erasure_ledger();
         let is_deleted = ledger.deleted(origin.member).pruned.next_kept(log, 0) >= end;
         if is_deleted && bytes == 0 && core.replica().descriptor(&log).is_none() {

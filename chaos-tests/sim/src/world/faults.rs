@@ -160,7 +160,7 @@ impl World {
         self.reset_session(node);
     }
 
-    /// Stops expecting lost entries that only revoked or retired nodes store, because they cannot be recovered.
+    /// Stops expecting lost entries that no node can serve. A revoked or retired node does not count.
     pub(crate) fn drop_unrecoverable(&mut self) {
         let charter = self.federation.charter();
         let can_serve =
