@@ -21,9 +21,11 @@ ENVIRONMENT := source $(SCRIPTS)/environment.sh;
 OUT := $(or $(CARGO_TARGET_DIR),target)
 # Selecting both packages gives every optimised build the same features, so that no dependency is compiled twice.
 BUILD_RELEASE := $(CARGO) build --release --locked -p vatra -p chaos-tests
-# The commit that `bench-compare` compares with, and the directory in which the builds of such commits are kept.
+# The earlier version that `build-base` builds, and its binary.
 BASE_COMMIT = $(shell git rev-parse --verify --quiet "$(BASE)^{commit}")
-BASE_BUILDS := $(OUT)/bench-base/release
+BASE_BINARY = $(OUT)/base/$(BASE_COMMIT)/vatra
+# The binary that `chaos` mixes with the current one.
+PREVIOUS ?= $(if $(BASE),$(BASE_BINARY))
 
 # No documented target is a file.
 .PHONY: $(shell sed -n 's/^\([a-z-]*\):.*\#\# .*/\1/p' Makefile)
@@ -34,6 +36,20 @@ help: ## Show this help.
 build: ## Build target/debug/vatra, without optimisation.
 	@$(SCRIPTS)/setup.sh
 	@$(CARGO) build --locked --bin vatra
+
+build-base: ## Build the optimised vatra of BASE=COMMIT once, and print its path.
+	@test -n "$(BASE_COMMIT)" || { echo "BASE must name a commit or tag of this repository, as in BASE=HEAD~1" >&2; exit 1; }
+	@$(MAKE) --silent --no-print-directory $(BASE_BINARY) >&2
+	@echo $(abspath $(BASE_BINARY))
+
+# Cargo compares modification times, so a shared target directory could mix up the crates of the two versions.
+$(OUT)/base/%/vatra:
+	$(SCRIPTS)/setup.sh
+	tree=$$(mktemp -d); trap 'rm -rf "$$tree"' EXIT; \
+	git archive $* | tar -x -C "$$tree"; \
+	export VATRA_BUILD=$$(git rev-parse --short $*); \
+	(cd "$$tree" && $(BUILD_RELEASE) --bin vatra --target-dir target); \
+	install -D "$$tree/target/release/vatra" $@
 
 demo: build ## Play an attack, a partition and the recovery. KEEP=1 keeps the consoles running.
 	@$(OUT)/debug/vatra lab demo $(if $(filter-out 0 no,$(KEEP)),--keep)
@@ -86,7 +102,7 @@ sim-years: ## Simulate three years of 13 members: audiences, rekeys, exercises a
 sim-builds: ## Check that an optimised build produces identical histories, then run 2,000 more seeds (pre-release).
 	@$(SCRIPTS)/sim-builds.sh 500 2500
 
-chaos: ## Run the scenario library on real processes; reports go to chaos-out/. PREVIOUS=BINARY mixes versions.
+chaos: $(if $(BASE),build-base) ## Run the scenario library on real processes, into chaos-out/. BASE=COMMIT or PREVIOUS=BINARY mixes versions.
 	@$(SCRIPTS)/install-tools.sh chaos
 	$(BUILD_RELEASE)
 	@$(SCRIPTS)/chaos.sh $(PREVIOUS:%=--previous %)
@@ -108,18 +124,10 @@ bench-peers: ## Benchmark against NATS JetStream, on bad links and on loopback. 
 	@PATH="$(abspath $(OUT))/nats/bin:$$PATH" $(OUT)/release/vatra-chaos bench --scenario links --runs 3
 	@PATH="$(abspath $(OUT))/nats/bin:$$PATH" $(OUT)/release/vatra-chaos bench --nats --runs 3 $(BENCH_ARGS)
 
-bench-compare: ## Benchmark against the optimised build of BASE=COMMIT in alternating runs. BENCH_ARGS="--scenario throughput".
-	@test -n "$(BASE_COMMIT)" || { echo "BASE must name a commit, as in: make bench-compare BASE=HEAD~1" >&2; exit 1; }
+bench-compare: build-base ## Benchmark against the optimised build of BASE=COMMIT in alternating runs. BENCH_ARGS="--scenario throughput".
 	@$(SCRIPTS)/setup.sh nftables
 	$(BUILD_RELEASE)
-	@$(MAKE) --no-print-directory $(BASE_BUILDS)/$(BASE_COMMIT)
-	@$(OUT)/release/vatra-chaos bench --base $(BASE_BUILDS)/$(BASE_COMMIT) --runs 3 $(BENCH_ARGS)
-
-$(BASE_BUILDS)/%:
-	tree=$$(mktemp -d); trap 'rm -rf "$$tree"' EXIT; \
-	git archive $* | tar -x -C "$$tree"; \
-	(cd "$$tree" && $(CARGO) build --release --locked -p vatra --target-dir target); \
-	install -D "$$tree/target/release/vatra" $@
+	@$(OUT)/release/vatra-chaos bench --base $(BASE_BINARY) --runs 3 $(BENCH_ARGS)
 
 bench-chart: ## Redraw the chart on the benchmark page from that page's table.
 	@$(SCRIPTS)/setup.sh python3-venv
