@@ -15,15 +15,47 @@ jobs:
     container: rust:1.95-bookworm
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
-      - uses: Swatinem/rust-cache@v2
+      - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
       - run: make sim
       # Each day since the Unix epoch has its own 5,000 seeds.
       - run: |
           first=$(($(date +%s) / 86400 * 5000))
           .ci/sim-builds.sh "$first" "$((first + 5000))"
+
+  chaos:
+    name: Chaos scenarios on real processes
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      # The scenarios create network namespaces and mount file systems.
+      options: --privileged --init --shm-size 1g
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
+        with:
+          persist-credentials: false
+      - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
+      - run: make chaos
+      # Each day since the Unix epoch has its own three seeds.
+      - name: Run site-swarm with new seeds
+        if: ${{ !cancelled() }}
+        run: |
+          first=$(($(date +%s) / 86400 * 3))
+          status=0
+          for seed in $(seq "$first" "$((first + 2))"); do
+            target/release/vatra-chaos run site-swarm --backend netns --seed "$seed" \
+              --report "chaos-out/site-swarm-$seed" || status=$?
+          done
+          exit "$status"
+      # A run on real processes is not exactly reproducible, so keep its history and logs.
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4.6.2
+        if: ${{ failure() }}
+        with:
+          name: chaos-out
+          path: chaos-out/
 
   monitoring:
     name: Alerting rules and dashboard
@@ -31,8 +63,8 @@ jobs:
     container: rust:1.95-bookworm
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
           persist-credentials: false
-      - uses: Swatinem/rust-cache@v2
+      - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
       - run: make watch-check
