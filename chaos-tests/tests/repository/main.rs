@@ -1,5 +1,6 @@
 //! Checks of the repository itself: documentation, dependency policy and the rules between crates.
 
+mod api_compatibility;
 mod corpus;
 mod docs;
 mod findings;

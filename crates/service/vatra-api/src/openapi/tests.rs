@@ -17,50 +17,6 @@ fn generated_reference_is_up_to_date() {
     );
 }
 
-/// Within `/api/v1`, routes, parameters and fields may be added, but not removed or renamed.
-#[test]
-fn document_contains_everything_that_version_0_1_promised() {
-    let document = document();
-    let mut current = BTreeSet::new();
-    for (path, methods) in document["paths"].as_object().unwrap() {
-        for (method, operation) in methods.as_object().unwrap() {
-            let parameters = operation["parameters"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(|it| it["name"].as_str());
-            current.extend(
-                [""].into_iter()
-                    .chain(parameters)
-                    .map(|name| format!("{method} {path} {name}").trim().to_owned()),
-            );
-        }
-    }
-
-    for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
-        current.extend(
-            schema["properties"]
-                .as_object()
-                .into_iter()
-                .flatten()
-                .map(|(field, _)| format!("{name} {field}")),
-        );
-    }
-
-    // Each line is a route or schema, a colon, and its parameters or fields.
-    let lines = include_str!("../../golden/api-0.1.txt")
-        .lines()
-        .filter_map(|line| line.split_once(':'));
-    let promised = lines.flat_map(|(subject, names)| {
-        names
-            .split(' ')
-            .map(move |name| format!("{subject} {name}").trim().to_owned())
-    });
-    let missing =
-        Vec::from_iter(promised.filter(|item| !current.contains(item) && item.contains(' ')));
-    assert!(missing.is_empty(), "removed from the API: {missing:#?}");
-}
-
 #[test]
 fn document_matches_route_table_and_roles() {
     let document = document();
