@@ -1,6 +1,6 @@
 //! Size-limited bincode encoding for all wire messages and stored values.
 //!
-//! Without a limit, bincode 2 lets ten bytes of malicious input request a terabyte allocation. The format is
+//! Input is untrusted, so decoding one value may allocate at most [`FRAME_INFLATED_BYTES_MAX`]. The format is
 //! little-endian with variable-length integers, and trailing bytes are rejected unless the value is extensible.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};

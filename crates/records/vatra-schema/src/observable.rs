@@ -298,7 +298,7 @@ fn ip(text: &str) -> Option<Observable> {
 }
 
 fn domain(text: &str) -> Option<String> {
-    // A character takes at most four bytes. The bound limits the cost of Punycode, which is quadratic.
+    // A character takes at most four bytes, so longer text is rejected without converting it.
     if text.len() > 4 * DOMAIN_BYTES_MAX {
         return None;
     }

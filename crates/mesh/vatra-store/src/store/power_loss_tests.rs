@@ -251,7 +251,7 @@ fn write_crash_image(dir: &Path, files: BTreeMap<PathBuf, FileState>, rng: &mut 
 
 /// Simulates a power failure after `events`, opens the store and verifies it.
 ///
-/// Verification runs in a child process, because an engine can abort on the files of a disk that ignores fsync.
+/// Verification runs in a child process, which isolates the test from a failure of the engine.
 fn check_power_loss(
     events: &[Event],
     engine: EngineKind,

@@ -248,9 +248,9 @@ impl Handle {
 
     /// Closes the file without the commit that redb normally makes on close.
     ///
-    /// A commit to a corrupt file can abort the process, because redb then panics again in a destructor. A process that
-    /// only reads the store, such as `vatra fsck`, must not take that risk. redb skips the commit if the database is
-    /// dropped during unwinding. The next open needs no scan, because every commit stores the allocator state.
+    /// A process that only reads the store, such as `vatra fsck`, must not commit to a file that may be corrupt. redb
+    /// skips the commit if the database is dropped during unwinding. The next open needs no scan, because every commit
+    /// stores the allocator state.
     fn close_without_commit(&mut self) {
         self.cached_view().take();
         let database = self.database.take();

@@ -155,7 +155,7 @@ pub(super) fn parse(source: &str) -> Result<Document<'_>, ImportProblem> {
     })
 }
 
-/// Bounds the attributes of each tag and the namespace prefixes, so that parsing takes time linear in the size.
+/// Checks the limits on the attributes of each tag and on the namespace prefixes.
 fn check_names(source: &str) -> Result<(), ImportProblem> {
     let mut prefixes = BTreeSet::new();
     for (offset, _) in source.match_indices('<') {
