@@ -85,6 +85,19 @@ impl PathState {
         }
     }
 
+    /// Changes the conditions for later packets. They do not wait for those in flight, because a long delay or a low rate
+    /// would otherwise block the path long after the fault has ended.
+    fn reshape(&mut self, shape: LineChange) {
+        let before = std::mem::replace(&mut self.shape, shape);
+        if shape.rate != before.rate {
+            self.free_at = 0;
+        }
+        if shape.rate != before.rate || shape.delay != before.delay || shape.jitter != before.jitter
+        {
+            self.last_arrival = 0;
+        }
+    }
+
     fn count(&mut self, name: &'static str, occurred: bool) -> bool {
         *self.counts.entry(name).or_default() += u64::from(occurred);
         occurred
@@ -301,7 +314,7 @@ impl Network for Wan {
             .lock()
             .paths
             .entry(direction)
-            .and_modify(|line| line.shape = shape);
+            .and_modify(|line| line.reshape(shape));
     }
 }
 
@@ -474,5 +487,26 @@ mod tests {
                 .zip(jittered)
                 .all(|(number, at)| (50_000..=55_000).contains(&(at - number * 1_000)))
         );
+    }
+
+    #[test]
+    fn long_delay_and_low_rate_end_with_their_fault() {
+        let slow = LineChange {
+            delay: "1h".parse().ok(),
+            ..LineChange::default()
+        };
+        let narrow = LineChange {
+            rate: "1kbit".parse().ok(),
+            ..LineChange::default()
+        };
+
+        for fault in [slow, narrow] {
+            let mut path = PathState::new(SimRng::new(1, "path"));
+            path.reshape(fault);
+            assert!(path.transmit(0, UDP, &mut [0; 1_000])[0] > 1_000_000);
+
+            path.reshape(LineChange::default());
+            assert_eq!(path.transmit(5, UDP, &mut [0; 1_000]), [5]);
+        }
     }
 }
