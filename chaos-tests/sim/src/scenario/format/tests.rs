@@ -807,3 +807,23 @@ proptest! {
         ));
     }
 }
+
+#[test]
+fn repetitions_beyond_the_limit_are_rejected() {
+    let flap = "[[step]]\nat = '0s'\ndo = 'flap'\nlink = '*'\nperiod = '10ms'\nfor";
+    let repeat = "[[step]]\ndo = 'heal'\nfrom = '1ms'\nevery = '1ms'\nto";
+    let swarm = "[swarm]\nkinds = ['kill']\nperiod";
+    let long = SMALL.replace("10s", "400s");
+
+    for (key, limit, beyond) in [
+        (flap, "200s", "200001ms"),
+        (repeat, "20s", "20001ms"),
+        (swarm, "20ms", "19ms"),
+    ] {
+        read(&format!("{long}{key} = '{limit}'"));
+
+        let error = Scenario::read("x.toml", &format!("{long}{key} = '{beyond}'"))
+            .expect_err("the limit is exceeded");
+        assert!(error.to_string().contains("20000 repetitions"), "{error}");
+    }
+}

@@ -9,7 +9,7 @@ use crate::scenario::format::selector::{Label, Links, Nodes, is_name};
 use crate::scenario::format::step::When;
 use crate::scenario::format::verbs::Action;
 use crate::scenario::format::{DURATION_MAX, STEPS_MAX, Scenario, SwarmKind};
-use crate::scenario::plan::links_of;
+use crate::scenario::plan::{OCCURRENCES_MAX, links_of};
 use crate::scenario::trace;
 
 impl Scenario {
@@ -39,7 +39,47 @@ impl Scenario {
         }
 
         trace::events(self)?;
-        self.validate_steps()
+        self.validate_steps()?;
+        self.validate_repetitions()
+    }
+
+    /// Checks that no seed can exceed [`OCCURRENCES_MAX`], beyond which faults would be omitted.
+    fn validate_repetitions(&self) -> Result<(), FileError> {
+        let check = |key: &str, count: u64| {
+            if count <= OCCURRENCES_MAX as u64 {
+                return Ok(());
+            }
+
+            let message = format!(
+                "a run can have at most {OCCURRENCES_MAX} repetitions; use a longer interval"
+            );
+            Err(FileError::at(key, message))
+        };
+
+        let mut occurrences = 0;
+        if let Some(swarm) = &self.swarm {
+            occurrences = self.duration.0 / swarm.period.low.0;
+            check("swarm.period", occurrences)?;
+        }
+
+        for (index, step) in self.steps.iter().enumerate() {
+            let key = format!("step[{}]", index + 1);
+            occurrences += 1;
+            if let When::Every { from, to, every } = &step.when {
+                let end = self.duration.min(*to);
+                occurrences += end.0.saturating_sub(from.0) / every.low.0;
+            }
+            check(&key, occurrences)?;
+
+            if let Action::Flap { period, .. } = &step.action
+                && let Some(duration) = step.duration
+            {
+                let flapping = self.duration.min(duration.high);
+                check(&key, flapping.0.div_ceil(period.low.0))?;
+            }
+        }
+
+        Ok(())
     }
 
     fn validate_node_names(&self) -> Result<(), FileError> {
