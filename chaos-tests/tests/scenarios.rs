@@ -709,3 +709,65 @@ fn list_and_explain_cover_all_names() {
             .contains("partition groups=[[ee, lv], [*]] for 40s")
     );
 }
+
+/// Writes a scenario with a latency `target` and a `fault` of four seconds, and returns its path.
+fn blackout(dir: &Path, target: &str, fault: &str) -> PathBuf {
+    let scenario = format!(
+        r#"
+        schema = 1
+        name = "blackout"
+        duration = "10s"
+        mesh.nodes = ["ua", "lt", "pl"]
+        workload.alerts = "3/s"
+        core.keep_broken = []
+        expect.{target}
+
+        [[step]]
+        at = "1s"
+        for = "4s"
+        link = "ua<->*"
+        {fault}
+        "#
+    );
+
+    let path = dir.join("blackout.toml");
+    fs::write(&path, scenario).expect("the file is writable");
+    path
+}
+
+#[test]
+fn total_packet_loss_does_not_pass_a_latency_target() {
+    let dir = dir();
+    for (fault, exit_code, expected) in [
+        ("do = 'set'\nloss = '1%'", 0, "PASS"),
+        ("do = 'cut'", 2, "p99 propagation latency was"),
+        ("do = 'set'\nloss = '100%'", 4, "more than 35% packet loss"),
+    ] {
+        let path = blackout(dir.path(), "propagation_p99 = '<= 2s'", fault);
+        let output = chaos(&["run", text(&path)]);
+        let report = stdout(&output) + &stderr(&output);
+        assert_eq!(output.status.code(), Some(exit_code), "{report}");
+        assert!(report.contains(expected), "{report}");
+    }
+}
+
+#[test]
+fn missed_latency_target_names_an_entry_to_trace() {
+    let dir = dir();
+    for target in [
+        "propagation_p99 = '<= 2s'",
+        "converge_after_heal = '<= 100ms'",
+    ] {
+        let path = blackout(dir.path(), target, "do = 'cut'");
+        let report = stdout(&chaos(&["run", text(&path)]));
+        assert!(report.contains("FAIL a latency target"), "{report}");
+        assert!(report.contains("pass convergence"), "{report}");
+
+        let mut words = report
+            .split_whitespace()
+            .skip_while(|word| *word != "entry");
+        let entry = words.nth(1).expect("the evidence names an entry");
+        let trace = stdout(&sim(&["why", entry, "--run", text(&path)]));
+        assert_eq!(trace.matches("durable at").count(), 3, "{report}{trace}");
+    }
+}

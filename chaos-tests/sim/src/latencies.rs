@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_protocol::LogId;
 
-use crate::scenario::timings::Sample;
+use crate::scenario::timings::{Delivery, Sample, WriteId};
 
 /// Replication latency samples. Recording is off by default, because it uses memory for every entry.
 #[derive(Clone, Debug, Default)]
@@ -16,7 +16,7 @@ pub struct Latencies {
     /// Entries that each node has received. Receiving one again after a disk loss does not count as a delivery.
     reached: BTreeSet<(usize, (LogId, u64))>,
     /// The latency of each delivery, with the time at which its entry was written.
-    pub samples: Vec<Sample>,
+    pub samples: Vec<Delivery>,
 }
 
 impl Latencies {
@@ -40,9 +40,14 @@ impl Latencies {
         if let Some((writer, written)) = self.written.get(&slot)
             && self.reached.insert((node, slot))
         {
-            self.samples.push(Sample {
-                at_us: *written,
-                latency_us: at - written,
+            let (log, seq) = slot;
+            self.samples.push(Delivery {
+                write: WriteId::Entry(log, seq),
+                node,
+                sample: Sample {
+                    at_us: *written,
+                    latency_us: at - written,
+                },
             });
             self.deliveries.push((*writer, node, at - written));
         }

@@ -2,6 +2,9 @@
 //!
 //! The lanes of a link are ordered and reliable while the connection lasts, share its bandwidth, and lose the frames in
 //! flight when it closes. Packet loss appears as delay, and frames are reordered only between lanes.
+//!
+//! The model has no congestion control, and loss never ends a connection, so it is valid only for moderate faults.
+//! [`check`](crate::scenario::simulated::check) rejects a scenario that exceeds them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,6 +27,11 @@ const MTU_DISCOVERED_MAX: usize = 1_452;
 const PACKET_OVERHEAD_BYTES: u64 = 60;
 /// Round trips until an MTU black hole is detected and the packet size is reduced.
 const BLACK_HOLE_ROUND_TRIPS: u64 = 6;
+/// Granularity of QUIC's loss detection timers, in microseconds (RFC 9002, section 6.1.2).
+const TIMER_GRANULARITY_US: u64 = 1_000;
+/// Transit time of a frame, in one-way delays, from which further losses add nothing. The lost packets of a large frame
+/// are retransmitted together.
+const TRANSIT_DELAYS_MAX: u64 = 20;
 
 /// Latency, bandwidth and fault rates of one direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -392,25 +400,32 @@ impl Pipe {
     /// Returns the transit time of a frame in microseconds, including retransmissions.
     fn delay(&mut self, bytes: usize, rng: &mut SimRng) -> u64 {
         let shape = self.shape;
-        let retry = 3 * shape.delay_us;
+
+        // A fault also costs time on a link whose fixed delay is zero, or is small compared with its jitter.
+        let one_way_us = shape
+            .delay_us
+            .max(shape.jitter_us)
+            .max(TIMER_GRANULARITY_US);
+        let retry = 3 * one_way_us;
+
         let mut delay = shape.delay_us + rng.below(shape.jitter_us + 1);
         if self.packet_bytes > shape.mtu && bytes > shape.mtu {
             // MTU black hole: oversized packets are dropped silently until the sender falls back to the minimum size.
             self.counts.black_holes += 1;
             self.packet_bytes = MTU_MIN;
-            delay += BLACK_HOLE_ROUND_TRIPS * 2 * shape.delay_us;
+            delay += BLACK_HOLE_ROUND_TRIPS * 2 * one_way_us;
         }
 
         if rng.permille(shape.reorder_permille) {
             self.counts.reordered += 1;
-            delay += rng.below(4 * shape.delay_us + 1);
+            delay += rng.below(4 * one_way_us + 1);
         }
         if shape.loss_permille == 0 && shape.corrupt_permille == 0 && shape.burst.is_none() {
             return delay;
         }
 
         for _ in 0..bytes.div_ceil(self.packet_bytes).max(1) {
-            while delay < 20 * shape.delay_us && self.loses_packet(rng) {
+            while delay < TRANSIT_DELAYS_MAX * one_way_us && self.loses_packet(rng) {
                 delay += retry;
             }
         }
@@ -442,5 +457,27 @@ impl Pipe {
         let is_lost = self.is_bad && rng.permille(burst.loss_permille);
         self.counts.burst += u64::from(is_lost);
         is_lost
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn link_without_fixed_delay_loses_packets() {
+        for jitter_us in [0, 100_000] {
+            let mut rng = SimRng::new(1, "loss");
+            let mut pipe = Pipe::new(Shape {
+                delay_us: 0,
+                jitter_us,
+                loss_permille: 200,
+                ..Shape::NEAR
+            });
+
+            let delays = (0..1_000).map(|_| pipe.delay(100, &mut rng));
+            let retransmitted = delays.filter(|delay| *delay > jitter_us).count();
+            assert!((150..250).contains(&retransmitted), "{retransmitted}");
+        }
     }
 }

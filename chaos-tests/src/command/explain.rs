@@ -72,7 +72,7 @@ const KEYS: &[(&str, &str)] = &[
     ),
     (
         "link.loss",
-        "probability that a packet is lost, independently of others",
+        "probability that a packet is lost, independently of others; at most 35% in the simulator",
     ),
     (
         "link.burst",
@@ -102,7 +102,7 @@ const KEYS: &[(&str, &str)] = &[
     ),
     (
         "link.block",
-        "protocol that a firewall drops: udp, tcp or none; has no effect in the simulator",
+        "protocol that a firewall drops: udp, tcp or none; the simulator does not support udp",
     ),
     (
         "link.cost",
@@ -184,12 +184,12 @@ const KEYS: &[(&str, &str)] = &[
     ),
     (
         "core.keep_broken",
-        "nodes that are excluded from the core and stay faulty (default: random)",
+        "nodes that the harness isolates until the core has converged (default: random)",
     ),
     ("expect", "requirements in addition to the invariants"),
     (
         "expect.converge_after_heal",
-        "time from the end of the duration, when the core is healed, until the core converges",
+        "longest time from any heal or restart, including the final heal, until the earlier writes have arrived",
     ),
     (
         "expect.converge_after_own_heal",
@@ -429,11 +429,7 @@ pub(super) fn scenario(scenario: &Scenario) -> String {
     }
 
     if let Some(is) = &scenario.expect.converge_after_heal {
-        let _ = writeln!(
-            text,
-            "  the healed core must converge within {}: {is}",
-            scenario.settle
-        );
+        let _ = writeln!(text, "  convergence after each heal must take {is}");
     }
 
     for (name, is) in &scenario.required_effects {

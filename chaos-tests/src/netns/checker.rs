@@ -11,8 +11,10 @@ use std::ops::Range;
 use anyhow::{Context, bail};
 use vatra_sim::scenario::format::quantity::Span;
 use vatra_sim::scenario::format::{Backend, Scenario};
-use vatra_sim::scenario::timings::Sample;
-use vatra_sim::scenario::verdict::{EffectCheck, INVARIANTS, Outcome, UNOBSERVABLE, Violation};
+use vatra_sim::scenario::timings::{Delivery, Sample, WriteId};
+use vatra_sim::scenario::verdict::{
+    EffectCheck, INVARIANTS, LATENCY_TARGET, Outcome, UNOBSERVABLE, Violation,
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 use self::recovery::SiteObservations;
@@ -60,7 +62,7 @@ pub const CHECKED: &[(&str, &str)] = &[
     ),
     (
         "L2",
-        "healed nodes that do not converge, and writes that fail to propagate or miss a deadline",
+        "healed nodes that do not converge, and writes that fail to propagate or miss the deadline of a check",
     ),
     (
         "L3",
@@ -186,6 +188,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         ..Outcome::default()
     };
 
+    outcome.timings.final_heal_ms = scenario.duration.ms();
     check_effects(&mut scenario, step_counters, &mut outcome);
 
     let mut checker = Checker {
@@ -440,6 +443,11 @@ impl<'h> Checker<'h> {
                 .timeline
                 .push(format!("{:9.3} s  {text}", Span(at).seconds())),
             Event::Step(band) => self.outcome.timings.steps.push(band.clone()),
+            // The steps continue until the last deadline has passed.
+            Event::Deadline { until, .. } => {
+                let timings = &mut self.outcome.timings;
+                timings.final_heal_ms = timings.final_heal_ms.max(until / 1_000);
+            }
             Event::Write(write) if write.is_fair => self.check_response(at, write),
             Event::Read {
                 node,
@@ -520,7 +528,6 @@ impl<'h> Checker<'h> {
             Event::Began { .. }
             | Event::Write(_)
             | Event::Compared { .. }
-            | Event::Deadline { .. }
             | Event::Ended { .. } => {}
         }
     }
@@ -810,9 +817,13 @@ impl<'h> Checker<'h> {
                 && let Some((first, _)) = seen.marks.get(&write.mark)
                 && let Some(latency_us) = first.checked_sub(write.began)
             {
-                self.outcome.timings.deliveries.push(Sample {
-                    at_us: write.began,
-                    latency_us,
+                self.outcome.timings.deliveries.push(Delivery {
+                    write: WriteId::Mark(write.mark),
+                    node,
+                    sample: Sample {
+                        at_us: write.began,
+                        latency_us,
+                    },
                 });
             }
         }
@@ -854,7 +865,13 @@ impl<'h> Checker<'h> {
                 self.may_read(node, write.alert) && received.is_none_or(|(first, _)| *first > until)
             };
             if let Some(late) = due.iter().copied().find(is_late) {
-                self.require("L2", until, false, || {
+                // A `check` step requires convergence, and has no marks.
+                let violated = if marks.is_empty() {
+                    "L2"
+                } else {
+                    LATENCY_TARGET
+                };
+                self.require(violated, until, false, || {
                     format!(
                         "late: {} did not reach node {node} by the deadline",
                         describe(late)

@@ -1,4 +1,4 @@
-//! The scenario file format, independent of any backend. The reference is `docs/internals/simulator.md`.
+//! The scenario file format, independent of any backend. The reference is `docs/simulator.md`.
 //!
 //! The types in this module define the format: files are deserialised into them and serialised from them.
 
@@ -182,7 +182,7 @@ pub enum SwarmKind {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table [core]")]
 pub struct Core {
-    /// Nodes that stay faulty, or `None` for a random choice.
+    /// Nodes that the harness isolates, or `None` for a random choice.
     pub keep_broken: Option<Nodes>,
 }
 
@@ -190,7 +190,7 @@ pub struct Core {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table [expect]")]
 pub struct Expect {
-    /// Bound on the time from the final heal until the core converges.
+    /// Bound on the time from each heal until the earlier writes have arrived.
     pub converge_after_heal: Option<Comparison<Span>>,
     /// Bound on the p99 latency from a write to its acknowledgement.
     pub local_write_p99: Option<Comparison<Span>>,

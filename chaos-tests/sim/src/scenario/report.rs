@@ -10,7 +10,7 @@ use vatra_protocol::text::truncate;
 use super::format::Backend;
 use super::format::quantity::Span;
 use crate::scenario::verdict::{
-    INVARIANTS, Invariant, InvariantStatus, Outcome, Verdict, Violation,
+    INVARIANTS, Invariant, InvariantStatus, LATENCY_TARGET, Outcome, Verdict, Violation,
 };
 
 mod html;
@@ -143,12 +143,14 @@ fn write_failures(out: &mut String, outcome: &Outcome) {
         write_evidence(out, outcome, id);
     }
 
-    if outcome.violations.iter().any(|it| it.invariant == "expect") {
-        let _ = writeln!(
-            out,
-            "\n       {BAD}FAIL{BAD:#} an expectation of the scenario"
-        );
-        write_evidence(out, outcome, "expect");
+    for (id, subject) in [
+        (LATENCY_TARGET, "a latency target"),
+        ("expect", "an expectation"),
+    ] {
+        if outcome.violations.iter().any(|it| it.invariant == id) {
+            let _ = writeln!(out, "\n       {BAD}FAIL{BAD:#} {subject} of the scenario");
+            write_evidence(out, outcome, id);
+        }
     }
 }
 
@@ -232,7 +234,10 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
         let rest = format_ms(outcome.all_converged_ms);
         converged = format!("those nodes {first}, and the others {rest}");
     }
-    let _ = writeln!(out, "  converged    {converged}");
+    let _ = writeln!(out, "  converged    {converged} (final heal)");
+    if let Some(time) = outcome.recovery_time().map(Span::readable) {
+        let _ = writeln!(out, "  recovery     at most {time} after any heal");
+    }
 
     for (name, times) in outcome.timings.summary() {
         if let Some([p50, p99, max]) = times.map(|times| times.map(Span::readable)) {
@@ -293,7 +298,7 @@ fn node_roles(outcome: &Outcome) -> Option<String> {
     let mut roles = Vec::new();
     if !outcome.kept_broken.is_empty() {
         let names = outcome.kept_broken.join(", ");
-        roles.push(format!("still faulty at that time: {names}"));
+        roles.push(format!("isolated by the harness: {names}"));
     }
     for (role, names) in &outcome.outside {
         roles.push(format!("{role}: {}", names.join(", ")));

@@ -3,6 +3,7 @@
 mod charter;
 mod counters;
 mod deadlines;
+mod link_limits;
 mod node_faults;
 mod phases;
 mod records;
@@ -153,7 +154,7 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
         .latencies
         .samples
         .iter()
-        .filter(|sample| sample.at_us <= scenario.duration.0)
+        .filter(|delivery| delivery.sample.at_us <= scenario.duration.0)
         .copied()
         .collect();
 
@@ -182,6 +183,7 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
         copies_per_delivery: simulation.world.tally.copies_per_delivery(),
         timings: Timings {
             steps: simulation.bands.clone(),
+            final_heal_ms: convergence.began_ms.unwrap_or(scenario.duration.ms()),
             writes: simulation.work.latencies.clone(),
             deliveries,
         },

@@ -1,10 +1,13 @@
 //! Fault intervals and latency samples of a run on either backend, used for `[expect]` and for the report's charts.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
+use vatra_protocol::LogId;
 pub use vatra_timeline::Sample;
 
 use super::format::quantity::Span;
-use super::format::verbs::{Action, Lasting};
+use super::format::verbs::{Action, Lasting, ROWS};
 use super::plan::Occurrence;
 
 /// The interval of a step on the timeline.
@@ -40,17 +43,85 @@ impl StepInterval {
             heals,
         }
     }
+
+    /// Returns the verb of the step.
+    #[must_use]
+    pub fn verb(&self) -> &str {
+        self.description.split(' ').next().unwrap_or_default()
+    }
+
+    /// Returns whether the step starts a fault that does not end by itself.
+    fn needs_heal(&self) -> bool {
+        let row = ROWS.iter().find(|row| row.name == self.verb());
+        let stops_node =
+            row.is_some_and(|row| row.parameters.iter().any(|it| it.key == "restart_after"));
+        self.to_ms.is_none() || (stops_node && !self.heals)
+    }
+}
+
+/// The name of a write in the history of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteId {
+    /// The log and sequence number of a simulated entry.
+    Entry(LogId, u64),
+    /// The mark of a write to a real process.
+    Mark(u64),
+}
+
+/// The first arrival of a write at another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Delivery {
+    /// The write that arrived.
+    pub write: WriteId,
+    /// Index of the receiving node.
+    pub node: usize,
+    /// The time of the write or of a later heal, and the latency from then.
+    pub sample: Sample,
+}
+
+impl Delivery {
+    /// Describes the delivery as the evidence for a missed latency target.
+    #[must_use]
+    pub fn evidence(&self) -> String {
+        let node = self.node;
+        let from = Span(self.sample.at_us).seconds();
+        let to = Span(self.arrival_us()).seconds();
+        let wait = format!("node {node} waited longest, from {from:.3} s to {to:.3} s");
+        match self.write {
+            WriteId::Entry(log, seq) => {
+                format!("{wait}, for entry {log}/{seq} (trace it with `vatra-chaos sim why`)")
+            }
+            WriteId::Mark(mark) => format!("{wait}, for mark-{mark}"),
+        }
+    }
+
+    fn arrival_us(&self) -> u64 {
+        self.sample.at_us + self.sample.latency_us
+    }
+
+    /// Measures the delivery from `at_us`. Returns `None` unless it was outstanding at that time.
+    fn since(&self, at_us: u64) -> Option<Delivery> {
+        if self.sample.at_us >= at_us {
+            return None;
+        }
+
+        let latency_us = self.arrival_us().checked_sub(at_us)?;
+        let sample = Sample { at_us, latency_us };
+        Some(Delivery { sample, ..*self })
+    }
 }
 
 /// The timing data of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Timings {
-    /// Intervals of the steps.
+    /// Intervals of the steps, in the order of their start.
     pub steps: Vec<StepInterval>,
+    /// Time in milliseconds at which the steps end, and the harness starts to heal the remaining faults.
+    pub final_heal_ms: u64,
     /// Latencies from writes to their responses.
     pub writes: Vec<Sample>,
-    /// Latencies from each write within the scenario's `duration` to its first arrival at each other node.
-    pub deliveries: Vec<Sample>,
+    /// The deliveries of the writes within the scenario's `duration`.
+    pub deliveries: Vec<Delivery>,
 }
 
 impl Timings {
@@ -58,28 +129,52 @@ impl Timings {
     ///
     /// Returns `None` if no step healed anything.
     #[must_use]
-    pub fn after_own_heal(&self) -> Option<Vec<Sample>> {
-        let at_us = self
-            .steps
-            .iter()
-            .filter(|band| band.heals)
-            .filter_map(|band| band.to_ms)
-            .max()?
-            * 1_000;
-        let before = self
-            .deliveries
-            .iter()
-            .filter(|delivery| delivery.at_us < at_us);
+    pub fn after_own_heal(&self) -> Option<Vec<Delivery>> {
+        let heals = self.steps.iter().filter(|step| step.heals);
+        let at_us = heals.filter_map(|step| self.end_us(step)).max()?;
         Some(
-            before
-                .filter_map(|late| {
-                    Some(Sample {
-                        at_us,
-                        latency_us: (late.at_us + late.latency_us).checked_sub(at_us)?,
-                    })
-                })
+            self.deliveries
+                .iter()
+                .filter_map(|it| it.since(at_us))
                 .collect(),
         )
+    }
+
+    /// Returns the deliveries that were outstanding at any heal.
+    ///
+    /// Each is measured from the last heal before its arrival, because until then a fault may have blocked it.
+    #[must_use]
+    pub fn after_each_heal(&self) -> Vec<Delivery> {
+        let mut heals_us = BTreeSet::new();
+        let mut needs_final_heal = false;
+        for step in &self.steps {
+            // A new member can receive nothing before it joins.
+            if step.heals || step.verb() == "join" {
+                heals_us.extend(self.end_us(step));
+            }
+
+            if step.needs_heal() {
+                needs_final_heal = true;
+            } else if matches!(step.verb(), "heal" | "start" | "power_on") {
+                needs_final_heal = false;
+            }
+        }
+
+        // If the scenario has ended its own faults, the final heal must not restart the measurement.
+        if needs_final_heal {
+            heals_us.insert(self.final_heal_ms * 1_000);
+        }
+
+        let since_heal = |delivery: &Delivery| {
+            let heal_us = heals_us.range(..=delivery.arrival_us()).next_back()?;
+            delivery.since(*heal_us)
+        };
+        self.deliveries.iter().filter_map(since_heal).collect()
+    }
+
+    /// Returns the time at which `step` ended. The final heal ends a step that would last longer.
+    fn end_us(&self, step: &StepInterval) -> Option<u64> {
+        Some(step.to_ms?.min(self.final_heal_ms) * 1_000)
     }
 
     /// Returns the name and the p50, p99 and maximum of each kind of latency.
@@ -87,13 +182,23 @@ impl Timings {
     pub fn summary(&self) -> [(&'static str, Option<[Span; 3]>); 3] {
         let healed = self
             .after_own_heal()
-            .map(|late| percentiles(&late).unwrap_or_default());
+            .map(|late| percentiles(&samples(&late)).unwrap_or_default());
         [
             ("writes", percentiles(&self.writes)),
-            ("propagation", percentiles(&self.deliveries)),
+            ("propagation", percentiles(&samples(&self.deliveries))),
             ("after a heal", healed),
         ]
     }
+}
+
+/// Returns the latency samples of `deliveries`.
+pub(super) fn samples(deliveries: &[Delivery]) -> Vec<Sample> {
+    deliveries.iter().map(|delivery| delivery.sample).collect()
+}
+
+/// Returns the delivery with the highest latency.
+pub(super) fn slowest(deliveries: &[Delivery]) -> Option<&Delivery> {
+    deliveries.iter().max_by_key(|it| it.sample.latency_us)
 }
 
 /// Returns the p50, p99 and maximum latency, or `None` if there are no samples.
@@ -102,4 +207,82 @@ fn percentiles(samples: &[Sample]) -> Option<[Span; 3]> {
     times.sort_unstable();
     let last = times.len().checked_sub(1)?;
     Some([50, 99, 100].map(|percent| Span(times[(times.len() * percent / 100).min(last)])))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scenario::format::Scenario;
+    use crate::scenario::plan::Plan;
+
+    const SECOND: u64 = 1_000_000;
+    const CUT_UNTIL_5S: &str = "{ at = '1s', do = 'cut', link = '*', for = '4s' }";
+
+    /// Returns the timings of a run of 20 s, in which a write at 2 s arrives at `arrival_s`.
+    fn timings(steps: &[&str], arrival_s: u64) -> Timings {
+        let steps = steps.join(", ");
+        let text =
+            format!("schema = 1\nname = 'x'\nduration = '20s'\nmesh.nodes = 2\nstep = [{steps}]");
+        let scenario = Scenario::read("x", &text).expect("the scenario is valid");
+        let plan = Plan::new(&scenario, 1);
+
+        let sample = Sample {
+            at_us: 2 * SECOND,
+            latency_us: (arrival_s - 2) * SECOND,
+        };
+        Timings {
+            steps: plan
+                .timed
+                .iter()
+                .map(|step| StepInterval::of(step, step.at.ms()))
+                .collect(),
+            final_heal_ms: 20_000,
+            writes: Vec::new(),
+            deliveries: vec![Delivery {
+                write: WriteId::Mark(1),
+                node: 1,
+                sample,
+            }],
+        }
+    }
+
+    fn recovery_s(steps: &[&str], arrival_s: u64) -> u64 {
+        timings(steps, arrival_s).after_each_heal()[0]
+            .sample
+            .latency_us
+            / SECOND
+    }
+
+    #[test]
+    fn later_heal_does_not_hide_a_slow_recovery() {
+        let clock = "{ at = '0s', do = 'clock', node = 'n1', jump = '1s', for = '15s' }";
+        assert_eq!(recovery_s(&[CUT_UNTIL_5S, clock], 8), 3);
+    }
+
+    #[test]
+    fn final_heal_does_not_restart_a_recovery() {
+        let cut = "{ at = '1s', do = 'cut', link = '*' }";
+        assert_eq!(recovery_s(&[cut, "{ at = '5s', do = 'heal' }"], 21), 16);
+        assert_eq!(recovery_s(&[CUT_UNTIL_5S], 21), 16);
+    }
+
+    #[test]
+    fn recovery_excludes_the_time_of_another_fault() {
+        for other in [
+            "{ at = '1s', do = 'kill', node = 'n2', restart_after = '19s' }",
+            "{ at = '1s', do = 'kill', node = 'n2' }",
+            "{ at = '1s', do = 'isolate', node = 'n2' }",
+            "{ at = '20s', do = 'join', node = 'n2' }",
+        ] {
+            assert_eq!(recovery_s(&[CUT_UNTIL_5S, other], 21), 1, "{other}");
+        }
+    }
+
+    #[test]
+    fn fault_that_outlasts_the_run_ends_at_the_final_heal() {
+        let timings = timings(&["{ at = '1s', do = 'cut', link = '*', for = '1h' }"], 23);
+        let outstanding = timings.after_each_heal();
+        assert_eq!(outstanding[0].sample.latency_us, 3 * SECOND);
+        assert_eq!(timings.after_own_heal(), Some(outstanding));
+    }
 }

@@ -7,8 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::format::compare::Comparison;
 use super::format::quantity::Span;
 use super::format::{Backend, Expect, Scenario};
-use super::timings::Timings;
+use super::timings::{Delivery, Timings, slowest};
 use crate::scenario::simulated::Traffic;
+
+/// The ID under which a missed latency target is reported. The scenario sets the target, so no invariant is violated.
+pub const LATENCY_TARGET: &str = "latency";
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +38,7 @@ impl Violation {
     /// Returns whether this violates a liveness property rather than a safety property.
     #[must_use]
     pub fn is_liveness(&self) -> bool {
-        self.invariant.starts_with('L')
+        self.invariant.starts_with('L') || self.invariant == LATENCY_TARGET
     }
 }
 
@@ -45,7 +48,7 @@ impl Violation {
 pub enum Verdict {
     /// A safety invariant was violated.
     Safety,
-    /// A liveness invariant was violated; for example, the mesh did not converge.
+    /// A liveness invariant was violated, or a latency target was missed.
     Liveness,
     /// The faults did not take effect, so the run is inconclusive.
     Void,
@@ -142,7 +145,7 @@ pub struct Outcome {
     pub binaries: BTreeMap<String, BTreeSet<String>>,
     /// Nodes in the core of the liveness phase.
     pub core: Vec<String>,
-    /// Nodes that stayed faulty in the liveness phase.
+    /// Nodes that the harness isolated in the liveness phase.
     pub kept_broken: Vec<String>,
     /// All other nodes, by reason: `hostile`, `unlinked` (not connected to the core) or `no members` (not a member at
     /// the time).
@@ -242,71 +245,90 @@ impl Outcome {
         self
     }
 
+    /// Returns the longest time from a heal until convergence, which `converge_after_heal` limits.
+    #[must_use]
+    pub fn recovery_time(&self) -> Option<Span> {
+        let outstanding = self.timings.after_each_heal();
+        let of_steps = slowest(&outstanding).map(|it| Span(it.sample.latency_us));
+        let of_core = Span(self.core_converged_ms? * 1_000);
+        Some(of_core.max(of_steps.unwrap_or_default()))
+    }
+
     /// Checks the expected convergence times and latencies.
     fn check_expected_times(&mut self, expect: &Expect) {
-        if let Some(expected) = &expect.converge_after_heal
-            && let Some(ms) = self.core_converged_ms
-        {
-            let elapsed = Span(ms * 1_000);
-            if !expected.holds(&elapsed) {
-                self.add_final_violation(
-                    "L2",
-                    format!(
-                        "the core converged {} after the heal; expected {expected}",
-                        elapsed.readable()
-                    ),
-                );
-            }
-        }
-
         let [writes, deliveries, healed] = self.timings.summary().map(|(_, times)| times);
-        let times = [
-            (
-                "L1",
-                expect.local_write_p99,
-                writes.map(|[_, p99, _]| p99),
-                "p99 write latency",
-            ),
-            (
-                "L2",
-                expect.propagation_p50,
-                deliveries.map(|[p50, ..]| p50),
-                "median propagation latency",
-            ),
-            (
-                "L2",
-                expect.propagation_p99,
-                deliveries.map(|[_, p99, _]| p99),
-                "p99 propagation latency",
-            ),
-            (
-                "L2",
-                expect.converge_after_own_heal,
-                healed.map(|[.., all]| all),
-                "convergence time after the last heal by a step",
-            ),
-        ];
 
-        for (invariant, expected, actual, metric) in times {
-            let Some(expected) = expected else {
-                continue;
+        // A core that never converged has already violated L2.
+        if let Some(expected) = expect.converge_after_heal
+            && let Some(actual) = self.recovery_time()
+        {
+            let evidence = match slowest(&self.timings.after_each_heal()) {
+                Some(delivery) if delivery.sample.latency_us == actual.0 => delivery.evidence(),
+                _ => "the final heal by the harness took longest".to_owned(),
             };
-
-            match actual {
-                Some(actual) if expected.holds(&actual) => {}
-                Some(actual) => self.add_final_violation(
-                    invariant,
-                    format!("{metric} was {}; expected {expected}", actual.readable()),
-                ),
-                // An expectation without samples makes the run void instead of passing.
-                None => self.effects.push(EffectCheck {
-                    counter: format!("samples of \"{metric}\""),
-                    wanted: ">= 1".to_owned(),
-                    was: 0,
-                    holds: false,
-                }),
-            }
+            self.check_target(
+                "convergence time after a heal",
+                expected,
+                Some(actual),
+                Some(evidence),
+            );
         }
+
+        if let Some(expected) = expect.converge_after_own_heal {
+            let outstanding = self.timings.after_own_heal().unwrap_or_default();
+            let evidence = slowest(&outstanding).map(Delivery::evidence);
+            let actual = healed.map(|[.., max]| max);
+            let metric = "convergence time after the last heal by a step";
+            self.check_target(metric, expected, actual, evidence);
+        }
+
+        if let Some(expected) = expect.local_write_p99 {
+            let write = self.timings.writes.iter().max_by_key(|it| it.latency_us);
+            let began = write.map(|write| Span(write.at_us).seconds());
+            let evidence = began.map(|at| format!("the slowest write began at {at:.3} s"));
+            let actual = writes.map(|[_, p99, _]| p99);
+            self.check_target("p99 write latency", expected, actual, evidence);
+        }
+
+        if let Some(expected) = expect.propagation_p50 {
+            let evidence = slowest(&self.timings.deliveries).map(Delivery::evidence);
+            let actual = deliveries.map(|[p50, ..]| p50);
+            self.check_target("median propagation latency", expected, actual, evidence);
+        }
+
+        if let Some(expected) = expect.propagation_p99 {
+            let evidence = slowest(&self.timings.deliveries).map(Delivery::evidence);
+            let actual = deliveries.map(|[_, p99, _]| p99);
+            self.check_target("p99 propagation latency", expected, actual, evidence);
+        }
+    }
+
+    /// Checks one latency target. A target without samples makes the run void instead of passing.
+    fn check_target(
+        &mut self,
+        metric: &str,
+        expected: Comparison<Span>,
+        actual: Option<Span>,
+        evidence: Option<String>,
+    ) {
+        let Some(actual) = actual else {
+            self.effects.push(EffectCheck {
+                counter: format!("samples of \"{metric}\""),
+                wanted: ">= 1".to_owned(),
+                was: 0,
+                holds: false,
+            });
+            return;
+        };
+        if expected.holds(&actual) {
+            return;
+        }
+
+        let mut message = format!("{metric} was {}; expected {expected}", actual.readable());
+        if let Some(evidence) = evidence {
+            message += &format!("; {evidence}");
+        }
+        self.add_final_violation(LATENCY_TARGET, message);
     }
 
     /// Records a violation that was found at the end of the run.

@@ -352,7 +352,7 @@ fn report_lists_role_of_every_node() {
     );
 
     let text = report::text(&run(&scenario), false);
-    let roles = " still faulty at that time: c; hostile: e; no members: d; unlinked: f\n";
+    let roles = " isolated by the harness: c; hostile: e; no members: d; unlinked: f\n";
     assert!(text.contains("  healed first a, b\n"), "{text}");
     assert!(text.contains(roles), "{text}");
 }
@@ -373,4 +373,21 @@ fn random_fault_selection_leaves_connected_core() {
         Scenario::read("drawn", &generated)
             .unwrap_or_else(|error| panic!("seed {seed}: {error}\n{generated}"));
     }
+}
+
+#[test]
+fn write_that_outlasts_the_steps_counts_towards_the_latency_target() {
+    let text = r#"
+schema = 1
+name = "stalled"
+duration = "3s"
+mesh.nodes = ["a", "b"]
+workload.alerts = "5/s"
+core.keep_broken = []
+expect.local_write_p99 = "<= 1s"
+step = [{ at = "1s", do = "disk", node = "*", fault = "slow", delay = "3s" }]
+"#;
+    let stalled = Scenario::read("stalled", text).unwrap_or_else(|error| panic!("{error}"));
+    let report = report::text(&run(&stalled), false);
+    assert!(report.contains("p99 write latency was"), "{report}");
 }

@@ -51,7 +51,7 @@ pub(super) fn disturbances(records: &[Record]) -> Vec<Range<u64>> {
             continue;
         };
 
-        let verb = step.description.split(' ').next().unwrap_or_default();
+        let verb = step.verb();
         if HARMLESS_VERBS.contains(&verb) {
             continue;
         }

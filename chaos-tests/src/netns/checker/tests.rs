@@ -369,3 +369,44 @@ fn checker_detects_wrong_pages_and_lasting_findings() {
         assert_eq!(check_ending(events.clone()), expected, "{events:?}");
     }
 }
+
+#[test]
+fn slow_recovery_from_a_step_misses_the_latency_target() {
+    let violated = |limit: &str| {
+        let scenario = "schema = 1\nname = 'x'\nduration = '9s'\nmesh.nodes = 2";
+        let began = Event::Began {
+            scenario: format!("{scenario}\nexpect.converge_after_heal = '{limit}'"),
+            nodes: vec!["n1".into(), "n2".into()],
+            reproduce: String::new(),
+        };
+        let cut = StepInterval {
+            description: "cut link=*".into(),
+            from_ms: 0,
+            to_ms: Some(3_000),
+            heals: true,
+        };
+        let arrived = read(1, Reader::Subscriber(0), "e", alert(1, &[], false));
+        let agreed = Event::Agreed {
+            is_core: true,
+            nodes: vec![0, 1],
+            took: Some(20_000),
+            states: Vec::new(),
+        };
+        let ended = Event::Ended {
+            bitten: BTreeMap::new(),
+            counters: BTreeMap::new(),
+        };
+
+        check(vec![
+            (0, began),
+            (0, Event::Step(cut)),
+            (300_000, Event::Write(write(Verb::Publish, 1, 1))),
+            (5 * SECOND, arrived),
+            (10 * SECOND, agreed),
+            (11 * SECOND, ended),
+        ])
+    };
+
+    assert!(violated("<= 2s").is_empty());
+    assert_eq!(violated("<= 1999ms"), [LATENCY_TARGET]);
+}

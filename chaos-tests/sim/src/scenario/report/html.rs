@@ -8,8 +8,8 @@ use super::{
     duration_summary, headline, write_evidence, write_failures, write_figures,
     write_other_invariants,
 };
-use crate::scenario::timings::StepInterval;
-use crate::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
+use crate::scenario::timings::{StepInterval, samples};
+use crate::scenario::verdict::{INVARIANTS, InvariantStatus, LATENCY_TARGET, Outcome, Verdict};
 
 #[derive(Template)]
 #[template(path = "report.html")]
@@ -53,9 +53,8 @@ fn reason(outcome: &Outcome, id: &str) -> String {
 
 /// Places a step on the timeline, in the row of its verb.
 fn band(step: &StepInterval) -> Band {
-    let verb = step.description.split(' ').next().unwrap_or_default();
     Band {
-        row: verb.to_owned(),
+        row: step.verb().to_owned(),
         description: step.description.clone(),
         from_ms: step.from_ms,
         to_ms: step.to_ms,
@@ -70,7 +69,7 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
     let charts = Timeline {
         title: "Steps",
         bands: &bands,
-        deliveries: &timings.deliveries,
+        deliveries: &samples(&timings.deliveries),
         writes: &timings.writes,
     };
 
@@ -121,7 +120,10 @@ pub fn junit(outcome: &Outcome) -> String {
         });
 
     let others = [
-        ("expectations", reason(outcome, "expect")),
+        (
+            "expectations",
+            reason(outcome, LATENCY_TARGET) + &reason(outcome, "expect"),
+        ),
         ("faults took effect", String::from_iter(ineffective)),
     ];
     let others = others.map(|(name, details)| {

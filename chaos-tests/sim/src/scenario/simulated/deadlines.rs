@@ -9,7 +9,7 @@ use crate::scenario::format::compare::Condition;
 use crate::scenario::format::quantity::Span;
 use crate::scenario::simulated::counters;
 use crate::scenario::simulated::simulation::Simulation;
-use crate::scenario::verdict::Violation;
+use crate::scenario::verdict::{LATENCY_TARGET, Violation};
 
 /// A deadline by which `nodes` must store `entries` and show `alerts`.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Simulation {
         self.schedule_poll();
     }
 
-    /// Removes the deadlines that are met, and records a convergence violation (L2) for each one that has expired.
+    /// Removes the deadlines that are met, and records a violation for each one that has expired.
     pub(super) fn check_deadlines(&mut self) {
         let now = self.world.now_ms();
         for deadline in std::mem::take(&mut self.deadlines) {
@@ -95,13 +95,13 @@ impl Simulation {
                 }
                 Some(missing) if now >= deadline.until_ms => {
                     let within = Span((deadline.until_ms - deadline.set_ms) * 1_000);
-                    let cause = if deadline.alerts.is_empty() {
-                        "a check"
+                    let (violated, cause) = if deadline.alerts.is_empty() {
+                        ("L2", "a check")
                     } else {
-                        "a write"
+                        (LATENCY_TARGET, "a write")
                     };
                     let message = format!("not replicated within {within} of {cause}: {missing}");
-                    self.violations.push(Violation::new("L2", now, message));
+                    self.violations.push(Violation::new(violated, now, message));
                 }
                 Some(_) => self.deadlines.push(deadline),
             }

@@ -25,9 +25,11 @@ const FINAL_SETTLE_MS_MIN: u64 = 30_000;
 /// The results of the phases that follow the faults.
 #[derive(Clone, Debug, Default)]
 pub struct Convergence {
+    /// Time at which the core was healed; `None` if the run ended earlier.
+    pub began_ms: Option<u64>,
     /// Names of the nodes in the core.
     pub core: Vec<String>,
-    /// Names of the nodes that stayed faulty.
+    /// Names of the nodes that the harness isolated while the core converged.
     pub broken: Vec<String>,
     /// Names of all other nodes, grouped by the reason for their exclusion.
     pub outside: BTreeMap<String, Vec<String>>,
@@ -101,6 +103,9 @@ impl Simulation {
             self.stop_clones(fault_id);
         }
 
+        // The writes that are still pending may be the slowest of the run, so keep timing them.
+        self.poll_writes();
+
         let broken: Vec<usize> = plan
             .keep_broken
             .iter()
@@ -110,12 +115,12 @@ impl Simulation {
             .filter(|node| self.members[*node] && !broken.contains(node) && !self.is_hostile(*node))
             .collect();
         let core = largest_component(&self.world, &candidates);
-        self.log(&format!(
-            "healed: {}; still faulty: {}",
-            self.list(&core),
-            self.list(&broken)
-        ));
+        self.log(&format!("healed: {}", self.list(&core)));
+        if !broken.is_empty() {
+            self.log(&format!("isolated by the harness: {}", self.list(&broken)));
+        }
 
+        convergence.began_ms = Some(self.world.now_ms());
         convergence.core = core.iter().map(|node| self.names[*node].clone()).collect();
         convergence.broken = broken
             .iter()

@@ -10,6 +10,7 @@ use crate::scenario::format::step::When;
 use crate::scenario::format::verbs::Action;
 use crate::scenario::format::{Backend, Scenario, SwarmKind};
 use crate::scenario::simulated::counters::{COUNTERS, NODE_COUNTERS};
+use crate::scenario::simulated::link_limits;
 
 /// Backends that run real processes.
 pub const PROCESS_BACKENDS: &[&str] = &["netns"];
@@ -63,7 +64,7 @@ impl Unsupported {
     }
 }
 
-fn unsupported_error(key: &str, feature: &str, backends: &[&str]) -> FileError {
+pub(super) fn unsupported_error(key: &str, feature: &str, backends: &[&str]) -> FileError {
     let hint = if backends.is_empty() {
         String::new()
     } else {
@@ -109,6 +110,7 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
     }
 
     check_workload(scenario)?;
+    link_limits::check(scenario)?;
     for (index, step) in scenario.steps.iter().enumerate() {
         let key = format!("step[{}]", index + 1);
         if removes_all_members(scenario, &step.action) {
