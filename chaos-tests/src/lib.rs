@@ -7,7 +7,7 @@
 //!   namespace. The [`vatra_sim`] crate defines the scenario format, and runs the same files in the simulator.
 //! - [`command`] implements the scenario subcommands of the `vatra-chaos` binary, for both backends.
 //!
-//! See `docs/internals/testing.md` and `docs/internals/chaos.md`.
+//! See `docs/internals/testing.md` and `docs/chaos.md`.
 
 pub mod lab;
 

@@ -25,7 +25,7 @@
 //! 3. Advance virtual time with [`World::run_for`]. The cheap invariants are checked as it passes.
 //! 4. End the faults and call [`World::converge`], which panics with the seed if any invariant was violated.
 //!
-//! See `docs/internals/simulator.md`.
+//! See `docs/simulator.md`.
 //!
 //! # Example
 //!
