@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use crate::fsync;
+
 /// Atomically replaces the file at `path`, and returns once the new content is durable.
 ///
 /// An existing file keeps its mode. A new file gets mode `0600`.
@@ -26,7 +28,10 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
         .create_new(true)
         .mode(mode)
         .open(&temporary)?;
-    if let Err(error) = file.write_all(content).and_then(|()| file.sync_all()) {
+    if let Err(error) = file
+        .write_all(content)
+        .and_then(|()| fsync::sync_all(&file))
+    {
         // Do not let partial files accumulate on a full disk.
         let _ = fs::remove_file(&temporary);
         return Err(error);
@@ -47,7 +52,7 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
 
 /// Calls fsync on a directory, which makes its entries durable.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    fsync::sync_all(&File::open(directory)?)
 }
 
 /// Calls fsync on the parent of `path`, which makes the directory entry of `path` durable.
@@ -63,4 +68,32 @@ fn temporary(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
     PathBuf::from(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fsync::tests::with_failing_fsync;
+
+    #[test]
+    fn content_is_synced_before_the_rename() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        replace(&path, b"old").unwrap();
+
+        let result = with_failing_fsync(&temporary(&path), || replace(&path, b"new"));
+        assert!(result.is_err());
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+        assert!(!temporary(&path).exists());
+    }
+
+    #[test]
+    fn directory_is_synced_after_the_rename() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+
+        let result = with_failing_fsync(dir.path(), || replace(&path, b"new"));
+        assert!(result.is_err());
+        assert_eq!(fs::read(&path).unwrap(), b"new");
+    }
 }

@@ -50,6 +50,7 @@ mod durable_file;
 pub mod engine;
 mod fence;
 pub mod fsck;
+mod fsync;
 mod heights;
 mod id_filter;
 mod page;

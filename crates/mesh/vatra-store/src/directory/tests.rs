@@ -1,4 +1,5 @@
 use super::*;
+use crate::fsync::tests::with_failing_fsync;
 
 fn format_of(dir: &Path) -> String {
     fs::read_to_string(dir.join("FORMAT")).unwrap()
@@ -166,4 +167,22 @@ fn parent_is_synced_and_not_the_working_directory() {
 
     assert!(sync_parent("missing/file").is_err());
     assert!(sync_parent("file").is_ok());
+}
+
+#[test]
+fn parent_of_a_new_directory_is_synced() {
+    let temp = tempfile::tempdir().unwrap();
+    let acquire = || StoreDirectory::acquire(&temp.path().join("store"), EngineKind::Redb);
+
+    assert!(with_failing_fsync(temp.path(), acquire).is_err());
+}
+
+#[test]
+fn directory_is_synced_before_it_is_marked_complete() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().join("store");
+    let mut directory = StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
+
+    assert!(with_failing_fsync(&dir, || directory.mark_complete()).is_err());
+    assert!(format_of(&dir).ends_with("state creating\n"));
 }

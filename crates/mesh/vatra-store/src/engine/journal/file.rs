@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::durable_file::sync_parent;
 use crate::engine::{Batch, OpRef};
+use crate::fsync;
 use crate::rows::FieldReader;
 use crate::space::Space;
 
@@ -141,7 +142,7 @@ impl JournalFile {
         // Mark the file as not clear before writing, because a failed write may leave data behind.
         self.len = at.max(FILE_HEADER_BYTES as u64);
         file.write_all_at(&bytes, at)?;
-        file.sync_data()?;
+        fsync::sync_data(file)?;
         self.len = at + bytes.len() as u64;
         Ok(())
     }
@@ -180,7 +181,7 @@ impl JournalFile {
 
         // The handle is only restored on success, so that the file is reopened after a failure.
         file.write_all_at(&[FILL; FILE_HEADER_BYTES], 0)?;
-        file.sync_data()?;
+        fsync::sync_data(&file)?;
         self.file = Some(file);
         self.len = 0;
         Ok(())
@@ -348,12 +349,13 @@ fn fill(file: &File) -> io::Result<()> {
         file.write_all_at(&page, at)?;
     }
 
-    file.sync_all()
+    fsync::sync_all(file)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fsync::tests::with_failing_fsync;
 
     fn batch(number: u64) -> Batch {
         let mut batch = Batch::new();
@@ -460,5 +462,31 @@ mod tests {
         file.append(1, &batch(2)).unwrap();
         let (_, found) = JournalFile::open(&path).unwrap();
         assert_eq!(found.len(), 1);
+    }
+
+    #[test]
+    fn new_file_and_its_directory_are_synced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journal");
+
+        assert!(with_failing_fsync(&path, || create(&path)).is_err());
+        assert!(with_failing_fsync(dir.path(), || create(&path)).is_err());
+    }
+
+    #[test]
+    fn append_and_clear_sync_what_they_have_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journal");
+        create(&path).unwrap();
+        let (mut file, _) = JournalFile::open(&path).unwrap();
+        file.append(1, &batch(1)).unwrap();
+
+        assert!(with_failing_fsync(&path, || file.append(2, &batch(2))).is_err());
+        let (_, found) = JournalFile::open(&path).unwrap();
+        assert_eq!(found.len(), 2);
+
+        assert!(with_failing_fsync(&path, || file.clear()).is_err());
+        let (_, found) = JournalFile::open(&path).unwrap();
+        assert!(found.is_empty());
     }
 }

@@ -13,6 +13,7 @@ use super::classify;
 use crate::durable_file;
 use crate::engine::EngineError;
 use crate::engine::fault::{from_io, guarded};
+use crate::fsync;
 
 /// sled's segment size in bytes. A node larger than a quarter of a segment spills into a blob file, which is rare at
 /// this size.
@@ -45,7 +46,7 @@ impl SyncedFiles {
             blobs_changed: None,
         };
 
-        File::open(path.join("conf"))?.sync_all()?;
+        fsync::sync_all(&File::open(path.join("conf"))?)?;
         files.sync(path)?;
         durable_file::sync_directory(path)?;
         durable_file::sync_parent(path)?;
@@ -62,7 +63,7 @@ impl SyncedFiles {
                 let name = blob?.file_name();
                 if !self.blobs.contains(&name) {
                     match File::open(blobs.join(&name)) {
-                        Ok(file) => file.sync_all()?,
+                        Ok(file) => fsync::sync_all(&file)?,
                         // sled deleted the blob in the meantime.
                         Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                         Err(error) => return Err(error),
@@ -77,7 +78,7 @@ impl SyncedFiles {
             self.blobs_changed = Some(changed);
         }
 
-        self.log.sync_data()
+        fsync::sync_data(&self.log)
     }
 }
 
@@ -153,6 +154,7 @@ pub(super) fn allocated_bytes(directory: &Path) -> u64 {
 mod tests {
     use super::*;
     use crate::engine::sled_engine::SledEngine;
+    use crate::fsync::tests::with_failing_fsync;
 
     #[test]
     fn wait_for_closing_database_is_bounded() {
@@ -188,5 +190,21 @@ mod tests {
         await_lock(&log, || panic!("the lock must be free"));
         await_lock(&path.join("not there"), || panic!("the lock must be free"));
         SledEngine::open(&path, 1 << 20).unwrap();
+    }
+
+    #[test]
+    fn every_file_and_directory_is_synced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("sled");
+        fs::create_dir_all(path.join("blobs")).unwrap();
+        for name in ["db", "conf", "blobs/1"] {
+            fs::write(path.join(name), b"data").unwrap();
+        }
+        assert!(SyncedFiles::open(&path).is_ok());
+
+        for name in ["db", "conf", "blobs/1", "blobs", ".", ".."] {
+            let result = with_failing_fsync(&path.join(name), || SyncedFiles::open(&path));
+            assert!(result.is_err(), "{name}");
+        }
     }
 }
