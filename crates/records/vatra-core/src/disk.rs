@@ -252,3 +252,36 @@ impl NodeCore {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use vatra_store::MemoryDisk;
+
+    use super::*;
+
+    /// Makes the disk fail for as long as it has been told that a write is in progress.
+    struct FailingDuringWrites(MemoryDisk);
+
+    impl DiskObserver for FailingDuringWrites {
+        fn write_started(&self) {
+            self.0.set_fault(Some(ReadOnlyReason::Io));
+        }
+
+        fn commit_finished(&self, is_durable: bool) {
+            assert!(!is_durable);
+            self.0.set_fault(None);
+        }
+    }
+
+    /// Otherwise a commit that hangs would not be reported.
+    #[test]
+    fn observer_is_called_before_and_after_a_commit() {
+        let disk = MemoryDisk::new();
+        let mut store = Store::open_memory(&disk).unwrap();
+        let mut commit = Commit::default();
+        commit.meta.push((STATE, vec![1]));
+
+        assert!(commit_observed(&mut store, &commit, &FailingDuringWrites(disk)).is_err());
+        store.commit(&commit).unwrap();
+    }
+}

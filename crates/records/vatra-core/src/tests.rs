@@ -1,10 +1,22 @@
+//! Tests of one core on a simulated disk, and their fixture.
+
+mod catch_up;
+mod confidentiality;
+mod durability;
+mod other_members;
+mod priority;
+mod quota;
+
 use std::path::Path;
 
 use vatra_projection::incarnations;
-use vatra_projection::testing::{self, UA};
+use vatra_projection::testing::{self, LT, ProjectorFixture, UA};
 use vatra_protocol::certificate::SignedCertificate;
+use vatra_protocol::charter::Charter;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::{Head, Incarnation, Sha256};
+use vatra_schema::Change;
+use vatra_schema::change::{Create, record_id};
 use vatra_schema::draft::{AlertDraft, AlertPatch};
 use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::NoFormats;
@@ -21,6 +33,10 @@ struct Fixture {
     ms: u64,
     calls: u64,
     results: BTreeMap<u64, Vec<LocalResult>>,
+    /// The outputs of the last round, except for the results of calls.
+    outputs: Vec<Output>,
+    /// The options of the next calls.
+    options: CallOptions,
     disk: MemoryDisk,
     /// The directory of the fence.
     dir: tempfile::TempDir,
@@ -28,6 +44,15 @@ struct Fixture {
 
 fn load_fence(dir: &Path) -> Fence {
     Fence::load(&dir.join("fence")).expect("fence loads")
+}
+
+/// Returns a charter of LT and UA, whose sealing secrets are `[LT; 32]` and `[UA; 32]`.
+fn charter() -> Charter {
+    let mut epoch = testing::founding_charter().current().clone();
+    for (member, seed) in epoch.members.iter_mut().zip([LT, UA]) {
+        member.sealing = vatra_seal::public_key(&[seed; 32]);
+    }
+    Charter::from_first_epoch(testing::sign_by_both(epoch)).expect("both members have signed")
 }
 
 /// Starts the core of UA's node on the store on `disk`.
@@ -41,7 +66,7 @@ fn open(disk: &MemoryDisk, fence: Fence, now: Now) -> NodeCore {
         secret: testing::secret(UA),
         certificate: SignedCertificate::decode(&descriptor.certificate)
             .expect("certificate is valid"),
-        charter: testing::founding_charter(),
+        charter: charter(),
         certificates: Vec::new(),
         software: "test".to_owned(),
         seed: Sha256::digest(now.mono.0.to_be_bytes()),
@@ -67,6 +92,8 @@ impl Fixture {
             ms: 0,
             calls: 0,
             results: BTreeMap::new(),
+            outputs: Vec::new(),
+            options: CallOptions::with_clearance(Tlp::Red),
             disk,
             dir,
         }
@@ -99,11 +126,14 @@ impl Fixture {
         let call = CoreInput::Call {
             call: self.calls,
             ops,
-            options: CallOptions::with_clearance(Tlp::Red),
+            options: self.options.clone(),
         };
+        self.outputs.clear();
         for output in self.core.round(self.now(), [call]) {
             if let Output::CallCompleted { call, results } = output {
                 self.results.insert(call, results);
+            } else {
+                self.outputs.push(output);
             }
         }
 
@@ -114,6 +144,76 @@ impl Fixture {
     fn round(&mut self, ops: Vec<LocalOp>) -> Option<Vec<LocalResult>> {
         let call = self.submit(ops);
         self.results.remove(&call)
+    }
+
+    /// Runs one round with one operation and returns its result.
+    fn write(&mut self, op: LocalOp) -> LocalResult {
+        self.round(vec![op]).expect("call completes").remove(0)
+    }
+
+    /// Runs one round with the first entry of LT, which has `changes`.
+    fn import(&mut self, changes: &[Change]) -> ImportResult {
+        let descriptor = testing::log_row(LT, Head::EMPTY).descriptor;
+        let log = self.core.replica.trust().check_log(descriptor);
+        let import = CoreInput::Import {
+            import: 1,
+            logs: vec![log.expect("LT is a member")],
+            entries: vec![ProjectorFixture::new().entry(LT, changes)],
+        };
+
+        match self.core.round(self.now(), [import]).pop() {
+            Some(Output::Imported { result, .. }) => result,
+            other => panic!("expected the result of the import, found {other:?}"),
+        }
+    }
+
+    /// Advances the clock past any retry interval, and runs an empty round.
+    fn wait_for_retry(&mut self) {
+        self.ms += 60_000;
+        self.round(Vec::new());
+    }
+
+    /// Returns the entries that the last round has stored.
+    fn stored_entries(&self) -> Vec<Arc<CheckedEntry>> {
+        let mut entries = Vec::new();
+        for output in &self.outputs {
+            if let Output::Stored(batch) = output {
+                entries.extend_from_slice(&batch.entries);
+            }
+        }
+        entries
+    }
+
+    fn is_visible(&self, record: RecordId) -> bool {
+        let views = self.core.views();
+        let snapshot = views.reader.snapshot().expect("readable");
+        views.view(&snapshot, record).expect("readable").is_some()
+    }
+}
+
+/// Returns an operation that creates a minor alert in an entry of `class`.
+fn alert(number: u32, class: Class) -> LocalOp {
+    LocalOp::Create {
+        create: Box::new(testing::create(number)),
+        parts: Vec::new(),
+        class,
+    }
+}
+
+/// Returns the ID of an alert of LT, and the change that creates it.
+fn alert_of_lt() -> (RecordId, Change) {
+    let owner = testing::member(LT);
+    let create = Create {
+        writers: vec![owner],
+        ..testing::create(0)
+    };
+    (record_id(owner, &create), Change::Create(create))
+}
+
+fn erase(record: RecordId, reason: &str) -> LocalOp {
+    LocalOp::Erase {
+        record,
+        reason: reason.to_owned(),
     }
 }
 
@@ -138,7 +238,11 @@ fn draft(title: &str) -> LocalOp {
 }
 
 fn patch(record: RecordId, title: &str) -> LocalOp {
-    let patch = AlertPatch::from_json(format!(r#"{{"title":"{title}"}}"#).as_bytes())
+    set_field(record, "title", title)
+}
+
+fn set_field(record: RecordId, field: &str, value: &str) -> LocalOp {
+    let patch = AlertPatch::from_json(format!(r#"{{"{field}":"{value}"}}"#).as_bytes())
         .expect("patch is valid");
     LocalOp::PatchAlert {
         record,
