@@ -1,6 +1,7 @@
 //! Retries, ordering and dead letters, against a webhook receiver on a local socket.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
@@ -33,7 +34,11 @@ const HANG_UP: u16 = 0;
 const FIRST_EDIT: u64 = 1_001;
 
 /// A stream in which position `n` creates the alert `record(n)`, or edits it from [`FIRST_EDIT`] on.
-struct Alerts(watch::Sender<Position>);
+struct Alerts {
+    durable: watch::Sender<Position>,
+    /// The labels that have changed since the events were read. An erased record has `None`.
+    new_labels: Mutex<BTreeMap<RecordId, Option<Tlp>>>,
+}
 
 fn record(number: u64) -> RecordId {
     RecordId(u128::from(number).to_be_bytes())
@@ -94,8 +99,16 @@ fn event(number: u64) -> StoredEvent {
 }
 
 impl EventProvider for Alerts {
-    fn label(&self, _: RecordId) -> Option<Tlp> {
-        Some(Tlp::Clear)
+    fn label(&self, record: RecordId) -> Option<Tlp> {
+        let new_label = self.new_labels.lock().get(&record).copied();
+        new_label.unwrap_or(Some(Tlp::Clear))
+    }
+
+    fn stale_to(&self) -> Position {
+        if self.new_labels.lock().is_empty() {
+            return Position(0);
+        }
+        *self.durable.borrow()
     }
 
     fn store_id(&self) -> StoreId {
@@ -107,7 +120,7 @@ impl EventProvider for Alerts {
     }
 
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
-        let end = self.0.borrow().0.min(after.0 + limit as u64);
+        let end = self.durable.borrow().0.min(after.0 + limit as u64);
         Ok(EventBatch {
             events: (after.0 + 1..=end).map(event).collect(),
             end: Position(end),
@@ -121,7 +134,7 @@ impl EventProvider for Alerts {
     }
 
     fn durable(&self) -> watch::Receiver<Position> {
-        self.0.subscribe()
+        self.durable.subscribe()
     }
 }
 
@@ -139,6 +152,11 @@ struct Delivery {
     attempts: Arc<Mutex<Vec<Received>>>,
     progress: watch::Receiver<Progress>,
     sink: JoinHandle<SinkStopReason>,
+    alerts: Arc<Alerts>,
+    /// Whether the sink has lost its permission to deliver.
+    is_revoked: Arc<AtomicBool>,
+    /// Whether each attempt has succeeded, according to the sink.
+    outcomes: Arc<Mutex<Vec<bool>>>,
     _hub: Hub,
 }
 
@@ -169,13 +187,24 @@ impl Delivery {
         });
 
         let sink = Sink::new(&serde_json::from_value(config).unwrap(), "ua-1").unwrap();
-        let hub = Hub::start(
-            Arc::new(Alerts(watch::Sender::new(Position(alerts)))),
-            origin(),
-            HubConfig::default(),
-        );
+        let alerts = Arc::new(Alerts {
+            durable: watch::Sender::new(Position(alerts)),
+            new_labels: Mutex::default(),
+        });
+        let hub = Hub::start(alerts.clone(), origin(), HubConfig::default());
         let (subscription, mut replay) = subscribe(&hub);
         let sink = sink.with_repairs(move || replay.take());
+
+        let is_revoked = Arc::new(AtomicBool::new(false));
+        let sink = sink.only_while({
+            let is_revoked = is_revoked.clone();
+            move || !is_revoked.load(Ordering::Relaxed)
+        });
+        let outcomes = Arc::new(Mutex::new(Vec::new()));
+        let sink = sink.on_attempt({
+            let outcomes = outcomes.clone();
+            move |attempt| outcomes.lock().push(attempt.is_success)
+        });
 
         let (sender, progress) = watch::channel(Progress {
             report,
@@ -188,6 +217,9 @@ impl Delivery {
             attempts: Arc::default(),
             progress,
             sink,
+            alerts,
+            is_revoked,
+            outcomes,
             _hub: hub,
         }
     }
@@ -195,6 +227,18 @@ impl Delivery {
     fn with_responses(alerts: u64, script: &[u16]) -> Delivery {
         let mut delivery = Delivery::start(alerts, &Start::Beginning, Report::default());
         delivery.listen(script);
+        delivery
+    }
+
+    /// Returns a sink with two alerts that waits to retry the first. Its receiver has seen nothing, and now works.
+    ///
+    /// The sink runs on the test's thread, so it cannot retry before the caller's next `await`.
+    async fn in_backoff() -> Delivery {
+        let mut delivery = Delivery::start(2, &Start::Beginning, Report::default());
+        delivery
+            .wait_for(|it| it.report.failing.is_some() && !it.is_sending)
+            .await;
+        delivery.listen(&[]);
         delivery
     }
 
@@ -316,6 +360,42 @@ async fn refused_connection_is_reported_and_retried() {
         .await;
     assert_eq!(delivery.numbers(), vec![1, 2]);
     assert_eq!(progress.report, Report::default());
+}
+
+#[tokio::test]
+async fn record_that_is_erased_or_relabelled_during_the_backoff_is_not_sent() {
+    for (label, expected) in [
+        (None, vec![2]),
+        (Some(Tlp::Amber), vec![2]),
+        (Some(Tlp::Green), vec![1, 2]),
+    ] {
+        let mut delivery = Delivery::in_backoff().await;
+        delivery.alerts.new_labels.lock().insert(record(1), label);
+
+        delivery.wait_for(|it| it.position == Position(2)).await;
+        assert_eq!(delivery.numbers(), expected, "{label:?}");
+    }
+}
+
+#[tokio::test]
+async fn sink_that_is_revoked_during_the_backoff_sends_nothing() {
+    let mut delivery = Delivery::in_backoff().await;
+    delivery.is_revoked.store(true, Ordering::Relaxed);
+
+    let reason = timeout(DEADLINE, &mut delivery.sink)
+        .await
+        .expect("in time")
+        .unwrap();
+    assert!(matches!(reason, SinkStopReason::Closed), "{reason:?}");
+    assert!(delivery.numbers().is_empty());
+}
+
+/// A site moves a sink to another node on the basis of these outcomes.
+#[tokio::test]
+async fn outcome_of_every_attempt_is_reported() {
+    let mut delivery = Delivery::with_responses(1, &[503, 403]);
+    delivery.wait_for(|it| it.delivered == 1).await;
+    assert_eq!(*delivery.outcomes.lock(), [false, false, true]);
 }
 
 #[tokio::test]
