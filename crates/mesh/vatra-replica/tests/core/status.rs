@@ -1,7 +1,7 @@
 //! Status reports on links, reachability and replication lag.
 
 use vatra_protocol::wire::{Beacon, Message, Neighbour, SignedBeacon};
-use vatra_protocol::{Class, Frontier, LogId, MonoMs};
+use vatra_protocol::{Class, Frontier, LogId, MonoMs, Seq};
 use vatra_replica::{Effect, Input, MemberLag};
 
 use crate::support::*;
@@ -279,4 +279,21 @@ fn relayed_beacon_counts_only_for_its_own_logs() {
     relay(&mut node, 1, &own);
     assert_eq!(lag(&node).entries, 2);
     assert_eq!(lag(&node).behind_ms, 3_000);
+}
+
+#[test]
+fn peer_has_an_entry_only_once_its_height_is_beyond_it() {
+    let mut node = Node::new(0);
+    node.publish(Class::Routine, 3);
+    let log = node.replica.own_log();
+    node.greet(1, &Frontier::default());
+    node.act([have(1, log, 2)]);
+
+    let delivered = node.replica.reach(&log, Seq(1));
+    assert_eq!(delivered.holders, [key(0), key(1)].into());
+    assert!(!delivered.others.contains(&key(1)));
+
+    let undelivered = node.replica.reach(&log, Seq(2));
+    assert_eq!(undelivered.holders, [key(0)].into());
+    assert!(undelivered.others.contains(&key(1)));
 }
