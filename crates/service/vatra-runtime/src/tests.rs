@@ -241,3 +241,33 @@ async fn two_nodes_converge() {
     lt.stop().await;
     ua.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_reaches_the_readers_before_it_is_acknowledged() {
+    let dir = lab_directory();
+    let ua = start(&dir.path().join("lab/ua-1")).await;
+    let created = call(&ua, vec![draft("one")]).await.remove(0).unwrap();
+
+    let erase = LocalOp::Erase {
+        record: created.record,
+        reason: "mistake".to_owned(),
+    };
+    call(&ua, vec![erase]).await.remove(0).unwrap();
+
+    assert!(ua.shared.recent.stale_to() >= created.position);
+    assert!(
+        ua.shared
+            .listing
+            .read()
+            .get(created.record)
+            .is_none_or(|row| row.is_hidden)
+    );
+    let urgent_count = ua
+        .shared
+        .listing
+        .read()
+        .urgent_after(created.position)
+        .count();
+    assert_eq!(urgent_count, 1);
+    ua.stop().await;
+}

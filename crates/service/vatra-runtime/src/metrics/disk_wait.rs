@@ -89,3 +89,29 @@ impl DiskObserver for DiskWait {
         *self.since.lock() = None;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::registry::Registry;
+
+    use super::*;
+
+    #[test]
+    fn slow_write_is_stalled_until_it_ends() {
+        let disk = DiskWait::new(&Metrics::register(&mut Registry::default()));
+        let endings: [fn(&DiskWait); 3] = [
+            |disk| disk.commit_finished(true),
+            |disk| disk.commit_finished(false),
+            DiskWait::file_write_finished,
+        ];
+
+        for end in endings {
+            disk.write_started();
+            *disk.since.lock().as_mut().unwrap() -= Duration::from_secs(6);
+            assert!(disk.check().is_err());
+
+            end(&disk);
+            assert!(disk.check().is_ok());
+        }
+    }
+}

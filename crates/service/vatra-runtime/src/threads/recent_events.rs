@@ -135,3 +135,63 @@ impl RecentEvents {
         Some(events)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::ops::RangeInclusive;
+
+    use vatra_projection::testing::{ProjectorFixture, batch_from_another_node, create};
+
+    use super::*;
+
+    /// Returns edits of one alert. The view of each is its position as text.
+    fn edits(positions: RangeInclusive<u64>) -> Vec<StoredEvent> {
+        let batch = batch_from_another_node(create(0));
+        let created = ProjectorFixture::new().commit_chunk(&batch).remove(0);
+
+        let edit = |position: u64| StoredEvent {
+            position: Position(position),
+            event_type: EventType::AlertUpdated,
+            view: position.to_string().into_bytes().into(),
+            ..created.clone()
+        };
+        positions.map(edit).collect()
+    }
+
+    /// Returns the view of the event that follows `position`, unless it must be read from the store.
+    fn view_after(recent: &RecentEvents, position: u64) -> Option<String> {
+        let events = recent.after(Position(position), 1)?;
+        Some(String::from_utf8_lossy(&events[0].view).into_owned())
+    }
+
+    #[test]
+    fn evicted_event_is_read_from_the_store() {
+        let recent = RecentEvents::default();
+        recent.add(edits(1..=EVENTS_MAX as u64 + 1));
+
+        assert_eq!(view_after(&recent, 0), None);
+        assert_eq!(view_after(&recent, 1).unwrap(), "2");
+    }
+
+    #[test]
+    fn stale_event_is_read_from_the_store() {
+        let recent = RecentEvents::default();
+        recent.add(edits(1..=3));
+        recent.invalidate_to(Position(2));
+
+        assert_eq!(recent.stale_to(), Position(2));
+        assert_eq!(view_after(&recent, 1), None);
+        assert_eq!(view_after(&recent, 2).unwrap(), "3");
+    }
+
+    #[test]
+    fn view_is_never_older_than_one_that_the_store_has_returned() {
+        let recent = RecentEvents::default();
+        recent.add(edits(1..=2));
+        recent.record_store_read(Position(3));
+        assert_eq!(view_after(&recent, 0), None);
+
+        recent.add(edits(3..=4));
+        assert_eq!(view_after(&recent, 0).unwrap(), "3");
+    }
+}

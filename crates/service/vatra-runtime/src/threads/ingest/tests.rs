@@ -265,3 +265,40 @@ fn response_tracking_overflow_clears_only_offending_link() {
     let kept: Vec<_> = ingest.response_origins.keys().copied().collect();
     assert_eq!(kept, [(LinkId(1), RESPONSES_MAX as u32), (LinkId(2), 7)]);
 }
+
+#[test]
+fn only_routine_and_bulk_frames_wait_behind_a_backlog() {
+    for lane in [
+        Lane::Flash,
+        Lane::FollowUp,
+        Lane::FlashCatchUp,
+        Lane::FlashBacklog,
+        Lane::Priority,
+    ] {
+        assert_eq!(urgency_of(lane), Urgency::Urgent, "{lane:?}");
+    }
+    for lane in [Lane::Routine, Lane::Bulk] {
+        assert_eq!(urgency_of(lane), Urgency::Bulk, "{lane:?}");
+    }
+}
+
+#[test]
+fn unsolicited_entries_are_rate_limited_but_requested_ones_are_not() {
+    for (request, throttled) in [(UNSOLICITED, 1), (7, 0)] {
+        let mut ingest = ingest();
+        ingest.rate_limiter = PushRateLimiter::new(Arc::new(1.into()));
+        let (origin, bytes) = response_frame(request);
+
+        // An overdraft keeps the bucket empty however slowly the test runs.
+        assert!(
+            ingest
+                .rate_limiter
+                .admits(NODE, origin, 100_000, Instant::now())
+        );
+
+        ingest
+            .open_guarded(LinkId(1), Lane::Bulk, NODE, &bytes)
+            .expect("frame is valid");
+        assert_eq!(ingest.metrics.throttled.get(), throttled);
+    }
+}
