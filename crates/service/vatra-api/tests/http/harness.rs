@@ -217,6 +217,13 @@ impl Server {
         self.running.as_ref().unwrap().node.view_load_count()
     }
 
+    /// Returns how long an urgent event has been waiting for the consumer `name`, once that has been measured.
+    pub(crate) fn delivery_delay(&self, name: &str) -> Option<Duration> {
+        let delays = self.running.as_ref().unwrap().node.subscriptions().delays();
+        let delay = delays.iter().find(|it| it.name == name)?;
+        Some(delay.waited)
+    }
+
     /// Returns the store ID with which the node's cursors start.
     pub(crate) fn store_id(&self) -> String {
         let checkpoint = self.admin().follow("/api/v1/stream", &[]).next().unwrap();

@@ -16,6 +16,7 @@ mod federation;
 mod feeds;
 mod harness;
 mod lists;
+mod monitoring;
 mod panics;
 mod request_cost;
 mod roles;

@@ -172,6 +172,8 @@ mod tests {
             (Code::PagerStopped, true),
             (Code::StoreReadOnly, false),
             (Code::StoreStalled, false),
+            (Code::KeyRevoked, false),
+            (Code::NotAdmitted, false),
             (Code::HealthUnknown, false),
         ] {
             assert!(health.publish(vec![critical(code.clone())], WallMs(1)));

@@ -1190,3 +1190,41 @@ fn drill_of_peers_changes_only_the_remedy_for_isolation() {
         assert!(found.remedy.contains(remedy), "{found:?}");
     }
 }
+
+#[test]
+fn late_event_is_reported() {
+    let delay = DeliveryDelay {
+        name: "siem".to_owned(),
+        waited: std::time::Duration::from_secs(45),
+        is_sink: true,
+        is_created_by_client: false,
+        is_busy: false,
+    };
+    check(
+        |facts| facts.delays.push(delay),
+        &[(Critical, Code::DeliveryLate)],
+    );
+}
+
+#[test]
+fn sink_that_does_not_deliver_is_reported_and_critical_if_it_pages() {
+    let failure = serde_json::json!({"since": ago(1_000), "reason": "HTTP 503"});
+
+    for (is_pager, paused, expected) in [
+        (false, None, (Warning, Code::SinkFailing)),
+        (false, Some("maintenance"), (Warning, Code::Paused)),
+        (true, None, (Critical, Code::PagerStopped)),
+        (true, Some("maintenance"), (Critical, Code::PagerStopped)),
+    ] {
+        let json = serde_json::json!({
+            "name": "desk", "filter": [], "cursor": "", "at": ago(0), "paused": paused,
+            "sink": {
+                "kind": "webhook", "receiver": "a.example", "tlp": "green", "audit": false, "sealed": false,
+                "created_by": {"node": "ua-1", "token": "admin"},
+                "pager": is_pager, "failing": failure, "dead_letters": {},
+            },
+        });
+        let sink = serde_json::from_value(json).unwrap();
+        check(|facts| facts.subscriptions.push(sink), &[expected]);
+    }
+}
