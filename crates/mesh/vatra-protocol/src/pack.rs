@@ -215,13 +215,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decompression_bomb_is_rejected() {
+    fn decompressed_size_is_limited() {
+        let limit = 10_000;
         let mut packer = Packer::new();
-        let bomb = packer.pack(&vec![0; 10_000_000]);
-        assert!(bomb.len() < 10_000);
+        let packed = packer.pack(&vec![0; limit + 1]);
+        assert!(packed.len() < limit);
         assert_eq!(
-            packer.unpack(&bomb, 1_000_000),
-            Err(UnpackError::Corrupt { limit: 1_000_000 })
+            packer.unpack(&packed, limit),
+            Err(UnpackError::Corrupt { limit })
         );
     }
 

@@ -330,9 +330,12 @@ mod tests {
 
     #[test]
     fn oversized_length_is_rejected() {
-        // An `Entries` message with no request id that declares 2^40 descriptors.
-        let hostile = [7, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0];
-        assert!(Message::from_bytes(&hostile).is_err());
+        let bytes = vec![0; crate::limits::FRAME_INFLATED_BYTES_MAX + 1];
+        let unlimited = bincode::config::standard();
+        let encoded = bincode::encode_to_vec(Message::Charter { bytes }, unlimited).unwrap();
+
+        let error = Message::from_bytes(&encoded).err().unwrap();
+        assert_eq!(error.reason, "LimitExceeded");
     }
 
     proptest! {

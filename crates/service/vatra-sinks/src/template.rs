@@ -193,17 +193,14 @@ mod tests {
 
     #[test]
     fn invalid_or_unbounded_template_is_rejected() {
+        // Each iteration takes several instructions.
+        let too_many_steps = format!("{{% for a in range({}) %}} {{% endfor %}}", FUEL_MAX / 2);
+        let too_long = "a".repeat(BODY_BYTES_MAX + 1);
         for (source, problem) in [
             ("{{", "is invalid"),
             (r#"{"a": "{{ data.title }}"}"#, "invalid JSON"),
-            (
-                "{% for a in range(999) %}{% for b in range(999) %} {% endfor %}{% endfor %}",
-                "fuel",
-            ),
-            (
-                "{% for a in range(99) %}{{ data.title * 9999 }}{% endfor %}",
-                "more than",
-            ),
+            (too_many_steps.as_str(), "fuel"),
+            (too_long.as_str(), "more than"),
         ] {
             let error = render("template", source).unwrap_err();
             assert!(error.contains(problem), "{error}");

@@ -389,10 +389,7 @@ fn corrupt_store_fails_backup_and_restore() {
     );
 
     let data = home.join("lab/ua-1/store/store.redb");
-    let mut bytes = fs::read(&data).unwrap();
-    // Keep the header intact, so that the engine opens the file before it encounters the corruption.
-    bytes[320..].fill(0xff);
-    fs::write(&data, bytes).unwrap();
+    fs::write(&data, "not a database\n".repeat(100)).unwrap();
     let error = fail(home, "node backup --dir lab/ua-1 --to bad");
     assert!(
         error.contains("the store at ") && error.contains("cannot be restored"),

@@ -1,10 +1,11 @@
-//! Malicious bundles: oversized lengths, decompression bombs, and repeated or missing sections.
+//! Malicious bundles: sizes and counts above their limits, and repeated or missing sections.
 
 use proptest::prelude::*;
 use vatra_bundle::{BUNDLE_MAGIC, CHUNK_BYTES_MAX, FORMAT_VERSION, ReadError, ReadLimits};
-use vatra_protocol::Sha256;
 use vatra_protocol::keys::LABEL_BUNDLE;
+use vatra_protocol::limits::{FRAME_ENTRIES_MAX, FRAME_INFLATED_BYTES_MAX};
 use vatra_protocol::pack::Packer;
+use vatra_protocol::{Sha256, codec};
 
 use crate::support::*;
 
@@ -75,8 +76,9 @@ fn section_length_is_checked_before_allocation() {
     ] {
         let mut forger = Forger::new();
         forger.bytes.push(kind);
-        forger.bytes.extend(u32::MAX.to_le_bytes());
-        let expected = (u32::MAX, limit);
+        let length = u32::try_from(limit + 1).unwrap();
+        forger.bytes.extend(length.to_le_bytes());
+        let expected = (length, limit);
         match forger.read() {
             ReadError::TooLong { found, limit, .. } => assert_eq!((found, limit), expected),
             other => panic!("section {kind}: {other:?}"),
@@ -85,15 +87,10 @@ fn section_length_is_checked_before_allocation() {
 }
 
 #[test]
-fn decompression_bomb_is_rejected() {
+fn decompressed_chunk_size_is_limited() {
     let mut packer = Packer::new();
     let mut forger = Forger::with_valid_head();
-    forger.section(3, &packer.pack(&vec![0; 64 << 20]));
-    assert!(
-        forger.bytes.len() < 20_000,
-        "the compressed bomb is {} bytes long",
-        forger.bytes.len()
-    );
+    forger.section(3, &packer.pack(&vec![0; FRAME_INFLATED_BYTES_MAX + 1]));
 
     match forger.read() {
         ReadError::Malformed { what, .. } => assert!(what.contains("4194304"), "{what}"),
@@ -121,19 +118,16 @@ fn total_decompressed_size_is_limited() {
 fn oversized_counts_and_empty_chunks_are_rejected() {
     let mut packer = Packer::new();
 
-    // The frames have no request and no descriptors. They declare 2^40 runs, one run of 2^40 entries, and no runs.
+    // The frames have no request and no descriptors. They declare too many runs, too many entries, and no runs.
+    let too_many = codec::encode(&(FRAME_ENTRIES_MAX + 1));
     let mut one_run = vec![0, 0, 1, vatra_protocol::entry::ENTRY_VERSION];
     one_run.extend([3; 16]);
     one_run.push(0);
-    one_run.extend([253, 0, 0, 0, 0, 0, 1, 0, 0]);
+    one_run.extend(&too_many);
     one_run.push(32);
     one_run.extend([0; 32]);
 
-    for plain in [
-        vec![0, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0],
-        one_run,
-        vec![0, 0, 0],
-    ] {
+    for plain in [[vec![0, 0], too_many].concat(), one_run, vec![0, 0, 0]] {
         let mut forger = Forger::with_valid_head();
         forger.section(3, &packer.pack(&plain));
         assert!(matches!(forger.read(), ReadError::Malformed { .. }));

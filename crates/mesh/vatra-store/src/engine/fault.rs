@@ -79,3 +79,21 @@ pub(crate) fn from_panic(
     let detail = format!("internal engine failure: {text}");
     EngineError::Corrupt { location, detail }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn engine_panic_becomes_corruption_error() {
+        let mut is_silenced = false;
+        let result: Result<(), _> = guarded("the database file", || {
+            is_silenced = panics_are_errors();
+            panic!("injected");
+        });
+
+        assert!(matches!(result, Err(EngineError::Corrupt { .. })));
+        assert!(is_silenced);
+        assert!(!panics_are_errors());
+    }
+}

@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde_json::Value;
 use vatra_api::ApiConfig;
 use vatra_api_types::Role;
-use vatra_api_types::limits::{BULK_GROUP_LINES, BULK_LINE_BYTES_MAX, BULK_LINES_MAX};
+use vatra_api_types::limits::{
+    BULK_GROUP_LINES, BULK_LINE_BYTES_MAX, BULK_LINES_MAX, JSON_DEPTH_MAX,
+};
 
 use crate::client::{Client, Response, alert};
 use crate::federation::Federation;
@@ -91,7 +93,7 @@ fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
         alert("full").to_string(),
         "\u{fffd}".to_owned(),
         long.to_string(),
-        "[".repeat(1000),
+        "[".repeat(JSON_DEPTH_MAX + 1) + &"]".repeat(JSON_DEPTH_MAX + 1),
         flash("last"),
     ];
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use vatra_api::ApiConfig;
-use vatra_api_types::limits::BODY_BYTES_MAX;
+use vatra_api_types::limits::{BODY_BYTES_MAX, JSON_DEPTH_MAX};
 use vatra_api_types::{Problem, Role, ServiceError, ServiceErrorKind};
 
 use crate::client::{Exchange, alert};
@@ -26,7 +26,7 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
         alert.to_string()
     };
 
-    let deep = format!("{}{}", "[".repeat(5_000), "]".repeat(5_000));
+    let deep = "[".repeat(JSON_DEPTH_MAX + 1) + &"]".repeat(JSON_DEPTH_MAX + 1);
     let large = with("body", "x".repeat(BODY_BYTES_MAX).into());
     let path = |suffix: &str| format!("/api/v1/alerts/{id}{suffix}");
     let mut cases: Vec<(&str, String, String, u16, Option<&str>)> = vec![

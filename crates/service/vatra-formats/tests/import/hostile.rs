@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use vatra_formats::import::INPUT_BYTES_MAX;
+use vatra_formats::import::{INPUT_BYTES_MAX, NESTING_MAX};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ItemLocation, detect};
 use vatra_protocol::Class;
 use vatra_schema::enums::Tlp;
@@ -58,7 +58,8 @@ fn oversized_file_is_rejected_without_parsing() {
 
 #[test]
 fn deep_nesting_is_rejected_in_every_format() {
-    let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
+    // The enclosing object adds the level that exceeds the limit.
+    let deep = format!("{}{}", "[".repeat(NESTING_MAX), "]".repeat(NESTING_MAX));
     let files = [
         (
             Format::Kev,

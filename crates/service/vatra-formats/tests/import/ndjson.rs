@@ -1,6 +1,6 @@
 //! Tests for the NDJSON importer.
 
-use vatra_formats::import::LINE_BYTES_MAX;
+use vatra_formats::import::{LINE_BYTES_MAX, NESTING_MAX};
 use vatra_formats::{Format, ImportDefaults, ItemLocation};
 use vatra_protocol::Class;
 
@@ -102,7 +102,11 @@ fn defaults_apply_to_unset_fields() {
 #[test]
 fn oversized_and_deeply_nested_lines_are_rejected() {
     let long = format!("{{\"title\":\"{}\"}}", "x".repeat(LINE_BYTES_MAX));
-    let deep = format!("{{\"a\":{}{}}}", "[".repeat(5000), "]".repeat(5000));
+    let deep = format!(
+        "{{\"a\":{}{}}}",
+        "[".repeat(NESTING_MAX),
+        "]".repeat(NESTING_MAX)
+    );
     let reported = problems(
         format!("{long}\n{deep}\n").as_bytes(),
         Format::Ndjson,

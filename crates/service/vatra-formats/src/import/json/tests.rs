@@ -82,6 +82,6 @@ fn nesting_depth_ignores_brackets_in_strings() {
     assert!(!is_too_deep(nested(NESTING_MAX).as_bytes()));
     assert!(is_too_deep(nested(NESTING_MAX + 1).as_bytes()));
     assert!(!is_too_deep(
-        format!("\"\\\"{}\"", "[".repeat(500)).as_bytes()
+        format!("\"\\\"{}\"", "[".repeat(NESTING_MAX + 1)).as_bytes()
     ));
 }
