@@ -8,7 +8,10 @@ use vatra_protocol::RecordId;
 use vatra_record::Record;
 
 /// Maximum total [`Record::weight`] in bytes.
-const BYTES_MAX: usize = 8 << 20;
+///
+/// An update of a long list visits all its parts several times in the same order, so every lookup misses unless they
+/// fit together.
+const BYTES_MAX: usize = 32 << 20;
 
 pub(super) struct RecordCache {
     records: LruCache<RecordId, CachedRecord>,
