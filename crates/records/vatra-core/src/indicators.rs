@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vatra_protocol::limits::SECTION_HISTORY_MAX;
+use vatra_record::{IndicatorMerge, LocalEdits, Record};
 use vatra_schema::Change;
 use vatra_schema::alert_elements::{Indicator, read_element};
 use vatra_schema::change::{Op, Value};
-use vatra_schema::draft::{AlertPatch, SetPatch};
+use vatra_schema::draft::{Placement, SetPatch, patch_indicators};
 use vatra_schema::view::AlertView;
 use vatra_store::Snapshot;
 
@@ -18,12 +20,14 @@ const INDICATORS: &str = "indicators";
 /// The sets of an alert's core section that describe its indicators: the inline indicators, and references to the parts
 /// that contain the rest.
 pub(crate) const INDICATOR_SETS: [&str; 2] = [INDICATORS, "parts"];
+/// Length of the core's history from which an import stores new indicators in parts.
+const CORE_HISTORY_MAX: usize = SECTION_HISTORY_MAX / 10;
 
 /// The indicator changes that result from a new source state.
 #[derive(Debug, Default)]
 pub(crate) struct IndicatorChanges {
-    /// Ops for the core section, one list per edit.
-    pub(crate) core: Vec<Vec<Op>>,
+    /// Ops for the core section.
+    pub(crate) core: Vec<Op>,
     /// Creates and edits of parts.
     pub(crate) parts: Vec<Change>,
     /// The name of the indicators field, if the source and a user changed the same indicator differently. The user's
@@ -36,98 +40,99 @@ pub(crate) fn is_indicator_op(op: &Op) -> bool {
     matches!(op, Op::Add { set, .. } | Op::Remove { set, .. } if INDICATOR_SETS.contains(&set.as_str()))
 }
 
+/// Returns where an import stores new indicators. Even a short list fills the core if it changes for long enough.
+pub(crate) fn placement(record: &Record) -> Placement {
+    if record.history_len() < CORE_HISTORY_MAX {
+        Placement::CoreFirst
+    } else {
+        Placement::Parts
+    }
+}
+
 impl NodeCore {
-    /// Merges the source's new indicators with its previous ones and the alert's current ones.
+    /// Returns the changes that give `alert` the source's indicators, except for those that people have edited.
     ///
     /// `new_ops` are the create ops of the new source state. If `is_partial` is set, indicators that they omit are not
     /// removed.
     pub(crate) fn merge_indicators<'a>(
         &self,
         snapshot: &Snapshot,
+        record: &Record,
         alert: &AlertView,
         new_ops: impl IntoIterator<Item = &'a Op>,
         is_partial: bool,
     ) -> Result<IndicatorChanges, LocalError> {
-        let views = &self.projector.views;
-        let stored_parts = views.stored_parts(snapshot, alert)?;
-        let records =
-            std::iter::once(alert.id).chain(alert.all_parts().into_iter().map(|part| part.id));
-        let before = replay_indicators(&views.source_ops(snapshot, records)?);
-        let current = alert
-            .indicators
-            .iter()
-            .chain(stored_parts.iter().flat_map(|part| &part.view.indicators));
+        let parts = self.views().stored_parts(snapshot, alert)?;
+        let is_newer = alert.newer_than_node || parts.iter().any(|part| part.view.newer_than_node);
 
-        // Of two copies of an indicator, the first is shown.
-        let current: BTreeMap<&str, &Indicator> = current
-            .rev()
-            .map(|indicator| (indicator.iid.as_str(), indicator))
-            .collect();
-        let new_ops = replay_indicators(new_ops);
-        let mut add = Vec::new();
-        let mut remove = Vec::new();
-        let mut kept = None;
-        for iid in before.keys().chain(new_ops.keys()).collect::<BTreeSet<_>>() {
-            let old = before.get(iid);
-            let new = new_ops.get(iid);
-            let present = current.get(iid.as_str()).copied();
-            let is_omitted = is_partial && new.is_none();
-            if old == new || present == new || is_omitted {
-                continue;
+        // Every edit of a part also edits the core, so most alerts need no search for local edits.
+        let edits = if record.is_automatic() && !is_newer {
+            LocalEdits::default()
+        } else {
+            self.views().local_edits(snapshot, alert)?
+        };
+
+        // Concurrent imports can add an indicator to different parts. The first copy is shown.
+        let mut current = BTreeMap::new();
+        let mut duplicates = BTreeSet::new();
+        let in_parts = parts.iter().flat_map(|part| &part.view.indicators);
+        for indicator in alert.indicators.iter().chain(in_parts).rev() {
+            if current.insert(&*indicator.iid, indicator).is_some() {
+                duplicates.insert(&*indicator.iid);
             }
+        }
 
-            let is_edited_by_user = present != old;
-            if is_edited_by_user {
-                kept = Some(INDICATORS.to_owned());
-            } else if let Some(new) = new {
-                add.push(new.clone());
-            } else {
-                remove.push(iid.clone());
+        let mut changes = IndicatorChanges::default();
+        let mut takes_source = |iid: &str, present: Option<&Indicator>, new: Option<&Indicator>| {
+            let merge = edits.merge(iid, present, new);
+            if merge == IndicatorMerge::Conflict && present != new {
+                changes.kept_field = Some(INDICATORS.to_owned());
+            }
+            merge == IndicatorMerge::TakeSource
+        };
+
+        let mut add = Vec::new();
+        for new in new_ops.into_iter().filter_map(added_indicator) {
+            let present = current.remove(&*new.iid);
+
+            // Adding an indicator again removes its other copies, which count towards the limit of the alert.
+            let is_outdated = present != Some(&new) || duplicates.contains(&*new.iid);
+            if is_outdated && takes_source(&new.iid, present, Some(&new)) {
+                add.push(new);
+            }
+        }
+
+        let mut remove = Vec::new();
+        for (iid, present) in current {
+            if !is_partial && takes_source(iid, Some(present), None) {
+                remove.push(iid.to_owned());
             }
         }
 
         if add.is_empty() && remove.is_empty() {
-            return Ok(IndicatorChanges {
-                kept_field: kept,
-                ..IndicatorChanges::default()
-            });
+            return Ok(changes);
         }
 
-        let patch = AlertPatch {
-            indicators: SetPatch::Change { add, remove },
-            ..AlertPatch::default()
-        };
-        let changes = patch
-            .into_changes(self.me.member, alert, &stored_parts)
-            .map_err(LocalError::Invalid)?;
-        Ok(IndicatorChanges {
-            core: changes.core,
-            parts: changes.parts,
-            kept_field: kept,
-        })
+        changes.parts = patch_indicators(
+            self.me.member,
+            alert,
+            &parts,
+            &SetPatch::Change { add, remove },
+            placement(record),
+            &mut changes.core,
+        )
+        .map_err(LocalError::Invalid)?;
+        Ok(changes)
     }
 }
 
-/// Replays `ops` and returns the resulting indicators by ID.
-fn replay_indicators<'a>(ops: impl IntoIterator<Item = &'a Op>) -> BTreeMap<String, Indicator> {
-    let mut listed = BTreeMap::new();
-    for op in ops {
-        match op {
-            Op::Add {
-                set,
-                key,
-                value: Value::Text(json),
-            } if set == INDICATORS => {
-                if let Some((indicator, _)) = read_element::<Indicator>(json) {
-                    listed.insert(key.clone(), indicator);
-                }
-            }
-            Op::Remove { set, key } if set == INDICATORS => {
-                listed.remove(key);
-            }
-            _ => {}
-        }
+fn added_indicator(op: &Op) -> Option<Indicator> {
+    match op {
+        Op::Add {
+            set,
+            value: Value::Text(json),
+            ..
+        } if set == INDICATORS => read_element(json).map(|(indicator, _)| indicator),
+        _ => None,
     }
-
-    listed
 }

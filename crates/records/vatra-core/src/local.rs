@@ -323,6 +323,9 @@ pub struct UpsertOptions {
     pub takes_over: bool,
     /// Whether an ending at the source is recorded even if a person has already ended the alert.
     pub records_ending: bool,
+    /// An alert whose last edit precedes this time gets a new one even if nothing has changed. Indicators without dates
+    /// age from that edit.
+    pub refresh_before: Option<WallMs>,
 }
 
 impl UpsertOptions {

@@ -6,6 +6,7 @@ mod durability;
 mod other_members;
 mod priority;
 mod quota;
+mod source_updates;
 
 use std::path::Path;
 

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use vatra_projection::views::SOURCE_STATES;
 use vatra_protocol::{Class, FieldError, Position};
-use vatra_record::Record;
+use vatra_record::{Record, SourceChanges};
 use vatra_schema::alert_elements::{SourceState, write_element};
 use vatra_schema::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, TLP, Value, record_id};
-use vatra_schema::draft::split_edits;
+use vatra_schema::draft::{Placement, SOURCE_STATES, split_edits};
 use vatra_schema::enums::AlertKind;
 use vatra_schema::view::{AlertView, View};
 use vatra_schema::{Change, SectionId};
@@ -15,7 +14,7 @@ use vatra_store::{IdRow, Snapshot};
 
 use crate::NodeCore;
 use crate::calls::Outcome;
-use crate::indicators::{INDICATOR_SETS, IndicatorChanges, is_indicator_op};
+use crate::indicators::{INDICATOR_SETS, is_indicator_op, placement};
 use crate::local::{
     CallOptions, LocalError, LocalOp, UpsertOptions, Writes, check_open, check_source,
     check_writer, edit,
@@ -115,12 +114,12 @@ impl NodeCore {
     }
 
     /// Returns the changes that bring `alert` to the source's version in `create` and `parts`, or `None` if that version
-    /// is not newer or changes nothing.
+    /// is outdated or changes nothing.
     fn update_from_source(
         &self,
         snapshot: &Snapshot,
         alert: &AlertView,
-        mut create: Create,
+        create: Create,
         parts: &[Create],
         class: Class,
         options: UpsertOptions,
@@ -129,19 +128,30 @@ impl NodeCore {
             return Ok(None);
         };
 
-        // A version that the alert has already received changes nothing, so it is no error even from another source.
-        let is_newer = is_newer_state(alert, &state);
-        let was_seen = alert
-            .source_states
-            .iter()
-            .any(|known| known.hash == state.hash);
-        if was_seen && !is_newer {
-            return Ok(None);
-        }
+        let is_repeat = is_current_state(alert, &state);
+        if is_repeat {
+            // Only the indicators are compared again. Version 0.1.0 and concurrent imports can leave them wrong.
+            let may_repair = options.only.is_none()
+                && check_open(alert).is_ok()
+                && check_source(alert, state.source.as_deref(), options.takes_over).is_ok();
+            if !may_repair {
+                return Ok(None);
+            }
+        } else {
+            // A version that the alert has already received changes nothing, so it is no error even from another source.
+            let is_newer = is_newer_state(alert, &state);
+            let was_seen = alert
+                .source_states
+                .iter()
+                .any(|known| known.hash == state.hash);
+            if was_seen && !is_newer {
+                return Ok(None);
+            }
 
-        check_source(alert, state.source.as_deref(), options.takes_over)?;
-        if !is_newer {
-            return Ok(None);
+            check_source(alert, state.source.as_deref(), options.takes_over)?;
+            if !is_newer {
+                return Ok(None);
+            }
         }
         check_writer(self.me.member, &alert.writers)?;
 
@@ -164,62 +174,42 @@ impl NodeCore {
             )));
         }
 
-        let is_partial = options.is_partial;
-        if is_partial {
-            self.views().formats.merge_partial(&mut create.ops, alert);
+        let (mut changes, parts) =
+            self.merge_version(snapshot, &loaded, alert, create, parts, options)?;
+        if is_repeat {
+            changes.ops.retain(is_indicator_op);
+            changes.kept.clear();
         }
-        let mut changes = loaded.source_changes(&create.ops, is_partial);
-        changes.ops.retain(|op| options.covers(field_of(op)));
-        changes.kept.retain(|field| options.covers(field));
-        changes.ops.extend(
-            create
-                .ops
-                .iter()
-                .filter(|op| field_of(op) == "status")
-                .cloned(),
-        );
 
-        // The indicators of an alert with parts are merged as one list, across all its records.
-        let mut indicators = IndicatorChanges::default();
-        if options.covers("indicators") && (!parts.is_empty() || !alert.parts.is_empty()) {
-            changes.ops.retain(|op| !is_indicator_op(op));
-            changes
-                .kept
-                .retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
-
-            let part_ops = parts.iter().flat_map(|part| &part.ops);
-            indicators = self.merge_indicators(
-                snapshot,
-                alert,
-                create.ops.iter().chain(part_ops),
-                is_partial,
-            )?;
-        }
-        changes.kept.extend(indicators.kept_field);
-        if changes.ops.is_empty() && changes.kept.is_empty() && indicators.core.is_empty() {
+        let is_unchanged = changes.ops.is_empty() && changes.kept.is_empty();
+        let needs_refresh = options
+            .refresh_before
+            .is_some_and(|time| alert.modified_at.to_ms() < time);
+        if is_unchanged && !needs_refresh {
             return Ok(None);
         }
 
+        // A repair or a refresh keeps the date of its version. Otherwise, it would outdate one that waits for review.
+        let state = match alert.newest_source_state() {
+            Some(newest) if is_repeat || is_unchanged => newest.clone(),
+            _ => state,
+        };
         let state_op = source_state_op(alert, state);
         changes.ops.extend(old_source_state_removals(alert));
         let mut edits = split_edits(changes.ops);
         if edits.is_empty() {
-            // The state needs an edit even if only indicators have changed, or every changed field was kept.
+            // The state needs an edit even if no field changes.
             edits.push(Vec::new());
         }
 
-        // The state marks an edit as part of the baseline for the next three-way merge.
-        for ops in &mut edits {
-            ops.push(state_op.clone());
-        }
-
+        // The state orders concurrent imports, and version 0.1.0 takes an edit without it for a person's.
         let mut own = Vec::new();
-        for ops in edits.into_iter().chain(indicators.core) {
+        for mut ops in edits {
+            ops.push(state_op.clone());
             let change = Change::Edit(edit(&loaded, self.editor(), SectionId::Core, ops)?);
             own.push(change.with_initiator(Initiator::Import));
         }
-        let parts = indicators
-            .parts
+        let parts = parts
             .into_iter()
             .map(|change| with_op(change, &state_op).with_initiator(Initiator::Import))
             .collect();
@@ -231,6 +221,51 @@ impl NodeCore {
             kept_fields: changes.kept.into_iter().collect(),
             versions: Vec::new(),
         }))
+    }
+
+    /// Merges the source's version in `create` and `parts` into an alert. Returns the changes to its core and its parts.
+    fn merge_version(
+        &self,
+        snapshot: &Snapshot,
+        record: &Record,
+        alert: &AlertView,
+        mut create: Create,
+        parts: &[Create],
+        options: UpsertOptions,
+    ) -> Result<(SourceChanges, Vec<Change>), LocalError> {
+        let is_partial = options.is_partial;
+        if is_partial {
+            self.views().formats.merge_partial(&mut create.ops, alert);
+        }
+        let mut changes = record.source_changes(&create.ops, is_partial);
+        changes.ops.retain(|op| options.covers(field_of(op)));
+        changes.kept.retain(|field| options.covers(field));
+        changes.ops.extend(
+            create
+                .ops
+                .iter()
+                .filter(|op| field_of(op) == "status")
+                .cloned(),
+        );
+
+        let uses_parts =
+            !parts.is_empty() || !alert.parts.is_empty() || placement(record) == Placement::Parts;
+        if !uses_parts || !options.covers("indicators") {
+            return Ok((changes, Vec::new()));
+        }
+
+        // The indicators of an alert with parts are merged as one list, across all its records.
+        changes.ops.retain(|op| !is_indicator_op(op));
+        changes
+            .kept
+            .retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
+
+        let part_ops = parts.iter().flat_map(|part| &part.ops);
+        let new_ops = create.ops.iter().chain(part_ops);
+        let indicators = self.merge_indicators(snapshot, record, alert, new_ops, is_partial)?;
+        changes.ops.extend(indicators.core);
+        changes.kept.extend(indicators.kept_field);
+        Ok((changes, indicators.parts))
     }
 
     /// Returns the edit that gives an ended `alert` the source's stricter label, or records the source's own ending.
@@ -339,10 +374,22 @@ impl NodeCore {
     }
 }
 
+/// Returns whether `state` has the content of the version that the alert should show.
+fn is_current_state(alert: &AlertView, state: &SourceState) -> bool {
+    let Some(newest) = alert.newest_source_state() else {
+        return false;
+    };
+
+    // An undated version replaces a dated one, although it is not ordered after it.
+    let mut states = alert.source_states.iter();
+    let is_replaced = states.any(|it| it.modified_at.is_none() && it.number > newest.number);
+    newest.hash == state.hash && !is_replaced
+}
+
 /// Returns whether `state` is newer than every state that the alert has received from its source.
 ///
 /// Without timestamps, any state that differs from the latest one is newer. With equal timestamps, a state is newer
-/// unless it has been seen before.
+/// unless it has been seen with that timestamp.
 fn is_newer_state(alert: &AlertView, state: &SourceState) -> bool {
     let Some(newest) = alert.newest_source_state() else {
         return true;
@@ -354,7 +401,7 @@ fn is_newer_state(alert: &AlertView, state: &SourceState) -> bool {
     let was_seen = alert
         .source_states
         .iter()
-        .any(|known| known.hash == state.hash);
+        .any(|known| known.hash == state.hash && known.modified_at == state.modified_at);
     match (newest.modified_at, state.modified_at) {
         (Some(newest), Some(this)) => this > newest || (this == newest && !was_seen),
         (Some(_), None) | (None, _) => true,

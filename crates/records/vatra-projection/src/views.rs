@@ -5,7 +5,6 @@ pub mod exports;
 mod items;
 mod outline;
 mod record_cache;
-mod source_states;
 mod standing;
 mod stream_rows;
 pub mod tombstones;
@@ -21,7 +20,7 @@ use vatra_protocol::fork::stray_log;
 use vatra_protocol::limits::STRAYS_MAX;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::{ChangeId, Entry, EntryHash, LogId, Position, RecordId, Seq, WallMs};
-use vatra_record::{AuthoredChange, Record};
+use vatra_record::{AuthoredChange, LocalEdits, Record};
 use vatra_schema::draft::StoredPart;
 use vatra_schema::foreign::ForeignFormats;
 use vatra_schema::part::PartRef;
@@ -44,7 +43,6 @@ pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
 pub(crate) use documents::{EditedRecord, SavedRecord};
 use items::ItemCache;
 pub use items::{ListItem, RecordEntry, ResponseStatus};
-pub use source_states::SOURCE_STATES;
 pub(crate) use stream_rows::{
     ALERT_RESTORED, CONTACT_RESTORED, FOLLOW_UP, RESTRICTION, doubt_of_row, earlier_summaries,
     is_restriction, urgency_flag, urgent_class,
@@ -259,6 +257,16 @@ impl Views {
         }
 
         Ok(parts)
+    }
+
+    /// Finds the indicators of `alert` that no longer simply follow its source. Loads every part that it has ever had.
+    pub fn local_edits(&self, snapshot: &Snapshot, alert: &AlertView) -> Result<LocalEdits> {
+        let mut records = Vec::from_iter(self.record(snapshot, alert.id)?);
+        for part in alert.all_parts() {
+            records.extend(self.record(snapshot, part.id)?);
+        }
+
+        Ok(LocalEdits::of(&records))
     }
 
     /// Returns the views of the parts of `alert` that are stored on this node.

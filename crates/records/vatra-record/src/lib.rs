@@ -86,6 +86,7 @@ mod snapshot;
 
 mod budget;
 mod graph;
+mod local_edits;
 mod restriction;
 mod section;
 
@@ -100,6 +101,7 @@ mod unedited;
 pub use crate::restriction::may_restrict;
 pub use authority::RejectReason;
 pub use effect::ends;
+pub use local_edits::{IndicatorMerge, LocalEdits};
 pub use record::{
     ApplyOutcome, AuthoredChange, Editor, MissingDependency, Record, SuppressionReason,
 };

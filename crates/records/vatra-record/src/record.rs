@@ -437,6 +437,16 @@ impl Record {
         members
     }
 
+    /// Returns the length of the core section's history, as counted towards its limit for the member that has used most.
+    ///
+    /// Concurrent changes count together only once a later change follows them all.
+    #[must_use]
+    pub fn history_len(&self) -> usize {
+        let core = self.sections.get(&SectionId::Core);
+        let nodes = core.into_iter().flat_map(|core| core.graph.iter());
+        nodes.map(|node| node.usage.history).max().unwrap_or(0)
+    }
+
     /// Returns the sorted heads of a section: the changes that no other change follows.
     #[must_use]
     pub fn heads(&self, section: SectionId) -> Vec<ChangeId> {
@@ -616,7 +626,19 @@ impl Record {
 
         let graph = &self.sections.get(&SectionId::Core)?.graph;
         let heads = graph.member_heads();
-        let mut part = StoredPart::unedited(*view);
+        let writes = graph.iter().flat_map(|node| &node.writes);
+        let current = writes.filter(|write| write.current.is_some());
+        let mut part = StoredPart {
+            view: *view,
+            bytes: current.map(|write| write.bytes as usize).sum(),
+            history: self.history_len(),
+        };
+
+        // The exact count sorts the whole history, so it is made only after concurrent changes.
+        if heads.len() == 1 {
+            return Some(part);
+        }
+
         for writer in &part.view.writers {
             let (usage, _) = graph.usage(*writer, &heads);
             part.bytes = part.bytes.max(usage.bytes);

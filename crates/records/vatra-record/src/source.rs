@@ -65,6 +65,12 @@ impl Record {
             before.insert(write.key, write.digest);
         }
 
+        let edits = core.graph.applied().filter(|node| !node.is_baseline);
+        let edited: BTreeSet<KeyHash> = edits
+            .flat_map(|node| &node.writes)
+            .map(|write| write.key)
+            .collect();
+
         let now = state(schema, now);
 
         let cells = cells(core);
@@ -87,6 +93,7 @@ impl Record {
             let old = match values {
                 // After concurrent imports, the value that is shown is the one to compare with.
                 [cell] if cell.precedence != Precedence::Person => digest(cell.value),
+                [] if !edited.contains(&field.hash()) && !unreadable.contains(&field) => None,
                 _ => before.get(&field.hash()).copied().flatten(),
             };
 

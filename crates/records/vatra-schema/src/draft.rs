@@ -20,7 +20,9 @@ pub use alert::AlertDraft;
 pub use alert_patch::AlertPatch;
 pub use contact::{ContactDraft, ContactPatch};
 pub use ops::split_edits;
-pub use parts::{AlertChanges, AlertCreates, StoredPart};
+pub use parts::{
+    AlertChanges, AlertCreates, Placement, SOURCE_STATES, StoredPart, patch_indicators,
+};
 pub use patched::{Patched, SetPatch};
 pub use response::{AcknowledgementDraft, CommentDraft, ResponseDraft};
 

@@ -17,7 +17,7 @@ use crate::area::Area;
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};
 use crate::draft::ops::{OPS_MAX, Ops, check_fit, enum_value, split_batches, time_value};
-use crate::draft::parts::{AlertChanges, StoredPart, patch_indicators};
+use crate::draft::parts::{AlertChanges, Placement, StoredPart, patch_indicators};
 use crate::draft::{Patched, SetPatch, json, rules};
 use crate::enums::{Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use crate::fields::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
@@ -523,7 +523,14 @@ impl AlertPatch {
         check_fit(&core)?;
 
         let mut indicator_ops = Vec::new();
-        let parts = patch_indicators(member, view, parts, &indicators, &mut indicator_ops)?;
+        let parts = patch_indicators(
+            member,
+            view,
+            parts,
+            &indicators,
+            Placement::CoreFirst,
+            &mut indicator_ops,
+        )?;
         core.extend(indicator_ops);
         Ok(AlertChanges {
             core: split_batches(core, OPS_MAX),

@@ -29,7 +29,7 @@ const INDICATORS: &str = "indicators";
 /// its parts.
 const PARTS: &str = "parts";
 /// Name of the set in which an alert records the versions received from its source.
-const SOURCE_STATES: &str = "source_states";
+pub const SOURCE_STATES: &str = "source_states";
 /// Bytes reserved in the core of a new alert for the references to its parts.
 const PARTS_BYTES: usize = 8 * PARTS_MAX;
 /// Length of history that a part keeps free for what the node adds to its edits.
@@ -54,6 +54,15 @@ pub struct AlertChanges {
     pub core: Vec<Vec<Op>>,
     /// Creates and edits of parts.
     pub parts: Vec<Change>,
+}
+
+/// Where a patch stores the indicators that it adds or modifies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// In the core while the alert has no parts and the core has room, and otherwise in parts.
+    CoreFirst,
+    /// In parts. Unlike the core, a part can be replaced when its history is full.
+    Parts,
 }
 
 /// A locally stored part of an alert, with its usage of the section limits.
@@ -281,11 +290,16 @@ impl<'a> Shard<'a> {
 
 /// Distributes the indicator changes of a patch. Appends the operations for the core to `core` and returns the changes
 /// to parts.
-pub(super) fn patch_indicators(
+///
+/// # Errors
+/// Fails if the alert would exceed its limit of indicators or of parts, or would lose content of a later version, or if
+/// an indicator to remove may be in a part that is not `stored`.
+pub fn patch_indicators(
     member: MemberCode,
     alert: &AlertView,
     stored: &[StoredPart],
     patch: &SetPatch<Indicator>,
+    placement: Placement,
     core: &mut Vec<Op>,
 ) -> Result<Vec<Change>, FieldError> {
     if patch.is_keep() {
@@ -322,11 +336,13 @@ pub(super) fn patch_indicators(
         }
     }
 
+    let has_core_only = referenced.is_empty() && placement == Placement::CoreFirst;
+
     // An indicator that moves is written again from its view, without the fields that this version cannot read.
-    let stays_in_core = referenced.is_empty() || alert.newer_than_node;
+    let stays_in_core = has_core_only || alert.newer_than_node;
     let mut new = apply(&mut shards, patch, stays_in_core);
     for shard in &mut shards {
-        let Some((part, _)) = &shard.part else {
+        let Some((part, stored)) = &shard.part else {
             continue;
         };
         if !shard.ops.is_empty() && !shard.has_capacity(0) {
@@ -334,11 +350,17 @@ pub(super) fn patch_indicators(
             retire(&mut counts, &mut touched, part);
             new.extend(shard.indicators.values());
             shard.is_retired = true;
+
+            // Without a record of a person's removal, the next import would restore the indicator.
+            let has_reserve = stored.history + PART_HISTORY_RESERVE / 2 <= SECTION_HISTORY_MAX;
+            shard
+                .ops
+                .retain(|op| has_reserve && matches!(op, Op::Remove { .. }));
         }
     }
 
     check_moved(stored, &new)?;
-    let rest = fill_shards(&mut shards, new, referenced.is_empty());
+    let rest = fill_shards(&mut shards, new, has_core_only);
     let total: usize = shards
         .iter()
         .filter(|shard| !shard.is_retired)
@@ -348,7 +370,7 @@ pub(super) fn patch_indicators(
 
     let mut changes = Vec::new();
     for shard in shards {
-        if shard.is_retired || shard.ops.is_empty() {
+        if shard.ops.is_empty() {
             continue;
         }
 
@@ -361,6 +383,7 @@ pub(super) fn patch_indicators(
         if let Some(slot) = counts
             .get_mut(&part.owner)
             .and_then(|all| all.get_mut(usize::from(part.number) - 1))
+            && !shard.is_retired
         {
             *slot = Some(count);
         }
