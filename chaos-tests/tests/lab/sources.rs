@@ -1,6 +1,7 @@
 //! Sources on real nodes: each protocol, cursors, failures, proxies, untrusted links, failover and review.
 
 mod entrances;
+mod lifetime;
 mod reconciliation;
 pub(crate) mod server;
 mod warnings;

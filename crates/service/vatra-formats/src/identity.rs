@@ -119,3 +119,9 @@ pub fn is_stix_indicator(id: &str) -> bool {
 pub fn is_loose(external_id: &str) -> bool {
     is_stix_indicator(external_id) || external_id.starts_with("indicators:")
 }
+
+/// Returns whether the item `external_id` is a plain list or a table of indicators, or one shard of it.
+#[must_use]
+pub fn is_list(external_id: &str) -> bool {
+    external_id.starts_with("list:")
+}

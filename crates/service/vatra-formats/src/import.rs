@@ -63,6 +63,7 @@ use vatra_protocol::{Class, MemberCode, Sha256, WallMs};
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, Sector, Tlp};
 
+pub use builder::exceeds_indicator_limit;
 pub use detect::{DETECT_HEAD_BYTES, detect, detect_for_import};
 pub use json::{ITEMS_MAX, NESTING_MAX};
 pub use ndjson::LINE_BYTES_MAX;
@@ -174,6 +175,8 @@ pub struct ImportDefaults {
     pub include_community: bool,
     /// Whether the document is a source's current state. A list may then be empty, or fill several alerts.
     pub is_polled: bool,
+    /// The [fingerprints](crate::identity::fingerprint) of the items that a polled list had before. It keeps them all.
+    pub known_shards: Vec<u64>,
     /// Name of the file without its directory. It becomes the title of an alert that has only indicators.
     pub file_name: Option<String>,
     /// Unrecognised markings that the operator has reviewed and that do not restrict sharing: IDs of STIX marking

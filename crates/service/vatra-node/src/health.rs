@@ -85,6 +85,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sinks::check_site_state(facts, &mut findings);
     stored::check(&facts.unreadable, &mut findings);
     sources::check(&facts.sources, facts.at, &mut findings);
+    sources::check_limits(facts, &mut findings);
     alarms::check(&facts.alarm_senders, facts.at, &mut findings);
     tokens::check(facts, &mut findings);
 

@@ -6,6 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use vatra_formats::identity::{self, fingerprint};
+use vatra_protocol::WallMs;
+use vatra_schema::view::AlertView;
 
 /// The condition of a conditional request (RFC 9110, section 8.8).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +38,41 @@ pub struct Inventory {
     pub(crate) documents: BTreeMap<u64, Known>,
     /// Items that have left their document. They are absent unless a complete listing has them in another one.
     pub(crate) departed: BTreeSet<u64>,
+    /// The time at which the versions were last forgotten.
+    ///
+    /// It deliberately has no default. An inventory of version 0.1.0 is therefore rebuilt, which repairs large alerts.
+    pub(crate) refreshed_at: WallMs,
+}
+
+/// What one imported alert contributes to a rebuilt [`Inventory`].
+#[derive(Clone, Copy, Debug)]
+pub struct RecoveredItem {
+    pub(crate) item: u64,
+    pub(crate) mark: Mark,
+    pub(crate) is_list: bool,
+}
+
+impl RecoveredItem {
+    /// Reads the item and the document of `alert`. Returns `None` if it did not come from a listed document.
+    #[must_use]
+    pub fn of(alert: &AlertView) -> Option<RecoveredItem> {
+        let states = alert.source_states.iter();
+        let marked = states.filter(|state| state.document.is_some());
+        let latest = marked.max_by_key(|state| state.number)?;
+        let mut mark = Mark::decode(latest.document.as_deref()?)?;
+
+        // The previous poller may have run version 0.1.0, which missed changes to such alerts.
+        if !alert.parts.is_empty() {
+            mark.version = 0;
+        }
+
+        let id = identity::listed_ids(alert).pop()?;
+        Some(RecoveredItem {
+            item: fingerprint(&id),
+            mark,
+            is_list: identity::is_list(&id),
+        })
+    }
 }
 
 /// One document of an inventory.
@@ -88,6 +126,18 @@ impl Inventory {
             items,
             ..Known::default()
         };
+    }
+
+    /// Forgets all versions, so that every item is downloaded and delivered again.
+    pub(crate) fn refresh(&mut self, now: WallMs) {
+        self.refreshed_at = now;
+        self.validators.clear();
+        for known in self.documents.values_mut() {
+            known.version = 0;
+            for version in known.items.values_mut() {
+                *version = 0;
+            }
+        }
     }
 
     /// Forgets the documents that are not `listed`.

@@ -48,7 +48,8 @@ impl PollError {
     }
 
     /// Notes that the other documents of the source were read.
-    pub(crate) fn partial(self) -> PollError {
+    #[must_use]
+    pub fn partial(self) -> PollError {
         PollError {
             is_partial: true,
             retry_after: None,

@@ -41,7 +41,7 @@ mod listing;
 mod poll;
 mod taxii;
 
-pub use cursor::{Cursor, Inventory};
+pub use cursor::{Cursor, Inventory, RecoveredItem};
 pub use document::Document;
 pub use error::PollError;
 pub use poll::{Absence, Consumer, Source};

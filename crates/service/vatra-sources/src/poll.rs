@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vatra_api_types::{SourceConfig, SourceKind};
+use vatra_api_types::{DocumentFormat, SourceConfig, SourceKind};
 use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::LINKED_MESSAGE;
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
 use vatra_protocol::{FieldError, WallMs};
 use vatra_schema::enums::Tlp;
 
-use crate::cursor::{Cursor, Inventory, Mark};
+use crate::cursor::{Cursor, Inventory, Mark, RecoveredItem};
 use crate::document::Document;
 use crate::error::PollError;
 use crate::fetch::{Fetcher, Options, join};
@@ -31,6 +31,8 @@ const FAILING_TIME_MAX: Duration = Duration::from_secs(30);
 const CONSECUTIVE_ERRORS_MAX: usize = 50;
 /// Interval between checkpoints during a long poll.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which a list is delivered even if it has not changed, so that its values do not age: one week.
+const LIST_REFRESH_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
 /// The ID of the document at the source's own URL.
 const INLINE: u64 = 0;
 
@@ -107,11 +109,16 @@ impl Source {
         })
     }
 
-    /// Adds an alert to a new `inventory`, given the fingerprint of its item and its [`Document::mark`].
-    pub fn recover(&self, inventory: &mut Inventory, item: u64, mark: &str) {
-        if let Some(mark) = Mark::decode(mark)
-            && mark.scope == self.scope()
-        {
+    /// Adds one of the source's active alerts to a new `inventory`.
+    pub fn recover(&self, inventory: &mut Inventory, recovered: RecoveredItem) {
+        let RecoveredItem {
+            item,
+            mark,
+            is_list,
+        } = recovered;
+
+        // The alerts of a list are named after their source, so they follow it to another URL.
+        if mark.scope == self.scope() || (is_list && self.is_list()) {
             let known = inventory.documents.entry(mark.link).or_default();
             known.version = if known.items.is_empty() {
                 mark.version
@@ -143,6 +150,14 @@ impl Source {
                 consumer,
             )
             .await;
+        }
+
+        if self.is_list() {
+            // The difference is absolute, because the clock may have been ahead.
+            if now.0.abs_diff(inventory.refreshed_at.0) >= LIST_REFRESH_INTERVAL_MS {
+                inventory.refresh(now);
+            }
+            Arc::make_mut(&mut self.defaults).known_shards = Vec::from_iter(inventory.items());
         }
 
         let Some(mut listing) = self.list(inventory).await? else {
@@ -182,6 +197,13 @@ impl Source {
 
         inventory.validators = listing.validators;
         Ok(())
+    }
+
+    fn is_list(&self) -> bool {
+        matches!(
+            self.config.format,
+            Some(DocumentFormat::List | DocumentFormat::Csv)
+        )
     }
 
     /// Returns a short hash of the settings that select the listed items. It is too short to confirm a guessed URL.
@@ -225,6 +247,11 @@ impl Source {
             }
         }
 
+        // When a list is divided further, the new shards must receive their values before the old ones lose them.
+        if self.is_list() {
+            document.items.reverse();
+        }
+
         self.deliver(document, INLINE, 0, inventory, consumer).await
     }
 
@@ -246,13 +273,19 @@ impl Source {
         document.mark = Some(mark.encode());
 
         if let Some(known) = inventory.documents.get(&id) {
-            document.items.retain(|item| {
+            let is_changed = |item: &Imported| {
                 let id = fingerprint(&item.external_id);
                 known
                     .items
                     .get(&id)
                     .is_none_or(|old| *old == 0 || items.get(&id) != Some(old))
-            });
+            };
+
+            // The consumer needs all shards of a list to tell whether it was truncated.
+            let is_changed_list = self.is_list() && document.items.iter().any(is_changed);
+            if !is_changed_list {
+                document.items.retain(is_changed);
+            }
 
             // An unreadable item may be any of the earlier ones.
             if !document.is_complete {

@@ -125,6 +125,8 @@ finding_codes! {
     SiteStateLost = "site-state-lost",
     SourceFailing = "source-failing",
     SourceItems = "source-items",
+    SourceRenewalDue = "source-renewal-due",
+    SourceTruncated = "source-truncated",
     SourcePaused = "source-paused",
     SourceStalled = "source-stalled",
     StampAhead = "stamp-ahead",

@@ -57,6 +57,17 @@ const TRANSLATIONS_MAX: usize = 40;
 /// Number of values that remain for all lists together.
 const LIST_VALUES_MAX: usize = 232;
 
+/// The end of the closing note that counts the indicators of an incomplete alert.
+const INDICATORS_MISSING: &str = "indicators are here; the source has the others.";
+
+/// Returns whether the `body` of an imported alert notes that its item has more than [`INDICATORS_TOTAL_MAX`] indicators.
+#[must_use]
+pub fn exceeds_indicator_limit(body: &str) -> bool {
+    let count = format!("{INDICATORS_TOTAL_MAX} of ");
+    body.lines()
+        .any(|line| line.contains(&count) && line.contains(INDICATORS_MISSING))
+}
+
 /// Builder for the draft of one imported item. Values that are invalid or exceed a limit are dropped, and listed or
 /// counted in the closing notes.
 #[derive(Debug)]
@@ -528,7 +539,7 @@ impl DraftBuilder {
 
         if distinct.len() < total {
             self.add_note(&format!(
-                "{} of {total} indicators are here; the source has the others.",
+                "{} of {total} {INDICATORS_MISSING}",
                 distinct.len()
             ));
         }

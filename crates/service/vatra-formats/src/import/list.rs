@@ -18,7 +18,9 @@ use crate::identity::fingerprint;
 use crate::import::builder::{DraftBuilder, comment};
 use crate::import::label::{self, Label};
 use crate::import::text::{excerpt, single_line};
-use crate::import::{Format, ImportDefaults, ImportProblem, Imported, ItemLocation, handling};
+use crate::import::{
+    Format, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause, handling,
+};
 use crate::indicators::{Extraction, extract};
 
 /// Number of leading lines that detection inspects.
@@ -32,6 +34,8 @@ const NAME_CHARS_MAX: usize = 120;
 const POLLED_VALUES_MAX: usize = 500_000;
 /// Maximum average number of values per alert of a divided list. It leaves room for an uneven distribution.
 const SHARD_VALUES: usize = 16_000;
+/// Maximum number of alerts among which a list is divided.
+const SHARDS_MAX: usize = POLLED_VALUES_MAX.div_ceil(SHARD_VALUES).next_power_of_two();
 
 /// Converts a list or table to one item. A polled list that exceeds one alert is divided by the hash of its values.
 pub(super) fn read(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Converted {
@@ -55,7 +59,7 @@ pub(super) fn read(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> C
     let mut skipped = BTreeMap::new();
     let items = list
         .items(format, &id, &mut skipped)
-        .unwrap_or_else(|problem| vec![Imported::new(ItemLocation::File, id, None, Err(problem))]);
+        .unwrap_or_else(|problem| list.refusal(&id, &problem));
     Converted {
         items: items.into_iter(),
         skipped,
@@ -92,7 +96,10 @@ impl List<'_> {
 
         let decision = self.decide_label(self.text, &rows)?;
         let rules = file_handling(self.text);
-        let count = rows.len().div_ceil(SHARD_VALUES).next_power_of_two();
+
+        // With fewer shards, a truncated download would cancel alerts instead of shrinking them.
+        let needed = rows.len().div_ceil(SHARD_VALUES).next_power_of_two();
+        let count = needed.max(self.earlier_shard_count(id));
         let mut shards = vec![Vec::new(); if self.defaults.is_polled { count } else { 1 }];
         for row in rows {
             let index = fingerprint(row.indicator.value.as_deref().unwrap_or_default()) as usize
@@ -101,21 +108,50 @@ impl List<'_> {
         }
 
         let mut items = Vec::new();
+        let mut has_indicators = false;
         for (index, rows) in shards.into_iter().enumerate() {
-            let id = match index {
-                0 => id.to_owned(),
-                _ => format!("{id}#{}", index + 1),
-            };
+            let id = shard_id(id, index);
             let builder = self.build(rows, &id, &decision, &rules);
+            has_indicators |= builder.has_indicators();
             items.push(Imported::built(
                 ItemLocation::File,
                 id,
-                builder,
+                Ok(builder),
                 self.defaults,
                 skipped,
             ));
         }
+
+        // An empty or garbled download must not remove the indicators of the previous import.
+        let is_emptied = self.defaults.is_polled && has_only_comments(self.text);
+        if !has_indicators && !is_emptied {
+            let remedy = "write one indicator per line or cell";
+            return Err(
+                ImportProblem::new("", "the file has no valid indicator").with_remedy(remedy)
+            );
+        }
         Ok(items)
+    }
+
+    /// Returns the number of alerts among which the list `id` was divided before, or 1 if it is new.
+    fn earlier_shard_count(&self, id: &str) -> usize {
+        let known = &self.defaults.known_shards;
+        let last =
+            (0..SHARDS_MAX).rfind(|index| known.contains(&fingerprint(&shard_id(id, *index))));
+        last.map_or(1, |index| (index + 1).next_power_of_two())
+    }
+
+    /// Returns the items of a list that is refused as a whole.
+    fn refusal(&self, id: &str, problem: &ImportProblem) -> Vec<Imported> {
+        // An invalid document fails its poll. After any other refusal, a shard that is not named would count as absent.
+        let count = match problem.cause {
+            ProblemCause::Invalid => 1,
+            _ => self.earlier_shard_count(id),
+        };
+
+        let ids = (0..count).map(|index| shard_id(id, index));
+        ids.map(|id| Imported::new(ItemLocation::File, id, None, Err(problem.clone())))
+            .collect()
     }
 
     fn build(
@@ -124,12 +160,8 @@ impl List<'_> {
         id: &str,
         decision: &label::Decision,
         rules: &BTreeSet<Handling>,
-    ) -> Result<DraftBuilder, ImportProblem> {
-        let List {
-            text,
-            name,
-            defaults,
-        } = *self;
+    ) -> DraftBuilder {
+        let name = self.name;
         let mut builder = DraftBuilder::new(id, AlertKind::Threat, Severity::Unknown, decision.tlp);
         builder.set_title(if name.is_empty() {
             "List of indicators"
@@ -154,15 +186,7 @@ impl List<'_> {
             builder.restrict_indicators(first, &row.handling);
         }
 
-        // An empty or garbled download must not remove the indicators of the previous import.
-        let is_emptied = defaults.is_polled && has_only_comments(text);
-        if !builder.has_indicators() && !is_emptied {
-            let remedy = "write one indicator per line or cell";
-            return Err(
-                ImportProblem::new("", "the file has no valid indicator").with_remedy(remedy)
-            );
-        }
-        Ok(builder)
+        builder
     }
 
     /// Decides the TLP label from the comment lines in `text` and from the labels of the `rows`.
@@ -190,6 +214,14 @@ impl List<'_> {
         }
 
         Ok(decision)
+    }
+}
+
+/// Returns the external ID of one shard of the list `id`.
+fn shard_id(id: &str, index: usize) -> String {
+    match index {
+        0 => id.to_owned(),
+        _ => format!("{id}#{}", index + 1),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests for the importers of plain lists, CSV tables and loose STIX indicators.
 
 use serde_json::{Value, json};
+use vatra_formats::identity::fingerprint;
 use vatra_formats::import::detect_for_import;
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
 use vatra_schema::draft::AlertDraft;
@@ -320,4 +321,21 @@ fn table_is_detected_only_with_a_known_heading() {
             assert_eq!(format.is_ok(), is_detected, "{name}: {text}");
         }
     }
+}
+
+#[test]
+fn polled_list_keeps_its_shards() {
+    let defaults = ImportDefaults {
+        is_polled: true,
+        known_shards: vec![fingerprint("list:feed#3")],
+        ..named("feed")
+    };
+    let outcomes = |text: &str| {
+        let items = vatra_formats::import(text.as_bytes(), Format::List, &defaults);
+        Vec::from_iter(items.map(|item| item.result.is_ok()))
+    };
+
+    assert_eq!(outcomes("a.example\n"), [true; 4]);
+    assert_eq!(outcomes("# TLP:RED\na.example\n"), [false; 4]);
+    assert_eq!(outcomes("Service unavailable\n"), [false]);
 }

@@ -88,6 +88,7 @@ impl Admin {
 
                 facts.contacts = own_contacts(records, member)?;
                 facts.records_near_limit = records.near_limit(member)?;
+                facts.truncated_imports = records.truncated_imports(member)?;
                 facts.newer_records = records.newer_than_node()?;
                 facts.store.has_erased_pages = vatra_projection::rows::garbage(&admin.logs.reader)
                     .is_ok_and(|count| count == u64::MAX);
@@ -229,6 +230,8 @@ impl Admin {
             subscriptions: self.subscriptions.list(),
             delays: self.subscriptions.delays(),
             sources: self.sources.list(),
+            lists_to_renew: self.sources.due_for_renewal(),
+            truncated_imports: Default::default(),
             alarm_senders: self.imports.alarm_watch.senders(),
             tokens,
             sealing: SealingFacts::of(&config, trust.charter()),

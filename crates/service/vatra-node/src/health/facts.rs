@@ -100,6 +100,10 @@ pub(crate) struct Facts {
     pub delays: Vec<super::DeliveryDelay>,
     /// The site's sources. Empty for a stopped node.
     pub sources: Vec<vatra_api_types::SourceStatus>,
+    /// The names of the polled lists whose alerts will soon be slow or full.
+    pub lists_to_renew: Vec<String>,
+    /// The active alerts that lack indicators because of their limit, by the name of their source.
+    pub truncated_imports: BTreeMap<String, Vec<RecordId>>,
     /// The tokens that send alarms to the site, and their refusals. Empty for a stopped node.
     pub alarm_senders: super::AlarmSenders,
     /// The node's API tokens.

@@ -1,10 +1,11 @@
 //! Diagnostic rules for sources. The messages name no item, because every token can read them.
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
-use vatra_api_types::{NoticeKind, SourceKind, SourceStatus};
+use vatra_api_types::{Finding, NoticeKind, SourceKind, SourceStatus};
 use vatra_protocol::WallMs;
+use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 
-use super::{Code, FindingExt, Findings, finding};
+use super::{Code, Facts, FindingExt, Findings, finding};
 use crate::sink_trust::UNREADABLE;
 
 /// Time for which a feed of public warnings may fail before that is critical, in milliseconds. Public servers often fail
@@ -80,5 +81,35 @@ pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findin
                     .since(Some(oldest.at)),
             );
         }
+    }
+}
+
+/// Reports the sources whose alerts have reached a limit, or soon will.
+pub(super) fn check_limits(facts: &Facts, findings: &mut Findings) {
+    for name in &facts.lists_to_renew {
+        let message = format!(
+            "source {name} has changed its list so often that its alerts will become slow, and eventually full"
+        );
+        let remedy = format!(
+            "renew the list: add it under another name, wait until the other members have it, run `vatra source remove \
+             {name}`, and resolve the old alerts"
+        );
+        findings.add(finding(Note, Code::SourceRenewalDue, message, remedy).about(name));
+    }
+
+    for SourceStatus { name, .. } in &facts.sources {
+        let Some(records) = facts.truncated_imports.get(name) else {
+            continue;
+        };
+
+        let message = format!(
+            "source {name} has {} item(s) with more than {INDICATORS_TOTAL_MAX} indicators; the rest are on no blocklist",
+            records.len()
+        );
+        let remedy = "poll the values as a plain list, or ask the publisher to divide the items";
+        findings.add(Finding {
+            records: records.clone(),
+            ..finding(Note, Code::SourceTruncated, message, remedy).about(name)
+        });
     }
 }

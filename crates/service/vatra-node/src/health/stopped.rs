@@ -223,6 +223,8 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         subscriptions: Vec::new(),
         delays: Vec::new(),
         sources: Vec::new(),
+        lists_to_renew: Vec::new(),
+        truncated_imports: Default::default(),
         alarm_senders: Default::default(),
         tokens: super::TokenFacts {
             revoked: super::ListedToken::revoked(&config.api),

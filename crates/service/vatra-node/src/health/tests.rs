@@ -147,6 +147,8 @@ fn healthy() -> Facts {
         subscriptions: Vec::new(),
         delays: Vec::new(),
         sources: Vec::new(),
+        lists_to_renew: Vec::new(),
+        truncated_imports: Default::default(),
         alarm_senders: Default::default(),
         forked_records: Default::default(),
         tokens: Default::default(),

@@ -3,6 +3,8 @@
 //! A problem with one item is reported and does not stop the source. A problem with the node, such as a full disk, fails
 //! the poll, so that the item is offered again.
 
+mod lists;
+
 use std::collections::BTreeSet;
 
 use vatra_api_types::{
@@ -28,8 +30,6 @@ use crate::sink_trust::source_name;
 
 /// Maximum number of alerts that one poll cancels as absent without a review.
 const ABSENT_ALERTS_MAX: usize = 10;
-/// Number of values that a list can lose without a review, even if they are more than half of it.
-const ABSENT_VALUES_MAX: usize = 10;
 
 /// The state of one poll.
 pub(super) struct Intake<'a> {
@@ -61,9 +61,7 @@ impl Consumer for Intake<'_> {
             }
         }
 
-        if !self.config.review {
-            self.hold_back_removals(&mut items, &mut import).await?;
-        }
+        self.inspect_list(&mut items, &mut import).await?;
         let result = import.run(items).await;
         self.record(&document.name, &import.report);
         result.map_err(store_error)?;
@@ -81,7 +79,9 @@ impl Consumer for Intake<'_> {
             import.for_review.append(&mut import.unmatched);
         }
 
-        self.update_inbox(import, &provenance, outdated).await
+        let stored = lists::check_stored(&import.report);
+        self.update_inbox(import, &provenance, outdated).await?;
+        stored
     }
 
     async fn reconcile(&mut self, absence: Absence) -> Result<(), PollError> {
@@ -188,54 +188,6 @@ impl<'a> Intake<'a> {
             Mode::Publish
         };
         self.sources.imports.begin(self.caller, provenance, mode)
-    }
-
-    /// Makes the removals from a list wait for review if it has lost most of its values. Its additions apply at once.
-    async fn hold_back_removals(
-        &mut self,
-        items: &mut [ImportItem],
-        import: &mut Import<'_>,
-    ) -> Result<(), PollError> {
-        let mut ids = BTreeSet::new();
-        let mut after = 0;
-        for item in items
-            .iter()
-            .filter(|item| item.external_id.starts_with("list:"))
-        {
-            if let ItemContent::Alert(draft) = &item.content {
-                ids.insert(fingerprint(&item.external_id));
-                after += draft.indicators.len();
-            }
-        }
-
-        let reader = self.sources.catalog.fully_cleared_reader();
-        let holders = reader
-            .holders(ids.clone(), ImportScope::All)
-            .await
-            .map_err(store_error)?;
-        let active = holders
-            .of(ids)
-            .into_iter()
-            .filter(|alert| !alert.status.is_terminal());
-        let before: usize = active.map(|alert| alert.indicators.len()).sum();
-        if after * 2 >= before || (after > 0 && before - after <= ABSENT_VALUES_MAX) {
-            return Ok(());
-        }
-
-        let problem = format!(
-            "has shrunk from {before} to {after} values; decide about the removals in the inbox"
-        );
-        for item in items {
-            import.for_review.push(item.clone());
-            import.report.counts.submitted += 1;
-            self.report
-                .add_problem(NoticeKind::Undecided, &item.external_id, &problem, wall());
-            if let ItemContent::Alert(draft) = &mut item.content {
-                draft.source_partial = true;
-            }
-        }
-
-        Ok(())
     }
 
     /// Submits what needs a decision, and removes the other waiting submissions of the `outdated` items.

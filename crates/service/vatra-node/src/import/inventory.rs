@@ -5,10 +5,10 @@
 use std::path::PathBuf;
 
 use vatra_config::layout::INVENTORIES_DIR;
-use vatra_formats::identity::{self, fingerprint};
+use vatra_formats::identity::fingerprint;
 use vatra_runtime::clock::wall;
 use vatra_schema::view::AlertView;
-use vatra_sources::{Cursor, Inventory, PollError, Source};
+use vatra_sources::{Cursor, Inventory, PollError, RecoveredItem, Source};
 use vatra_store::{create_private_dir, replace_file};
 
 use super::Sources;
@@ -41,12 +41,7 @@ impl Sources {
                 return None;
             }
 
-            let marked = alert
-                .source_states
-                .iter()
-                .filter(|state| state.document.is_some());
-            let mark = marked.max_by_key(|state| state.number)?.document.clone()?;
-            Some((fingerprint(identity::listed_ids(alert).last()?), mark))
+            RecoveredItem::of(alert)
         };
         let reader = self.catalog.fully_cleared_reader();
         let items = reader
@@ -61,8 +56,8 @@ impl Sources {
             .map_err(|problem| PollError::temporary(&problem.detail))?;
 
         let mut inventory = Inventory::default();
-        for (item, mark) in items {
-            source.recover(&mut inventory, item, &mark);
+        for item in items {
+            source.recover(&mut inventory, item);
         }
 
         cursor.inventory = format!("{store}.{}", wall().0);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 use vatra_api_types::limits::{BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT};
 use vatra_api_types::{
     IfMatch, ImportItem, ImportReport, ImportRequest, ItemCatalogue, ItemContent, NoticeKind,
@@ -15,11 +16,12 @@ use vatra_api_types::{
 use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
 use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::Lineage;
-use vatra_protocol::{Audience, RecordId, WallMs};
+use vatra_protocol::{Audience, Class, RecordId, WallMs};
 use vatra_runtime::audit::{AuditEvent, is_restricted};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
+use vatra_schema::fields::INDICATORS_MAX;
 use vatra_schema::foreign::alert_id;
 use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::view::AlertView;
@@ -44,6 +46,8 @@ pub struct Imports {
     pub(super) catalog: Arc<Catalog>,
     pub(super) records: Arc<Records>,
     pub(crate) alarm_watch: Arc<AlarmWatch>,
+    /// Held while the core merges an alert with many indicators.
+    large_merge: Mutex<()>,
 }
 
 /// Where items come from. The default is a file or a TAXII client.
@@ -99,6 +103,7 @@ impl Imports {
     ) -> Imports {
         Imports {
             alarm_watch: Arc::new(AlarmWatch::load(context.clone())),
+            large_merge: Mutex::default(),
             context,
             catalog,
             records,
@@ -357,7 +362,8 @@ impl Import<'_> {
         let mut result = Ok(());
         let mut executed = Vec::new();
         let mut steps = Vec::new();
-        for ((name, is_counted, for_review), plan) in names.into_iter().zip(self.plan(items).await?)
+        for ((name, is_counted, mut for_review), plan) in
+            names.into_iter().zip(self.plan(items).await?)
         {
             let mut plan = match plan {
                 Ok(plan) => plan,
@@ -366,6 +372,14 @@ impl Import<'_> {
                     continue;
                 }
             };
+
+            // A repeat needs no review, but it must not exempt the item's other steps from theirs.
+            if (plan.steps.is_empty() || for_review.is_none())
+                && let Some(draft) = plan.repeat
+            {
+                plan.steps.push(Step::Publish(draft));
+                for_review = None;
+            }
 
             let counted_steps = plan.steps.len();
             for hold in plan.holds {
@@ -530,7 +544,7 @@ impl Import<'_> {
         }
 
         let written = stream::iter(into_groups(alerts))
-            .map(|group| self.imports.records.create_alerts(self.caller, group))
+            .map(|group| self.write_group(group))
             .buffered(BULK_GROUPS_IN_FLIGHT)
             .concat()
             .await;
@@ -539,6 +553,19 @@ impl Import<'_> {
         }
 
         results
+    }
+
+    async fn write_group(&self, group: Vec<NewAlert>) -> Vec<Result<WriteResult, ServiceError>> {
+        // The core takes all waiting calls in one round, so an urgent alert would wait for every merge among them.
+        let is_large = |alert: &NewAlert| alert.draft.indicators.len() > INDICATORS_MAX;
+        let is_flash = |alert: &NewAlert| alert.draft.class() == Class::Flash;
+        let _turn = if group.iter().any(is_large) && !group.iter().any(is_flash) {
+            Some(self.imports.large_merge.lock().await)
+        } else {
+            None
+        };
+
+        self.imports.records.create_alerts(self.caller, group).await
     }
 
     fn new_alert(&self, mut draft: AlertDraft, only: Option<&'static [&'static str]>) -> NewAlert {

@@ -34,6 +34,8 @@ const REASON_CHARS_MAX: usize = 200;
 pub(super) struct Plan {
     /// The writes, in order. Each is made only if the earlier ones have succeeded.
     pub(super) steps: Vec<Step>,
+    /// The item, if its alert already has this version. It can only repair or refresh that alert, so it needs no review.
+    pub(super) repeat: Option<Box<AlertDraft>>,
     /// Whether the item ends something instead of announcing it.
     pub(super) is_withdrawal: bool,
     /// The alerts that stay active until a person decides.
@@ -173,6 +175,9 @@ impl Planner<'_> {
                 .newest_source_state()
                 .is_some_and(|state| state.hash == draft.source_state().hash)
             {
+                if !latest.status.is_terminal() {
+                    plan.repeat = Some(Box::new(draft));
+                }
                 return Ok(plan);
             } else if latest.status.is_terminal() {
                 if draft.tlp <= latest.tlp {

@@ -6,8 +6,10 @@ use vatra_api_types::{
     ImportItem, ImportNotice, ImportReport, ItemContent, ItemWithdrawal, NoticeKind, ServiceError,
     ServiceErrorKind, WriteResult,
 };
+use vatra_core::local::LocalError;
 use vatra_formats::import::OWN_ALERT;
 use vatra_formats::{Imported, ImportedItem, ProblemCause};
+use vatra_runtime::errors::service_error;
 use vatra_schema::enums::Tlp;
 
 /// Converts the output of an importer to an item for the pipeline, and reports what the importer has left out.
@@ -145,6 +147,9 @@ impl ItemName {
     ) -> Result<(), ServiceError> {
         let kind = match error.kind {
             ServiceErrorKind::Gone => NoticeKind::Skipped,
+            ServiceErrorKind::Conflict if error == service_error(LocalError::NoEffect) => {
+                NoticeKind::Rejected
+            }
             // Someone has ended the alert in Vatra.
             ServiceErrorKind::Conflict if error.field.is_none() => {
                 report.counts.kept += 1;

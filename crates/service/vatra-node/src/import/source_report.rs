@@ -43,6 +43,8 @@ pub(super) struct Report {
     pub(super) counts: ImportCounts,
     pub(super) left_out: BTreeMap<String, usize>,
     pub(super) problems: Vec<SourceProblem>,
+    /// Whether the source is a list whose alerts will soon be slow or full.
+    pub(super) needs_renewal: bool,
 }
 
 /// Returns untrusted `text` as one line of at most `bytes_max` bytes that needs no escapes in JSON.

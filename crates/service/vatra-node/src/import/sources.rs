@@ -86,6 +86,22 @@ impl Sources {
         names
     }
 
+    /// Returns the names of the lists whose alerts will soon be slow or full.
+    pub(crate) fn due_for_renewal(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        self.context.site().read(|state| {
+            for (key, source) in &state.subscriptions {
+                if let Some(name) = source_name(key)
+                    && Report::of(source).is_some_and(|report| report.needs_renewal)
+                {
+                    names.push(name.to_owned());
+                }
+            }
+        });
+
+        names
+    }
+
     /// Validates a source, and adds or replaces it. Downloads the start of a `document` whose format is not given.
     pub async fn put(
         &self,

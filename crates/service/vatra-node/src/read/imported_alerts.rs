@@ -269,7 +269,7 @@ impl Partition {
     }
 }
 
-fn is_imported(row: &ListRow, member: MemberCode) -> bool {
+pub(super) fn is_imported(row: &ListRow, member: MemberCode) -> bool {
     let summary = &row.summary;
     summary.alert_kind.is_some() && summary.item.is_some() && summary.owner == member
 }

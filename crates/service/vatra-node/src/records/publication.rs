@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ExerciseStatus, IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::{LocalOp, UpsertOptions};
+use vatra_formats::identity::is_list;
 use vatra_formats::import::alertmanager;
-use vatra_protocol::{Audience, MemberCode, RecordId};
+use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
 use vatra_runtime::audit::{AuditClass, AuditEvent};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
@@ -22,6 +23,9 @@ use crate::context::Queue;
 
 /// How far the date of an imported version may be ahead of the node's clock. It allows for any wrong time zone.
 const SOURCE_DATE_AHEAD_MAX_MS: u64 = 24 * 3_600_000;
+
+/// Time since its last edit after which a polled list is refreshed when it is delivered unchanged: one day.
+const LIST_REFRESH_AGE_MS: u64 = 24 * 3_600_000;
 
 /// Request to create an alert.
 #[derive(Clone, Debug)]
@@ -369,6 +373,12 @@ fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, Service
     if let OnExisting::Import { only, takes_over } = alert.on_existing {
         options.only = only;
         options.takes_over = takes_over;
+    }
+
+    // By delivering a list again, its source confirms the values, which have no dates of their own.
+    let external_id = alert.draft.external_id.as_deref();
+    if alert.draft.source.is_some() && external_id.is_some_and(is_list) {
+        options.refresh_before = Some(WallMs(wall().0.saturating_sub(LIST_REFRESH_AGE_MS)));
     }
 
     let AlertCreates {

@@ -131,6 +131,7 @@ fn import_file(
         include_unpublished: args.policy.include_unpublished,
         include_community: args.policy.include_community,
         is_polled: false,
+        known_shards: Vec::new(),
         file_name: file
             .file_name()
             .filter(|name| *name != "-")

@@ -1,0 +1,199 @@
+//! The state of imported alerts that approach the limits of a record (ADR 0123). No read returns content, so none is
+//! audited.
+
+use std::collections::BTreeMap;
+
+use vatra_api_types::ServiceError;
+use vatra_formats::identity::RELISTED_SUFFIX;
+use vatra_formats::import::exceeds_indicator_limit;
+use vatra_protocol::limits::{EXTERNAL_ID_BYTES_MAX, SECTION_HISTORY_MAX, SECTION_WARNING_PERCENT};
+use vatra_protocol::{Audience, MemberCode, RecordId};
+use vatra_schema::RecordKind;
+use vatra_schema::fields::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX};
+use vatra_schema::foreign::alert_id;
+use vatra_schema::view::{ItemTag, View};
+
+use super::imported_alerts::is_imported;
+use super::reader::RecordReader;
+use super::visible_records::VisibleRecords;
+
+/// Length of the history of an alert and its parts from which polls and exports become slow.
+const RENEWAL_HISTORY: usize = 2_000_000;
+/// Minimum number of parts of an alert that has reached the limit of indicators.
+const FULL_ALERT_PARTS_MIN: usize = (INDICATORS_TOTAL_MAX - INDICATORS_FIRST) / INDICATORS_MAX;
+
+/// One of the active alerts among which a polled list is divided.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ListShard {
+    pub(crate) alert: RecordId,
+    pub(crate) values: usize,
+    core_history: usize,
+    parts_history: usize,
+    /// The number of parts, including retired ones.
+    parts: usize,
+}
+
+impl ListShard {
+    /// Returns whether the alert will soon be slow or full.
+    pub(crate) fn needs_renewal(&self) -> bool {
+        let is_near = |used: usize, limit: usize| used * 100 >= limit * SECTION_WARNING_PERCENT;
+
+        self.core_history + self.parts_history >= RENEWAL_HISTORY
+            || is_near(self.core_history, SECTION_HISTORY_MAX)
+            || is_near(self.parts, PARTS_MAX)
+    }
+}
+
+impl RecordReader {
+    /// Returns the active alert for `audience` of each of `items` that has one.
+    pub(crate) async fn list_shards(
+        &self,
+        items: Vec<String>,
+        audience: Option<Audience>,
+    ) -> Result<BTreeMap<String, ListShard>, ServiceError> {
+        let member = self.catalog.context.member;
+        self.read_unaudited(move |records| {
+            let mut shards = BTreeMap::new();
+            for item in &items {
+                if let Some(alert) = records.active_alert(member, item, audience.as_ref())
+                    && let Some(shard) = records.list_shard(alert)?
+                {
+                    shards.insert(item.clone(), shard);
+                }
+            }
+
+            Ok(shards)
+        })
+        .await
+    }
+
+    /// Counts those of the indicators `iids` that people have edited or removed in the alert `id`.
+    pub(crate) async fn count_local_edits(
+        &self,
+        id: RecordId,
+        iids: Vec<String>,
+    ) -> Result<usize, ServiceError> {
+        self.read_unaudited(move |records| {
+            let snapshot = records.snapshot()?;
+            let Some(View::Alert(alert)) = records.views.view(&snapshot, id)? else {
+                return Ok(0);
+            };
+
+            let edits = records.views.local_edits(&snapshot, &alert)?;
+            Ok(iids.iter().filter(|iid| edits.contains(iid)).count())
+        })
+        .await
+    }
+}
+
+impl VisibleRecords<'_> {
+    /// Returns the active alerts of `member` that lack indicators because of their limit, by the name of their source.
+    pub(crate) fn truncated_imports(
+        &self,
+        member: MemberCode,
+    ) -> anyhow::Result<BTreeMap<String, Vec<RecordId>>> {
+        // Counting the parts saves reading every imported alert.
+        let mut part_counts = BTreeMap::<ItemTag, usize>::new();
+        for row in self.lock_listing().all() {
+            if let (RecordKind::Part, Some(alert)) = (row.summary.record_kind, row.summary.item) {
+                *part_counts.entry(alert).or_default() += 1;
+            }
+        }
+        part_counts.retain(|_, count| *count >= FULL_ALERT_PARTS_MIN);
+
+        let candidates = self.newest(usize::MAX, |row| {
+            is_imported(row, member)
+                && !row.summary.status.is_terminal()
+                && part_counts.contains_key(&ItemTag::of_parts(row.record))
+        });
+
+        let mut truncated = BTreeMap::<String, Vec<RecordId>>::new();
+        for id in candidates {
+            // A corrupt record has its own finding, and must not prevent the diagnosis.
+            if let Ok(Some(View::Alert(alert))) = self.views.view(&*self.snapshot()?, id)
+                && let Some(source) = alert.source()
+                && alert.body.as_deref().is_some_and(exceeds_indicator_limit)
+            {
+                truncated.entry(source.to_owned()).or_default().push(id);
+            }
+        }
+
+        Ok(truncated)
+    }
+
+    /// Returns the active alert of `item`, which gets another ID each time that it returns to its source.
+    fn active_alert(
+        &self,
+        member: MemberCode,
+        item: &str,
+        audience: Option<&Audience>,
+    ) -> Option<RecordId> {
+        let mut external_id = item.to_owned();
+        while external_id.len() <= EXTERNAL_ID_BYTES_MAX {
+            let id = alert_id(member, &external_id, vec![member], audience.cloned());
+            if self
+                .row(id)
+                .is_some_and(|row| !row.summary.status.is_terminal())
+            {
+                return Some(id);
+            }
+            external_id.push_str(RELISTED_SUFFIX);
+        }
+
+        None
+    }
+
+    fn list_shard(&self, id: RecordId) -> anyhow::Result<Option<ListShard>> {
+        let snapshot = self.snapshot()?;
+        let Some(View::Alert(alert)) = self.views.view(&snapshot, id)? else {
+            return Ok(None);
+        };
+
+        let history_of = |id| {
+            let record = self.views.record(&snapshot, id)?;
+            anyhow::Ok(record.map_or(0, |record| record.history_len()))
+        };
+        let parts = alert.all_parts();
+        let mut parts_history = 0;
+        for part in &parts {
+            // A part is retired when it is full.
+            parts_history += if part.is_retired {
+                SECTION_HISTORY_MAX
+            } else {
+                history_of(part.id)?
+            };
+        }
+
+        Ok(Some(ListShard {
+            alert: id,
+            values: alert.indicators_total as usize,
+            core_history: history_of(id)?,
+            parts_history,
+            parts: parts.len(),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewal_is_advised_before_each_limit() {
+        let needs_renewal = |core_history, parts_history, parts| {
+            let shard = ListShard {
+                alert: RecordId([0; 16]),
+                values: 1_400,
+                core_history,
+                parts_history,
+                parts,
+            };
+            shard.needs_renewal()
+        };
+
+        assert!(!needs_renewal(100_000, 1_800_000, 200));
+        assert!(needs_renewal(110_000, 0, 0));
+        assert!(needs_renewal(0, RENEWAL_HISTORY, 0));
+        assert!(needs_renewal(0, 0, 210));
+    }
+}
