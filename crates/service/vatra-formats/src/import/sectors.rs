@@ -150,6 +150,55 @@ pub(crate) fn from_stix(word: &str) -> Option<Sector> {
     })
 }
 
+/// Returns the sector for a name in OpenCTI's default data set, or in another vocabulary that its connectors use.
+pub(crate) fn from_name(name: &str) -> Option<Sector> {
+    let lower = name.trim().to_ascii_lowercase();
+    let word = lower.replace(' ', "-");
+
+    opencti(&lower)
+        .or_else(|| Sector::find(&word))
+        .or_else(|| galaxy(&lower))
+        .or_else(|| from_stix(&word))
+}
+
+fn opencti(name: &str) -> Option<Sector> {
+    Some(match name {
+        "agriculture and agribusiness" => Sector::Food,
+        "renewable energies" => Sector::Energy,
+        "nuclear power (civilian use)" => Sector::Nuclear,
+        "air transport" | "maritime transport" | "rail transport" | "road transport" => {
+            Sector::Transport
+        }
+        "defense industry"
+        | "defense ministries (including the military)"
+        | "defense research and development" => Sector::DefenceCivil,
+        "banking institutions" => Sector::Banking,
+        "financial organizations" | "insurance services" | "market infrastructures" => {
+            Sector::FinancialMarkets
+        }
+        "central administration and government"
+        | "government and administrations"
+        | "judicial power (justice)"
+        | "legislative branch (parliamentary chambers)"
+        | "local administrations"
+        | "ministries of foreign affairs" => Sector::Government,
+        "political parties" => Sector::Elections,
+        "healthcare research" | "healthcare services" | "pharmacy and drugs manufacturing" => {
+            Sector::Health
+        }
+        "heavy industries" => Sector::Manufacturing,
+        "digital infrastructures"
+        | "hosting service providers"
+        | "internet service providers"
+        | "technologies" => Sector::DigitalInfrastructure,
+        "information technologies consulting" => Sector::IctServices,
+        "medias and audiovisual" => Sector::Media,
+        "universities" => Sector::Research,
+        "water distribution and supply" => Sector::Water,
+        _ => return None,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -29,6 +29,7 @@ mod inheritance;
 mod loose;
 mod marking;
 mod observables;
+mod opencti;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -395,6 +396,7 @@ fn severity(object: &Fields<'_>) -> Severity {
             "severity",
             "x_opencti_severity",
             "x_opencti_cvss_base_severity",
+            "cvss_base_severity",
         ],
     );
     match word.unwrap_or_default().to_ascii_lowercase().as_str() {

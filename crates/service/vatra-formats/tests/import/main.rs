@@ -11,6 +11,7 @@ mod lists;
 mod misp;
 mod misp_sharing;
 mod ndjson;
+mod opencti;
 mod stix;
 
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, ItemLocation, detect, import};

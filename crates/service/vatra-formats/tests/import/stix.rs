@@ -7,17 +7,17 @@ use vatra_schema::enums::{AlertKind, Sector, Severity, Tlp};
 
 use crate::{C2, POISON_IVY, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts};
 
-const CLEAR: &str = "marking-definition--94868c89-83c2-464b-929b-a1a8aa3c8487";
+pub(crate) const CLEAR: &str = "marking-definition--94868c89-83c2-464b-929b-a1a8aa3c8487";
 const GREEN_TLP1: &str = "marking-definition--34098fce-860f-48ae-8e50-ebd3cc5e41da";
 const AMBER_STRICT: &str = "marking-definition--939a9414-2ddd-4d32-a0cd-375ea402b003";
 const OWNER: &str = "identity--00000000-0000-4000-8000-000000000009";
 
-fn id(kind: &str, number: u32) -> String {
+pub(crate) fn id(kind: &str, number: u32) -> String {
     format!("{kind}--00000000-0000-4000-8000-{number:012}")
 }
 
 /// Returns a TLP:CLEAR object with the given properties replaced.
-fn object(kind: &str, number: u32, changes: Value) -> Value {
+pub(crate) fn object(kind: &str, number: u32, changes: Value) -> Value {
     let mut object = json!({
         "type": kind, "spec_version": "2.1", "id": id(kind, number), "name": format!("{kind} {number}"),
         "created": "2026-11-20T09:00:00.000Z", "modified": "2026-11-20T09:00:00.000Z",
@@ -29,7 +29,7 @@ fn object(kind: &str, number: u32, changes: Value) -> Value {
     object
 }
 
-fn indicator(number: u32, changes: Value) -> Value {
+pub(crate) fn indicator(number: u32, changes: Value) -> Value {
     let pattern = format!("[domain-name:value = '{number}.example']");
     let mut object = object("indicator", number, changes);
     object["pattern"] = json!(pattern);
@@ -38,7 +38,7 @@ fn indicator(number: u32, changes: Value) -> Value {
     object
 }
 
-fn bundle(objects: Value) -> Vec<u8> {
+pub(crate) fn bundle(objects: Value) -> Vec<u8> {
     json!({"type": "bundle", "id": id("bundle", 1), "objects": objects})
         .to_string()
         .into_bytes()
@@ -51,8 +51,15 @@ fn alert_of(item: ImportedItem) -> AlertDraft {
     }
 }
 
-fn read(objects: Value) -> Vec<AlertDraft> {
+pub(crate) fn read(objects: Value) -> Vec<AlertDraft> {
     drafts(&bundle(objects), Format::Stix, &ImportDefaults::default())
+}
+
+/// Returns `parts` followed by a TLP:CLEAR report that contains them.
+pub(crate) fn in_report(parts: &[Value]) -> Value {
+    let ids = Vec::from_iter(parts.iter().map(|part| &part["id"]));
+    let report = object("report", 100, json!({"object_refs": ids}));
+    parts.iter().cloned().chain([report]).collect()
 }
 
 #[test]

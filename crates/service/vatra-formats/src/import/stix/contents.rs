@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use vatra_protocol::WallMs;
 use vatra_schema::alert_elements::{Indicator, Reference};
 use vatra_schema::alert_text::AlertText;
+use vatra_schema::check;
 
 use crate::export::stix::indicators::WITHDRAWN_SUFFIX;
 use crate::import::builder::{DraftBuilder, comment};
@@ -14,7 +15,7 @@ use crate::import::json::{Fields, parse_object};
 use crate::import::label::Label;
 use crate::import::stix::bundle::{ANNOTATION_TYPES, Bundle, Object, twin_id};
 use crate::import::stix::inheritance::embedded_observables;
-use crate::import::stix::observables;
+use crate::import::stix::{observables, opencti};
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{ImportDefaults, ImportProblem, patterns, sectors, timestamps};
 use crate::indicators::pattern::file_hash;
@@ -57,6 +58,7 @@ pub(super) struct PartCollector<'c, 'a> {
     missing: usize,
     revoked: usize,
     too_many: usize,
+    not_for_detection: usize,
 }
 
 impl<'c, 'a> PartCollector<'c, 'a> {
@@ -83,6 +85,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             missing: 0,
             revoked: 0,
             too_many: 0,
+            not_for_detection: 0,
         }
     }
 
@@ -94,6 +97,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     ) -> Result<(), ImportProblem> {
         self.root = Some(&self.bundle.objects[index]);
         self.consumed.insert(index);
+        self.count_detection_flag(object);
         self.author = object.text("created_by_ref").map(|id| id.into_owned());
         self.consumed
             .extend(self.author.as_deref().and_then(|id| self.bundle.find(id)));
@@ -254,7 +258,10 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         let object = &self.bundle.objects[index];
         let last_observed = inherited.last_observed;
         match &*object.kind {
-            "indicator" => add_indicator(self.builder, part, &object.id, last_observed),
+            "indicator" => {
+                self.count_detection_flag(part);
+                add_indicator(self.builder, part, &object.id, last_observed);
+            }
             "vulnerability" => add_vulnerability(self.builder, part),
             "course-of-action" => {
                 let text = part
@@ -284,6 +291,13 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
     }
 
+    /// Counts an indicator whose detection flag is off. That is OpenCTI's default, so its author may expect a block.
+    fn count_detection_flag(&mut self, object: &Fields<'a>) {
+        if opencti::detection(object) == Some(false) && !object.is_true("revoked") {
+            self.not_for_detection += 1;
+        }
+    }
+
     fn add_identity(&mut self, index: usize, identity: &Fields<'a>) {
         let sectors: BTreeSet<_> = identity
             .texts("sectors")
@@ -293,6 +307,15 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         let is_class = identity
             .text("identity_class")
             .is_some_and(|class| class == "class");
+
+        // OpenCTI gives a sector only a name. It can be narrower than our sector, so the body lists it too.
+        if is_class
+            && sectors.is_empty()
+            && let Some(name) = identity.text("name")
+        {
+            self.builder.sectors.extend(sectors::from_name(&name));
+        }
+
         match (is_class || self.is_target(index)) && !sectors.is_empty() {
             true => self.builder.sectors.extend(sectors),
             false => self.list_in_body("identity", identity),
@@ -300,12 +323,17 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     }
 
     /// Adds a location as an affected country if it is a target or has no relationships. Other locations, such as an
-    /// attacker's origin, are only listed in the body.
+    /// attacker's origin or a country without a code, are only listed in the body.
     fn add_location(&mut self, index: usize, location: &Fields<'a>) {
         let is_union = location
             .text("name")
             .is_some_and(|name| name == "EU" || name == "European Union");
         let mut country = location.text("country");
+        if let Some(text) = &country
+            && check::country("", &text.to_ascii_uppercase()).is_err()
+        {
+            country = opencti::country_code(location);
+        }
         if country.is_none() && is_union {
             country = Some("EU".into());
         }
@@ -515,6 +543,10 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 self.described.len() - kept.len(),
                 "more descriptions were not imported.",
             ),
+            (
+                self.not_for_detection,
+                "indicators are not blocked, because detection is off at their source.",
+            ),
         ];
         for (count, sentence) in sentences {
             self.builder.add_count_note(count, sentence);
@@ -588,14 +620,14 @@ pub(super) fn add_indicator(
     let remark = remark_parts.join(": ");
     builder.add_remark(&kind, &display_value, &remark);
 
-    let flag = super::property(object, &["x_opencti_detection", "to_ids"]);
+    let misp_flag = super::property(object, &["to_ids"]).map(|word| matches!(&*word, "true" | "1"));
     let is_benign = ["indicator_types", "labels"]
         .iter()
         .any(|key| object.texts(key).iter().any(|it| it == "benign"));
     let to_ids = if is_benign || object.is_true("revoked") {
         Some(false)
     } else {
-        flag.map(|word| matches!(&*word, "true" | "1"))
+        opencti::detection(object).or(misp_flag)
     };
 
     // A value ages from the later of `last_seen` and `valid_from`. For an old observation, misp-stix writes the time of

@@ -1,5 +1,6 @@
 //! Interpretation of STIX markings: the various encodings of TLP, PAP, statements and unrecognised markings.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use vatra_schema::enums::{Handling, Tlp};
@@ -7,6 +8,7 @@ use vatra_schema::enums::{Handling, Tlp};
 use crate::import::handling;
 use crate::import::json::{Fields, elements, parse_object, scalar, texts};
 use crate::import::label::{self, Label};
+use crate::import::stix::opencti;
 
 /// Well-known marking definitions: TLP 1 (STIX 2.1 section 7.2.1.4), TLP 2.0 (FIRST), and OpenCTI's AMBER+STRICT, which
 /// predates FIRST's.
@@ -75,6 +77,23 @@ const PAP_MARKINGS: &[(&str, Handling)] = &[
     ),
     (
         "marking-definition--740d36e5-7714-4c30-961a-3ae632ceee0e",
+        Handling::PapRed,
+    ),
+    // OpenCTI derives its own IDs from the names of the levels. A TAXII collection has only the references.
+    (
+        "marking-definition--4cdff7eb-acb8-543f-8573-829eb9fe8b34",
+        Handling::PapClear,
+    ),
+    (
+        "marking-definition--89484dde-e3d2-547f-a6c6-d14824429eb1",
+        Handling::PapGreen,
+    ),
+    (
+        "marking-definition--a6f20d4d-0360-59b6-ba22-3b48707828b1",
+        Handling::PapAmber,
+    ),
+    (
+        "marking-definition--4e4e3b84-de45-53df-9d9b-b21207699fd8",
         Handling::PapRed,
     ),
 ];
@@ -216,7 +235,7 @@ fn definition_sharing(marking: &Fields<'_>, kind: &str, text: &str) -> Meaning {
 }
 
 /// Returns the value of a marking whose definition type is `kind`, from the first property that has one.
-fn definition_text<'a>(marking: &Fields<'a>, kind: &str) -> std::borrow::Cow<'a, str> {
+fn definition_text<'a>(marking: &Fields<'a>, kind: &str) -> Cow<'a, str> {
     let definition = marking.object("definition");
     let inside = definition
         .iter()
@@ -300,36 +319,28 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
 }
 
 /// Returns the restrictions that an object expresses without markings: labels such as `tlp:amber`, custom properties
-/// such as `x_tlp`, a description that is only a label, and OpenCTI's `granted_refs`.
+/// such as `x_tlp`, a description that is only a label, and OpenCTI's lists of readers.
 pub(super) fn inline_label(object: &Fields<'_>) -> Label {
-    let tlp = object
-        .texts("labels")
+    let tlp = labels(object)
         .iter()
         .filter_map(|text| label::parse_tlp_tag(text))
         .max();
 
-    let is_granted = |fields: &Fields<'_>| {
-        fields
-            .get("granted_refs")
-            .is_some_and(|refs| refs.get() != "[]")
-    };
-    let is_restricted = object
-        .object("extensions")
-        .iter()
-        .filter_map(|(_, value)| parse_object(value))
-        .any(|ext| is_granted(&ext));
     let mut label = Label {
         tlp,
-        is_restricted,
+        is_restricted: opencti::is_restricted(object),
         ..Label::default()
     };
     label.merge(Label::from_tlp_properties(object));
 
     // misp-stix writes the comment of an attribute as the description. It can restrict an object, but not release it.
-    let description = object.text("description").unwrap_or_default();
-    let described = Label::from_tlp(label::parse_tlp_text(&description));
-    if !described.is_open() {
-        label.merge(described);
+    let mut descriptions = opencti::texts(object, "description");
+    descriptions.extend(object.text("description"));
+    for description in descriptions {
+        let described = Label::from_tlp(label::parse_tlp_text(&description));
+        if !described.is_open() {
+            label.merge(described);
+        }
     }
 
     label
@@ -338,11 +349,18 @@ pub(super) fn inline_label(object: &Fields<'_>) -> Label {
 /// Returns the handling restrictions that an object expresses without markings, in labels and custom properties.
 pub(super) fn inline_handling(object: &Fields<'_>) -> BTreeSet<Handling> {
     let mut rules = handling::find_in_properties(object);
-    for label in object.texts("labels") {
+    for label in labels(object) {
         rules.extend(handling::parse_tag(&label));
     }
 
     rules
+}
+
+/// Returns the labels of an object. STIX gives observables none, so OpenCTI has its own property for them.
+fn labels<'a>(object: &Fields<'a>) -> Vec<Cow<'a, str>> {
+    let mut labels = object.texts("labels");
+    labels.extend(opencti::texts(object, "labels"));
+    labels
 }
 
 /// Parses a TLP label with or without its prefix, such as `GREEN` or `TLP:GREEN`.

@@ -118,6 +118,7 @@ pub(super) fn name<'a>(object: &Fields<'a>) -> Option<std::borrow::Cow<'a, str>>
         "subject",
         "product",
         "abstract",
+        "country",
     ];
     keys.into_iter().find_map(|key| object.text(key))
 }

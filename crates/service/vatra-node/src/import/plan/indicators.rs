@@ -105,7 +105,8 @@ impl Planner<'_> {
             };
 
             // The handling of the draft does not reach the other alert, so the indicator itself must carry the ban.
-            let is_banned = adds_ban && new.modified == old.modified && !alert.is_context(old);
+            let is_context = adds_ban || new.to_ids == Some(false);
+            let is_banned = is_context && new.modified == old.modified && !alert.is_context(old);
             if new.modified > old.modified || is_banned {
                 let to_ids = if adds_ban { Some(false) } else { new.to_ids };
                 updated.push(Indicator {
