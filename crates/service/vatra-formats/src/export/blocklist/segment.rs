@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::{Range, RangeInclusive};
 
 use vatra_protocol::{Class, MemberCode, RecordId, WallMs};
+use vatra_schema::alert_elements::Indicator;
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::Observable;
 use vatra_schema::view::{AlertDates, AlertView};
@@ -13,7 +14,7 @@ use super::{Policy, Reason, key};
 
 const NEVER: WallMs = WallMs(u64::MAX);
 
-/// The decisions about a group of alerts. An alert takes 56 bytes, and each of its values 20 plus its length.
+/// The decisions about a group of alerts. An alert takes 56 bytes, and each of its values 24 plus its length.
 #[derive(Debug, Default)]
 pub struct Segment {
     pub(super) sources: Vec<Source>,
@@ -63,6 +64,8 @@ pub(super) struct Entry {
     until_s: u32,
     /// Unix time in seconds from which the age of the value is counted.
     pub(super) since_s: u32,
+    /// Unix time in seconds at which the value was seen.
+    seen_s: u32,
 }
 
 /// The budgets that each member has. A value competes only with those in the same one.
@@ -222,6 +225,7 @@ impl SegmentBuilder<'_> {
         let mut decisions = Vec::new();
         for indicator in &alert.indicators {
             let since = dates.start_of_life(indicator);
+            let seen = sighting_time(alert, indicator);
             for decision in decide(indicator) {
                 let written = indicator.value.as_deref().or(indicator.pattern.as_deref());
                 let key = match (&decision.value, &decision.reason) {
@@ -231,11 +235,11 @@ impl SegmentBuilder<'_> {
                     (None, _) => written.map(key::encode_invalid),
                 };
                 let until = decision.until.unwrap_or(NEVER);
-                decisions.extend(key.map(|key| (key, decision.reason, since..until)));
+                decisions.extend(key.map(|key| (key, decision.reason, since..until, seen)));
             }
         }
 
-        let expires = decisions.iter().map(|(_, _, life)| life.end).min();
+        let expires = decisions.iter().map(|(_, _, life, _)| life.end).min();
         let source = self.next.push_source(Source {
             tlp: alert.tlp,
             issued_at: alert.issued_at,
@@ -248,7 +252,7 @@ impl SegmentBuilder<'_> {
             version,
             expires: expires.unwrap_or(NEVER),
         });
-        for (key, reason, life) in decisions {
+        for (key, reason, life, seen) in decisions {
             let entry = Entry {
                 key_start: 0,
                 key_length: 0,
@@ -256,6 +260,7 @@ impl SegmentBuilder<'_> {
                 reason: reason.map(|reason| self.next.intern(reason)),
                 until_s: unix_seconds(life.end),
                 since_s: unix_seconds(life.start),
+                seen_s: unix_seconds(seen),
             };
             self.next.push_entry(&key, entry);
         }
@@ -307,6 +312,7 @@ impl SegmentBuilder<'_> {
                 entry.reason.is_some(),
                 !entry.until_s,
                 !entry.since_s,
+                !entry.seen_s,
             )
         });
         entries.dedup_by_key(|entry| (next.key(entry), entry.source));
@@ -320,6 +326,10 @@ impl SegmentBuilder<'_> {
 }
 
 impl Entry {
+    pub(super) fn seen(&self) -> WallMs {
+        WallMs(u64::from(self.seen_s) * 1_000)
+    }
+
     pub(super) fn until(&self) -> Option<WallMs> {
         (self.until_s < u32::MAX).then(|| WallMs(u64::from(self.until_s) * 1_000))
     }
@@ -364,6 +374,23 @@ impl Usage {
             addresses: self.addresses + other.addresses,
         }
     }
+}
+
+/// Returns the best estimate of when the value of `indicator` was seen.
+///
+/// Unlike the start of its life, this does not move with each edit, which a consumer would take for a new sighting.
+fn sighting_time(alert: &AlertView, indicator: &Indicator) -> WallMs {
+    let dates = AlertDates::of(alert);
+    if let Some(seen) = indicator.last_seen.or(indicator.first_seen) {
+        return seen.min(dates.modified);
+    }
+
+    let has_source_date = indicator.valid_from.is_some() || dates.effective.is_some();
+    if dates.is_imported && has_source_date {
+        return dates.start_of_life(indicator);
+    }
+
+    alert.issued_at
 }
 
 fn unix_seconds(time: WallMs) -> u32 {

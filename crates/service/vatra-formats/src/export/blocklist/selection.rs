@@ -185,6 +185,11 @@ impl Selection {
         source.tlp <= self.clearance && source.is_exercise == self.is_exercise
     }
 
+    /// Returns the time at which the value of `item` was seen.
+    pub(super) fn seen(&self, item: &Item<'_>) -> WallMs {
+        self.segments[item.segment].entries[item.index].seen()
+    }
+
     pub(super) fn reason(&self, item: &Item<'_>) -> Option<&Reason> {
         if let Some(reason) = self.reason_before_budget(item) {
             return Some(reason);

@@ -625,3 +625,33 @@ fn provider_domain_does_not_protect_names_below_a_public_suffix() {
         "bad.blob.core.windows.net"
     );
 }
+
+#[test]
+fn intelmq_event_is_dated_by_its_sighting() {
+    let days_ago = |days: u64| WallMs(NOW.0 - days * 86_400_000);
+    let cases = [
+        (
+            json!({"first_seen": days_ago(9), "last_seen": days_ago(8)}),
+            8,
+        ),
+        (json!({"first_seen": days_ago(9)}), 9),
+        (json!({"valid_from": days_ago(5)}), 5),
+        (json!({}), 2),
+    ];
+
+    let mut etags = BTreeSet::new();
+    for (mut indicator, days) in cases {
+        indicator["type"] = json!("domain");
+        indicator["value"] = json!("bad.example");
+        let imported = AlertView {
+            issued_at: days_ago(2),
+            external_id: Some("report--1".to_owned()),
+            ..alert(1, json!([indicator]))
+        };
+
+        let list = build(Format::Intelmq, &[], &[imported], NOW);
+        let event: Value = serde_json::from_slice(&list.body).unwrap();
+        assert_eq!(event["time.source"], json!(days_ago(days)));
+        assert!(etags.insert(list.etag_hash));
+    }
+}

@@ -123,9 +123,12 @@ impl File {
 
             match reason {
                 Some(reason) => write_exclusion(&mut out, &item, reason, self.last_key.is_empty()),
-                None if contents.format == Format::Intelmq => {
-                    write_intelmq(&mut out, &item, &title_of(item.source.id))
-                }
+                None if contents.format == Format::Intelmq => write_intelmq(
+                    &mut out,
+                    &contents.selection,
+                    &item,
+                    &title_of(item.source.id),
+                ),
                 None => contents.write_value(&mut out, &item, &self.last_key),
             }
             item.key.clone_into(&mut self.last_key);
@@ -216,6 +219,7 @@ impl Contents {
         if self.format == Format::Intelmq {
             hash.update(item.source.title_hash.to_be_bytes());
             hash.update([item.source.tlp as u8]);
+            hash.update(self.selection.seen(item).0.to_be_bytes());
         }
         if let Some(reason) = reason {
             hash.update(reason.to_string());
@@ -340,7 +344,7 @@ fn write_exclusion(out: &mut String, item: &Item<'_>, reason: &Reason, is_first:
     out.push_str(&exclusion.to_string());
 }
 
-fn write_intelmq(out: &mut String, item: &Item<'_>, title: &str) {
+fn write_intelmq(out: &mut String, selection: &Selection, item: &Item<'_>, title: &str) {
     let source = item.source;
     let value = key::Text(item.key).to_string();
     let field = match item.key[0] {
@@ -358,7 +362,7 @@ fn write_intelmq(out: &mut String, item: &Item<'_>, title: &str) {
     let event = json!({
         field: value,
         "tlp": tlp,
-        "time.source": source.issued_at,
+        "time.source": selection.seen(item),
         "feed.name": "Vatra",
         "feed.provider": source.owner,
         "classification.taxonomy": if source.is_exercise { "test" } else { "other" },
