@@ -19,6 +19,7 @@
 
 mod attributes;
 mod entries;
+mod intelmq;
 mod returned;
 mod tags;
 

@@ -6,6 +6,7 @@ mod conventions;
 mod csaf;
 mod handling;
 mod hostile;
+mod intelmq;
 mod kev;
 mod lists;
 mod misp;

@@ -17,6 +17,7 @@ use url::{Host, Url};
 use vatra_config::ProxySetting;
 use vatra_config::warninglists::Warninglists;
 use vatra_formats::export::blocklist::{Format, Policy, Segment, Selection, ValueSet};
+use vatra_formats::origin::federation_id;
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::caller::Caller;
@@ -136,6 +137,7 @@ impl BlocklistIndex {
 
         Policy {
             settings: config.blocklists.clone(),
+            federation: federation_id(&hex::encode(trust.charter().founding_hash())),
             member: Some(self.context.member),
             nodes: hosts
                 .iter()

@@ -73,6 +73,8 @@ impl Default for Settings {
 pub struct Policy {
     /// The operator's settings.
     pub settings: Arc<Settings>,
+    /// The [ID](crate::origin::federation_id) of the federation.
+    pub federation: String,
     /// The member that runs the node.
     pub member: Option<MemberCode>,
     /// The names and addresses of the mesh's nodes.

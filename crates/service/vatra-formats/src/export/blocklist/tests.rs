@@ -51,6 +51,7 @@ fn values(entries: &[&str]) -> ValueSet {
 
 fn policy(settings: Settings) -> Policy {
     Policy {
+        federation: "0123456789abcdef".to_owned(),
         settings: Arc::new(settings),
         ..Policy::default()
     }

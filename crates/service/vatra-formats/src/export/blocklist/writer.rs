@@ -13,6 +13,7 @@ use vatra_schema::enums::Tlp;
 use super::selection::Item;
 use super::{Format, Reason, Selection, key};
 use crate::export::{tlp_label, tlp1_label};
+use crate::origin::Origin;
 
 /// Maximum length of the name under which a resolver loads the policy zone, without a trailing dot.
 pub const RPZ_ZONE_NAME_BYTES_MAX: usize = 32;
@@ -357,6 +358,11 @@ fn write_intelmq(out: &mut String, selection: &Selection, item: &Item<'_>, title
         _ => "source.ip",
     };
 
+    let origin = Origin {
+        federation: &selection.policy.federation,
+        member: source.owner.as_str(),
+    };
+
     // IntelMQ knows only TLP 1.
     let tlp = tlp1_label(source.tlp);
     let event = json!({
@@ -370,6 +376,7 @@ fn write_intelmq(out: &mut String, selection: &Selection, item: &Item<'_>, title
         // The parser also splits lines at the Unicode line and paragraph separators.
         "event_description.text": title.replace(['\u{85}', '\u{2028}', '\u{2029}'], " "),
         "extra.vatra_alert": source.id,
+        "extra.vatra_origin": origin.mark(),
         "extra.vatra_tlp": source.tlp,
     });
     write_line(out, event);

@@ -11,6 +11,7 @@ use crate::import::builder::{DraftBuilder, comment};
 use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 use crate::import::misp::entries::Event;
+use crate::import::misp::intelmq::Record;
 use crate::import::misp::{admit, earlier, part_handling, part_label};
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{ImportDefaults, count, patterns};
@@ -143,6 +144,8 @@ struct Object<'a> {
     label: Label,
     handling: BTreeSet<Handling>,
     fields: Fields<'a>,
+    /// Its content, if IntelMQ has written it.
+    record: Option<Record<'a>>,
 }
 
 impl AttributeMapper<'_> {
@@ -163,6 +166,14 @@ impl AttributeMapper<'_> {
             return;
         }
 
+        let record = Record::read(&fields);
+        if let Some(record) = &record
+            && record.is_own(self.defaults.federation.as_deref())
+        {
+            count(self.skipped, "value of this federation", 1);
+            return;
+        }
+
         let mut label = part_label(&fields, self.defaults, self.skipped);
         label.merge(record_label(&attributes));
         let object = Object {
@@ -170,6 +181,7 @@ impl AttributeMapper<'_> {
             label,
             handling: part_handling(&fields),
             fields,
+            record,
         };
         self.count_skipped_children(&object.fields);
         for attribute in attributes {
@@ -270,7 +282,7 @@ impl AttributeMapper<'_> {
                     _ => value.to_owned(),
                 });
             }
-            _ if patterns::is_indicator(kind) => self.add_indicator(attribute, kind, value),
+            _ if patterns::is_indicator(kind) => self.add_indicator(attribute, kind, value, object),
             _ => {
                 *self
                     .unsupported
@@ -280,10 +292,23 @@ impl AttributeMapper<'_> {
         }
     }
 
-    fn add_indicator(&mut self, attribute: &Fields<'_>, kind: &str, value: &str) {
-        let to_ids = attribute
+    fn add_indicator(
+        &mut self,
+        attribute: &Fields<'_>,
+        kind: &str,
+        value: &str,
+        object: Option<&Object<'_>>,
+    ) {
+        let mut to_ids = attribute
             .text("to_ids")
             .map(|_| attribute.is_true("to_ids"));
+        if let Some(record) = object.and_then(|object| object.record.as_ref())
+            && let Some(field) = attribute.text("object_relation")
+            && !record.is_threat(&field)
+        {
+            to_ids = Some(false);
+        }
+
         let iid = match attribute.text("uuid") {
             Some(uuid) => uuid.to_ascii_lowercase(),
             None => content_id(kind, value),

@@ -1,8 +1,9 @@
-//! Recognition of the events that MISP has pulled from a feed of the importing federation (ADR 0082).
+//! Recognition of the events that MISP or IntelMQ has pulled from a feed of the importing federation (ADR 0082).
 
 use serde_json::value::RawValue;
 
 use super::entries::Event;
+use super::intelmq::Record;
 use crate::import::ImportDefaults;
 use crate::import::json::{Fields, parse_object};
 use crate::origin::{self, Origin};
@@ -27,6 +28,19 @@ pub(super) fn is_own(event: &Event<'_>, defaults: &ImportDefaults) -> bool {
             .iter()
             .any(is_own_report)
         || (!has_mark && is_exported_selection(event))
+        || has_only_own_records(event, importing)
+}
+
+/// Returns whether IntelMQ has filled `event` with nothing but values of the `importing` federation.
+fn has_only_own_records(event: &Event<'_>, importing: Option<&str>) -> bool {
+    let is_own_record = |object: &&RawValue| {
+        let record = parse_object(object).and_then(|object| Record::read(&object));
+        record.is_some_and(|record| record.is_own(importing))
+    };
+
+    event.attributes.is_empty()
+        && !event.objects.is_empty()
+        && event.objects.iter().all(is_own_record)
 }
 
 /// Returns whether the results of an attribute search, which may lack the event's tags, all come from an export.
