@@ -1,5 +1,6 @@
 //! Sources on real nodes: each protocol, cursors, failures, proxies, untrusted links, failover and review.
 
+mod disclosure;
 mod entrances;
 mod lifetime;
 mod reconciliation;

@@ -48,6 +48,7 @@ mod misp;
 mod ndjson;
 mod partial;
 pub(crate) mod patterns;
+mod restricted;
 mod sectors;
 mod stix;
 pub(crate) mod text;
@@ -68,6 +69,7 @@ pub use detect::{DETECT_HEAD_BYTES, detect, detect_for_import};
 pub use json::{ITEMS_MAX, NESTING_MAX};
 pub use ndjson::LINE_BYTES_MAX;
 pub(crate) use partial::merge_partial;
+pub use restricted::RestrictedValues;
 
 /// Key under which [`Importer::skipped`] counts the items that the importing federation exported itself.
 pub const OWN_ALERT: &str = "alert of this federation";
@@ -200,6 +202,8 @@ pub struct Imported {
     pub result: Result<ImportedItem, ImportProblem>,
     /// Descriptions of what the draft lacks or has in a shortened form. They can quote the item.
     pub omissions: Vec<String>,
+    /// The values that an earlier version may have shared more widely than the source now allows.
+    pub restricted: RestrictedValues,
 }
 
 /// The content of a successfully imported item.
@@ -501,6 +505,7 @@ impl Imported {
             source_modified: at,
             result,
             omissions: Vec::new(),
+            restricted: RestrictedValues::default(),
         }
     }
 
@@ -508,15 +513,24 @@ impl Imported {
     pub(crate) fn built(
         location: ItemLocation,
         external_id: String,
-        builder: Result<builder::DraftBuilder, ImportProblem>,
+        mut builder: Result<builder::DraftBuilder, ImportProblem>,
         defaults: &ImportDefaults,
         skipped: &mut BTreeMap<String, usize>,
     ) -> Imported {
+        let mut restricted = match &mut builder {
+            Ok(builder) => std::mem::take(&mut builder.withheld),
+            Err(_) => RestrictedValues::default(),
+        };
+
         match builder.and_then(|builder| builder.finish(defaults, skipped)) {
-            Ok((draft, omissions)) => Imported {
-                omissions,
-                ..Imported::new(location, external_id, draft.source_modified, Ok(draft))
-            },
+            Ok((draft, omissions)) => {
+                restricted.remove_shared(&draft);
+                Imported {
+                    omissions,
+                    restricted,
+                    ..Imported::new(location, external_id, draft.source_modified, Ok(draft))
+                }
+            }
             Err(problem) => Imported::new(location, external_id, None, Err(problem)),
         }
     }
@@ -535,6 +549,7 @@ impl Imported {
             source_modified,
             result,
             omissions: Vec::new(),
+            restricted: RestrictedValues::default(),
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod alarm_watch;
 mod alarms;
+mod disclosure;
 mod inbox;
 mod intake;
 mod inventory;

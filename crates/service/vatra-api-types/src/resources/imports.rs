@@ -35,6 +35,10 @@ pub struct ImportItem {
     pub external_id: String,
     /// What the document says about the item.
     pub content: ItemContent,
+    /// The labels of the values that the source restricts, by the fingerprints that `vatra alert import` computes.
+    /// The report names the alerts that have already published one of them. They are not stored.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub restricted_values: BTreeMap<String, Tlp>,
 }
 
 /// What a document says about an item.
@@ -178,7 +182,7 @@ pub enum NoticeKind {
     Kept,
     /// The item is invalid or not admitted.
     Rejected,
-    /// Its alert is still active, and a person must decide whether to cancel it.
+    /// A person must decide whether to cancel or erase its alert.
     Undecided,
 }
 

@@ -25,7 +25,7 @@ use super::count;
 use crate::identity::is_stix_indicator;
 use crate::import::headings::REMARKS;
 use crate::import::text::{self, push_paragraph};
-use crate::import::{ImportDefaults, ImportProblem, handling, patterns};
+use crate::import::{ImportDefaults, ImportProblem, RestrictedValues, handling, patterns};
 use crate::origin::Origin;
 
 /// Size in bytes at which no further closing notes are accepted.
@@ -116,6 +116,8 @@ pub(crate) struct DraftBuilder {
     /// The source's comments on individual indicators, formatted as list items.
     remarks: BTreeSet<String>,
     notes: String,
+    /// The values of the parts that were omitted because of their label.
+    pub(crate) withheld: RestrictedValues,
 }
 
 /// An indicator with its precedence for deduplication.
@@ -170,6 +172,7 @@ impl DraftBuilder {
             modified: None,
             remarks: BTreeSet::new(),
             notes: String::new(),
+            withheld: RestrictedValues::default(),
         }
     }
 

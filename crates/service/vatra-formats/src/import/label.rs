@@ -112,6 +112,11 @@ impl Label {
         }
     }
 
+    /// Returns the lowest label that an alert with this content may have.
+    pub(crate) fn minimum(&self) -> Tlp {
+        self.effective().unwrap_or(Tlp::Clear)
+    }
+
     /// Returns whether a part with this label may be included in an alert: the part is open, or the operator relabels
     /// restricted content.
     pub(crate) fn allows_inclusion(&self, defaults: &ImportDefaults) -> bool {

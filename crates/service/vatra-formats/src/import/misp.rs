@@ -289,7 +289,11 @@ fn add_reports(
         if report.is_true("deleted") {
             continue;
         }
-        if !admit(builder, &part_label(&report, defaults, skipped), defaults) {
+
+        let label = part_label(&report, defaults, skipped);
+        if !admit(builder, &label, defaults) {
+            let content = report.text("content").unwrap_or_default();
+            builder.withheld.add(&content, label.minimum());
             restricted += 1;
             continue;
         }
@@ -335,13 +339,20 @@ fn add_analyst_notes(
 
     let mut omitted = 0;
     for (text, remark) in notes.chain(opinions) {
-        match remark.time("created").or_else(|| remark.time("modified")) {
-            Some(at) if admit(builder, &part_label(&remark, defaults, skipped), defaults) => {
-                builder.restrict(&part_handling(&remark));
-                builder.add_timeline_entry(at, remark.text("authors").as_deref(), &text);
-            }
-            _ => omitted += 1,
+        let Some(at) = remark.time("created").or_else(|| remark.time("modified")) else {
+            omitted += 1;
+            continue;
+        };
+
+        let label = part_label(&remark, defaults, skipped);
+        if !admit(builder, &label, defaults) {
+            builder.withheld.add(&text, label.minimum());
+            omitted += 1;
+            continue;
         }
+
+        builder.restrict(&part_handling(&remark));
+        builder.add_timeline_entry(at, remark.text("authors").as_deref(), &text);
     }
 
     builder.add_count_note(

@@ -185,11 +185,14 @@ impl Reader<'_> {
             return Imported::withdrawn(location, id, modified, None);
         }
 
+        let mut restriction = None;
         let builder = self.bundle.read(members[0]).and_then(|first| {
-            let decision = self
-                .bundle
-                .label(members[0], &first)
-                .decide("object_marking_refs", self.defaults)?;
+            let label = self.bundle.label(members[0], &first);
+            if !label.allows_inclusion(self.defaults) {
+                restriction = Some(label.minimum());
+            }
+
+            let decision = label.decide("object_marking_refs", self.defaults)?;
             let mut builder =
                 DraftBuilder::new(&id, AlertKind::Threat, Severity::Unknown, decision.tlp);
             builder.set_title(
@@ -209,7 +212,18 @@ impl Reader<'_> {
             self.consumed.extend(contents.consumed);
             Ok(builder)
         });
-        Imported::built(location, id, builder, self.defaults, skipped)
+        let mut imported = Imported::built(location, id, builder, self.defaults, skipped);
+
+        // A stricter marking moves indicators to another group, whose ID does not lead to their earlier alert.
+        if let Some(label) = restriction {
+            for &index in members {
+                imported
+                    .restricted
+                    .add(&self.bundle.objects[index].id, label);
+            }
+        }
+
+        imported
     }
 
     fn build_draft(&mut self, index: usize, id: &str) -> Result<DraftBuilder, ImportProblem> {

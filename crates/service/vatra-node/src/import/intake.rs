@@ -5,7 +5,7 @@
 
 mod lists;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{
     ImportItem, ImportReport, ItemContent, ItemWithdrawal, NoticeKind, ServiceError, SourceConfig,
@@ -260,6 +260,7 @@ fn withdrawal(alert: &AlertView, reason: &str) -> ImportItem {
             at: alert.source_modified(),
             reason: Some(reason.to_owned()),
         }),
+        restricted_values: BTreeMap::new(),
     }
 }
 

@@ -27,7 +27,9 @@ use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::view::AlertView;
 
 use super::alarm_watch::AlarmWatch;
-use super::plan::{Doubt, INDICATORS, Plan, Planner, Step, related_items};
+use super::plan::{
+    Doubt, INDICATOR_RESTRICTED, INDICATORS, Plan, Planner, RESTRICTED, Step, related_items,
+};
 use super::report::ItemName;
 use crate::context::Context;
 use crate::read::{Catalog, ImportScope, RecordReader};
@@ -39,6 +41,8 @@ const WAVE_ITEMS_MAX: usize = 5000;
 const EMPTY_UPDATES_MAX: usize = 64;
 
 const CANCEL_REMEDY: &str = "review the alert, and withdraw it with `vatra alert cancel`; copies that others have already read cannot be recalled";
+const ERASE_REMEDY: &str =
+    "a cancelled alert and its history remain readable until you run `vatra erase`";
 
 /// The import pipeline of a node.
 pub struct Imports {
@@ -72,10 +76,10 @@ pub(super) enum Mode {
 /// One run of the pipeline.
 pub(super) struct Import<'a> {
     imports: &'a Imports,
-    caller: &'a Caller,
+    pub(super) caller: &'a Caller,
     /// Finds the alerts that the items relate to.
-    reader: RecordReader,
-    provenance: Provenance,
+    pub(super) reader: RecordReader,
+    pub(super) provenance: Provenance,
     mode: Mode,
     pub(super) report: ImportReport,
     pub(super) for_review: Vec<ImportItem>,
@@ -155,7 +159,9 @@ impl Imports {
 
 impl Import<'_> {
     /// Imports `items` in order. Fails if the cause of a refusal is the node and not the item.
-    pub(super) async fn run(&mut self, items: Vec<ImportItem>) -> Result<(), ServiceError> {
+    pub(super) async fn run(&mut self, mut items: Vec<ImportItem>) -> Result<(), ServiceError> {
+        self.report_disclosures(&mut items).await?;
+
         let mut wave: Vec<ImportItem> = Vec::new();
         let mut wave_items = BTreeSet::new();
         for mut item in items {
@@ -335,14 +341,17 @@ impl Import<'_> {
             reason.to_lowercase(),
             alert.id
         );
-        let remedy = match self.provenance.source {
-            Some(_) => "decide in the inbox",
-            None => CANCEL_REMEDY,
+        let mut remedy = match self.provenance.source {
+            Some(_) => "decide in the inbox".to_owned(),
+            None => CANCEL_REMEDY.to_owned(),
         };
+        if [RESTRICTED, INDICATOR_RESTRICTED].contains(reason) {
+            remedy = format!("{remedy}; {ERASE_REMEDY}");
+        }
 
         self.report
             .problems
-            .push(name.notice(NoticeKind::Undecided, problem, Some(remedy)));
+            .push(name.notice(NoticeKind::Undecided, problem, Some(&remedy)));
         self.doubts.push(doubt);
     }
 

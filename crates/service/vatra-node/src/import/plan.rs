@@ -26,6 +26,11 @@ use crate::read::Alarm;
 
 /// The reason in the timeline of an alert that was cancelled because its source no longer lists it.
 pub(super) const ABSENT: &str = "No longer listed by its source";
+/// The reason for a [`Doubt`] about an alert whose item has a stricter label now.
+pub(super) const RESTRICTED: &str = "Restricted by its source";
+/// The reason for a [`Doubt`] about an alert that has more readers than one of its indicators may have now.
+pub(super) const INDICATOR_RESTRICTED: &str =
+    "An indicator has a newer version that is more restricted";
 /// Maximum length of the reason for a withdrawal, in characters.
 const REASON_CHARS_MAX: usize = 200;
 
@@ -257,7 +262,7 @@ impl Planner<'_> {
             .filter(|alert| !alert.status.is_terminal() && alert.tlp < label);
         let doubts = wider.map(|alert| Doubt {
             alert: alert.clone(),
-            reason: "Restricted by its source",
+            reason: RESTRICTED,
         });
         Plan {
             doubts: doubts.collect(),

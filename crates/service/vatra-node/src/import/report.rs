@@ -78,6 +78,7 @@ pub fn admit(imported: Imported, tlp_max: Tlp, report: &mut ImportReport) -> Opt
         location: name.location,
         external_id: name.external_id,
         content,
+        restricted_values: imported.restricted.encode(),
     })
 }
 

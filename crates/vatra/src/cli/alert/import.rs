@@ -14,7 +14,8 @@ use anyhow::Context;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use vatra_api_types::routes::{ImportItems, ReadCharter};
-use vatra_api_types::{ImportRequest, ItemContent};
+use vatra_api_types::{ImportReport, ImportRequest, ItemContent};
+use vatra_client::Error;
 use vatra_formats::import::{
     Format, INPUT_BYTES_MAX, ImportDefaults, check_syntax, detect_for_import, import,
 };
@@ -192,12 +193,33 @@ fn send_all(
                 items: batch.items,
                 take_over,
             };
-            tally.add(api.call(ImportItems { body })?);
+            tally.add(send(api, body)?);
         }
         tally.bar.inc(batch.read);
     }
 
     Ok(())
+}
+
+/// Sends one request. Repeats it without the restricted values if the node refuses them.
+fn send(api: &Api, mut body: ImportRequest) -> Result<ImportReport, Error> {
+    if body.items.iter().all(|it| it.restricted_values.is_empty()) {
+        return api.call(ImportItems { body });
+    }
+
+    // Version 0.1.0 does not know the field, and it can make a request too large.
+    match api.call(ImportItems { body: body.clone() }) {
+        Err(Error::Rejected(problem)) if matches!(problem.status.as_u16(), 400 | 413 | 422) => {}
+        result => return result,
+    }
+
+    for item in &mut body.items {
+        item.restricted_values.clear();
+    }
+    let report = api.call(ImportItems { body })?;
+
+    print::note("the node could not check whether the restricted values were published earlier");
+    Ok(report)
 }
 
 /// Returns a progress bar, which is hidden unless standard error is a terminal.

@@ -14,7 +14,7 @@ use crate::import::headings::{DESCRIPTIONS, RELATED_OBJECTS};
 use crate::import::json::{Fields, parse_object};
 use crate::import::label::Label;
 use crate::import::stix::bundle::{ANNOTATION_TYPES, Bundle, Object, twin_id};
-use crate::import::stix::inheritance::embedded_observables;
+use crate::import::stix::inheritance::{described_values, embedded_observables};
 use crate::import::stix::{observables, opencti};
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{ImportDefaults, ImportProblem, patterns, sectors, timestamps};
@@ -205,6 +205,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
 
         let is_covered = label.is_covered_by(self.builder.tlp());
         if !label.allows_inclusion(self.defaults) && !is_covered {
+            self.withhold(index, &part, &label);
             self.restricted += 1;
             return Ok(());
         }
@@ -233,6 +234,25 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             self.queue_evidence(index);
         }
         Ok(())
+    }
+
+    /// Records what a restricted part would have added to the draft.
+    fn withhold(&mut self, index: usize, part: &Fields<'a>, label: &Label) {
+        let object = &self.bundle.objects[index];
+        let mut values = described_values(self.bundle, index, part);
+        if object.kind == "indicator" {
+            // The ID also finds the other alerts that hold it.
+            values.push(object.id.to_string());
+        } else if ANNOTATION_TYPES.contains(&&*object.kind) {
+            values.push(annotation_text(&object.kind, part));
+        } else if values.is_empty() {
+            values.extend(observables::name(part).map(String::from));
+            values.extend(part.text("description").map(String::from));
+        }
+
+        for value in values {
+            self.builder.withheld.add(&value, label.minimum());
+        }
     }
 
     /// Returns whether the label of an object may be on an `observed-data` that the file lacks.

@@ -288,7 +288,11 @@ pub(super) fn embedded_observables<'a>(observed: &Fields<'a>) -> BTreeMap<String
 }
 
 /// Returns the values that the label of an object covers, in their [`canonical`] form.
-fn described_values<'a>(bundle: &Bundle<'a>, index: usize, object: &Fields<'a>) -> Vec<String> {
+pub(super) fn described_values<'a>(
+    bundle: &Bundle<'a>,
+    index: usize,
+    object: &Fields<'a>,
+) -> Vec<String> {
     let mut extracted = Vec::new();
     match &*bundle.objects[index].kind {
         "indicator" => return pattern_values(&object.text("pattern").unwrap_or_default()),

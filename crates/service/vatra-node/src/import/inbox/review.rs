@@ -38,7 +38,7 @@ impl Inbox {
         let submission = self.pending(caller, id).await?;
         self.audit_reads(caller, "readSubmission", std::slice::from_ref(&submission));
 
-        let (proposal, report) = self.content(&submission, Some(Tlp::Green)).await?;
+        let (mut proposal, report) = self.content(&submission, Some(Tlp::Green)).await?;
         let targets = Targets::find(self, caller, &submission, &proposal.item).await?;
 
         let mut drafts = Drafts {
@@ -55,9 +55,18 @@ impl Inbox {
             None => drafts.withdrawn.push(proposal.item.external_id.clone()),
         }
 
-        let import = self
+        let mut import = self
             .imports
             .begin(caller, proposal.provenance, Mode::Review);
+        let items = std::slice::from_mut(&mut proposal.item);
+        import.report_disclosures(items).await?;
+        for notice in &import.report.problems {
+            let remedy = notice.remedy.as_deref().unwrap_or_default();
+            drafts
+                .omissions
+                .push(format!("{}; {remedy}", notice.problem));
+        }
+
         match import.preview(proposal.item).await {
             Ok(plan) => {
                 drafts

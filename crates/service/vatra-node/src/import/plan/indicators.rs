@@ -12,7 +12,7 @@ use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::Handling;
 use vatra_schema::view::AlertView;
 
-use super::{Doubt, Plan, Planner, Step, amendment, erased_error};
+use super::{Doubt, INDICATOR_RESTRICTED, Plan, Planner, Step, amendment, erased_error};
 
 /// The fields of an amendment that replaces some indicators. Several such amendments can be combined.
 pub(in crate::import) const INDICATORS: &[&str] = &["indicators"];
@@ -125,7 +125,7 @@ impl Planner<'_> {
         } else {
             plan.doubts.push(Doubt {
                 alert: alert.clone(),
-                reason: "An indicator has a newer version that is more restricted",
+                reason: INDICATOR_RESTRICTED,
             });
         }
     }

@@ -78,6 +78,7 @@ pub(super) fn convert(
                 released: catalogue.released,
                 listed,
             }),
+            restricted_values: BTreeMap::new(),
         });
     }
 

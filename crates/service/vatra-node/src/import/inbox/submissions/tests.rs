@@ -243,6 +243,7 @@ fn source_replaces_and_withdraws_its_waiting_drafts() {
             location: String::new(),
             external_id: id.to_owned(),
             content,
+            restricted_values: Default::default(),
         };
         Proposal::new(
             item,
