@@ -49,7 +49,8 @@ impl ForeignFormats for NoFormats {
     fn merge_partial(&self, _: &mut Vec<Op>, _: &AlertView) {}
 
     fn indicator_key(&self, indicator: &Indicator) -> String {
-        indicator.iid.clone()
+        let text = indicator.value.as_ref().or(indicator.pattern.as_ref());
+        text.cloned().unwrap_or_default()
     }
 
     fn tag(&self, _: &str, _: &str) -> Option<String> {
