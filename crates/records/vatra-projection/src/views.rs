@@ -5,6 +5,7 @@ pub mod exports;
 mod items;
 mod outline;
 mod record_cache;
+mod replays;
 mod standing;
 mod stream_rows;
 pub mod tombstones;
@@ -32,6 +33,7 @@ use vatra_stream::{Doubt, EventType, Origin, StoredEvent};
 
 pub use self::outline::Detail;
 use self::record_cache::RecordCache;
+use self::replays::ReplayCache;
 use crate::entry_codec::unpack_entry;
 use crate::error::Context;
 use crate::expiry::{self, Expiry};
@@ -75,6 +77,7 @@ pub struct Views {
     entries: Mutex<VecDeque<Arc<DecodedEntry>>>,
     items: Mutex<ItemCache>,
     records: Mutex<RecordCache>,
+    replays: Mutex<ReplayCache>,
     may_have_tombstones: AtomicBool,
     load_count: AtomicU64,
 }
@@ -133,6 +136,7 @@ impl Views {
             entries: Mutex::default(),
             items: Mutex::default(),
             records: Mutex::default(),
+            replays: Mutex::default(),
             // Lookups may be skipped only once `check_for_tombstones` has found none.
             may_have_tombstones: true.into(),
             load_count: AtomicU64::default(),

@@ -39,7 +39,7 @@ mod tests {
     use vatra_schema::alert_elements::write_element;
     use vatra_schema::enums::Tlp;
     use vatra_schema::foreign::Uuid;
-    use vatra_schema::foreign::inventory::{ElementKind, Inventory, Replay, Salt};
+    use vatra_schema::foreign::inventory::{ElementKind, Inventory, Order, Part, Replay, Salt};
     use vatra_schema::view::{Summary, View};
 
     use super::*;
@@ -76,6 +76,24 @@ mod tests {
         }
     }
 
+    fn parts(counts: &str) -> Op {
+        Op::Add {
+            set: "parts".into(),
+            key: "UA".into(),
+            value: Value::Text(counts.into()),
+        }
+    }
+
+    fn part(number: u16) -> Option<Part> {
+        Some(("UA".parse().unwrap(), number))
+    }
+
+    /// Applies one edit of the core as a new revision.
+    fn revise(replay: &mut Replay, order: Order, ops: &[Op]) {
+        replay.next_revision(summary(Tlp::Green));
+        replay.apply(None, order, ops);
+    }
+
     fn start(ops: &[Op]) -> Replay {
         let mut replay = Replay::new(
             &Formats,
@@ -83,7 +101,7 @@ mod tests {
             Salt::default(),
             summary(Tlp::Green),
         );
-        replay.apply(None, ops);
+        replay.apply(None, Order::Sequential, ops);
         replay
     }
 
@@ -108,6 +126,7 @@ mod tests {
         replay.next_revision(summary(Tlp::Green));
         replay.apply(
             None,
+            Order::Sequential,
             &[
                 remove("a"),
                 add("c", "kept.example"),
@@ -115,9 +134,9 @@ mod tests {
             ],
         );
         replay.next_revision(summary(Tlp::Red));
-        replay.apply(None, &[add("d", "secret.example")]);
+        replay.apply(None, Order::Sequential, &[add("d", "secret.example")]);
 
-        let inventory = replay.finish(Tlp::Green);
+        let inventory = replay.inventory(Tlp::Green);
         let names = [
             "kept.example",
             "old.example",
@@ -134,28 +153,95 @@ mod tests {
     #[test]
     fn removal_counts_after_a_concurrent_removal_that_lost() {
         let mut replay = start(&[add("a", "a.example")]);
-        replay.mark_concurrent();
         for _ in 0..2 {
             replay.next_revision(summary(Tlp::Green));
-            replay.apply(None, &[remove("a")]);
+            replay.apply(None, Order::Concurrent, &[remove("a")]);
         }
-        assert_eq!(revision(&replay.finish(Tlp::Green), "a.example"), Some(2));
+        assert_eq!(
+            revision(&replay.inventory(Tlp::Green), "a.example"),
+            Some(2)
+        );
     }
 
     #[test]
     fn part_that_arrives_early_changes_when_it_is_activated() {
         let mut replay = start(&[]);
-        replay.apply(Some(("UA".parse().unwrap(), 1)), &[add("a", "a.example")]);
+        replay.apply(part(1), Order::Sequential, &[add("a", "a.example")]);
         replay.next_revision(summary(Tlp::Green));
-        replay.apply(
-            None,
-            &[Op::Add {
-                set: "parts".into(),
-                key: "UA".into(),
-                value: Value::Text("[1]".into()),
-            }],
+        replay.apply(None, Order::Sequential, &[parts("[1]")]);
+        assert_eq!(
+            revision(&replay.inventory(Tlp::Green), "a.example"),
+            Some(1)
         );
-        assert_eq!(revision(&replay.finish(Tlp::Green), "a.example"), Some(1));
+    }
+
+    #[test]
+    fn poll_with_two_core_edits_changes_only_the_part_that_it_retires() {
+        let mut replay = start(&[add("a", "a.example"), parts("[1]")]);
+        replay.apply(part(1), Order::Sequential, &[add("b", "b.example")]);
+        for counts in ["[1]", "[null]", "[null]"] {
+            revise(&mut replay, Order::Sequential, &[]);
+            revise(&mut replay, Order::Sibling, &[parts(counts)]);
+        }
+
+        let inventory = replay.inventory(Tlp::Green);
+        let retired = inventory.elements[&uuid(Salt::default(), "b.example")];
+        assert_eq!((retired.revision, retired.is_held), (4, false));
+        assert_eq!(revision(&inventory, "a.example"), Some(0));
+        assert_eq!(inventory.reset, 0);
+    }
+
+    #[test]
+    fn conflicting_lists_of_parts_reset_until_one_replaces_them() {
+        let mut replay = start(&[parts("[1]")]);
+        for (order, counts, reset) in [
+            (Order::Sequential, "[2]", 0),
+            (Order::Concurrent, "[3]", 0),
+            (Order::Sequential, "[4]", 0),
+            (Order::Sibling, "[null]", 4),
+            // The view keeps the part until this edit.
+            (Order::Sequential, "[null]", 5),
+            (Order::Sequential, "[null]", 5),
+        ] {
+            revise(&mut replay, order, &[parts(counts)]);
+            assert_eq!(replay.inventory(Tlp::Green).reset, reset);
+        }
+    }
+
+    #[test]
+    fn retiring_a_part_withdraws_a_value_whose_removal_may_have_lost() {
+        let mut replay = start(&[parts("[1]")]);
+        replay.apply(part(1), Order::Sequential, &[add("a", "a.example")]);
+        replay.apply(part(1), Order::Sibling, &[remove("a")]);
+        revise(&mut replay, Order::Sequential, &[parts("[null]")]);
+
+        replay.forget_withdrawals(1, &[]);
+        let inventory = replay.inventory(Tlp::Green);
+        assert_eq!((inventory.reset, inventory.elements.len()), (1, 1));
+    }
+
+    #[test]
+    fn only_old_withdrawals_are_forgotten() {
+        let names = ["kept", "old", "recent", "contested"];
+        let mut replay = start(&names.map(|name| add(name, name)));
+        revise(
+            &mut replay,
+            Order::Concurrent,
+            &[remove("old"), remove("contested")],
+        );
+        revise(&mut replay, Order::Sequential, &[remove("recent")]);
+
+        replay.forget_withdrawals(2, &[domain("contested", "contested")]);
+        revise(&mut replay, Order::Sequential, &[remove("contested")]);
+        let inventory = replay.inventory(Tlp::Green);
+        assert_eq!(
+            names.map(|name| revision(&inventory, name)),
+            [Some(0), None, Some(2), Some(3)]
+        );
+
+        assert!(replay.has_withdrawals_from(2));
+        replay.mark_retraction();
+        assert!(!replay.has_withdrawals_from(2));
     }
 
     #[test]

@@ -172,7 +172,7 @@ impl Views {
         Ok(bytes)
     }
 
-    /// Adds the deletion of all segments of a record to `commit`, and releases its content from the cache.
+    /// Adds the deletion of all segments of a record to `commit`, and releases its content from the caches.
     pub(crate) fn delete_segments(
         &self,
         snapshot: &Snapshot,
@@ -180,6 +180,7 @@ impl Views {
         id: RecordId,
     ) -> Result<()> {
         self.records.lock().remove(id);
+        self.replays.lock().remove(id);
         for segment in snapshot.segments(id)? {
             commit.segments.insert((id, segment.key), None);
         }

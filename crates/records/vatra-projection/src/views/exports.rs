@@ -1,20 +1,21 @@
 //! What the revisions of an alert have exported, and the residue of it that survives an erasure (ADR 0082).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use vatra_protocol::limits::SUMMARY_BYTES;
 use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_schema::alert_elements::Indicator;
 use vatra_schema::change::Withdrawal;
 use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::Uuid;
-use vatra_schema::foreign::inventory::{Element, ElementKind, Inventory, Part, Replay, Salt};
+use vatra_schema::foreign::inventory::{Element, ElementKind, Part, Salt};
 use vatra_schema::part::{PartName, part_id};
 use vatra_schema::view::{AlertView, Recency, Summary, View};
-use vatra_schema::{Change, RecordKind, SectionId};
+use vatra_schema::{Change, RecordKind};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
-use super::{DecodedEntry, Views, all_positions, event_type, is_restriction};
+use super::{DecodedEntry, Views, all_positions, event_type};
 use crate::Result;
 use crate::error::Context;
 use crate::sealed::seal_document;
@@ -38,7 +39,7 @@ pub struct ContentRows {
     pub create: StreamRow,
     /// All rows, oldest first.
     pub rows: Vec<StreamRow>,
-    parts: BTreeMap<RecordId, Part>,
+    pub(super) parts: BTreeMap<RecordId, Part>,
 }
 
 /// One revision of a record.
@@ -50,6 +51,15 @@ pub struct RevisionRow {
     pub received: WallMs,
     /// The record's summary after the event.
     pub summary: Summary,
+}
+
+/// The limit up to which an inventory omits removed indicators.
+#[derive(Clone, Copy, Debug)]
+pub struct Horizon<'a> {
+    /// Index of the first revision whose withdrawals are kept.
+    pub revision: usize,
+    /// All current indicators of the alert.
+    pub present: &'a [Indicator],
 }
 
 /// What a node keeps of an erased alert in order to withdraw it from consumers. It has none of the alert's content.
@@ -163,21 +173,6 @@ fn stream_row(snapshot: &Snapshot, position: Position) -> Result<StreamRow> {
         .with_context(|| format!("stream row {position} is missing"))
 }
 
-/// Returns the index of the revision that made the change of `row` visible.
-fn revision_of(revisions: &[RevisionRow], row: &StreamRow, is_part: bool) -> usize {
-    let next = revisions.partition_point(|revision| revision.position < row.position);
-    let is_same_commit = |index: usize| {
-        revisions
-            .get(index)
-            .is_some_and(|revision| revision.received == row.received)
-    };
-
-    // A part that follows an event of its alert in the same commit gets no notice of its own.
-    let is_covered = is_part && next > 0 && is_same_commit(next - 1) && !is_same_commit(next);
-    let index = if is_covered { next - 1 } else { next };
-    index.min(revisions.len() - 1)
-}
-
 impl Views {
     /// Returns the rows of `record`, whose view is `view`, or `None` if it has been erased.
     ///
@@ -264,79 +259,6 @@ impl Views {
             slot.and_then(|slot| slot.bytes())
                 .context("the change was erased")?,
         ))
-    }
-
-    /// Returns what a consumer with `clearance` may have received from the given revisions of a record.
-    ///
-    /// # Errors
-    /// Fails if a change cannot be read, which includes a missing sealing key.
-    pub fn inventory(
-        &self,
-        snapshot: &Snapshot,
-        content: &ContentRows,
-        revisions: &[RevisionRow],
-        clearance: Tlp,
-    ) -> Result<Inventory> {
-        let Some(first) = revisions.first() else {
-            return Ok(Inventory::default());
-        };
-
-        let mut groups = vec![Vec::new(); revisions.len()];
-        for row in &content.rows {
-            groups[revision_of(revisions, row, row.record != content.create.record)].push(row);
-        }
-
-        let mut replay = Replay::new(
-            self.formats,
-            content.create.record,
-            self.salt(snapshot, content)?,
-            first.summary,
-        );
-        let mut heads = BTreeMap::new();
-        let mut applied = BTreeSet::new();
-        for (index, (revision, rows)) in revisions.iter().zip(groups).enumerate() {
-            if index > 0 {
-                replay.next_revision(revision.summary);
-            }
-
-            // A notice without a change ends or restores the record, or repeats what consumers may have missed.
-            if rows.is_empty() {
-                replay.reset();
-            }
-
-            for row in rows {
-                if event_type(row.kind).is_some_and(EventType::is_retraction)
-                    || is_restriction(row)
-                    || !applied.insert((row.log, row.seq, row.change_index))
-                {
-                    replay.mark_concurrent();
-                    replay.reset();
-                    continue;
-                }
-
-                let entry = self.entry(snapshot, row.log, row.seq)?;
-                let (deps, ops) = match entry.change(row.change_index)? {
-                    Change::Create(create) => (Vec::new(), create.ops),
-                    Change::Edit(edit) if edit.section == SectionId::Core => (edit.deps, edit.ops),
-                    _ => continue,
-                };
-                if heads
-                    .insert(row.record, entry.change_id(row.change_index))
-                    .as_slice()
-                    != deps
-                {
-                    replay.mark_concurrent();
-                    // A second create can change the creation time, which every object has.
-                    if deps.is_empty() {
-                        replay.reset();
-                    }
-                }
-
-                replay.apply(content.parts.get(&row.record).copied(), &ops);
-            }
-        }
-
-        Ok(replay.finish(clearance))
     }
 
     /// Returns the residue of `record`, or `None` if it was never erased or the row is unreadable.
@@ -489,7 +411,7 @@ impl Views {
                 ..summary
             });
 
-        let inventory = self.inventory(snapshot, &content, &revisions, Tlp::Red)?;
+        let inventory = self.uncached_inventory(snapshot, &content, &revisions)?;
         residue.elements.extend(inventory.elements);
 
         Ok(Some((residue, content.create)))

@@ -118,13 +118,41 @@ pub struct Inventory {
 /// A part of an alert: the member that created it, and its number.
 pub type Part = (MemberCode, u16);
 
-/// One key of one set.
+/// The causal order of a change, relative to the changes that were applied to the same core or part before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// It follows all of them.
+    Sequential,
+    /// It has the same dependencies as the last sequential change, like the later edits of one import.
+    Sibling,
+    /// It may be concurrent with any of them.
+    Concurrent,
+}
+
+/// One key of one set. A list has very many, and their vectors rarely have more than one item.
 #[derive(Debug, Default)]
 struct Slot {
-    /// The element and a hash of its content, for the core (`None`) and for each part that has the key.
-    held: BTreeMap<Option<Part>, (Uuid, u64)>,
-    /// Every element that the key has ever stood for.
-    ever: BTreeSet<Uuid>,
+    /// The value in the core and in each part that has the key, even if that part is not active.
+    values: Vec<SlotValue>,
+    /// Every element that the key has ever stood for, in order.
+    ever: Vec<Uuid>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SlotValue {
+    /// The part, or `None` for the core.
+    part: Option<Part>,
+    uuid: Uuid,
+    /// A hash of the element's content.
+    hash: u64,
+}
+
+/// The parts of one member.
+#[derive(Debug, Default)]
+struct PartList {
+    active: BTreeSet<Part>,
+    /// Whether the view may have other active parts, because of a concurrent or retracted list.
+    is_disputed: bool,
 }
 
 /// The number of keys that stand for an element, and the sum of the hashes of their content.
@@ -145,11 +173,20 @@ pub struct Replay {
     revision: usize,
     summary: Summary,
     is_linear: bool,
+    has_retractions: bool,
+    /// Index of the last revision that may have removed an element without an operation on it.
+    doubted: Option<usize>,
+    /// Index of the revision before which withdrawals have been forgotten.
+    forgotten_before: usize,
     slots: BTreeMap<(ElementKind, String), Slot>,
     contents: BTreeMap<Uuid, Content>,
     /// The content, before the current revision, of the elements that it has touched.
     before: BTreeMap<Uuid, Content>,
-    active_parts: BTreeSet<Part>,
+    part_lists: BTreeMap<MemberCode, PartList>,
+    /// Whether a list of parts in a sibling of the last change to the core may be concurrent with another list.
+    may_lists_conflict: bool,
+    /// The parts with concurrent changes, which may have other indicators than their slots say.
+    concurrent_parts: BTreeSet<Part>,
 }
 
 impl Replay {
@@ -169,10 +206,15 @@ impl Replay {
             revision: 0,
             summary,
             is_linear: true,
+            has_retractions: false,
+            doubted: None,
+            forgotten_before: 0,
             slots: BTreeMap::new(),
             contents: BTreeMap::new(),
             before: BTreeMap::new(),
-            active_parts: BTreeSet::new(),
+            part_lists: BTreeMap::new(),
+            may_lists_conflict: false,
+            concurrent_parts: BTreeSet::new(),
         };
         replay.add_summary_tags();
         replay
@@ -203,13 +245,27 @@ impl Replay {
         self.inventory.reset = self.revision;
     }
 
-    /// Notes that the next operations are concurrent with earlier ones, or that earlier ones were retracted.
-    pub fn mark_concurrent(&mut self) {
+    /// Notes that the current revision retracts or restores earlier operations.
+    pub fn mark_retraction(&mut self) {
         self.is_linear = false;
+        self.has_retractions = true;
+        for list in self.part_lists.values_mut() {
+            list.is_disputed = true;
+        }
+        self.doubt();
     }
 
     /// Applies the operations of one change to the core of the alert, or to `part`.
-    pub fn apply(&mut self, part: Option<Part>, ops: &[Op]) {
+    pub fn apply(&mut self, part: Option<Part>, order: Order, ops: &[Op]) {
+        if order != Order::Sequential {
+            self.is_linear = false;
+            self.concurrent_parts.extend(part);
+        }
+        if part.is_none() && order != Order::Sibling {
+            self.may_lists_conflict = order == Order::Concurrent;
+        }
+        let may_conflict = self.may_lists_conflict;
+
         for op in ops {
             let (field, key, value) = match op {
                 Op::Set {
@@ -233,7 +289,10 @@ impl Replay {
                 (Some(kind), _) => self.assign(kind, key, part, text),
                 (None, "handling") => self.reset(),
                 (None, "expires") => self.inventory.restyled = self.revision,
-                (None, "parts") => self.activate_parts(key, text.unwrap_or_default()),
+                (None, "parts") if part.is_none() => {
+                    self.activate_parts(key, text.unwrap_or_default(), may_conflict);
+                    self.may_lists_conflict = true;
+                }
                 _ => {}
             }
 
@@ -247,20 +306,76 @@ impl Replay {
         }
     }
 
-    /// Returns what a consumer with `clearance` may have received.
-    pub fn finish(mut self, clearance: Tlp) -> Inventory {
+    /// Forgets the indicators that were removed before the revision `before`, unless they are `present` in the view.
+    pub fn forget_withdrawals(&mut self, before: usize, present: &[Indicator]) {
+        let before = self.forgettable_before(before);
+        if before <= self.forgotten_before {
+            return;
+        }
+        self.forgotten_before = before;
         self.settle();
-        self.inventory
+
+        // A removal can lose against a concurrent change. The indicator then needs a withdrawal later.
+        let present = BTreeSet::from_iter(present.iter().map(|indicator| {
+            let key = self.formats.indicator_key(indicator);
+            ElementKind::Indicator.uuid(self.record, &self.salt, &key)
+        }));
+
+        let elements = &mut self.inventory.elements;
+        elements.retain(|uuid, element| {
+            element.kind != ElementKind::Indicator
+                || element.is_held
+                || element.revision >= before
+                || present.contains(uuid)
+        });
+        self.slots.retain(|_, slot| {
+            !slot.values.is_empty() || slot.ever.iter().any(|uuid| elements.contains_key(uuid))
+        });
+    }
+
+    /// Returns whether the replay still has everything that [`Replay::forget_withdrawals`] would keep for `before`.
+    #[must_use]
+    pub fn has_withdrawals_from(&self, before: usize) -> bool {
+        self.forgotten_before <= self.forgettable_before(before)
+    }
+
+    /// Returns what a consumer with `clearance` may have received so far.
+    pub fn inventory(&mut self, clearance: Tlp) -> Inventory {
+        self.settle();
+
+        let mut inventory = self.inventory.clone();
+        inventory
             .elements
             .retain(|_, element| element.label <= clearance);
+        for (tag, label) in &self.tags {
+            if *label <= clearance {
+                inventory.tags.insert(tag.clone());
+            }
+        }
+        inventory
+    }
 
-        let tags = self
-            .tags
-            .into_iter()
-            .filter(|(_, label)| *label <= clearance);
-        Inventory {
-            tags: tags.map(|(tag, _)| tag).collect(),
-            ..self.inventory
+    /// Estimates the memory that the replay uses, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        const SLOT_BYTES: usize = 200;
+        const ELEMENT_BYTES: usize = 50;
+
+        let elements = self.inventory.elements.len() + self.contents.len();
+        (self.slots.len() + self.tags.len()) * SLOT_BYTES + elements * ELEMENT_BYTES
+    }
+
+    /// Notes that the current revision may have added or removed any element.
+    fn doubt(&mut self) {
+        self.doubted = Some(self.revision);
+        self.reset();
+    }
+
+    /// Returns `before`, or 0 if a removal that seems older may have taken effect only since that revision.
+    fn forgettable_before(&self, before: usize) -> usize {
+        match self.doubted {
+            Some(doubted) if doubted >= before => 0,
+            _ => before,
         }
     }
 
@@ -283,66 +398,115 @@ impl Replay {
             _ => Some((uuid(key), hash(text))),
         });
 
+        let new = new.map(|(uuid, hash)| SlotValue { part, uuid, hash });
+
         let slot = self.slots.entry((kind, key.to_owned())).or_default();
-        let old = slot.held.remove(&part);
-        slot.held.extend(new.map(|new| (part, new)));
-        slot.ever.extend(new.map(|(uuid, _)| uuid));
-
-        for (change, is_added) in [(old, false), (new, true)] {
-            let Some((uuid, hash)) = change else { continue };
-            let label = self.summary.tlp;
-            let revision = self.revision;
-            self.inventory.elements.entry(uuid).or_insert(Element {
-                kind,
-                label,
-                revision,
-                is_held: false,
-            });
-
-            let content = self.contents.entry(uuid).or_default();
-            self.before.entry(uuid).or_insert(*content);
-            *content = match is_added {
-                true => (content.0 + 1, content.1.wrapping_add(hash)),
-                false => (content.0 - 1, content.1.wrapping_sub(hash)),
-            };
+        let old = slot.replace(part, new);
+        if !self.is_linear {
+            self.inventory.redate(&slot.ever, self.revision);
         }
 
-        if !self.is_linear {
-            for uuid in &slot.ever {
-                self.inventory
-                    .elements
-                    .entry(*uuid)
-                    .and_modify(|element| element.revision = self.revision);
+        if let Some(new) = new {
+            self.register(kind, new.uuid);
+        }
+        if part.is_none_or(|part| self.is_active(part)) {
+            if let Some(old) = old {
+                self.release(old);
+            }
+            if let Some(new) = new {
+                self.hold(new);
             }
         }
     }
 
-    /// Applies a new list of the parts of `owner`. The indicators of a part count only while it is active.
-    fn activate_parts(&mut self, owner: &str, counts: &str) {
+    fn is_active(&self, part: Part) -> bool {
+        let (owner, _) = part;
+        self.part_lists
+            .get(&owner)
+            .is_some_and(|list| list.active.contains(&part))
+    }
+
+    /// Adds an element to the inventory, unless it is known.
+    fn register(&mut self, kind: ElementKind, uuid: Uuid) {
+        self.inventory.elements.entry(uuid).or_insert(Element {
+            kind,
+            label: self.summary.tlp,
+            revision: self.revision,
+            is_held: false,
+        });
+    }
+
+    fn hold(&mut self, value: SlotValue) {
+        let (count, sum) = self.content_mut(value.uuid);
+        *count += 1;
+        *sum = sum.wrapping_add(value.hash);
+    }
+
+    fn release(&mut self, value: SlotValue) {
+        let (count, sum) = self.content_mut(value.uuid);
+        *count -= 1;
+        *sum = sum.wrapping_sub(value.hash);
+    }
+
+    /// Returns the content of an element, and remembers what it was before the current revision.
+    fn content_mut(&mut self, uuid: Uuid) -> &mut Content {
+        let content = self.contents.entry(uuid).or_default();
+        self.before.entry(uuid).or_insert(*content);
+        content
+    }
+
+    /// Applies a new list of the parts of `owner`, which `may_conflict` with a concurrent list.
+    fn activate_parts(&mut self, owner: &str, counts: &str, may_conflict: bool) {
         let Ok(owner) = owner.parse::<MemberCode>() else {
             return;
         };
         let counts: Vec<Option<u32>> = serde_json::from_str(counts).unwrap_or_default();
-        let mut active = self.active_parts.clone();
-        active.retain(|(member, _)| *member != owner);
+        let mut active = BTreeSet::new();
         for (number, count) in (1..=u16::MAX).zip(counts) {
             if count.is_some() {
                 active.insert((owner, number));
             }
         }
 
-        let changed = BTreeSet::from_iter(active.symmetric_difference(&self.active_parts).copied());
-        self.active_parts = active;
-        if !self.is_linear {
-            self.reset();
-        } else if !changed.is_empty() {
-            for (part, (uuid, _)) in self.slots.values().flat_map(|slot| &slot.held) {
-                if part.is_some_and(|part| changed.contains(&part)) {
-                    self.inventory
-                        .elements
-                        .entry(*uuid)
-                        .and_modify(|element| element.revision = self.revision);
+        let list = self.part_lists.entry(owner).or_default();
+        let changed = &active ^ &list.active;
+        list.active = active;
+
+        // The view merges concurrent lists. If they differ, it is unknown until a later list replaces all of them.
+        if list.is_disputed || (may_conflict && !changed.is_empty()) {
+            list.is_disputed = may_conflict;
+            self.doubt();
+        }
+        if !changed.is_empty() {
+            self.recount_parts(&changed);
+        }
+    }
+
+    /// Holds or releases the indicators of the parts that have just been activated or retired.
+    fn recount_parts(&mut self, changed: &BTreeSet<Part>) {
+        if self.has_retractions || !changed.is_disjoint(&self.concurrent_parts) {
+            self.doubt();
+        }
+
+        let mut values = Vec::new();
+        for ((kind, _), slot) in &self.slots {
+            for value in &slot.values {
+                if let Some(part) = value.part
+                    && changed.contains(&part)
+                {
+                    // The value may hide another one that has the same key.
+                    self.inventory.redate(&slot.ever, self.revision);
+                    values.push((*kind, part, *value));
                 }
+            }
+        }
+
+        for (kind, part, value) in values {
+            if self.is_active(part) {
+                self.register(kind, value.uuid);
+                self.hold(value);
+            } else {
+                self.release(value);
             }
         }
     }
@@ -356,6 +520,9 @@ impl Replay {
             {
                 element.revision = self.revision;
                 element.is_held = now.0 > 0;
+            }
+            if now.0 == 0 {
+                self.contents.remove(&uuid);
             }
         }
     }
@@ -392,5 +559,33 @@ impl Replay {
             let label = self.tags.entry(tag).or_insert(self.summary.tlp);
             *label = self.summary.tlp.min(*label);
         }
+    }
+}
+
+impl Inventory {
+    fn redate(&mut self, uuids: &[Uuid], revision: usize) {
+        for uuid in uuids {
+            if let Some(element) = self.elements.get_mut(uuid) {
+                element.revision = revision;
+            }
+        }
+    }
+}
+
+impl Slot {
+    /// Replaces or removes the value in the core or in `part`, and returns the previous one.
+    fn replace(&mut self, part: Option<Part>, new: Option<SlotValue>) -> Option<SlotValue> {
+        let index = self.values.iter().position(|value| value.part == part);
+        let old = index.map(|index| self.values.swap_remove(index));
+        self.values.extend(new);
+        self.values.shrink_to_fit();
+
+        if let Some(new) = new
+            && let Err(index) = self.ever.binary_search(&new.uuid)
+        {
+            self.ever.reserve_exact(1);
+            self.ever.insert(index, new.uuid);
+        }
+        old
     }
 }

@@ -5,18 +5,21 @@ use vatra_api_types::ServiceError;
 use vatra_formats::export::{History, Publication, Publisher};
 use vatra_projection::listing::{Corrections, Revision};
 use vatra_projection::views::Detail;
-use vatra_projection::views::exports::{ContentRows, Residue, RevisionRow};
+use vatra_projection::views::exports::{ContentRows, Horizon, Residue, RevisionRow};
 use vatra_protocol::exercise::Exercise;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::audit::is_restricted;
 use vatra_runtime::errors::{disk_error, store_read_error};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::{AlertStatus, Tlp};
-use vatra_schema::view::{View, WallUs};
+use vatra_schema::view::{AlertView, View, WallUs};
 use vatra_store::Snapshot;
 
 use super::{Archive, ArchiveEntry};
 use crate::read::visible_records::VisibleRecords;
+
+/// Time for which a list's removed indicators are exported as withdrawn, in milliseconds.
+const LIST_WITHDRAWAL_MS: u64 = 30 * 86_400_000;
 
 /// A record loaded for export.
 pub struct ExportedRecord {
@@ -314,6 +317,21 @@ fn revisions_of(
     Some((revisions, listing.corrections().clone()))
 }
 
+/// Returns the limit of the withdrawals of a list. Other alerts keep all, because a removal may correct a mistake.
+///
+/// Age is measured at the latest revision, so that a document changes only together with its version.
+fn horizon<'a>(alert: &'a AlertView, revisions: &[Revision]) -> Option<Horizon<'a>> {
+    if !alert.external_id.as_ref()?.starts_with("list:") {
+        return None;
+    }
+
+    let latest = revisions.last()?.added;
+    Some(Horizon {
+        revision: revisions.partition_point(|it| it.added.plus(LIST_WITHDRAWAL_MS) < latest),
+        present: &alert.indicators,
+    })
+}
+
 /// What the node has stored of a record, which may have been erased or retracted.
 struct StoredRecord<'a> {
     records: &'a VisibleRecords<'a>,
@@ -367,10 +385,16 @@ impl StoredRecord<'_> {
 
             // This fails if the sealing key is unavailable, so that such a record is not mistaken for a retracted one.
             if self.has_past(is_visible) {
-                history.inventory =
-                    records
-                        .views
-                        .inventory(snapshot, content, &rows, records.scope.clearance())?;
+                // A placeholder must not reveal which indicators have been removed under a stricter label.
+                let shown = self.view.and_then(View::as_alert).filter(|_| is_visible);
+                let horizon = shown.and_then(|alert| horizon(alert, self.revisions));
+                history.inventory = records.views.inventory(
+                    snapshot,
+                    content,
+                    &rows,
+                    horizon,
+                    records.scope.clearance(),
+                )?;
             }
         }
 
