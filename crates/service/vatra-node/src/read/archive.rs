@@ -14,6 +14,7 @@ use vatra_formats::origin::federation_id;
 use vatra_projection::listing::{ListRow, Listing, Revision};
 use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_runtime::clock::wall;
+use vatra_runtime::threads::served::ServedFile;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::{RECORD_PREFIX_BYTES, Uuid};
@@ -63,7 +64,7 @@ pub enum Dating {
     LastChange,
     /// Once, at its last revision. Responses are not revisions.
     LastRevision,
-    /// At each of its revisions.
+    /// At each of its revisions from [`ArchiveEntry::listed_from`] on.
     EveryRevision,
 }
 
@@ -78,7 +79,8 @@ pub struct ArchiveEntry {
     pub modified: WallMs,
     /// Stream position of the record's latest revision.
     pub revision: Position,
-    /// Time of the first revision that matched the query's filter, or 0 if there is no filter.
+    /// The earliest date of the record's objects: that of the first revision that matched the query's filter, or of
+    /// the last one that was served before the node started, whichever is later. It is 0 if neither applies.
     pub listed_from: WallMs,
     /// Whether the record has changed since it was first stored.
     pub is_edited: bool,
@@ -198,6 +200,7 @@ impl Archive {
         let listing = records.current_listing();
         let mut selection = Selection {
             query,
+            served: &self.reader.catalog.unscoped.served,
             entries: Vec::new(),
             bound: u64::MAX,
         };
@@ -267,6 +270,7 @@ fn is_derived_from(uuid: &Uuid, record: RecordId) -> bool {
 /// The best entries that a scan has found so far. Its memory is bounded by the query's limit.
 struct Selection<'q> {
     query: &'q ArchiveQuery<'q>,
+    served: &'q ServedFile,
     entries: Vec<ArchiveEntry>,
     /// The sort key from which an entry can no longer be among the best.
     bound: u64,
@@ -291,6 +295,14 @@ impl Selection<'_> {
                 return;
             };
 
+            listed_from = revisions[first].added;
+            revisions = &revisions[first..];
+        }
+
+        // The previous run may have been version 0.1.0, which listed all indicators of an alert at one late revision.
+        // Its cursors can be past the earlier revisions although the client has received nothing of them.
+        let served = revisions.partition_point(|it| self.served.was_served_before_start(it));
+        if let Some(first) = served.checked_sub(1) {
             listed_from = revisions[first].added;
             revisions = &revisions[first..];
         }
