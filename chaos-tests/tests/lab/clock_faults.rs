@@ -14,7 +14,7 @@ const SECONDS_MAX: u64 = 30;
 const DAY_MS: u64 = 86_400_000;
 
 /// Makes the clock of `node` adjustable from its next start. Returns `false` if libfaketime is not installed.
-fn use_adjustable_clock(lab: &mut Lab, node: usize) -> Result<bool> {
+pub(crate) fn use_adjustable_clock(lab: &mut Lab, node: usize) -> Result<bool> {
     lab.node_mut(node).set_environment("FAKETIME_NO_CACHE", "1");
     use_cached_clock(lab, node)
 }

@@ -11,6 +11,7 @@ use proptest::test_runner::TestRunner;
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
+use crate::clock_faults::{set_offset, use_adjustable_clock};
 use crate::search::with;
 use crate::site_lab::{SiteLab, alert};
 
@@ -298,7 +299,7 @@ fn only_changed_objects_get_a_new_version() -> Result<()> {
     );
     lab.client(0)
         .update(&id, &json!({"indicators": {"add": domains("new", 0..1)}}))?;
-    assert_eq!(platform.pull(lab.client(0))?.1, 1);
+    assert_eq!(platform.pull(lab.client(0))?, (1, 1));
 
     lab.client(0).update(&id, &json!({"tlp": "green"}))?;
     misp.pull(lab.client(0))?;
@@ -317,6 +318,99 @@ fn only_changed_objects_get_a_new_version() -> Result<()> {
             "vatra:kind=\"threat\""
         ]
     );
+    Ok(())
+}
+
+#[test]
+fn changed_list_brings_another_member_only_its_changes() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let file = lab.dir().join("list.txt");
+    let import = |numbers: std::ops::Range<usize>| {
+        let lines = String::from_iter(numbers.map(|number| format!("d{number}.example.org\n")));
+        std::fs::write(&file, lines)?;
+        lab.run(
+            0,
+            &format!(
+                "alert import {} --by-name --unlabelled-tlp clear",
+                file.display()
+            ),
+        )?;
+        lab.wait_until(SECONDS_MAX, "the list", || {
+            Ok(lab.client(0).digest()? == lab.client(1).digest()?)
+        })
+    };
+
+    let mut platform = Platform::default();
+    for first in [0, 100, 200] {
+        import(first..first + 400)?;
+    }
+    assert_eq!(platform.pull(lab.client(1))?, (600, 600));
+
+    import(200..601)?;
+    assert_eq!(platform.pull(lab.client(1))?, (1, 1));
+
+    // These values need a new part.
+    import(200..901)?;
+    assert_eq!(platform.pull(lab.client(1))?, (300, 300));
+    assert_eq!(platform.detections(), actionable(lab.client(1))?);
+    Ok(())
+}
+
+#[test]
+fn only_lists_drop_their_withdrawals_after_30_days() -> Result<()> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA"]))?;
+    if !use_adjustable_clock(&mut lab, 0)? {
+        return Ok(());
+    }
+    lab.start_all()?;
+
+    let client = lab.client(0);
+    let mut ids = Vec::new();
+    for (external_id, count) in [("list:scanners", 3), ("ticket:1", 2)] {
+        let fields = json!({"external_id": external_id, "indicators": domains("d", 0..count)});
+        let id = publish(client, "Values", "green", fields)?;
+        client.update(&id, &json!({"indicators": domains("d", 0..1)}))?;
+        ids.push(id);
+    }
+
+    for (offset, count) in [("+29d", 5), ("+31d", 3)] {
+        set_offset(&lab, 0, offset)?;
+        for id in &ids {
+            client.update(id, &json!({"title": offset}))?;
+        }
+
+        let Consumers(mut misp, mut platform) = Consumers::default();
+        misp.pull(client)?;
+        let attributes = misp.events.values().flat_map(|event| &event.attributes);
+        assert_eq!(attributes.count(), count, "{offset}");
+        assert_eq!(platform.pull(client)?, (count, count), "{offset}");
+    }
+    Ok(())
+}
+
+#[test]
+fn cursor_between_revisions_misses_nothing_after_an_upgrade() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let client = lab.client(0);
+    let id = publish(
+        client,
+        "List",
+        "green",
+        json!({"indicators": domains("d", 0..5)}),
+    )?;
+    publish(client, "Other", "green", json!({}))?;
+    client.update(&id, &json!({"indicators": {"add": domains("d", 5..6)}}))?;
+
+    // Version 0.1.0 listed none of the indicators before the report of the other alert.
+    let objects = "/api/ops/collections/alerts/objects/?match%5Btype%5D";
+    let cursor = client.get(&format!("{objects}=report&limit=1"))?.added_last;
+    lab.node_mut(0).kill()?;
+    lab.start(0)?;
+
+    let page = lab
+        .client(0)
+        .read(&format!("{objects}=indicator&added_after={cursor}"))?;
+    assert_eq!(page["objects"].as_array().map(Vec::len), Some(6));
     Ok(())
 }
 

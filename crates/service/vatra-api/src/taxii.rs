@@ -1,6 +1,7 @@
 //! TAXII 2.1 server (OASIS Standard): discovery, API roots, read-only collections and a write-only inbox.
 
 mod objects;
+mod page;
 mod query;
 
 use axum::http::header::{ACCEPT, CONTENT_TYPE, LOCATION};
@@ -14,7 +15,8 @@ use vatra_node::read::Realm;
 use vatra_schema::exercise::TITLE_PREFIX;
 use vatra_schema::foreign::named_uuid;
 
-use self::objects::{CollectionKind, Resource};
+use self::objects::CollectionKind;
+use self::page::Resource;
 use self::query::Query;
 use crate::blocking::blocking;
 use crate::context::Call;

@@ -1,31 +1,39 @@
 //! Pagination of TAXII collections.
 //!
 //! The objects of a record are listed at the date of its last change on this node, and the microseconds of `date_added`
-//! number them. The indicators of an alert stay at the date of the last revision that changed one of them. Objects
-//! shared between records appear before the first object that references them.
+//! order them. Each indicator of an alert stays at the date of the last revision that changed it. Objects shared between
+//! records appear before the first object that references them.
+//!
+//! An object may move to a later position, but never to an earlier one, where a client's cursor may have passed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
-use serde_json::json;
+use axum::response::Response;
 use uuid::Uuid;
 use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, stix};
 use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, Export, ExportedRecord};
-use vatra_protocol::{Audience, Position, RecordId, WallMs};
+use vatra_protocol::{Audience, RecordId, WallMs};
 use vatra_schema::RecordKind;
+use vatra_schema::enums::Tlp;
 use vatra_schema::keyword::Keyword;
 use vatra_schema::view::WallUs;
 
-use super::query::{ObjectPosition, Query, version_of};
-use super::{STIX, taxii_response};
+use super::page::{Page, Resource};
+use super::query::{ObjectPosition, Query};
 
 /// Number of archive entries selected per batch.
 const SELECT_BATCH_RECORDS: usize = 1_024;
 
-/// Size at which a page ends, in bytes. The page's last object may take it past this size.
-const PAGE_BYTES_MAX: usize = 4 << 20;
+/// The microseconds of the objects of a record without indicators.
+const RECORD_MICROS: Range<u16> = 700..1_000;
+/// The microseconds of the shared objects that precede indicators.
+const SHARED_MICROS: Range<u16> = 0..700;
+/// The microseconds of indicators. Version 0.1.0 used those below 700 in another order, so its cursors skip none.
+const INDICATOR_MICROS: Range<u16> = 700..950;
+/// The microseconds of the objects that follow indicators.
+const REPORT_MICROS: Range<u16> = 950..1_000;
 
 /// The `date_added` of shared objects when they are requested by id: 2026-01-01.
 const SHARED_ADDED: WallMs = WallMs(1_767_225_600_000);
@@ -77,29 +85,16 @@ impl CollectionKind {
             .is_none_or(|types| types.iter().any(may_have))
     }
 
-    /// Returns the dates at which the indicators of a record are listed, and its other objects.
-    fn dates(
+    /// Offers the objects that `record` has in this collection to `page`.
+    fn offer(
         &self,
+        page: &mut Page<'_>,
         entry: &ArchiveEntry,
         record: &ExportedRecord,
         publisher: &Publisher,
-    ) -> [WallMs; 2] {
-        let (CollectionKind::Alerts(_), Some(alert)) = (self, record.alert(publisher)) else {
-            return [entry.added; 2];
-        };
-
-        let last = record.dates.last().copied().unwrap_or(entry.added);
-        let indicators = record
-            .dates
-            .get(stix::indicators_revision(alert))
-            .copied()
-            .unwrap_or(last);
-        [indicators.max(entry.listed_from), last]
-    }
-
-    fn objects(&self, record: &ExportedRecord, publisher: &Publisher) -> Option<Vec<stix::Object>> {
+    ) {
         let alert = record.alert(publisher);
-        match self {
+        let objects = match self {
             CollectionKind::Alerts(Some(only))
                 if record
                     .view
@@ -108,83 +103,29 @@ impl CollectionKind {
             {
                 None
             }
-            CollectionKind::Alerts(_) => alert.map(stix::alert),
+            CollectionKind::Alerts(_) => {
+                if let Some(alert) = alert {
+                    offer_alert(page, entry, &record.dates, stix::AlertObjects::of(alert));
+                }
+                return;
+            }
             CollectionKind::Responses => alert.map(stix::responses),
             CollectionKind::Sightings => alert.map(stix::sightings),
-            CollectionKind::Roster => Some(stix::contact(
-                record.view.as_contact()?,
-                &record.history,
-                publisher,
-            )),
-        }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Resource {
-    Envelope,
-    Manifest,
-    Versions,
-}
-
-/// An object with its index in its record, and the microseconds of its `date_added`.
-struct Placed<'o> {
-    index: usize,
-    micros: u64,
-    object: &'o stix::Object,
-}
-
-/// Selects the indicators of a record, its other objects or both, together with the shared objects that lead the list.
-///
-/// The places of the indicators do not depend on the other objects, which can change while a client pages through them.
-fn place(objects: &[stix::Object], [has_indicators, has_others]: [bool; 2]) -> Vec<Placed<'_>> {
-    const INDICATOR_MICROS: usize = 700;
-
-    let shared = objects
-        .iter()
-        .take_while(|object| object.get("object_marking_refs").is_none())
-        .count();
-    let split = objects
-        .iter()
-        .rposition(|object| stix::is_indicator_or_observable(object))
-        .map_or(0, |last| last + 1);
-
-    // If there are more objects than microseconds, several share each.
-    let spread = |index: usize, count: usize, micros: usize| index * micros / count.max(micros);
-    let selected = objects.iter().enumerate().filter(|(index, _)| {
-        if *index < split {
-            has_indicators || (has_others && *index < shared)
-        } else {
-            has_others
-        }
-    });
-    let placed = selected.map(|(index, object)| {
-        let micros = match index.checked_sub(split) {
-            None => spread(index, split, INDICATOR_MICROS),
-            Some(index) => {
-                INDICATOR_MICROS + spread(index, objects.len() - split, 1_000 - INDICATOR_MICROS)
+            CollectionKind::Roster => {
+                let contact = record.view.as_contact();
+                contact.map(|contact| stix::contact(contact, &record.history, publisher))
             }
         };
-        Placed {
-            index,
-            micros: micros as u64,
-            object,
-        }
-    });
-    placed.collect()
-}
 
-struct Page<'q> {
-    query: &'q Query,
-    resource: Resource,
-    items: Vec<(ObjectPosition, WallUs, String)>,
-    ids: BTreeSet<String>,
-    bytes: usize,
-    has_more: bool,
-    /// Whether any version of a requested object exists.
-    has_match: bool,
-    /// The dates of the records that are listed again later, so that their other revisions need not be read.
-    known_dates: BTreeMap<(RecordId, Position), [WallMs; 2]>,
+        let objects = objects.unwrap_or_default();
+        offer_list(
+            page,
+            Some(entry.record),
+            entry.added,
+            RECORD_MICROS,
+            &objects,
+        );
+    }
 }
 
 /// The records through which a client pages. The tests of paging provide their own.
@@ -192,12 +133,15 @@ pub(super) trait RecordPages {
     /// See [`Archive::select`].
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry>;
 
-    /// See [`Export::include`].
-    fn include(
+    /// Like [`Export::include`], but audits nothing.
+    fn load(
         &mut self,
         entry: &ArchiveEntry,
-        render: impl FnOnce(&ExportedRecord) -> bool,
+        render: impl FnOnce(&ExportedRecord),
     ) -> Result<(), Problem>;
+
+    /// Notes that the page has an object of `record`.
+    fn audit(&mut self, record: RecordId, label: Tlp);
 }
 
 impl RecordPages for Export<'_> {
@@ -205,13 +149,27 @@ impl RecordPages for Export<'_> {
         self.archive().select(query)
     }
 
-    fn include(
+    fn load(
         &mut self,
         entry: &ArchiveEntry,
-        render: impl FnOnce(&ExportedRecord) -> bool,
+        render: impl FnOnce(&ExportedRecord),
     ) -> Result<(), Problem> {
-        Ok(Export::include(self, entry, render)?)
+        Ok(self.include(entry, |record| {
+            render(record);
+            false
+        })?)
     }
+
+    fn audit(&mut self, record: RecordId, label: Tlp) {
+        self.include_cached(record, label);
+    }
+}
+
+/// A record whose objects have been offered to the page.
+struct Offered {
+    /// The date of its last objects.
+    until: WallMs,
+    label: Tlp,
 }
 
 /// Reads one page of a collection. Blocks on the disk.
@@ -244,25 +202,16 @@ pub(super) fn page(
     query: &Query,
     resource: Resource,
 ) -> Result<Response, Problem> {
-    let mut page = Page {
-        query,
-        resource,
-        items: Vec::new(),
-        ids: BTreeSet::new(),
-        bytes: 0,
-        has_more: false,
-        has_match: false,
-        known_dates: BTreeMap::new(),
-    };
-
+    let mut page = Page::new(query, resource);
     if query.ids.is_some() {
-        page.add(
-            SHARED_ADDED,
-            &place(&stix::all_shared(publisher), [true; 2]),
-        );
+        let shared = stix::all_shared(publisher);
+        offer_list(&mut page, None, SHARED_ADDED, RECORD_MICROS, &shared);
     }
     if contents.may_have_type(query, None) && (query.wants_stix_2_1 || query.is_single_object) {
-        page.fill(records, publisher, contents)?;
+        let offered = fill(&mut page, records, publisher, contents)?;
+        for record in page.records() {
+            records.audit(record, offered[&record].label);
+        }
     }
 
     if query.is_single_object && !page.has_match {
@@ -311,163 +260,144 @@ fn select_batch(
     })
 }
 
-impl Page<'_> {
-    /// Adds records until the page is full or the collection ends.
-    fn fill(
-        &mut self,
-        records: &mut impl RecordPages,
-        publisher: &Publisher,
-        contents: &CollectionKind,
-    ) -> Result<(), Problem> {
-        let query = self.query;
-        let mut from = if query.is_single_object {
-            WallMs(0)
-        } else {
-            query.after.0.max(query.added_after.to_ms())
-        };
+/// Offers records until the page is full or the collection ends, and returns them.
+fn fill(
+    page: &mut Page<'_>,
+    records: &mut impl RecordPages,
+    publisher: &Publisher,
+    contents: &CollectionKind,
+) -> Result<BTreeMap<RecordId, Offered>, Problem> {
+    let query = page.query;
+    let mut offered = BTreeMap::<RecordId, Offered>::new();
+    let mut from = if query.is_single_object {
+        WallMs(0)
+    } else {
+        query.start().date.to_ms()
+    };
 
-        while !self.has_more {
-            let entries = select_batch(records, contents, query, from);
-            for entry in &entries {
-                if self.has_more {
-                    break;
-                }
+    loop {
+        let entries = select_batch(records, contents, query, from);
+        for entry in &entries {
+            if page.ends_before(start_of(entry.added)) {
+                return Ok(offered);
+            }
+            from = entry.added.plus(1);
 
-                let dates = self.known_dates.get(&(entry.record, entry.revision));
-                if dates.is_none_or(|dates| dates.contains(&entry.added)) {
-                    records.include(entry, |record| {
-                        self.add_record(contents, publisher, entry, record)
-                    })?;
+            match offered.get(&entry.record) {
+                Some(earlier) if entry.added <= earlier.until => continue,
+                // The record has changed while the page was being built, and the page has its earlier version.
+                Some(_) if page.records().contains(&entry.record) => {
+                    page.end_at(start_of(entry.added));
+                    return Ok(offered);
                 }
+                _ => {}
             }
 
-            let Some(last) = entries.get(SELECT_BATCH_RECORDS - 1) else {
-                break;
-            };
-            from = last.added.plus(1);
+            records.load(entry, |record| {
+                contents.offer(page, entry, record, publisher);
+
+                let revised = record.dates.last().copied().unwrap_or_default();
+                let until = revised.max(entry.added);
+                let label = record.label;
+                offered.insert(entry.record, Offered { until, label });
+            })?;
         }
 
-        Ok(())
+        if entries.len() < SELECT_BATCH_RECORDS {
+            break;
+        }
     }
 
-    /// Adds the objects of `record` that are listed at the date of `entry`. Returns whether one of them is on the page.
-    fn add_record(
-        &mut self,
-        contents: &CollectionKind,
-        publisher: &Publisher,
-        entry: &ArchiveEntry,
-        record: &ExportedRecord,
-    ) -> bool {
-        let dates = contents.dates(entry, record, publisher);
-        if dates[1] > entry.added {
-            self.known_dates
-                .insert((entry.record, entry.revision), dates);
-        }
-        if !dates.contains(&entry.added) {
-            return false;
-        }
+    // A date that is newer than the selection must not move the client's cursor past records that it has not seen.
+    page.truncate(start_of(from.max(SHARED_ADDED.plus(1))));
+    Ok(offered)
+}
 
-        let Some(objects) = contents.objects(record, publisher) else {
-            return false;
-        };
-        let objects = place(&objects, dates.map(|date| date == entry.added));
+/// Offers the objects of an alert whose revisions are listed at `dates`. Renders only those that the page can take.
+fn offer_alert(
+    page: &mut Page<'_>,
+    entry: &ArchiveEntry,
+    dates: &[WallMs],
+    objects: stix::AlertObjects<'_>,
+) {
+    // If the clock was corrected since the selection, the next request finds the alert at its new dates.
+    let Some(&last) = dates.last().filter(|last| **last >= entry.added) else {
+        return;
+    };
+    let record = Some(entry.record);
 
-        // If the record changed while the page was being built, the page already has its earlier version. End the page
-        // here.
-        self.has_more = objects.iter().any(|Placed { object, .. }| {
-            object.get("object_marking_refs").is_some()
-                && object["id"]
-                    .as_str()
-                    .is_some_and(|id| self.ids.contains(id))
-        });
-        if self.has_more {
-            return false;
-        }
-
-        self.add(entry.added, &objects);
-        self.items
-            .last()
-            .is_some_and(|((added, _), ..)| *added == entry.added)
+    if objects.indicators().is_empty() {
+        let mut all = objects.shared().to_vec();
+        all.extend(objects.render_others());
+        offer_list(page, record, last, RECORD_MICROS, &all);
+        return;
     }
-    fn add(&mut self, added: WallMs, objects: &[Placed<'_>]) {
-        for &Placed {
-            index,
-            micros,
-            object,
-        } in objects
-            .iter()
-            .filter(|it| self.query.matches_id_and_type(it.object))
+
+    let mut listed_at = BTreeSet::from([last]);
+    let mut wanted = Vec::new();
+    for indicator in objects.indicators() {
+        let revised = dates.get(indicator.revision).copied().unwrap_or(last);
+        let added = revised.max(entry.listed_from);
+        listed_at.insert(added);
+
+        if page
+            .query
+            .matches_type_and_id(indicator.kind, || indicator.id())
         {
-            self.has_match = true;
-            let date = WallUs(WallUs::new(added, 0).0 + micros);
-            let is_wanted = (added, index) > self.query.after
-                && date > self.query.added_after
-                && self.query.matches_version(object);
-            if !is_wanted
-                || !self
-                    .ids
-                    .insert(object["id"].as_str().unwrap_or_default().to_owned())
-            {
-                continue;
-            }
-
-            if self.items.len() == self.query.limit || self.bytes >= PAGE_BYTES_MAX {
-                // Keep objects with the same `date_added` on one page. A client that pages by `added_after` would
-                // otherwise skip some.
-                if let whole @ 1.. = self
-                    .items
-                    .partition_point(|(_, earlier, _)| *earlier < date)
-                {
-                    self.items.truncate(whole);
-                }
-                self.has_more = true;
-                return;
-            }
-
-            let text = match self.resource {
-                Resource::Envelope => serde_json::to_string(object).unwrap_or_default(),
-                Resource::Manifest => {
-                    json!({"id": object["id"], "date_added": date, "version": version_of(object), "media_type": STIX})
-                        .to_string()
-                }
-                Resource::Versions => json!(version_of(object)).to_string(),
-            };
-            self.bytes += text.len();
-            self.items.push(((added, index), date, text));
+            page.has_match = true;
+            wanted.push((indicator_position(added, indicator.uuid), indicator));
         }
     }
 
-    fn into_response(self) -> Response {
-        let (Some((_, first, _)), Some((position, last, _))) =
-            (self.items.first(), self.items.last())
-        else {
-            return taxii_response(StatusCode::OK, "{}".to_owned());
-        };
-
-        let more = if self.has_more {
-            format!("true,\"next\":\"{}\"", self.query.next_cursor(*position))
-        } else {
-            "false".to_owned()
-        };
-
-        let field = if self.resource == Resource::Versions {
-            "versions"
-        } else {
-            "objects"
-        };
-
-        let items = Vec::from_iter(self.items.iter().map(|(.., text)| text.as_str())).join(",");
-        let dates = [
-            ("x-taxii-date-added-first", first.to_string()),
-            ("x-taxii-date-added-last", last.to_string()),
-        ];
-        (
-            dates,
-            taxii_response(
-                StatusCode::OK,
-                format!("{{\"more\":{more},\"{field}\":[{items}]}}"),
-            ),
-        )
-            .into_response()
+    for &added in listed_at.range(entry.added..) {
+        offer_list(page, record, added, SHARED_MICROS, objects.shared());
     }
+
+    wanted.retain(|(position, _)| page.covers(*position));
+    wanted.sort_unstable_by_key(|(position, _)| *position);
+    for (position, indicator) in wanted {
+        if page.ends_before(position) {
+            return;
+        }
+        page.offer(record, position, &objects.render(indicator));
+    }
+
+    if !page.ends_before(ObjectPosition::before(WallUs::new(
+        last,
+        REPORT_MICROS.start,
+    ))) {
+        offer_list(page, record, last, REPORT_MICROS, &objects.render_others());
+    }
+}
+
+/// Offers `objects` in their order. If there are more objects than `micros`, several share each microsecond.
+fn offer_list(
+    page: &mut Page<'_>,
+    record: Option<RecordId>,
+    added: WallMs,
+    micros: Range<u16>,
+    objects: &[stix::Object],
+) {
+    for (index, object) in objects.iter().enumerate() {
+        let offset = index * micros.len() / objects.len().max(micros.len());
+        let position = ObjectPosition {
+            date: WallUs::new(added, micros.start + offset as u16),
+            rank: index as u128 + 1,
+        };
+        page.offer(record, position, object);
+    }
+}
+
+/// Derives a position from the UUID. An index would shift when another indicator moves to a later date between pages.
+fn indicator_position(added: WallMs, uuid: Uuid) -> ObjectPosition {
+    let rank = uuid.as_u128();
+    let offset = rank % INDICATOR_MICROS.len() as u128;
+    ObjectPosition {
+        date: WallUs::new(added, INDICATOR_MICROS.start + offset as u16),
+        rank,
+    }
+}
+
+fn start_of(added: WallMs) -> ObjectPosition {
+    ObjectPosition::before(WallUs::new(added, 0))
 }

@@ -13,13 +13,26 @@ use vatra_stream::{Filter, StoreId};
 
 use crate::selection::Selection;
 
-/// Sort position of an object: the date at which it is listed, and its index among its record's objects.
-pub(super) type ObjectPosition = (WallMs, usize);
+/// Sort position of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ObjectPosition {
+    /// The object's `date_added`.
+    pub(super) date: WallUs,
+    /// A positive number that orders the objects with the same date.
+    pub(super) rank: u128,
+}
+
+impl ObjectPosition {
+    /// Returns the position that precedes all objects at `date`.
+    pub(super) fn before(date: WallUs) -> ObjectPosition {
+        ObjectPosition { date, rank: 0 }
+    }
+}
 
 pub(super) struct Query {
     pub(super) added_after: WallUs,
-    /// Position of the last object of the previous page.
-    pub(super) after: ObjectPosition,
+    /// Position of the last object of the previous page, if the client has passed `next`.
+    pub(super) after: Option<ObjectPosition>,
     pub(super) limit: usize,
     pub(super) ids: Option<BTreeSet<String>>,
     /// Whether the path names a single object, which must then exist.
@@ -121,7 +134,7 @@ impl Query {
             named_uuid(&[collection.as_bytes(), selection.path.as_bytes()]).as_fields();
         let mut query = Query {
             added_after,
-            after: (WallMs(0), 0),
+            after: None,
             limit,
             ids,
             is_single_object: id.is_some(),
@@ -143,17 +156,28 @@ impl Query {
     }
 
     fn resume_from(&mut self, next: &str) -> Option<()> {
-        let [store, scope, added, index] = Vec::from_iter(next.split('.'))[..] else {
-            return None;
+        let (store, scope, added, micros, rank) = match Vec::from_iter(next.split('.'))[..] {
+            [store, scope, added, micros, rank] => (
+                store,
+                scope,
+                added,
+                micros.parse().ok()?,
+                rank.parse().ok()?,
+            ),
+            // Version 0.1.0 ordered the objects of a record differently, so repeat all of them.
+            [store, scope, added, index] if index.parse::<usize>().is_ok() => {
+                (store, scope, added, 0, 0)
+            }
+            _ => return None,
         };
-        let position = (WallMs(added.parse().ok()?), index.parse().ok()?);
+        let date = WallUs::new(WallMs(added.parse().ok()?), micros);
 
         // Times from another store are meaningless here. Restart from the beginning, so that the client misses nothing.
         if store != self.store.to_string() {
             self.added_after = WallUs(0);
         } else if scope == self.scope.to_string() {
             // OpenCTI passes the last `next` of one collection on to the following ones, where it would hide objects.
-            self.after = position;
+            self.after = Some(ObjectPosition { date, rank });
         }
 
         Some(())
@@ -164,25 +188,33 @@ impl Query {
         if let Some(date) = archive.replace_cursor(self.added_after.to_ms()) {
             self.added_after = WallUs::new(date, 0);
         }
-        if let Some(date) = archive.replace_cursor(self.after.0) {
-            self.after = (date, 0);
+        if let Some(after) = &mut self.after
+            && let Some(date) = archive.replace_cursor(after.date.to_ms())
+        {
+            *after = ObjectPosition::before(WallUs::new(date, 0));
         }
     }
 
-    pub(super) fn next_cursor(&self, position: ObjectPosition) -> String {
-        let (added, index) = position;
-        format!("{}.{}.{}.{index}", self.store, self.scope, added.0)
+    /// Returns the position after which the page starts.
+    pub(super) fn start(&self) -> ObjectPosition {
+        let by_date = ObjectPosition {
+            date: self.added_after,
+            rank: u128::MAX,
+        };
+        self.after.map_or(by_date, |after| after.max(by_date))
     }
 
-    pub(super) fn matches_id_and_type(&self, object: &Value) -> bool {
-        let has = |wanted: &Option<BTreeSet<String>>, field: &str| {
-            wanted.as_ref().is_none_or(|wanted| {
-                object[field]
-                    .as_str()
-                    .is_some_and(|text| wanted.contains(text))
-            })
-        };
-        has(&self.ids, "id") && has(&self.types, "type")
+    pub(super) fn next_cursor(&self, position: ObjectPosition) -> String {
+        let ObjectPosition { date, rank } = position;
+        let added = date.to_ms().0;
+        let micros = date.0 % 1_000;
+        format!("{}.{}.{added}.{micros}.{rank}", self.store, self.scope)
+    }
+
+    /// Returns whether the filters accept an object. Calls `id` only if there is a filter for IDs.
+    pub(super) fn matches_type_and_id(&self, kind: &str, id: impl FnOnce() -> String) -> bool {
+        self.types.as_ref().is_none_or(|types| types.contains(kind))
+            && self.ids.as_ref().is_none_or(|ids| ids.contains(&id()))
     }
 
     pub(super) fn matches_version(&self, object: &Value) -> bool {

@@ -5,13 +5,14 @@ use serde_json::{Value, json};
 use vatra_api_types::Problem;
 use vatra_formats::export::{History, Publisher};
 use vatra_node::read::{ArchiveEntry, ArchiveQuery, ExportedRecord};
-use vatra_protocol::{Position, WallMs};
+use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
-use vatra_schema::view::View;
+use vatra_schema::view::{View, WallUs};
 use vatra_stream::StoreId;
 
-use super::objects::{CollectionKind, RecordPages, Resource, page};
-use super::query::Query;
+use super::objects::{CollectionKind, RecordPages, page};
+use super::page::Resource;
+use super::query::{ObjectPosition, Query};
 use crate::selection::Selection;
 
 const STORE: StoreId = StoreId([1; 16]);
@@ -78,7 +79,8 @@ impl Alerts {
         loop {
             let (page, last) = self.manifest(&format!("limit={limit}&{cursor}"));
             let objects = page["objects"].as_array().map_or(&[][..], Vec::as_slice);
-            assert!(objects.len() <= limit);
+            let is_one_date = objects.iter().all(|object| object["date_added"] == last);
+            assert!(objects.len() <= limit || (is_one_date && !cursor.starts_with("next")));
 
             ids.extend(
                 objects
@@ -112,10 +114,12 @@ fn parse(query: &str, collection: &str) -> Query {
 
 /// The alerts as a client with TLP:GREEN clearance receives them.
 impl RecordPages for &Alerts {
-    fn include(
+    fn audit(&mut self, _: RecordId, _: Tlp) {}
+
+    fn load(
         &mut self,
         entry: &ArchiveEntry,
-        render: impl FnOnce(&ExportedRecord) -> bool,
+        render: impl FnOnce(&ExportedRecord),
     ) -> Result<(), Problem> {
         let history = History {
             created: entry.added,
@@ -199,6 +203,30 @@ fn added_after_skips_nothing_if_objects_share_a_microsecond() {
 }
 
 #[test]
+fn limit_below_the_objects_of_one_microsecond_skips_nothing() {
+    let alerts = Alerts::with(&[60]);
+    for uses_next in [false, true] {
+        let ids = alerts.read_pages("", 1, uses_next);
+        assert_eq!(of_type(&ids, "indicator").len(), 60);
+    }
+}
+
+#[test]
+fn cursors_of_version_0_1_0_repeat_the_unfinished_alert() {
+    let alerts = Alerts::with(&[3, 20]);
+    let (added, _) = alerts.0[1];
+    let date = WallUs::new(added, 699);
+
+    // The last field of `next` was an index.
+    let next = parse("", "alerts").next_cursor(ObjectPosition::before(WallUs::new(added, 900)));
+    let next = next.strip_suffix(".0").unwrap();
+    for cursor in [format!("next={next}"), format!("added_after={date}")] {
+        let ids = alerts.read_pages(&cursor, 100, true);
+        assert_eq!(of_type(&ids, "indicator").len(), 20, "{cursor}");
+    }
+}
+
+#[test]
 fn alert_that_changes_between_pages_is_served_again() {
     let mut alerts = Alerts::with(&[1, 1, 1]);
     let (first, _) = alerts.manifest("limit=1&match[type]=indicator");
@@ -216,7 +244,8 @@ fn alert_that_changes_between_pages_is_served_again() {
 fn cursor_of_other_collection_is_ignored() {
     let alerts = Alerts::with(&[2]);
     for (collection, expected) in [("alerts", 0), ("responses", 2)] {
-        let next = parse("", collection).next_cursor((WallMs(1_800_000_000_000), 0));
+        let next = parse("", collection)
+            .next_cursor(ObjectPosition::before(WallUs(1_800_000_000_000_000)));
         assert_eq!(
             of_type(
                 &alerts.read_pages(&format!("next={next}"), 100, true),

@@ -22,3 +22,4 @@ mod request_cost;
 mod roles;
 mod server;
 mod streams;
+mod taxii;

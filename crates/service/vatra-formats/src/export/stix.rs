@@ -17,7 +17,8 @@ use vatra_schema::foreign::inventory::ElementKind;
 use vatra_schema::response_elements::attribution;
 use vatra_schema::view::{ContactView, Contents};
 
-pub use self::indicators::{indicators_revision, is_indicator_or_observable};
+pub use self::indicators::IndicatorObject;
+use self::indicators::Indicators;
 pub use self::shared::all_shared;
 use super::{
     History, Publication, Publisher, classification, element_uuid, encode_uri, is_cve, record_uuid,
@@ -170,13 +171,23 @@ impl<'a> ObjectListBuilder<'a> {
     }
 
     /// Appends an object, filling in the common properties, and returns its ID.
-    fn add_version(
-        &mut self,
-        kind: &str,
-        uuid: Uuid,
-        modified: WallMs,
-        mut fields: Value,
-    ) -> Value {
+    fn add_version(&mut self, kind: &str, uuid: Uuid, modified: WallMs, fields: Value) -> Value {
+        let object = self.complete(kind, uuid, modified, fields);
+        if object["extensions"][shared::OPENCTI_EXTENSION].is_object() {
+            self.add_opencti_definition();
+        }
+        self.push(Cow::Owned(object))
+    }
+
+    fn add_opencti_definition(&mut self) {
+        if !self.has_opencti_definition {
+            self.has_opencti_definition = true;
+            self.list.push(Cow::Borrowed(&shared::OPENCTI_DEFINITION));
+        }
+    }
+
+    /// Returns an object that has `fields` and the common properties.
+    fn complete(&self, kind: &str, uuid: Uuid, modified: WallMs, mut fields: Value) -> Value {
         // Importers recognise Vatra's own objects by this extension.
         if fields.get("extensions").is_none() {
             fields["extensions"] = extension(json!({"record": self.record}));
@@ -185,10 +196,6 @@ impl<'a> ObjectListBuilder<'a> {
         if fields["x_opencti_detection"].is_boolean() || fields["x_opencti_negative"].is_boolean() {
             fields["extensions"][shared::OPENCTI_EXTENSION] =
                 json!({"extension_type": "toplevel-property-extension"});
-            if !self.has_opencti_definition {
-                self.has_opencti_definition = true;
-                self.list.push(Cow::Borrowed(&shared::OPENCTI_DEFINITION));
-            }
         }
 
         fields["type"] = kind.into();
@@ -202,7 +209,7 @@ impl<'a> ObjectListBuilder<'a> {
         fields["modified"] = json!(modified);
         fields["object_marking_refs"] = self.markings.clone().into();
         fields["revoked"] = self.is_revoked.then_some(true).into();
-        self.push(Cow::Owned(strip_empty(fields)))
+        strip_empty(fields)
     }
 }
 
@@ -218,37 +225,90 @@ fn report_id(alert: RecordId) -> String {
 /// Returns the objects for an alert: its indicators and observables, the other objects that its report references, the
 /// report, the timeline notes and the translations.
 pub fn alert(publication: Publication<'_>) -> Vec<Object> {
-    let Publication {
-        alert,
-        history,
-        publisher,
-    } = publication;
-    let mut objects = ObjectListBuilder::for_alert(publication);
-    objects.set_author(publisher, alert.owner);
-    let modified = history.version(history.last());
+    let objects = AlertObjects::of(publication);
+    let mut list = objects.shared().to_vec();
+    list.extend(objects.indicators().iter().map(|it| objects.render(it)));
+    list.extend(objects.render_others());
+    list
+}
 
-    let mut refs = Vec::new();
-    let mut present = BTreeSet::new();
-    let context = indicators::add(&mut objects, publication, &mut refs);
-    add_subjects(&mut objects, publication, &mut refs, &mut present);
-    // STIX requires a non-empty `object_refs`.
-    if refs.is_empty() {
-        refs.push(objects.author.clone());
+/// The objects of [`alert`], for a caller that renders only some of them.
+pub struct AlertObjects<'a> {
+    publication: Publication<'a>,
+    builder: ObjectListBuilder<'a>,
+    indicators: Indicators<'a>,
+}
+
+impl<'a> AlertObjects<'a> {
+    /// Lists the objects of an alert, and renders only the shared ones.
+    #[must_use]
+    pub fn of(publication: Publication<'a>) -> AlertObjects<'a> {
+        let indicators = Indicators::of(publication);
+        let mut builder = ObjectListBuilder::for_alert(publication);
+        builder.set_author(publication.publisher, publication.alert.owner);
+        if indicators.objects.iter().any(|it| it.kind == "indicator") {
+            builder.add_opencti_definition();
+        }
+
+        AlertObjects {
+            publication,
+            builder,
+            indicators,
+        }
     }
 
-    let fields = report(publication, refs, &context);
-    let report_id = objects.add_version("report", record_uuid(alert.id), modified, fields);
-
-    add_notes(&mut objects, publication, &report_id, &mut present);
-    if !alert.translations.is_empty() {
-        let uuid = publication.uuid(ElementKind::Translations, "");
-        present.insert(uuid);
-        let fields = translations(publication, &report_id);
-        objects.add_version("language-content", uuid, modified, fields);
+    /// Returns the markings, definitions and identities that must precede the alert's own objects.
+    #[must_use]
+    pub fn shared(&self) -> &[Object] {
+        &self.builder.list
     }
-    overwrite_removed(&mut objects, &report_id, &present);
 
-    objects.list
+    /// Returns the current and withdrawn indicators, and the observables.
+    #[must_use]
+    pub fn indicators(&self) -> &[IndicatorObject<'a>] {
+        &self.indicators.objects
+    }
+
+    /// Renders one of [`AlertObjects::indicators`].
+    #[must_use]
+    pub fn render(&self, indicator: &IndicatorObject<'_>) -> Object {
+        Cow::Owned(indicator.render(&self.builder, self.publication))
+    }
+
+    /// Renders the objects that follow the indicators, which include the report.
+    #[must_use]
+    pub fn render_others(self) -> Vec<Object> {
+        let AlertObjects {
+            publication,
+            builder: mut objects,
+            indicators,
+        } = self;
+        let Publication { alert, history, .. } = publication;
+        let shared_count = objects.list.len();
+        let modified = history.version(history.last());
+
+        let mut refs = Vec::from_iter(indicators.objects.iter().map(|it| Value::from(it.id())));
+        let mut present = BTreeSet::new();
+        add_subjects(&mut objects, publication, &mut refs, &mut present);
+        // STIX requires a non-empty `object_refs`.
+        if refs.is_empty() {
+            refs.push(objects.author.clone());
+        }
+
+        let fields = report(publication, refs, &indicators.context);
+        let report_id = objects.add_version("report", record_uuid(alert.id), modified, fields);
+
+        add_notes(&mut objects, publication, &report_id, &mut present);
+        if !alert.translations.is_empty() {
+            let uuid = publication.uuid(ElementKind::Translations, "");
+            present.insert(uuid);
+            let fields = translations(publication, &report_id);
+            objects.add_version("language-content", uuid, modified, fields);
+        }
+        overwrite_removed(&mut objects, &report_id, &present);
+
+        objects.list.split_off(shared_count)
+    }
 }
 
 /// Adds the alert's sectors, countries, vulnerabilities and instruction, and appends their IDs to `refs`.

@@ -3,8 +3,7 @@
 //! Consumers act on every valid `indicator` object, so context values become cyber-observable objects instead.
 //! Consumers also merge what they receive, so an indicator that they may hold is replaced and never just omitted.
 
-use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -21,113 +20,169 @@ use crate::indicators::observables;
 /// Suffix of the domain name in the pattern of a withdrawn indicator (`.invalid`, RFC 6761 section 6.4).
 pub(crate) const WITHDRAWN_SUFFIX: &str = ".withdrawn.invalid";
 
-/// Returns whether an exported object stands for an indicator. Observables are the only objects without `created`.
-pub fn is_indicator_or_observable(object: &Value) -> bool {
-    object["type"] == "indicator" || object.get("created").is_none()
+/// An indicator or observable of an alert that has not been rendered yet.
+pub struct IndicatorObject<'a> {
+    /// The STIX type.
+    pub kind: &'static str,
+    /// The UUID in the object's ID.
+    pub uuid: Uuid,
+    /// Index of the revision that last changed the object.
+    pub revision: usize,
+    content: Content<'a>,
 }
 
-/// Returns the index of the last revision that changed any indicator or observable of an alert.
-pub fn indicators_revision(publication: Publication<'_>) -> usize {
-    let history = publication.history;
-    if history.last() == 0 {
-        return 0;
+enum Content<'a> {
+    Live(&'a Indicator),
+    Withdrawn,
+    Observable(&'a Indicator, Box<Observable>),
+}
+
+/// The current and removed indicators of an alert.
+#[derive(Default)]
+pub(super) struct Indicators<'a> {
+    pub(super) objects: Vec<IndicatorObject<'a>>,
+    /// The context values that no single observable represents.
+    pub(super) context: Vec<&'a Indicator>,
+    /// The index of each observable in `objects`.
+    observables: BTreeMap<Uuid, usize>,
+}
+
+impl IndicatorObject<'_> {
+    /// Returns the STIX ID.
+    #[must_use]
+    pub fn id(&self) -> String {
+        format!("{}--{}", self.kind, self.uuid)
     }
 
-    let groups = publication.indicators();
-    let removed = history.removed(ElementKind::Indicator, |uuid| groups.contains_key(uuid));
-    let all = groups.keys().chain(&removed);
-    all.map(|uuid| revision_of(history, *uuid, groups.contains_key(uuid)))
-        .max()
-        .unwrap_or(history.last())
+    pub(super) fn render(
+        &self,
+        objects: &ObjectListBuilder<'_>,
+        publication: Publication<'_>,
+    ) -> Value {
+        let modified = publication.history.version(self.revision);
+        let fields = match &self.content {
+            Content::Live(item) => indicator(publication, item, self.uuid, self.revision),
+            Content::Withdrawn => withdrawn(publication, self.uuid),
+            Content::Observable(item, value) => {
+                return observable(objects, self.id(), item, value, modified);
+            }
+        };
+        objects.complete(self.kind, self.uuid, modified, fields)
+    }
 }
 
-/// Appends the objects for all current and removed indicators in the order of their UUIDs, and their IDs to `refs`.
-///
-/// Returns the context values that no single observable represents.
-pub(super) fn add<'a>(
-    objects: &mut ObjectListBuilder<'_>,
-    publication: Publication<'a>,
-    refs: &mut Vec<Value>,
-) -> Vec<&'a Indicator> {
-    let Publication { alert, history, .. } = publication;
-    let mut context = BTreeSet::new();
-    let mut others = Vec::new();
-    let groups = publication.indicators();
-    for (&uuid, group) in &groups {
-        let revision = revision_of(history, uuid, true);
-        let Some(item) = publication.representative(group, history.time_of(revision)) else {
-            continue;
-        };
-        let is_context = alert.is_context(item);
-        if is_context && !publication.is_cancelled() {
-            let values = observables(item);
-            let is_plain = ValueType::of(&item.kind).is_some()
-                && matches!(&values[..], [only] if fields(only).is_some());
-            if !is_plain {
-                others.push(item);
-            }
+impl<'a> Indicators<'a> {
+    pub(super) fn of(publication: Publication<'a>) -> Indicators<'a> {
+        let Publication { alert, history, .. } = publication;
+        let mut all = Indicators::default();
+        let groups = publication.indicators();
+        for (&uuid, group) in &groups {
+            let revision = revision_of(history, uuid, true);
+            let Some(item) = publication.representative(group, history.time_of(revision)) else {
+                continue;
+            };
 
-            let version = history.version(revision);
-            for value in &values {
-                if context.insert(value.clone()) {
-                    refs.extend(observable(objects, publication, item, value, version));
+            if publication.is_cancelled() {
+                all.add(uuid, revision, Content::Withdrawn);
+            } else if alert.is_context(item) {
+                all.add_context(publication, item, revision);
+                // An earlier revision may have served the value as a live indicator.
+                if revision > 0 {
+                    all.add(uuid, revision, Content::Withdrawn);
+                }
+            } else {
+                all.add(uuid, revision, Content::Live(item));
+            }
+        }
+
+        for uuid in history.removed(ElementKind::Indicator, |uuid| groups.contains_key(uuid)) {
+            all.add(uuid, revision_of(history, uuid, false), Content::Withdrawn);
+        }
+        all
+    }
+
+    fn add(&mut self, uuid: Uuid, revision: usize, content: Content<'a>) {
+        self.objects.push(IndicatorObject {
+            kind: "indicator",
+            uuid,
+            revision,
+            content,
+        });
+    }
+
+    /// Adds the observables of a context value. Their IDs derive from their values, because they cannot be updated.
+    fn add_context(&mut self, publication: Publication<'a>, item: &'a Indicator, revision: usize) {
+        let values = observables(item);
+        let is_plain = ValueType::of(&item.kind).is_some()
+            && matches!(&values[..], [only] if observable_type(only).is_some());
+        if !is_plain {
+            self.context.push(item);
+        }
+
+        for value in values {
+            let Some(kind) = observable_type(&value) else {
+                continue;
+            };
+            let key = format!("observable {} {value}", value.type_name());
+            let object = IndicatorObject {
+                kind,
+                uuid: publication.uuid(ElementKind::Indicator, &key),
+                revision,
+                content: Content::Observable(item, Box::new(value)),
+            };
+
+            // The oldest indicator that has the value dates it, so that no removal moves it behind a client's cursor.
+            match self.observables.get(&object.uuid) {
+                Some(&index) if revision < self.objects[index].revision => {
+                    self.objects[index] = object
+                }
+                Some(_) => {}
+                None => {
+                    self.observables.insert(object.uuid, self.objects.len());
+                    self.objects.push(object);
                 }
             }
         }
-
-        let fields = if !is_context && !publication.is_cancelled() {
-            indicator(publication, item, uuid, revision)
-        } else if publication.is_cancelled() || revision > 0 {
-            // An earlier revision may have served the value as a live indicator.
-            withdrawn(publication, uuid)
-        } else {
-            continue;
-        };
-        refs.push(objects.add_element("indicator", uuid, true, fields));
     }
-
-    for uuid in history.removed(ElementKind::Indicator, |uuid| groups.contains_key(uuid)) {
-        refs.push(objects.add_element("indicator", uuid, false, withdrawn(publication, uuid)));
-    }
-
-    others
 }
 
-/// Returns the type and properties of the cyber-observable object (STIX 2.1 section 6) for a value.
-fn fields(value: &Observable) -> Option<Value> {
-    Some(match value {
+/// Returns the type of the cyber-observable object (STIX 2.1 section 6) for a value, if it has one.
+fn observable_type(value: &Observable) -> Option<&'static str> {
+    match value {
         Observable::Address(_) | Observable::Network(_) | Observable::Url(_) => {
-            json!({"type": value.type_name(), "value": value.to_string()})
+            Some(value.type_name())
         }
-        Observable::Domain(name) => json!({"type": "domain-name", "value": name}),
-        Observable::Email(address) => json!({"type": "email-addr", "value": address}),
-        Observable::FileName(name) => json!({"type": "file", "name": name}),
-        Observable::Hash(algorithm, hash) => {
-            json!({"type": "file", "hashes": {hash_name(algorithm.as_str())?.trim_matches('\''): hash}})
-        }
-    })
+        Observable::Domain(_) => Some("domain-name"),
+        Observable::Email(_) => Some("email-addr"),
+        Observable::FileName(_) => Some("file"),
+        Observable::Hash(algorithm, _) => hash_name(algorithm.as_str()).map(|_| "file"),
+    }
 }
 
-/// Appends an observable and returns its ID, which derives from the value because observables cannot be updated.
 fn observable(
-    objects: &mut ObjectListBuilder<'_>,
-    publication: Publication<'_>,
+    objects: &ObjectListBuilder<'_>,
+    id: String,
     item: &Indicator,
     value: &Observable,
     modified: WallMs,
-) -> Option<Value> {
-    let mut object = fields(value)?;
-    let uuid = publication.uuid(
-        ElementKind::Indicator,
-        &format!("observable {} {value}", value.type_name()),
-    );
-    object["id"] = format!("{}--{uuid}", object["type"].as_str()?).into();
+) -> Value {
+    let mut object = json!({"type": observable_type(value)});
+    match value {
+        Observable::FileName(name) => object["name"] = json!(name),
+        Observable::Hash(algorithm, hash) => {
+            let name = hash_name(algorithm.as_str()).unwrap_or_default();
+            object["hashes"] = json!({name.trim_matches('\''): hash});
+        }
+        _ => object["value"] = value.to_string().into(),
+    }
+
+    object["id"] = id.into();
     object["spec_version"] = "2.1".into();
     object["object_marking_refs"] = objects.markings.clone().into();
     object["extensions"] = extension(json!({
         "modified": modified, "comment": item.comment, "first_seen": item.first_seen, "last_seen": item.last_seen,
     }));
-    Some(objects.push(Cow::Owned(strip_empty(object))))
+    strip_empty(object)
 }
 
 fn indicator(publication: Publication<'_>, item: &Indicator, uuid: Uuid, revision: usize) -> Value {
