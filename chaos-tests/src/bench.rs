@@ -16,6 +16,7 @@ mod members;
 mod mesh_scale;
 mod nats;
 mod nats_client;
+mod old_list;
 mod report;
 mod restart;
 mod search;
@@ -60,6 +61,8 @@ pub enum Scenario {
     Heal,
     /// One node with five years of feeds: import, disk, memory, restart, search, feed polls, backup and rebuild.
     Search,
+    /// TAXII pages of a list with 96,000 former values: CPU and memory.
+    OldList,
     /// All of the above.
     All,
     /// Traffic per delivery and idle traffic in simulated meshes of several sizes and topologies.
@@ -274,6 +277,14 @@ impl Bench<'_> {
                 self.options.search_alerts
             );
             figures.extend(search::measure(self)?);
+        }
+
+        if self.options.includes(Scenario::OldList) {
+            println!(
+                "old-list: TAXII pages of a list with {} former values",
+                old_list::FORMER_VALUES
+            );
+            figures.extend(self.with_lab(&MEMBERS[..1], old_list::measure)?);
         }
 
         if self.options.includes(Scenario::Heal) {

@@ -146,6 +146,12 @@ pub enum Figure {
     BackupDisk,
     /// Peak growth of the node directory during that rebuild.
     RebuildDisk,
+    /// CPU time of the first TAXII page of an old list after a restart.
+    ListFirstPageCpu,
+    /// Mean CPU time of the following pages.
+    ListPageCpu,
+    /// Peak resident memory of the node that serves these pages.
+    ListMemory,
 }
 
 /// The variant of the `worked` benchmark to which a figure belongs.
@@ -262,6 +268,9 @@ impl Figure {
             Figure::RebuildMemory => ("search", "peak memory of a rebuild", "MB"),
             Figure::BackupDisk => ("search", "extra disk for a verified backup", "MB"),
             Figure::RebuildDisk => ("search", "extra disk for a rebuild", "MB"),
+            Figure::ListFirstPageCpu => ("old-list", "CPU, first TAXII page", "ms"),
+            Figure::ListPageCpu => ("old-list", "CPU, later TAXII page", "ms"),
+            Figure::ListMemory => ("old-list", "peak memory", "MB"),
         };
 
         FigureSpec {
