@@ -3,6 +3,7 @@
 use serde_json::json;
 use vatra_api_types::ServiceError;
 use vatra_formats::export::{History, Publication, Publisher};
+use vatra_formats::identity::is_list;
 use vatra_projection::listing::{Corrections, Revision};
 use vatra_projection::views::Detail;
 use vatra_projection::views::exports::{ContentRows, Horizon, Residue, RevisionRow};
@@ -321,7 +322,7 @@ fn revisions_of(
 ///
 /// Age is measured at the latest revision, so that a document changes only together with its version.
 fn horizon<'a>(alert: &'a AlertView, revisions: &[Revision]) -> Option<Horizon<'a>> {
-    if !alert.external_id.as_ref()?.starts_with("list:") {
+    if !is_list(alert.external_id.as_ref()?) {
         return None;
     }
 
