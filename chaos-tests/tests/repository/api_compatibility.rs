@@ -40,6 +40,14 @@ fn removed_route_is_refused() {
 }
 
 #[test]
+fn changed_role_is_refused() {
+    assert_eq!(
+        changes_after("/paths/~1alerts/post/x-vatra-role", json!("admin")),
+        ["post /alerts: x-vatra-role changed"]
+    );
+}
+
+#[test]
 fn removed_parameter_is_refused() {
     assert_eq!(
         changes_after("/paths/~1alerts/post/parameters/0/in", json!("header")),
@@ -168,6 +176,7 @@ fn changes_after(pointer: &str, value: Value) -> Vec<String> {
 fn example() -> Value {
     json!({
         "paths": {"/alerts": {"post": {
+            "x-vatra-role": "contributor",
             "parameters": [{"in": "query", "name": "limit", "required": false, "schema": {"type": "integer"}}],
             "requestBody": {
                 "required": false,

@@ -23,6 +23,13 @@ pub(super) fn breaking_changes(old: &Value, new: &Value) -> Vec<String> {
                 continue;
             };
 
+            // Generated clients name their methods after the ID, and existing tokens have a fixed role.
+            for key in ["operationId", "security", "x-vatra-role"] {
+                if old_operation[key] != new_operation[key] {
+                    changes.push(format!("{at}: {key} changed"));
+                }
+            }
+
             changes.extend(comparison.compare_parameters(&at, old_operation, new_operation));
             changes.extend(comparison.compare_messages(&at, old_operation, new_operation));
         }
