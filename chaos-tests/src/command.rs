@@ -25,7 +25,7 @@ use crate::netns;
 pub enum ChaosCommand {
     /// Run scenarios in the simulator or on real processes.
     ///
-    /// Exit codes: 0 pass, 1 safety violation (an invariant failed), 2 liveness violation (the mesh did not converge),
+    /// Exit codes: 0 pass, 1 safety violation (an invariant failed), 2 liveness violation (no convergence, or a missed latency target),
     /// 3 void (the faults did not take effect), 4 harness error or interruption, 141 standard output was closed early.
     Run(RunArgs),
     /// Check the recorded history of a run on real processes.

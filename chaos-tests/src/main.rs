@@ -22,7 +22,7 @@ enum Command {
     Bench(bench::Options),
     /// Run the deterministic simulator on random seeds, and debug its failures.
     ///
-    /// Exit codes: 0 pass, 1 safety violation (an invariant failed), 2 liveness violation (the mesh did not converge),
+    /// Exit codes: 0 pass, 1 safety violation (an invariant failed), 2 liveness violation (no convergence, or a missed latency target),
     /// 3 void (the faults did not take effect), 4 harness error (an invalid file, an unknown key or a panic in the
     /// harness), 141 standard output was closed early.
     #[command(subcommand)]

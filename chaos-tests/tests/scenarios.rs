@@ -771,3 +771,22 @@ fn missed_latency_target_names_an_entry_to_trace() {
         assert_eq!(trace.matches("durable at").count(), 3, "{report}{trace}");
     }
 }
+
+#[test]
+fn recovery_from_a_swizzle_is_timed_from_its_reconnections() {
+    let dir = dir();
+    let path = dir.path().join("swizzle.toml");
+    let swizzle = "{ at = '1s', do = 'swizzle', for = '8s' }";
+    let clock = "{ at = '1s', do = 'clock', node = 'n3', jump = '1ms', for = '2s' }";
+
+    for (other, limit, exit_code) in [("", "25ms", 2), (clock, "3s", 0)] {
+        let scenario = format!(
+            "schema = 1\nname = 'x'\nduration = '10s'\nmesh.nodes = 3\nworkload.alerts = '3/s'\n\
+             core.keep_broken = []\nexpect.converge_after_heal = '<= {limit}'\nstep = [{swizzle}, {other}]"
+        );
+        fs::write(&path, scenario).expect("the file is writable");
+
+        let output = chaos(&["run", text(&path)]);
+        assert_eq!(output.status.code(), Some(exit_code), "{}", stdout(&output));
+    }
+}

@@ -184,7 +184,7 @@ const KEYS: &[(&str, &str)] = &[
     ),
     (
         "core.keep_broken",
-        "nodes that the harness isolates until the core has converged (default: random)",
+        "nodes that the harness isolates until the core has converged (default: random, or none with a propagation or convergence target)",
     ),
     ("expect", "requirements in addition to the invariants"),
     (
@@ -197,7 +197,7 @@ const KEYS: &[(&str, &str)] = &[
     ),
     (
         "expect.local_write_p99",
-        "p99 latency from a write to its acknowledgement",
+        "p99 latency from a write to its response, which may be a refusal",
     ),
     (
         "expect.propagation_p50",

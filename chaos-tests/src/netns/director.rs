@@ -554,10 +554,14 @@ impl Director {
         let action = &step.action;
         let nodes = self.nodes_of(&step.action);
         run.note(step.brief());
-        run.record(Event::Step(StepInterval::of(step, now_ms)));
 
         let rng = run.rng(&format!("{} at {now_ms}", action.brief()));
-        match (switches(step, &nodes, &self.names, &self.wan, rng), action) {
+        let cuts = switches(step, &nodes, &self.names, &self.wan, rng);
+        let interval =
+            StepInterval::of(step, now_ms).with_reconnections(cuts.as_deref().unwrap_or_default());
+        run.record(Event::Step(interval));
+
+        match (cuts, action) {
             (Some(cuts), _) => {
                 for switch in cuts {
                     self.schedule(now_ms + switch.after_ms, Task::Switch(fault_id, switch));

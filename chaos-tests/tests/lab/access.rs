@@ -418,7 +418,7 @@ fn node_survives_malformed_http() -> anyhow::Result<()> {
         Content-Type: application/x-ndjson\r\nContent-Length: 300000\r\n\r\n{}",
         "x".repeat(250_000)
     );
-    let long_header = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "a".repeat(500_000));
+    let long_header = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "a".repeat(16 * 1024 + 1));
     for bytes in [
         &b"\x16\x03\x01\x02\x00\x01\x00"[..],
         b"GET",

@@ -209,6 +209,17 @@ pub struct Expect {
     pub metrics: Vec<(String, Comparison<f64>)>,
 }
 
+impl Expect {
+    /// Returns whether any target limits the time until a write arrives at other nodes.
+    #[must_use]
+    pub fn limits_delivery_time(&self) -> bool {
+        self.converge_after_heal.is_some()
+            || self.converge_after_own_heal.is_some()
+            || self.propagation_p50.is_some()
+            || self.propagation_p99.is_some()
+    }
+}
+
 impl Scenario {
     /// Parses and validates the text of a scenario file. `name` is the file name used in errors.
     ///

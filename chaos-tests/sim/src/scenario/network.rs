@@ -32,7 +32,7 @@ pub trait Network {
 pub struct Switch {
     /// Time since the start of the step, in milliseconds.
     pub after_ms: u64,
-    is_cut: bool,
+    pub(super) is_cut: bool,
     directions: Vec<Direction>,
 }
 

@@ -309,6 +309,8 @@ impl Resolver<'_> {
         match &self.scenario.core.keep_broken {
             Some(Nodes::Named(names)) => names.clone(),
             Some(other) => self.retain_while_connected(choose(&mut rng, other, &honest)),
+            // The time in isolation would count as latency, although no step asked for it.
+            None if self.scenario.expect.limits_delivery_time() => Vec::new(),
             None => {
                 let most = (honest.len().max(1) - 1) / 2;
                 let count = rng.below(most as u64 + 1) as usize;

@@ -8,6 +8,7 @@ pub use vatra_timeline::Sample;
 
 use super::format::quantity::Span;
 use super::format::verbs::{Action, Lasting, ROWS};
+use super::network::Switch;
 use super::plan::Occurrence;
 
 /// The interval of a step on the timeline.
@@ -21,6 +22,9 @@ pub struct StepInterval {
     pub to_ms: Option<u64>,
     /// Whether the end of the interval heals a fault.
     pub heals: bool,
+    /// Times in milliseconds at which a `swizzle` reconnects a node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reconnections_ms: Vec<u64>,
 }
 
 impl StepInterval {
@@ -41,13 +45,38 @@ impl StepInterval {
             from_ms: now_ms,
             to_ms,
             heals,
+            reconnections_ms: Vec::new(),
         }
+    }
+
+    /// Records the reconnections among the step's `switches`.
+    ///
+    /// Those of a `flap` are omitted: they are so frequent that they would hide every other recovery.
+    #[must_use]
+    pub fn with_reconnections(mut self, switches: &[Switch]) -> StepInterval {
+        if self.verb() == "swizzle" {
+            for switch in switches.iter().filter(|switch| !switch.is_cut) {
+                self.reconnections_ms.push(self.from_ms + switch.after_ms);
+            }
+        }
+
+        self
     }
 
     /// Returns the verb of the step.
     #[must_use]
     pub fn verb(&self) -> &str {
         self.description.split(' ').next().unwrap_or_default()
+    }
+
+    /// Returns whether the end of the step can let waiting writes through. A wrong clock holds none back.
+    fn may_unblock(&self) -> bool {
+        self.heals && self.verb() != "clock"
+    }
+
+    /// Returns whether the step is a `heal` that is not limited to some nodes or links.
+    fn heals_everything(&self) -> bool {
+        self.description == "heal"
     }
 
     /// Returns whether the step starts a fault that does not end by itself.
@@ -130,7 +159,7 @@ impl Timings {
     /// Returns `None` if no step healed anything.
     #[must_use]
     pub fn after_own_heal(&self) -> Option<Vec<Delivery>> {
-        let heals = self.steps.iter().filter(|step| step.heals);
+        let heals = self.steps.iter().filter(|step| step.may_unblock());
         let at_us = heals.filter_map(|step| self.end_us(step)).max()?;
         Some(
             self.deliveries
@@ -149,13 +178,17 @@ impl Timings {
         let mut needs_final_heal = false;
         for step in &self.steps {
             // A new member can receive nothing before it joins.
-            if step.heals || step.verb() == "join" {
+            if step.may_unblock() || step.verb() == "join" {
                 heals_us.extend(self.end_us(step));
+            }
+
+            for &at_ms in &step.reconnections_ms {
+                heals_us.insert(at_ms.min(self.final_heal_ms) * 1_000);
             }
 
             if step.needs_heal() {
                 needs_final_heal = true;
-            } else if matches!(step.verb(), "heal" | "start" | "power_on") {
+            } else if step.heals_everything() {
                 needs_final_heal = false;
             }
         }
@@ -172,9 +205,13 @@ impl Timings {
         self.deliveries.iter().filter_map(since_heal).collect()
     }
 
-    /// Returns the time at which `step` ended. The final heal ends a step that would last longer.
+    /// Returns the time at which `step` ended. A `heal` or the final heal ends a step that would last longer.
     fn end_us(&self, step: &StepInterval) -> Option<u64> {
-        Some(step.to_ms?.min(self.final_heal_ms) * 1_000)
+        // A quarantine is a rule and no fault, so a heal does not end it.
+        let mut later = self.steps.iter().filter(|it| it.from_ms > step.from_ms);
+        let next_heal = later.find(|it| it.heals_everything() && step.verb() != "quarantine");
+        let healed_ms = next_heal.map_or(self.final_heal_ms, |heal| heal.from_ms);
+        Some(step.to_ms?.min(healed_ms) * 1_000)
     }
 
     /// Returns the name and the p50, p99 and maximum of each kind of latency.
@@ -275,6 +312,27 @@ mod tests {
             "{ at = '20s', do = 'join', node = 'n2' }",
         ] {
             assert_eq!(recovery_s(&[CUT_UNTIL_5S, other], 21), 1, "{other}");
+        }
+    }
+
+    #[test]
+    fn step_that_blocks_nothing_by_its_end_does_not_restart_a_recovery() {
+        let cut = "{ at = '1s', do = 'cut', link = '*', for = '6s' }";
+        let clock = "{ at = '2s', do = 'clock', node = 'n1', jump = '1ms', for = '6s' }";
+        let heal = "{ at = '5s', do = 'heal' }";
+
+        assert_eq!(recovery_s(&[cut, clock], 9), 2);
+        assert_eq!(recovery_s(&[cut, heal], 9), 4);
+    }
+
+    #[test]
+    fn partial_heal_leaves_other_faults_to_the_final_heal() {
+        let cut = "{ at = '1s', do = 'cut', link = '*' }";
+        for partial in [
+            "{ at = '5s', do = 'start', node = 'n1' }",
+            "{ at = '5s', do = 'heal', link = 'n2->n1' }",
+        ] {
+            assert_eq!(recovery_s(&[cut, partial], 21), 1, "{partial}");
         }
     }
 

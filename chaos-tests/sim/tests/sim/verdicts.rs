@@ -358,6 +358,17 @@ fn report_lists_role_of_every_node() {
 }
 
 #[test]
+fn harness_isolates_no_random_node_under_a_propagation_target() {
+    let text =
+        "schema = 1\nname = 'x'\nduration = '9s'\nmesh.nodes = 5\nexpect.propagation_p99 = '<= 1s'";
+    let scenario = Scenario::read("x", text).expect("the scenario is valid");
+
+    for seed in 0..20 {
+        assert!(Plan::new(&scenario, seed).keep_broken.is_empty(), "{seed}");
+    }
+}
+
+#[test]
 fn random_fault_selection_leaves_connected_core() {
     let mut scenario = scenario("");
     scenario.core.keep_broken = None;

@@ -281,6 +281,7 @@ fn repetition_is_allowed_only_until_the_site_has_been_calm() {
             from_ms: killed_at * 1_000,
             to_ms: Some(60_000),
             heals: true,
+            reconnections_ms: Vec::new(),
         });
         let events = vec![(2, post()), (killed_at, kill), (61, post())];
         assert_eq!(check_ending(events), expected);
@@ -384,6 +385,7 @@ fn slow_recovery_from_a_step_misses_the_latency_target() {
             from_ms: 0,
             to_ms: Some(3_000),
             heals: true,
+            reconnections_ms: Vec::new(),
         };
         let arrived = read(1, Reader::Subscriber(0), "e", alert(1, &[], false));
         let agreed = Event::Agreed {

@@ -827,3 +827,13 @@ fn repetitions_beyond_the_limit_are_rejected() {
         assert!(error.to_string().contains("20000 repetitions"), "{error}");
     }
 }
+
+#[test]
+fn convergence_target_with_data_loss_is_rejected() {
+    let wipe = format!("{SMALL}[[step]]\nat = '1s'\ndo = 'wipe_disk'\nnode = 'random'\n");
+    read(&wipe);
+
+    let text = format!("{wipe}[expect]\nconverge_after_heal = '<= 1s'");
+    let error = Scenario::read("x.toml", &text).expect_err("the target cannot be timed");
+    assert!(error.to_string().contains("lost data"), "{error}");
+}

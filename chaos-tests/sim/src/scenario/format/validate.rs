@@ -40,7 +40,33 @@ impl Scenario {
 
         trace::events(self)?;
         self.validate_steps()?;
+        self.validate_recovery_targets()?;
         self.validate_repetitions()
+    }
+
+    /// Rejects a convergence target if a step discards stored writes, because only their first arrival is timed.
+    fn validate_recovery_targets(&self) -> Result<(), FileError> {
+        let expect = &self.expect;
+        if expect.converge_after_heal.is_none() && expect.converge_after_own_heal.is_none() {
+            return Ok(());
+        }
+
+        for (index, step) in self.steps.iter().enumerate() {
+            if matches!(
+                step.action,
+                Action::WipeDisk { .. }
+                    | Action::Restore { .. }
+                    | Action::RestoreDisk { .. }
+                    | Action::Truncate { .. }
+            ) {
+                let key = format!("step[{}]", index + 1);
+                let message = "a convergence target cannot time the recovery of lost data; \
+                               in the simulator, use a \"check\" step with \"within\"";
+                return Err(FileError::at(key.as_str(), message.to_owned()));
+            }
+        }
+
+        Ok(())
     }
 
     /// Checks that no seed can exceed [`OCCURRENCES_MAX`], beyond which faults would be omitted.

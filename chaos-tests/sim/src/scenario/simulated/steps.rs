@@ -17,8 +17,6 @@ impl Simulation {
     pub(super) fn begin(&mut self, occurrence: Occurrence) {
         let fault_id = self.next_fault_id();
         self.log(&occurrence.brief());
-        self.bands
-            .push(StepInterval::of(&occurrence, self.world.now_ms()));
         if let Some(duration) = occurrence.duration {
             let at = self.world.now_ms() + duration.ms();
             self.schedule(at, Task::End(fault_id));
@@ -32,6 +30,9 @@ impl Simulation {
             &self.world,
             self.step_rng(&action),
         );
+        let interval = StepInterval::of(&occurrence, self.world.now_ms())
+            .with_reconnections(cuts.as_deref().unwrap_or_default());
+        self.bands.push(interval);
         self.active_steps.insert(fault_id, occurrence);
 
         let Some(cuts) = cuts else {
