@@ -262,6 +262,35 @@ fn unchanged_list_does_not_age_and_needs_no_further_review() -> Result<()> {
 }
 
 #[test]
+fn rejected_version_is_not_resubmitted_but_its_ageing_list_is_reported() -> Result<()> {
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
+    let server = Server::start()?;
+    serve_list(&server, 0..1);
+    add_list(&lab, &server, "--review")?;
+    lab.run(0, "inbox release --from feed")?;
+
+    serve_list(&server, 0..2);
+    poll(&lab, 0, "feed")?;
+    let submission = text(&pending(&lab)?[0], "id");
+    lab.run(0, &format!("inbox reject {submission} --reason Wrong"))?;
+    assert!(!reports(&lab, "source-ageing")?);
+
+    lab.node_mut(0).stop()?;
+    if !set_clock(lab.node_mut(0), "+31d") {
+        return Ok(());
+    }
+    lab.start(0)?;
+    poll(&lab, 0, "feed")?;
+    assert!(pending(&lab)?.is_empty());
+    assert!(reports(&lab, "source-ageing")?);
+
+    add_list(&lab, &server, "--review")?;
+    lab.run(0, "inbox release --from feed")?;
+    assert!(!reports(&lab, "source-ageing")?);
+    Ok(())
+}
+
+#[test]
 fn doctor_names_the_source_of_a_truncated_event_until_it_fits() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;

@@ -10,6 +10,9 @@ use vatra_formats::identity::{self, fingerprint};
 use vatra_protocol::WallMs;
 use vatra_schema::view::AlertView;
 
+/// Interval at which a list is delivered even if it has not changed, so that its values do not age: one week.
+const LIST_REFRESH_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
+
 /// The condition of a conditional request (RFC 9110, section 8.8).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Validator {
@@ -38,7 +41,7 @@ pub struct Inventory {
     pub(crate) documents: BTreeMap<u64, Known>,
     /// Items that have left their document. They are absent unless a complete listing has them in another one.
     pub(crate) departed: BTreeSet<u64>,
-    /// The time at which the versions were last forgotten.
+    /// The time at which a list was last delivered.
     ///
     /// It deliberately has no default. An inventory of version 0.1.0 is therefore rebuilt, which repairs large alerts.
     pub(crate) refreshed_at: WallMs,
@@ -61,8 +64,8 @@ impl RecoveredItem {
         let latest = marked.max_by_key(|state| state.number)?;
         let mut mark = Mark::decode(latest.document.as_deref()?)?;
 
-        // The previous poller may have run version 0.1.0, which missed changes to such alerts.
-        if !alert.parts.is_empty() {
+        // Version 0.1.0 missed changes to alerts with parts, and concurrent imports can leave a mixture of versions.
+        if !alert.parts.is_empty() || alert.version.len() > 1 {
             mark.version = 0;
         }
 
@@ -128,16 +131,10 @@ impl Inventory {
         };
     }
 
-    /// Forgets all versions, so that every item is downloaded and delivered again.
-    pub(crate) fn refresh(&mut self, now: WallMs) {
-        self.refreshed_at = now;
-        self.validators.clear();
-        for known in self.documents.values_mut() {
-            known.version = 0;
-            for version in known.items.values_mut() {
-                *version = 0;
-            }
-        }
+    /// Returns whether a list must be delivered again even if it has not changed.
+    pub(crate) fn needs_refresh(&self, now: WallMs) -> bool {
+        // The difference is absolute, because the clock may have been ahead.
+        now.0.abs_diff(self.refreshed_at.0) >= LIST_REFRESH_INTERVAL_MS
     }
 
     /// Forgets the documents that are not `listed`.

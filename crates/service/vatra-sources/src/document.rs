@@ -26,6 +26,8 @@ pub struct Document {
     pub left_out: BTreeMap<String, usize>,
     /// The value to store with its alerts, for [`Source::recover`](crate::Source::recover).
     pub mark: Option<String>,
+    /// Whether the document is a list that has been delivered before. It then needs no new decision by a person.
+    pub is_repeat: bool,
     /// The version of each item, by the fingerprint of its external ID. It is 0 unless the item is a valid alert.
     pub(crate) versions: BTreeMap<u64, u64>,
     /// Whether every item of the document could be identified.
@@ -79,6 +81,7 @@ impl Document {
                 items,
                 left_out,
                 mark: None,
+                is_repeat: false,
                 versions,
                 is_complete,
             })

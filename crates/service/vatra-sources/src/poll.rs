@@ -31,8 +31,6 @@ const FAILING_TIME_MAX: Duration = Duration::from_secs(30);
 const CONSECUTIVE_ERRORS_MAX: usize = 50;
 /// Interval between checkpoints during a long poll.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval at which a list is delivered even if it has not changed, so that its values do not age: one week.
-const LIST_REFRESH_INTERVAL_MS: u64 = 7 * 24 * 3_600_000;
 /// The ID of the document at the source's own URL.
 const INLINE: u64 = 0;
 
@@ -153,9 +151,8 @@ impl Source {
         }
 
         if self.is_list() {
-            // The difference is absolute, because the clock may have been ahead.
-            if now.0.abs_diff(inventory.refreshed_at.0) >= LIST_REFRESH_INTERVAL_MS {
-                inventory.refresh(now);
+            if inventory.needs_refresh(now) {
+                inventory.validators.clear();
             }
             Arc::make_mut(&mut self.defaults).known_shards = Vec::from_iter(inventory.items());
         }
@@ -247,12 +244,24 @@ impl Source {
             }
         }
 
-        // When a list is divided further, the new shards must receive their values before the old ones lose them.
-        if self.is_list() {
-            document.items.reverse();
+        if !self.is_list() {
+            return self.deliver(document, INLINE, 0, inventory, consumer).await;
         }
 
-        self.deliver(document, INLINE, 0, inventory, consumer).await
+        // A refused item has no version, and is reported again.
+        let known = inventory.documents.get(&INLINE);
+        document.is_repeat = known.is_some_and(|known| known.items == document.versions)
+            && document.versions.values().all(|version| *version != 0);
+        if document.is_repeat && !inventory.needs_refresh(now) {
+            return Ok(());
+        }
+
+        // When a list is divided further, the new shards must receive their values before the old ones lose them.
+        document.items.reverse();
+        self.deliver(document, INLINE, 0, inventory, consumer)
+            .await?;
+        inventory.refreshed_at = now;
+        Ok(())
     }
 
     /// Passes the changed items of `document` to the consumer, and then records it as `version` of the document `id`.
@@ -282,8 +291,7 @@ impl Source {
             };
 
             // The consumer needs all shards of a list to tell whether it was truncated.
-            let is_changed_list = self.is_list() && document.items.iter().any(is_changed);
-            if !is_changed_list {
+            if !self.is_list() {
                 document.items.retain(is_changed);
             }
 

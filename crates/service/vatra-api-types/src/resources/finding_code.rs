@@ -125,6 +125,7 @@ finding_codes! {
     SiteStateLost = "site-state-lost",
     SourceFailing = "source-failing",
     SourceItems = "source-items",
+    SourceAgeing = "source-ageing",
     SourceRenewalDue = "source-renewal-due",
     SourceTruncated = "source-truncated",
     SourcePaused = "source-paused",

@@ -89,6 +89,12 @@ impl Admin {
                 facts.contacts = own_contacts(records, member)?;
                 facts.records_near_limit = records.near_limit(member)?;
                 facts.truncated_imports = records.truncated_imports(member)?;
+                for (name, alert) in admin.sources.oldest_releases() {
+                    if records.is_ageing(alert, facts.at)? {
+                        facts.ageing_lists.push(name);
+                    }
+                }
+
                 facts.newer_records = records.newer_than_node()?;
                 facts.store.has_erased_pages = vatra_projection::rows::garbage(&admin.logs.reader)
                     .is_ok_and(|count| count == u64::MAX);
@@ -231,6 +237,7 @@ impl Admin {
             delays: self.subscriptions.delays(),
             sources: self.sources.list(),
             lists_to_renew: self.sources.due_for_renewal(),
+            ageing_lists: Vec::new(),
             truncated_imports: Default::default(),
             alarm_senders: self.imports.alarm_watch.senders(),
             tokens,

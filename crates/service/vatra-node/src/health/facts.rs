@@ -102,6 +102,8 @@ pub(crate) struct Facts {
     pub sources: Vec<vatra_api_types::SourceStatus>,
     /// The names of the polled lists whose alerts will soon be slow or full.
     pub lists_to_renew: Vec<String>,
+    /// The names of the lists with review whose released version has not been confirmed for long.
+    pub ageing_lists: Vec<String>,
     /// The active alerts that lack indicators because of their limit, by the name of their source.
     pub truncated_imports: BTreeMap<String, Vec<RecordId>>,
     /// The tokens that send alarms to the site, and their refusals. Empty for a stopped node.

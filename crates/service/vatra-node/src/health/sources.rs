@@ -97,6 +97,16 @@ pub(super) fn check_limits(facts: &Facts, findings: &mut Findings) {
         findings.add(finding(Note, Code::SourceRenewalDue, message, remedy).about(name));
     }
 
+    for name in &facts.ageing_lists {
+        let message = format!(
+            "source {name} no longer confirms the version of its list that was released, so those values age and leave \
+             the blocklists"
+        );
+        let remedy = "release the current version from the inbox; if it is not there, add the source again with --replace, \
+                      and with the audience and label that the reviewer chose";
+        findings.add(finding(Note, Code::SourceAgeing, message, remedy).about(name));
+    }
+
     for SourceStatus { name, .. } in &facts.sources {
         let Some(records) = facts.truncated_imports.get(name) else {
             continue;

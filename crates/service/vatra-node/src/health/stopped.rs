@@ -224,6 +224,7 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         delays: Vec::new(),
         sources: Vec::new(),
         lists_to_renew: Vec::new(),
+        ageing_lists: Vec::new(),
         truncated_imports: Default::default(),
         alarm_senders: Default::default(),
         tokens: super::TokenFacts {

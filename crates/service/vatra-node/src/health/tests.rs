@@ -148,6 +148,7 @@ fn healthy() -> Facts {
         delays: Vec::new(),
         sources: Vec::new(),
         lists_to_renew: Vec::new(),
+        ageing_lists: Vec::new(),
         truncated_imports: Default::default(),
         alarm_senders: Default::default(),
         forked_records: Default::default(),

@@ -61,8 +61,16 @@ impl Consumer for Intake<'_> {
             }
         }
 
-        self.inspect_list(&mut items, &mut import).await?;
+        self.inspect_list(&mut items, &mut import, document.is_repeat)
+            .await?;
         let result = import.run(items).await;
+
+        // The inbox forgets its decisions, so a version that a person has rejected would return to it.
+        if document.is_repeat {
+            import.for_review.clear();
+            import.report.counts.submitted = 0;
+            outdated.clear();
+        }
         self.record(&document.name, &import.report);
         result.map_err(store_error)?;
 

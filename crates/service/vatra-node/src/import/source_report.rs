@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{Failure, ImportCounts, NoticeKind, SourceProblem};
-use vatra_protocol::WallMs;
 use vatra_protocol::text::floor_char_boundary;
+use vatra_protocol::{RecordId, WallMs};
 use vatra_site::Subscription;
 use vatra_sources::PollError;
 
@@ -45,6 +45,8 @@ pub(super) struct Report {
     pub(super) problems: Vec<SourceProblem>,
     /// Whether the source is a list whose alerts will soon be slow or full.
     pub(super) needs_renewal: bool,
+    /// For a list with review, the alert that ages first. Polls refresh it only while it has the source's version.
+    pub(super) oldest_release: Option<RecordId>,
 }
 
 /// Returns untrusted `text` as one line of at most `bytes_max` bytes that needs no escapes in JSON.

@@ -2,12 +2,14 @@
 //!
 //! A source is stored, authenticated and assigned to a node like a sink.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vatra_api_types::{
     DocumentFormat, Failure, ServiceError, ServiceErrorKind, SinkCreator, SourceConfig, SourceKind,
     SourceRequest, SourceStatus,
 };
+use vatra_protocol::RecordId;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
@@ -88,18 +90,32 @@ impl Sources {
 
     /// Returns the names of the lists whose alerts will soon be slow or full.
     pub(crate) fn due_for_renewal(&self) -> Vec<String> {
-        let mut names = Vec::new();
+        let mut reports = self.reports();
+        reports.retain(|_, report| report.needs_renewal);
+        reports.into_keys().collect()
+    }
+
+    /// Returns the alert that ages first of each list with review, by the name of its source.
+    pub(crate) fn oldest_releases(&self) -> BTreeMap<String, RecordId> {
+        let reports = self.reports().into_iter();
+        reports
+            .filter_map(|(name, report)| Some((name, report.oldest_release?)))
+            .collect()
+    }
+
+    fn reports(&self) -> BTreeMap<String, Report> {
+        let mut reports = BTreeMap::new();
         self.context.site().read(|state| {
             for (key, source) in &state.subscriptions {
                 if let Some(name) = source_name(key)
-                    && Report::of(source).is_some_and(|report| report.needs_renewal)
+                    && let Some(report) = Report::of(source)
                 {
-                    names.push(name.to_owned());
+                    reports.insert(name.to_owned(), report);
                 }
             }
         });
 
-        names
+        reports
     }
 
     /// Validates a source, and adds or replaces it. Downloads the start of a `document` whose format is not given.

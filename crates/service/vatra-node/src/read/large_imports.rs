@@ -7,7 +7,7 @@ use vatra_api_types::ServiceError;
 use vatra_formats::identity::RELISTED_SUFFIX;
 use vatra_formats::import::exceeds_indicator_limit;
 use vatra_protocol::limits::{EXTERNAL_ID_BYTES_MAX, SECTION_HISTORY_MAX, SECTION_WARNING_PERCENT};
-use vatra_protocol::{Audience, MemberCode, RecordId};
+use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
 use vatra_schema::RecordKind;
 use vatra_schema::fields::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX};
 use vatra_schema::foreign::alert_id;
@@ -19,6 +19,8 @@ use super::visible_records::VisibleRecords;
 
 /// Length of the history of an alert and its parts from which polls and exports become slow.
 const RENEWAL_HISTORY: usize = 2_000_000;
+/// Time without an edit after which a list is reported as ageing: a third of the default lifetime of an address.
+const AGEING_MS: u64 = 30 * 86_400_000;
 /// Minimum number of parts of an alert that has reached the limit of indicators.
 const FULL_ALERT_PARTS_MIN: usize = (INDICATORS_TOTAL_MAX - INDICATORS_FIRST) / INDICATORS_MAX;
 
@@ -119,6 +121,22 @@ impl VisibleRecords<'_> {
         }
 
         Ok(truncated)
+    }
+
+    /// Returns whether the alert `id` of a list is active, and has had no edit for [`AGEING_MS`].
+    pub(crate) fn is_ageing(&self, id: RecordId, now: WallMs) -> anyhow::Result<bool> {
+        if self
+            .row(id)
+            .is_none_or(|row| row.summary.status.is_terminal())
+        {
+            return Ok(false);
+        }
+
+        Ok(match self.views.view(&*self.snapshot()?, id) {
+            Ok(Some(View::Alert(alert))) => alert.modified_at.to_ms().plus(AGEING_MS) < now,
+            // A corrupt record has its own finding.
+            _ => false,
+        })
     }
 
     /// Returns the active alert of `item`, which gets another ID each time that it returns to its source.

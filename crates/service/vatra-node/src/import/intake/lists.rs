@@ -1,16 +1,17 @@
 //! The safeguards of a polled list, whose shards arrive together (ADR 0123).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ImportItem, ImportReport, ItemContent, NoticeKind};
-use vatra_formats::identity::is_list;
+use vatra_formats::identity::{fingerprint, is_list};
+use vatra_protocol::RecordId;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_sources::PollError;
 
 use super::{Intake, store_error};
 use crate::import::pipeline::Import;
-use crate::read::ListShard;
+use crate::read::{ImportScope, ListShard};
 
 /// Number of values that a list can lose without a review, even if they are more than half of it.
 const ABSENT_VALUES_MAX: usize = 10;
@@ -21,6 +22,7 @@ impl Intake<'_> {
         &mut self,
         items: &mut [ImportItem],
         import: &mut Import<'_>,
+        is_repeat: bool,
     ) -> Result<(), PollError> {
         let mut drafts = BTreeMap::new();
         for item in items.iter().filter(|item| is_list(&item.external_id)) {
@@ -46,19 +48,53 @@ impl Intake<'_> {
         self.report.needs_renewal = shards.values().any(ListShard::needs_renewal);
         self.report_lost_edits(&drafts, &shards).await?;
 
+        if self.config.review {
+            let items = drafts.keys().map(|id| fingerprint(id)).collect();
+            self.report.oldest_release = self.oldest_release(items).await?;
+            return Ok(());
+        }
+
         // A truncated download looks like a list that has lost most of its values.
         let before: usize = shards.values().map(|shard| shard.values).sum();
         let after: usize = drafts.values().map(|draft| draft.indicators.len()).sum();
         let lost = before.saturating_sub(after);
         let needs_review = lost > before / 2 && (after == 0 || lost > ABSENT_VALUES_MAX);
-        if needs_review && !self.config.review {
-            let problem = format!(
-                "has shrunk from {before} to {after} values; decide about the removals in the inbox"
-            );
-            self.hold_back_removals(items, import, &problem);
+        if !needs_review {
+            return Ok(());
+        }
+
+        let problem = format!(
+            "has shrunk from {before} to {after} values; decide about the removals in the inbox"
+        );
+        for item in items {
+            if !is_repeat {
+                import.for_review.push(item.clone());
+                import.report.counts.submitted += 1;
+                self.report
+                    .add_problem(NoticeKind::Undecided, &item.external_id, &problem, wall());
+            }
+
+            // The additions apply at once.
+            if let ItemContent::Alert(draft) = &mut item.content {
+                draft.source_partial = true;
+            }
         }
 
         Ok(())
+    }
+
+    /// Returns the active alert of `items` that was edited longest ago, whichever audience its reviewer chose.
+    async fn oldest_release(&self, items: BTreeSet<u64>) -> Result<Option<RecordId>, PollError> {
+        let reader = self.sources.catalog.fully_cleared_reader();
+        let holders = reader
+            .holders(items.clone(), ImportScope::All)
+            .await
+            .map_err(store_error)?;
+
+        let mut alerts = holders.of(items);
+        alerts.retain(|alert| !alert.status.is_terminal() && alert.source() == Some(self.name()));
+        let oldest = alerts.iter().min_by_key(|alert| alert.modified_at);
+        Ok(oldest.map(|alert| alert.id))
     }
 
     /// Reports the edits of people that do not follow their values into new shards.
@@ -95,24 +131,6 @@ impl Intake<'_> {
         }
 
         Ok(())
-    }
-
-    /// Makes the removals from a list wait for review. Its additions apply at once.
-    fn hold_back_removals(
-        &mut self,
-        items: &mut [ImportItem],
-        import: &mut Import<'_>,
-        problem: &str,
-    ) {
-        for item in items {
-            import.for_review.push(item.clone());
-            import.report.counts.submitted += 1;
-            self.report
-                .add_problem(NoticeKind::Undecided, &item.external_id, problem, wall());
-            if let ItemContent::Alert(draft) = &mut item.content {
-                draft.source_partial = true;
-            }
-        }
     }
 }
 
