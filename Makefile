@@ -21,9 +21,9 @@ ENVIRONMENT := source $(SCRIPTS)/environment.sh;
 OUT := $(or $(CARGO_TARGET_DIR),target)
 # Selecting both packages gives every optimised build the same features, so that no dependency is compiled twice.
 BUILD_RELEASE := $(CARGO) build --release --locked -p vatra -p chaos-tests
-# The earlier version that `build-base` builds, and its binary.
+# The earlier version that `build-base` builds, and its binary. The benchmarks recognise an optimised one by its directory.
 BASE_COMMIT = $(shell git rev-parse --verify --quiet "$(BASE)^{commit}")
-BASE_BINARY = $(OUT)/base/$(BASE_COMMIT)/vatra
+BASE_BINARY = $(OUT)/base/$(BASE_COMMIT)/release/vatra
 # The binary that `chaos` mixes with the current one.
 PREVIOUS ?= $(if $(BASE),$(BASE_BINARY))
 
@@ -43,7 +43,7 @@ build-base: ## Build the optimised vatra of BASE=COMMIT once, and print its path
 	@echo $(abspath $(BASE_BINARY))
 
 # Cargo compares modification times, so a shared target directory could mix up the crates of the two versions.
-$(OUT)/base/%/vatra:
+$(OUT)/base/%/release/vatra:
 	$(SCRIPTS)/setup.sh
 	tree=$$(mktemp -d); trap 'rm -rf "$$tree"' EXIT; \
 	git archive $* | tar -x -C "$$tree"; \
