@@ -45,7 +45,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     (
         "vatra-node",
         "protocol schema seal replica bundle formats store stream projection core search transport \
-         site sinks sources api-types config runtime",
+         site sinks sources api-types config runtime founding",
     ),
     (
         "vatra-founding",

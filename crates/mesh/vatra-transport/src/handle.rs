@@ -378,18 +378,28 @@ impl MeshState {
         totals: Arc<Counters>,
     ) -> MeshState {
         MeshState {
-            node,
-            local_address: network.listen,
             tcp_listen_error,
             resolver: network.resolver.clone(),
             proxy_host: network.proxy.as_ref().map(|proxy| proxy.host().clone()),
+            totals,
+            ..MeshState::without_network(node, network.listen)
+        }
+    }
+
+    pub(crate) fn without_network(node: NodeKey, local_address: SocketAddr) -> MeshState {
+        MeshState {
+            node,
+            local_address,
+            tcp_listen_error: None,
+            resolver: Arc::default(),
+            proxy_host: None,
             desired: Mutex::default(),
             changed: Notify::new(),
             links: RwLock::default(),
             failed_dials: Mutex::default(),
             learned_keys: Mutex::default(),
             shared_keys: Mutex::default(),
-            totals,
+            totals: Arc::default(),
             stopped: watch::Sender::new(false),
         }
     }

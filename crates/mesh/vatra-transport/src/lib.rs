@@ -104,6 +104,7 @@ pub use events::{
 };
 pub use handle::{FailedDial, Mesh, PeerSet, SharedKey};
 pub use identity::Identity;
+pub use link::memory::{MemoryEndpoint, MemoryLink};
 pub use link::{LinkInfo, QueueDepth, SendError};
 pub use liveness::LOW_BANDWIDTH_RTT;
 pub use resolver::ResolvedNames;

@@ -19,6 +19,7 @@ use crate::frame::FRAME_HEADER_BYTES;
 use crate::race::LocalEnd;
 use crate::takeovers::Holders;
 
+pub(crate) mod memory;
 pub(crate) mod tasks;
 
 /// Error returned when a frame cannot be queued. The frame is not sent, and catch-up later repairs what the peer

@@ -50,6 +50,7 @@
 //! ```
 
 mod backlog;
+pub mod clock;
 mod cursor;
 mod dedup;
 mod doubt;

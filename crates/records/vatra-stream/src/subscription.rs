@@ -11,15 +11,16 @@ use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, Sleep, sleep_until};
-use vatra_protocol::{Position, WallMs};
+use vatra_protocol::Position;
 use vatra_store::ReadError;
 
 pub use self::receipts::Receipts;
+use crate::clock::wall;
 use crate::cursor::{CursorError, CursorPart, ResumePoint, SavedProgress};
 use crate::dedup::ItemDeduplicator;
 use crate::event::{EncodedEvent, LocalEvent, NodeChange, NodeChangeCounts};
@@ -270,7 +271,7 @@ impl Subscription {
     /// of them has the present state of its record, because the subscriber may already have that state.
     #[must_use]
     pub fn after_failover(mut self) -> Subscription {
-        self.replay = now().0;
+        self.replay = wall().0;
         self.shared.provider.advance_views_to(self.opened_at);
         self
     }
@@ -793,7 +794,7 @@ impl Subscription {
     }
 
     fn encode(&self, event: LocalEvent) -> EncodedEvent {
-        event.encode(|at| self.shared.cursor(at), self.shared.node, now())
+        event.encode(|at| self.shared.cursor(at), self.shared.node, wall())
     }
 }
 
@@ -815,13 +816,6 @@ impl fmt::Debug for Subscription {
             .field("interest", &self.interest)
             .finish_non_exhaustive()
     }
-}
-
-fn now() -> WallMs {
-    let since = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
-    WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::crash_marker;
 use vatra_runtime::startup::crash_marker_path;
 use vatra_runtime::threads::driver::UnscopedRecords;
-use vatra_runtime::threads::node_runtime::{NodeRuntime, start_mesh};
+use vatra_runtime::threads::node_runtime::{NodeRuntime, Platform, start_mesh};
 use vatra_store::{Health, ReadOnlyReason};
 use vatra_stream::{HubStats, StoreId};
 
@@ -64,14 +64,28 @@ impl Node {
     /// # Errors
     /// Fails if the transport cannot listen or the store cannot be opened.
     pub async fn start(
+        config: NodeConfig,
+        version: &'static str,
+        clients: &Handle,
+        registry: &mut Registry,
+    ) -> Result<Node, StartError> {
+        let platform = start_mesh(&config).await.map_err(StartError::Transport)?;
+        Node::start_on(platform, config, version, clients, registry).await
+    }
+
+    /// Like [`Node::start`], on a network and a disk that the caller provides.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be opened.
+    pub async fn start_on(
+        platform: Platform,
         mut config: NodeConfig,
         version: &'static str,
         clients: &Handle,
         registry: &mut Registry,
     ) -> Result<Node, StartError> {
-        let (mesh, events) = start_mesh(&config).await.map_err(StartError::Transport)?;
-        let (runtime, unscoped) = NodeRuntime::start(&config, mesh, events, version, registry)
-            .map_err(StartError::Store)?;
+        let (runtime, unscoped) =
+            NodeRuntime::start(&config, platform, version, registry).map_err(StartError::Store)?;
         let driver = runtime.shared.clone();
 
         vatra_runtime::maintenance::remove_snapshots(&config);

@@ -1,10 +1,12 @@
 //! The process's monotonic and wall clocks, converted to the core's time types.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::RwLock;
+use tokio::time::Instant;
 use vatra_protocol::{MonoMs, WallMs};
 use vatra_replica::{ClockVerdict, Now};
+pub use vatra_stream::clock::wall;
 
 /// Source of [`Now`] values. Monotonic time is measured from the clock's creation.
 #[derive(Clone, Copy, Debug)]
@@ -83,12 +85,4 @@ impl JudgedClock {
     pub fn expiry_time(&self) -> WallMs {
         self.verdict().expiry_time(self.clock.now())
     }
-}
-
-/// Returns the current wall-clock time. A time before the Unix epoch is clamped to the epoch.
-pub fn wall() -> WallMs {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -20,16 +20,16 @@ use crate::metrics::Metrics;
 use crate::metrics::disk_wait::DiskWait;
 use crate::saved_peers::SavedPeers;
 
-/// Opens or creates the node's store and starts a core on it. The core reports its writes to `disk_wait`.
+/// Starts a core on `store`. The core reports its writes to `disk_wait`.
 pub(crate) fn start_core(
     config: &NodeConfig,
+    store: Store,
     metrics: &Metrics,
     disk_wait: Arc<DiskWait>,
     first_start: FirstStart,
     version: &str,
     now: Now,
 ) -> anyhow::Result<(NodeCore, StoreId)> {
-    let store = open_waiting_for_lock(config)?;
     let fence = Fence::load(&fence_path(&config.dir))
         .context("failed to load the fence file, which records the latest start of this node")?;
 
@@ -63,7 +63,8 @@ pub(crate) fn start_core(
 /// Time to wait for another process to release the store. `vatra doctor` briefly opens the store of a stopped node.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn open_waiting_for_lock(config: &NodeConfig) -> Result<Store, OpenError> {
+/// Opens or creates the node's store.
+pub(crate) fn open_waiting_for_lock(config: &NodeConfig) -> Result<Store, OpenError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match open_store(config) {

@@ -13,11 +13,10 @@ use vatra_config::{NodeConfig, PeerDiscovery};
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::Tlp;
-use vatra_transport::{Mesh, MeshEvents};
 
 use crate::threads::driver::DriverInput;
 use crate::threads::mailbox::{Urgency, Weight};
-use crate::threads::node_runtime::{NodeRuntime, start_mesh};
+use crate::threads::node_runtime::{NodeRuntime, Platform, start_mesh};
 
 mod corruption;
 mod revocation;
@@ -29,8 +28,8 @@ pub(super) async fn start(dir: &Path) -> NodeRuntime {
 }
 
 async fn start_with(config: NodeConfig) -> NodeRuntime {
-    let (mesh, events) = start_transport(&config).await;
-    let started = NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default());
+    let platform = start_transport(&config).await;
+    let started = NodeRuntime::start(&config, platform, "test", &mut Registry::default());
     started.expect("node starts").0
 }
 
@@ -38,7 +37,7 @@ async fn start_with(config: NodeConfig) -> NodeRuntime {
 ///
 /// quinn keeps a socket bound until every connection has drained, which can take as long as the idle timeout. Ending
 /// the runtime releases the port, as the exit of a real node does.
-async fn start_transport(config: &NodeConfig) -> (Mesh, MeshEvents) {
+async fn start_transport(config: &NodeConfig) -> Platform {
     static RUNTIMES: Mutex<BTreeMap<SocketAddr, Runtime>> = Mutex::new(BTreeMap::new());
 
     let address = config.mesh.listen;

@@ -6,7 +6,7 @@ mod repair;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -18,6 +18,7 @@ use vatra_protocol::{Class, FieldError, Position, RecordId, WallMs};
 use vatra_schema::change::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::event::DeliveredType;
+use vatra_stream::clock::wall;
 use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 
 use self::repair::Repair;
@@ -83,7 +84,7 @@ impl Report {
         let failing_since = self.failing.as_ref().map(|failure| failure.since);
 
         self.failing = Some(Failure {
-            since: failing_since.unwrap_or_else(now),
+            since: failing_since.unwrap_or_else(wall),
             reason,
             withdrawal: None,
         });
@@ -273,7 +274,8 @@ impl Sink {
                 {
                     self.redeliver(record, &failure, &subscription, progress)
                         .await?;
-                    redeliver_at.insert(record, Instant::now() + redelivery_delay(&failure, now()));
+                    redeliver_at
+                        .insert(record, Instant::now() + redelivery_delay(&failure, wall()));
                 }
             }
 
@@ -521,7 +523,7 @@ impl Sink {
                 .get(&first.record)
                 .map(|it| it.since);
             let is_hopeless = matches!(result, Ok(Err(SendError::Rejected(_))))
-                && rejected_since.is_some_and(|since| since.plus(REJECTION_DOUBT_MS) < now());
+                && rejected_since.is_some_and(|since| since.plus(REJECTION_DOUBT_MS) < wall());
             if !is_hopeless {
                 (self.on_attempt)(Attempt {
                     started,
@@ -619,12 +621,6 @@ fn withdrawal_of(failure: &Failure) -> Option<DeliveredType> {
 
 fn is_cancellation(delivered_type: DeliveredType) -> bool {
     delivered_type.change == Some(EventType::AlertCancelled)
-}
-
-pub(crate) fn now() -> WallMs {
-    WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| {
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-    }))
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use vatra_api_types::{AttentionItem, AttentionKind, Failure, OnShift, TestPage};
 use vatra_protocol::{RecordId, WallMs};
 use vatra_stream::Origin;
+use vatra_stream::clock::wall;
 
 pub use self::closing::{Closing, Outcome, PagedItem};
 use self::content::Composer;
@@ -21,7 +22,6 @@ pub(crate) use self::recipients::check_policy;
 use self::recipients::{BOTH, recipients};
 pub use self::schedule::OpenPages;
 use self::schedule::{Action, Informed, Notice, Page, Schedule};
-use crate::delivery::now;
 use crate::{Report, Sink, SinkConfig};
 
 /// Maximum number of pages in a report, which must fit into the site's state. The others are opened again after a
@@ -181,10 +181,11 @@ impl Pager {
                 || (wants_all && item.kind != AttentionKind::Corrected && item.tlp <= config.tlp)
         });
 
-        self.schedule.follow_clock(now(), std::time::Instant::now());
+        self.schedule
+            .follow_clock(wall(), std::time::Instant::now());
         self.schedule.may_close = !desk.is_partial;
         self.schedule.may_close_inherited = !desk.is_catching_up;
-        let Some(mut notice) = self.schedule.next(&desk.items, now()) else {
+        let Some(mut notice) = self.schedule.next(&desk.items, wall()) else {
             return false;
         };
 
@@ -221,7 +222,7 @@ impl Pager {
         let page = self.schedule.page(&notice);
         let mut is_delivered = true;
         for recipient in recipients {
-            let event = self.composer.compose(&notice, &recipient, now());
+            let event = self.composer.compose(&notice, &recipient, wall());
             let id = event.attribute("id").to_owned();
             if page.accepted.contains(&id) {
                 continue;
@@ -247,7 +248,7 @@ impl Pager {
             }
         }
 
-        self.schedule.finish(&notice, is_delivered, now());
+        self.schedule.finish(&notice, is_delivered, wall());
         if is_delivered && !self.schedule.has_failures() {
             self.errors.failing = None;
         }
@@ -257,7 +258,7 @@ impl Pager {
 
     /// Sends one test page to the primary and one to the backup.
     pub async fn test(&mut self, desk: &DeskState) -> Vec<TestPage> {
-        let WallMs(at) = now();
+        let WallMs(at) = wall();
         let notice = Notice {
             page: format!("test-{at}"),
             action: Action::Test,
@@ -279,7 +280,7 @@ impl Pager {
 
         let mut results = Vec::new();
         for recipient in recipients(&self.composer.config, desk, BOTH) {
-            let event = self.composer.compose(&notice, &recipient, now());
+            let event = self.composer.compose(&notice, &recipient, wall());
             let error = self.sink.send_page(&event, None).await.err();
             results.push(TestPage {
                 duty: recipient.officer.duty,

@@ -9,11 +9,11 @@ use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use ring::hmac;
 use vatra_api_types::SinkPreset;
 use vatra_protocol::FieldError;
+use vatra_stream::clock::wall;
 
 use self::client::HttpClient;
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;
-use crate::delivery::now;
 use crate::message::{Envelope, SendError};
 use crate::template::Template;
 
@@ -184,7 +184,7 @@ impl Webhook {
     ) -> Result<HeaderMap, SendError> {
         // Dots separate the fields of the signed content, so the ID must not contain any.
         let id = message.attribute("id").replace('.', "_");
-        let seconds = now().0 / 1000;
+        let seconds = wall().0 / 1000;
 
         let mut headers = HeaderMap::new();
         let user_agent = concat!("vatra/", env!("CARGO_PKG_VERSION"));

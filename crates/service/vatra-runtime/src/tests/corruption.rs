@@ -560,8 +560,8 @@ async fn store_with_a_log_of_a_later_version_is_refused_by_name_and_kept() {
     store.commit(&commit).expect("store is writable");
     drop(store);
 
-    let (mesh, events) = start_transport(&config).await;
-    let started = NodeRuntime::start(&config, mesh, events, "test", &mut Registry::default());
+    let platform = start_transport(&config).await;
+    let started = NodeRuntime::start(&config, platform, "test", &mut Registry::default());
 
     let now = crate::clock::wall();
     for error in [

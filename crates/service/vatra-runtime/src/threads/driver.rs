@@ -277,6 +277,8 @@ pub(crate) struct Driver {
     next_id: u64,
     /// Number of rounds since the node started.
     rounds: u64,
+    /// Time at which the metrics of the quota are next updated.
+    quota_review_due: Instant,
     /// Position of the last event that is visible to readers.
     published_to: Position,
     /// Inputs for the next round that resulted from carrying out outputs.
@@ -311,6 +313,7 @@ impl Driver {
             importers: HashMap::new(),
             next_id: 0,
             rounds: 0,
+            quota_review_due: Instant::now(),
             published_to,
             late_inputs: Vec::new(),
             announced: AnnouncedState::default(),
@@ -322,41 +325,62 @@ impl Driver {
     pub(crate) fn run(mut self) {
         let mut items = Vec::new();
         self.trust_changed();
-        let mut review_due = Instant::now();
-        while self
-            .shared
-            .mailbox
-            .receive(self.deadline(), ROUND_CHANGES_MAX, &mut items)
+
+        let mailbox = self.shared.mailbox.clone();
+        while mailbox.receive(self.deadline().into_std(), ROUND_CHANGES_MAX, &mut items) {
+            self.step(&mut items);
+        }
+        self.finish();
+    }
+
+    /// Like [`Driver::run`], but waits on Tokio's clock. It calls `after_round` after each round.
+    pub(crate) async fn run_inline(mut self, mut after_round: impl FnMut()) {
+        let mut items = Vec::new();
+        self.trust_changed();
+
+        let mailbox = self.shared.mailbox.clone();
+        while mailbox
+            .receive_async(self.deadline(), ROUND_CHANGES_MAX, &mut items)
+            .await
         {
-            self.round(items.drain(..));
-            self.update_neighbours();
+            self.step(&mut items);
+            after_round();
+        }
+        self.finish();
+    }
 
-            let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-            self.shared
-                .metrics
-                .queued
-                .set(gauge(self.shared.mailbox.len()));
-            self.shared
-                .metrics
-                .rejected_logs
-                .set(gauge(self.core.replica().rejected_logs()));
+    /// Runs one round on `items`, and the housekeeping that is due.
+    fn step(&mut self, items: &mut Vec<DriverInput>) {
+        self.round(items.drain(..));
+        self.update_neighbours();
 
-            let refused = &self.shared.metrics.second_routes_refused;
-            refused.inc_by(
-                self.core
-                    .replica()
-                    .second_routes_refused()
-                    .saturating_sub(refused.get()),
-            );
+        let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
+        self.shared
+            .metrics
+            .queued
+            .set(gauge(self.shared.mailbox.len()));
+        self.shared
+            .metrics
+            .rejected_logs
+            .set(gauge(self.core.replica().rejected_logs()));
 
-            if review_due <= Instant::now() {
-                review_due = Instant::now() + std::time::Duration::from_secs(1);
-                self.shared.metrics.set_quota(self.core.replica());
-            }
+        let refused = &self.shared.metrics.second_routes_refused;
+        refused.inc_by(
+            self.core
+                .replica()
+                .second_routes_refused()
+                .saturating_sub(refused.get()),
+        );
 
-            self.shared.pulse.send_replace(Instant::now());
+        if self.quota_review_due <= Instant::now() {
+            self.quota_review_due = Instant::now() + std::time::Duration::from_secs(1);
+            self.shared.metrics.set_quota(self.core.replica());
         }
 
+        self.shared.pulse.send_replace(Instant::now());
+    }
+
+    fn finish(mut self) {
         // Save the address book before exiting.
         self.neighbours.address_book.expedite();
         self.save_address_book(Instant::now());
@@ -376,13 +400,14 @@ impl Driver {
         self.shared.search.close();
     }
 
-    fn deadline(&self) -> Instant {
+    fn deadline(&self) -> tokio::time::Instant {
+        let now = tokio::time::Instant::now();
         if !self.late_inputs.is_empty() {
-            return Instant::now();
+            return now;
         }
-        self.clock
-            .instant(self.core.deadline(self.clock.now()))
-            .min(Instant::now() + HOUSEKEEPING_INTERVAL)
+
+        let due = self.core.deadline(self.clock.now());
+        self.clock.instant(due).min(now + HOUSEKEEPING_INTERVAL)
     }
 
     fn round(&mut self, items: impl Iterator<Item = DriverInput>) {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use vatra_core::error_chain;
 use vatra_core::serve::{ResponseFrame, estimated_size, serve};
+use vatra_core::{Request, error_chain};
 use vatra_projection::origins::Origins;
 use vatra_projection::views::Views;
 use vatra_protocol::pack::Packer;
@@ -35,19 +35,31 @@ impl Egress {
     pub(crate) fn run(self, serve_queue: &ServeQueue, views: &Views) {
         let mut packer = Packer::new();
         while let Some((peer, request)) = serve_queue.next() {
-            let lane = Lane::of_response(request.class());
-            let _link = trace::link_span(&self.trust, &peer, lane).entered();
+            self.respond(serve_queue, views, &mut packer, peer, request);
+        }
+    }
 
-            match serve(views, &mut packer, request, |packer, frame| {
-                self.send(packer, peer, lane, frame)
-            }) {
-                Ok(None) => serve_queue.done(peer),
-                Ok(Some(rest)) => serve_queue.requeue(peer, rest),
-                Err(error) => {
-                    let name = current_name_of(&self.trust, &peer);
-                    tracing::debug!(peer = %name, error = error_chain(&error), "abandoned catch-up response");
-                    serve_queue.done(peer);
-                }
+    /// Serves one request that was taken from `serve_queue`.
+    pub(crate) fn respond(
+        &self,
+        serve_queue: &ServeQueue,
+        views: &Views,
+        packer: &mut Packer,
+        peer: NodeKey,
+        request: Request,
+    ) {
+        let lane = Lane::of_response(request.class());
+        let _link = trace::link_span(&self.trust, &peer, lane).entered();
+
+        match serve(views, packer, request, |packer, frame| {
+            self.send(packer, peer, lane, frame)
+        }) {
+            Ok(None) => serve_queue.done(peer),
+            Ok(Some(rest)) => serve_queue.requeue(peer, rest),
+            Err(error) => {
+                let name = current_name_of(&self.trust, &peer);
+                tracing::debug!(peer = %name, error = error_chain(&error), "abandoned catch-up response");
+                serve_queue.done(peer);
             }
         }
     }

@@ -40,7 +40,7 @@ pub(crate) async fn run(
                 None => return,
             },
             frame = control.recv() => match frame {
-                Some(frame) => handle_control(frame, &mut ingest, &mailbox).await,
+                Some(frame) => forward_frame(frame, &mut ingest, &mailbox).await,
                 None => return,
             },
         }
@@ -123,7 +123,12 @@ async fn handle_link_event(
     }
 }
 
-async fn handle_control(frame: Frame, ingest: &mut Ingest, mailbox: &Mailbox<DriverInput>) {
+/// Verifies a frame on the current task, and posts its contents like control messages.
+pub(super) async fn forward_frame(
+    frame: Frame,
+    ingest: &mut Ingest,
+    mailbox: &Mailbox<DriverInput>,
+) {
     let node = frame.node;
     for (_, item) in ingest.check(frame) {
         post(mailbox, node, item).await;

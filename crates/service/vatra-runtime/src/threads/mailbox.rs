@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::sync::Notify;
 use vatra_protocol::NodeKey;
 
 /// Priority of a mailbox item. Lower values are received first.
@@ -76,6 +77,8 @@ impl Weight {
 pub struct Mailbox<T> {
     state: Mutex<State<T>>,
     not_empty: Condvar,
+    /// Like `not_empty`, for a consumer that is a task.
+    wake_task: Notify,
     not_full: Condvar,
 }
 
@@ -176,6 +179,7 @@ impl<T> Default for Mailbox<T> {
         Mailbox {
             state: Mutex::new(state),
             not_empty: Condvar::new(),
+            wake_task: Notify::new(),
             not_full: Condvar::new(),
         }
     }
@@ -220,6 +224,7 @@ impl<T> Mailbox<T> {
         drop(state);
         if must_wake {
             self.not_empty.notify_one();
+            self.wake_task.notify_one();
         }
 
         true
@@ -269,10 +274,32 @@ impl<T> Mailbox<T> {
         true
     }
 
+    /// Like [`Mailbox::receive`], but does not block the thread.
+    pub(crate) async fn receive_async(
+        &self,
+        deadline: tokio::time::Instant,
+        changes_max: usize,
+        items: &mut Vec<T>,
+    ) -> bool {
+        let must_wait = {
+            let mut state = self.lock();
+            state.is_reader_asleep = state.is_empty() && !state.is_closed;
+            state.is_reader_asleep
+        };
+        if must_wait {
+            // Paused time would never pass a deadline that keeps being due.
+            let deadline = deadline.max(tokio::time::Instant::now() + Duration::from_millis(1));
+            let _ = tokio::time::timeout_at(deadline, self.wake_task.notified()).await;
+        }
+
+        self.receive(Instant::now(), changes_max, items)
+    }
+
     /// Closes the mailbox to new items. Queued items can still be received.
     pub fn close(&self) {
         self.lock().is_closed = true;
         self.not_empty.notify_all();
+        self.wake_task.notify_one();
         self.not_full.notify_all();
     }
 

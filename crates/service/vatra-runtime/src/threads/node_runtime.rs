@@ -15,6 +15,7 @@ use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::listing::{ClockBounds, Listing};
 use vatra_protocol::Position;
 use vatra_site::{SavedLedger, Site, StoreHistory};
+use vatra_store::{MemoryDisk, Store};
 use vatra_stream::StoreId;
 use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 
@@ -34,11 +35,23 @@ use crate::audit::AuditWriter;
 use crate::clock::{Clock, JudgedClock};
 use crate::metrics::disk_wait::DiskWait;
 use crate::metrics::{Metrics, mesh as mesh_metrics};
-use crate::startup::{fence_path, start_core, start_workers};
+use crate::startup::{fence_path, open_waiting_for_lock, start_core, start_workers};
 use crate::threads::site::SiteHost;
 
+/// The network and the disk on which a node runs (ADR 0124).
+pub struct Platform {
+    /// The transport.
+    pub mesh: Mesh,
+    /// What the transport receives.
+    pub events: MeshEvents,
+    /// A disk that replaces the configured store, for tests in paused time.
+    ///
+    /// With it, the core runs on tasks instead of threads, and nothing scrubs, compacts or indexes the store.
+    pub simulated_disk: Option<MemoryDisk>,
+}
+
 /// Starts the transport. Fails if its port cannot be bound, or if a file of the fallback settings cannot be loaded.
-pub async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, MeshEvents)> {
+pub async fn start_mesh(config: &NodeConfig) -> anyhow::Result<Platform> {
     let mut seed = *config.key.seed();
     let mesh = MeshConfig {
         identity: Identity::from_seed(&mut seed),
@@ -62,7 +75,11 @@ pub async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, MeshEvents
         tracing::warn!(error, "accepting links only over QUIC");
     }
 
-    Ok((mesh, events))
+    Ok(Platform {
+        mesh,
+        events,
+        simulated_disk: None,
+    })
 }
 
 /// The threads and tasks that replicate and store, and the state that they share.
@@ -91,26 +108,18 @@ impl NodeRuntime {
     /// Opens the store and starts the threads. Fails if the store cannot be opened or the node is not admitted.
     pub fn start(
         config: &NodeConfig,
-        mesh: Mesh,
-        events: MeshEvents,
+        platform: Platform,
         version: &str,
         registry: &mut Registry,
     ) -> anyhow::Result<(NodeRuntime, UnscopedRecords)> {
-        let (driver, store_id) = NodeRuntime::assemble(config, &mesh, version, registry)?;
+        let (driver, store_id) = NodeRuntime::assemble(config, &platform, version, registry)?;
+        let mesh = platform.mesh.clone();
         let shared = driver.shared.clone();
         let clock = driver.clock;
         let opened_at = *shared.durable.borrow();
         let (faults, faults_rx) = watch::channel(None);
         let origin_rate = OriginRate::new(config.limits.origin_entries_per_second.into());
-        let (threads, tasks) = start_threads(
-            &shared,
-            &mesh,
-            events,
-            &origin_rate,
-            driver,
-            &faults,
-            config,
-        )?;
+        let (threads, tasks) = start_threads(platform, &origin_rate, driver, &faults, config)?;
 
         let records = UnscopedRecords {
             views: shared.views.clone(),
@@ -139,10 +148,11 @@ impl NodeRuntime {
     /// Opens the store and builds the driver and its shared state, without starting the driver thread.
     pub(crate) fn assemble(
         config: &NodeConfig,
-        mesh: &Mesh,
+        platform: &Platform,
         version: &str,
         registry: &mut Registry,
     ) -> anyhow::Result<(Driver, StoreId)> {
+        let mesh = &platform.mesh;
         let clock = Clock::start();
         let metrics = Arc::new(Metrics::register(registry));
         mesh_metrics::register(registry, mesh.clone());
@@ -158,8 +168,13 @@ impl NodeRuntime {
             _ => FirstStart::Unknown,
         };
         let disk = Arc::new(DiskWait::new(&metrics));
+        let store = match &platform.simulated_disk {
+            Some(disk) => Store::open_memory(disk)?,
+            None => open_waiting_for_lock(config)?,
+        };
         let (mut core, store_id) = start_core(
             config,
+            store,
             &metrics,
             disk.clone(),
             first_start,

@@ -85,6 +85,11 @@ impl ServeQueue {
         None
     }
 
+    /// Returns a request if one is ready.
+    pub(crate) fn try_next(&self) -> Option<(NodeKey, Request)> {
+        self.lock().pop()
+    }
+
     /// Marks the peer's current request as completed or abandoned.
     pub(crate) fn done(&self, peer: NodeKey) {
         let mut state = self.lock();

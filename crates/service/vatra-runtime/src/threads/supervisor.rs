@@ -7,13 +7,15 @@ use std::thread::JoinHandle;
 use anyhow::Context;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use vatra_transport::{Mesh, MeshEvents};
+use vatra_protocol::pack::Packer;
+use vatra_transport::{Frames, MeshEvents};
 
 use crate::metrics::Metrics;
-use crate::threads::driver::{Driver, DriverHandle};
+use crate::threads::driver::Driver;
 use crate::threads::egress::Egress;
 use crate::threads::ingest::Ingest;
 use crate::threads::lifecycle;
+use crate::threads::node_runtime::Platform;
 use crate::threads::rate_limit::OriginRate;
 use crate::threads::search_index::Indexer;
 use crate::threads::site::{erase_claims, forward_claim_changes};
@@ -47,14 +49,19 @@ impl Drop for FaultGuard {
 }
 
 pub(super) fn start_threads(
-    shared: &Arc<DriverHandle>,
-    mesh: &Mesh,
-    events: MeshEvents,
+    platform: Platform,
     origin_rate: &OriginRate,
     driver: Driver,
     faults: &watch::Sender<Option<&'static str>>,
     config: &vatra_config::NodeConfig,
 ) -> anyhow::Result<(Vec<JoinHandle<()>>, JoinSet<()>)> {
+    let shared = &driver.shared.clone();
+    let Platform {
+        mesh,
+        events,
+        simulated_disk,
+    } = platform;
+
     let me = config.certificate.certificate();
     let ingest = || {
         Ingest::new(
@@ -124,6 +131,14 @@ pub(super) fn start_threads(
         Box::pin(erase_claims(shared.clone())),
     );
 
+    if simulated_disk.is_some() {
+        task("the driver task", Box::pin(drive_inline(driver, egress())));
+        for frames in [urgent, bulk] {
+            task("an ingest task", Box::pin(ingest_inline(ingest(), frames)));
+        }
+        return Ok((Vec::new(), tasks));
+    }
+
     let serve_queue = shared.serve_queue.clone();
     let reader = shared.views.reader.clone();
     let ingest_urgent = ingest();
@@ -171,6 +186,32 @@ pub(super) fn start_threads(
     }
 
     Ok((threads, tasks))
+}
+
+/// Does the work of the driver and egress threads on the current task.
+async fn drive_inline(driver: Driver, egress: Egress) {
+    let shared = driver.shared.clone();
+    let mut packer = Packer::new();
+    let serve = || {
+        while let Some((peer, request)) = shared.serve_queue.try_next() {
+            egress.respond(
+                &shared.serve_queue,
+                &shared.views,
+                &mut packer,
+                peer,
+                request,
+            );
+        }
+    };
+    driver.run_inline(serve).await;
+}
+
+/// Does the work of an ingest thread on the current task.
+async fn ingest_inline(mut ingest: Ingest, mut frames: Frames) {
+    let mailbox = ingest.mailbox.clone();
+    while let Some(frame) = frames.recv().await {
+        lifecycle::forward_frame(frame, &mut ingest, &mailbox).await;
+    }
 }
 
 fn spawn(
