@@ -59,6 +59,43 @@ pub(crate) fn source_name(key: &str) -> Option<&str> {
     key.strip_prefix(SOURCE_KEY_PREFIX)
 }
 
+/// What an entry among the site's subscriptions is. The site format stores all of them alike.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// A named subscription, whose events a client fetches.
+    Subscription,
+    /// A sink for the events of records. A sink whose settings are unreadable counts as one.
+    RecordSink,
+    /// A sink for attention items.
+    Pager,
+    /// A sink for the audit log.
+    AuditSink,
+    Source,
+}
+
+impl Kind {
+    /// Returns the kind of the `entry` that has this `key` in the site's state.
+    pub(crate) fn of(key: &str, entry: &Subscription) -> Kind {
+        if entry.secret.is_empty() {
+            return Kind::Subscription;
+        }
+        if source_name(key).is_some() {
+            return Kind::Source;
+        }
+
+        match SinkSummary::of(entry) {
+            Some(summary) if summary.audit => Kind::AuditSink,
+            Some(summary) if summary.pager => Kind::Pager,
+            _ => Kind::RecordSink,
+        }
+    }
+
+    /// Returns whether a node runs the entry, which then has encrypted settings.
+    pub(crate) fn is_connector(self) -> bool {
+        self != Kind::Subscription
+    }
+}
+
 /// The settings of a subscription that every node of the site can read. An unknown field might be a restriction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -73,7 +110,7 @@ impl Settings {
     /// Decodes a subscription's settings. Returns `None` if this version cannot read them.
     pub(crate) fn of(subscription: &Subscription) -> Option<Settings> {
         let settings: Settings = serde_json::from_str(&subscription.settings).ok()?;
-        (settings.sink.is_some() == subscription.is_sink()).then_some(settings)
+        (settings.sink.is_none() == subscription.secret.is_empty()).then_some(settings)
     }
 
     pub(crate) fn encode(&self) -> String {
@@ -234,6 +271,7 @@ impl OpenedSink {
 
 /// This node's assessment of one version of a sink.
 pub(crate) struct Inspection {
+    pub(crate) kind: Kind,
     pub(crate) settings: Settings,
     /// Name of the creating node.
     pub(crate) creator: String,
@@ -464,6 +502,7 @@ impl SinkAuthority {
     /// Assesses `sink`. `was_trusted` states whether this node trusted the same version before the sealing key changed.
     fn inspect(&self, name: &str, sink: &Subscription, was_trusted: bool) -> Inspection {
         let mut inspection = Inspection {
+            kind: Kind::of(name, sink),
             settings: Settings::default(),
             creator: String::new(),
             opened: None,

@@ -131,15 +131,6 @@ pub struct Subscription {
     pub report: String,
 }
 
-impl Subscription {
-    /// Returns whether a node delivers this subscription, rather than a client consuming it. This crate treats a
-    /// source, which a node polls, as a sink.
-    #[must_use]
-    pub fn is_sink(&self) -> bool {
-        !self.secret.is_empty()
-    }
-}
-
 /// The position of a subscription in the event stream. Both cursors are opaque to this crate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StreamPosition {

@@ -20,7 +20,7 @@ use vatra_site::{
 
 use crate::context::{Context, outcome_error};
 use crate::sink_trust::{
-    Connector, Inspection, Settings, SinkAuthority, SinkInspector, source_name,
+    Connector, Inspection, Kind, Settings, SinkAuthority, SinkInspector, source_name,
 };
 
 /// Number of attempts to change a subscription that other clients are changing at the same time.
@@ -70,13 +70,21 @@ impl Connectors {
             .filter(|known| known.version.generation == generation)
     }
 
+    /// Returns whether the site has an entry of a wanted kind.
+    pub(super) fn any(&self, is_wanted: impl Fn(Kind) -> bool) -> bool {
+        self.context.site().read(|state| {
+            let mut entries = state.subscriptions.iter();
+            entries.any(|(key, entry)| is_wanted(Kind::of(key, entry)))
+        })
+    }
+
     /// Returns the keys and tokens with which this node creates and verifies sinks and sources.
     pub(crate) fn authority(&self) -> Arc<SinkAuthority> {
         self.inspector
             .authority(self.context.config(), self.context.trust())
     }
 
-    /// Decrypts and verifies a sink or source.
+    /// Decrypts and verifies a sink or source. A named subscription is never opened, and never on hold.
     pub(crate) fn inspect(&self, name: &str, sink: &Subscription) -> Arc<Inspection> {
         self.inspector.inspect(&self.authority(), name, sink)
     }
@@ -84,7 +92,7 @@ impl Connectors {
     /// Returns whether `name` is a sink or source that waits for an administrator's approval.
     pub(crate) fn is_on_hold(&self, name: &str) -> bool {
         self.find(name)
-            .is_ok_and(|known| known.is_sink() && self.inspect(name, &known).hold.is_some())
+            .is_ok_and(|known| self.inspect(name, &known).hold.is_some())
     }
 
     /// Inspects all sinks and sources, applies the automatic changes that they need, and offers to run those that this
@@ -99,7 +107,7 @@ impl Connectors {
         let mut offers = BTreeMap::new();
         let mut inspected = Vec::new();
         for (name, mut sink) in site.read(|state| state.subscriptions.clone()) {
-            if !sink.is_sink() {
+            if Kind::of(&name, &sink) == Kind::Subscription {
                 offers.insert(name, (sink.version, rank_as_judge(&sink)));
                 continue;
             }
@@ -165,7 +173,7 @@ impl Connectors {
                 .with_remedy(format!("use a token created with --tlp {label}")));
         }
 
-        if known.is_sink() && self.authority().current_key().is_none() {
+        if Kind::of(name, known).is_connector() && self.authority().current_key().is_none() {
             let detail = match source_name(name) {
                 Some(name) => format!(
                     "source {name} is encrypted, and this node lacks the current sealing key"
@@ -211,11 +219,7 @@ impl Connectors {
         };
 
         // A rollback that was revealed while the site had no sinks does not concern this one.
-        let has_sinks = self
-            .context
-            .site()
-            .read(|state| state.subscriptions.values().any(Subscription::is_sink));
-        if !has_sinks {
+        if !self.any(Kind::is_connector) {
             self.context
                 .has_unchecked_sinks()
                 .store(false, Ordering::Relaxed);
@@ -341,16 +345,16 @@ fn check_size(name: &str, subscription: &Subscription) -> Result<(), ServiceErro
         return Ok(());
     }
 
-    let field = if subscription.is_sink() {
-        "sink"
-    } else {
-        "filter"
+    let field = match Kind::of(name, subscription) {
+        Kind::Subscription => "filter",
+        Kind::Source => "source",
+        Kind::RecordSink | Kind::Pager | Kind::AuditSink => "sink",
     };
     Err(ServiceError::new(
         ServiceErrorKind::Invalid,
         format!("the settings are too large: {bytes} bytes"),
     )
-    .with_field(source_name(name).map_or(field, |_| "source"))
+    .with_field(field)
     .with_limit(SETTINGS_BYTES_MAX as u64)
     .with_remedy("use fewer certificates or filter conditions, or a shorter template"))
 }

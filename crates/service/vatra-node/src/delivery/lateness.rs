@@ -25,7 +25,7 @@ use super::Subscriptions;
 use super::subscriptions::report;
 use crate::health::DeliveryDelay;
 use crate::read::StoredLogs;
-use crate::sink_trust::{Settings, SinkSummary, source_name};
+use crate::sink_trust::{Kind, Settings};
 
 /// Minimum interval between measurements. Each request for the status runs a health check.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -146,7 +146,7 @@ impl Subscriptions {
             delays.push(DeliveryDelay {
                 name: name.clone(),
                 waited: watch.tenure.report(waited, is_judge, elapsed),
-                is_sink: subscription.is_sink(),
+                is_sink: Kind::of(&name, &subscription).is_connector(),
                 is_created_by_client: subscription.client.is_some(),
                 is_busy: evidence.receipts.is_some_and(|it| it.is_busy()),
             });
@@ -187,8 +187,10 @@ impl Subscriptions {
 
         let mut consumers = Vec::new();
         for (name, subscription) in all {
-            let is_audit_sink = SinkSummary::of(&subscription).is_some_and(|it| it.audit);
-            if source_name(&name).is_none() && !is_audit_sink {
+            if !matches!(
+                Kind::of(&name, &subscription),
+                Kind::Source | Kind::AuditSink
+            ) {
                 let evidence = evidence.get(&name).cloned().unwrap_or_default();
                 consumers.push((name, subscription, evidence));
             }

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use vatra_protocol::NodeKey;
-use vatra_site::{Standby, Subscription};
+use vatra_site::Standby;
 
 use super::Subscriptions;
+use crate::sink_trust::Kind;
 
 /// Time after which a repair begins although a sibling may still be delivering. It doubles with each such repair.
 const ABSENCE_REPAIR_DELAY: Duration = Duration::from_secs(60);
@@ -93,11 +94,8 @@ impl Subscriptions {
         let mut offered_at = None;
         loop {
             let position = Some(self.context.last_position());
-            let has_sinks =
-                site.read(|state| state.subscriptions.values().any(Subscription::is_sink));
-
             if position != offered_at
-                && has_sinks
+                && self.connectors.any(|kind| kind == Kind::RecordSink)
                 && site.has_siblings()
                 && !self.context.is_recovering()
                 && let Ok(point) = self.context.stream_point().await

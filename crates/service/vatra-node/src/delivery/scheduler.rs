@@ -16,7 +16,23 @@ use vatra_runtime::audit::AuditEvent;
 use vatra_site::{Deliverer, Subscription};
 
 use super::{Subscriptions, Turn};
-use crate::sink_trust::{Inspection, ROLLED_BACK, SinkSummary, source_name};
+use crate::sink_trust::{Inspection, Kind, ROLLED_BACK, source_name};
+
+/// This node's part in one generation of a sink or source.
+struct Job {
+    kind: Kind,
+    turn: Arc<Turn>,
+    task: Task,
+}
+
+#[derive(Default)]
+enum Task {
+    #[default]
+    Idle,
+    Running(AbortHandle),
+    /// Another node has the job. The task only saves its progress, or closes its pages.
+    Displaced(AbortHandle),
+}
 
 impl Subscriptions {
     /// Starts and stops sinks and sources as they change and as nodes come and go. Never returns; dropping the future
@@ -36,9 +52,7 @@ impl Subscriptions {
         let mut config = self.context.config_changes();
 
         let mut tasks = JoinSet::new();
-        let mut running = BTreeMap::<(String, u64), AbortHandle>::new();
-        let mut displaced = BTreeMap::<(String, u64), AbortHandle>::new();
-        let mut turns = BTreeMap::<(String, u64), Arc<Turn>>::new();
+        let mut jobs = BTreeMap::<(String, u64), Job>::new();
         tasks.spawn(self.unshared_pages.writer());
         tasks.spawn(self.clone().offer_stored());
         loop {
@@ -46,86 +60,44 @@ impl Subscriptions {
             self.unshared_pages
                 .retain(|name| self.connectors.find(name).is_ok());
 
-            let mut stale = std::mem::take(&mut running);
-            let mut earlier_displaced = std::mem::take(&mut displaced);
-            let mut earlier_turns = std::mem::take(&mut turns);
+            let mut outdated = std::mem::take(&mut jobs);
             let offered = self.connectors.offer(|it| self.rank_as_judge(it)).await;
-            for (name, sink, inspection) in offered {
+            for (name, entry, inspection) in offered {
                 // A changed sink has a new generation, so it gets a new task.
-                let generation = sink.version.generation;
+                let generation = entry.version.generation;
                 let id = (name.clone(), generation);
-                let task = stale.remove(&id).filter(|task| !task.is_finished());
+                let mut job = outdated
+                    .remove(&id)
+                    .unwrap_or_else(|| self.new_job(&name, inspection.kind));
+                self.review_turn(&name, &mut job);
 
-                let turn = earlier_turns.remove(&id).unwrap_or_else(|| {
-                    let turn = Turn::default();
-                    *turn.open_pages.lock() = self.unshared_pages.take_inherited(&name);
-                    Arc::new(turn)
-                });
-                turns.insert(id.clone(), turn.clone());
-                if task.is_none() {
-                    turn.restart();
-                } else if turn.end_if_over(Instant::now()) {
-                    site.hand_over(&name);
-                }
-
-                let mut closing = earlier_displaced.remove(&id);
-                if !self.is_selected(&name, &inspection, task.is_some()) {
-                    let settings = inspection.settings.sink.as_ref();
-                    let is_sink =
-                        source_name(&name).is_none() && settings.is_some_and(|it| !it.audit);
-                    if let Some(task) = task {
-                        // Otherwise the job would follow a disk that keeps failing and recovering.
-                        if !self.context.health().is_ready() {
-                            site.hand_over(&name);
-                        }
-
-                        if is_sink {
-                            turn.set_displaced(true);
-                            self.audit_stop(name);
-                            closing = Some(task);
-                        } else {
-                            stale.insert(id.clone(), task);
-                        }
-                    } else if closing.is_none() && self.must_close_pages(&name, &inspection, &turn)
-                    {
-                        turn.set_displaced(true);
-                        closing = Some(self.spawn_sink(&mut tasks, name, sink, inspection, turn));
-                    }
-
-                    displaced.extend(closing.map(|task| (id, task)));
-                    continue;
-                }
-
-                if let Some(closing) = closing {
-                    closing.abort();
-                    turn.set_displaced(false);
-                }
-
-                let source = inspection
-                    .opened
-                    .as_ref()
-                    .and_then(|opened| opened.source());
-                let task = match (task, source) {
-                    (Some(task), _) => task,
-                    (None, Some(source)) => {
+                let source = inspection.opened.as_ref().and_then(|it| it.source());
+                let turn = job.turn.clone();
+                let spawn = || match source {
+                    Some(source) => {
                         let span = tracing::warn_span!("source", name = source_name(&name));
-                        tasks.spawn(
-                            poll_source(name, generation, source.clone(), turn).instrument(span),
-                        )
+                        let task = poll_source(name.clone(), generation, source.clone(), turn);
+                        tasks.spawn(task.instrument(span))
                     }
-                    (None, None) => self.spawn_sink(&mut tasks, name, sink, inspection, turn),
+                    None => {
+                        let span = tracing::warn_span!("sink", name);
+                        let task =
+                            self.clone()
+                                .run_sink(name.clone(), entry, inspection.clone(), turn);
+                        tasks.spawn(task.instrument(span))
+                    }
                 };
-                running.insert(id, task);
+                self.reconcile(&name, &inspection, &mut job, spawn);
+                jobs.insert(id, job);
             }
 
-            for ((name, _), task) in stale {
-                task.abort();
-                if source_name(&name).is_none() {
-                    self.clean_up_audit_sink(&name);
-                    self.audit_stop(name);
+            for ((name, _), job) in outdated {
+                match job.task {
+                    Task::Idle => {}
+                    Task::Running(task) => self.abort(&name, job.kind, &task),
+                    Task::Displaced(task) => task.abort(),
                 }
             }
-            earlier_displaced.values().for_each(AbortHandle::abort);
             while tasks.try_join_next().is_some() {}
 
             // While there are subscriptions, the site polls for offers continuously, which also covers changes to the charter,
@@ -139,17 +111,79 @@ impl Subscriptions {
         }
     }
 
-    fn spawn_sink(
-        self: &Arc<Self>,
-        tasks: &mut JoinSet<()>,
-        name: String,
-        sink: Subscription,
-        inspection: Arc<Inspection>,
-        turn: Arc<Turn>,
-    ) -> AbortHandle {
-        let span = tracing::warn_span!("sink", name);
-        let task = self.clone().run_sink(name, sink, inspection, turn);
-        tasks.spawn(task.instrument(span))
+    fn new_job(&self, name: &str, kind: Kind) -> Job {
+        let turn = Turn::default();
+        *turn.open_pages.lock() = self.unshared_pages.take_inherited(name);
+        Job {
+            kind,
+            turn: Arc::new(turn),
+            task: Task::Idle,
+        }
+    }
+
+    /// Notices a task that has ended, and moves this node back in the queue if a sibling should go first.
+    fn review_turn(&self, name: &str, job: &mut Job) {
+        let site = self.context.site();
+        if matches!(&job.task, Task::Running(task) if task.is_finished()) {
+            job.task = Task::Idle;
+        }
+
+        if !matches!(job.task, Task::Running(_)) {
+            job.turn.restart();
+        } else if job.turn.end_if_over(Instant::now()) {
+            site.hand_over(name);
+        }
+    }
+
+    /// Starts or stops the task of `job`, according to the site's selection.
+    fn reconcile(
+        &self,
+        name: &str,
+        inspection: &Inspection,
+        job: &mut Job,
+        spawn: impl FnOnce() -> AbortHandle,
+    ) {
+        let is_running = matches!(job.task, Task::Running(_));
+        let is_selected = self.is_selected(name, inspection, is_running);
+
+        job.task = match std::mem::take(&mut job.task) {
+            Task::Idle if is_selected => Task::Running(spawn()),
+            Task::Idle if self.must_close_pages(name, inspection, &job.turn) => {
+                job.turn.set_displaced(true);
+                Task::Displaced(spawn())
+            }
+            Task::Running(task) if !is_selected => self.step_down(name, job, task),
+            Task::Displaced(task) if is_selected => {
+                task.abort();
+                job.turn.set_displaced(false);
+                Task::Running(spawn())
+            }
+            unchanged => unchanged,
+        };
+    }
+
+    fn step_down(&self, name: &str, job: &Job, task: AbortHandle) -> Task {
+        // Otherwise the job would follow a disk that keeps failing and recovering.
+        if !self.context.health().is_ready() {
+            self.context.site().hand_over(name);
+        }
+
+        if !matches!(job.kind, Kind::RecordSink | Kind::Pager) {
+            self.abort(name, job.kind, &task);
+            return Task::Idle;
+        }
+
+        job.turn.set_displaced(true);
+        self.audit_stop(name);
+        Task::Displaced(task)
+    }
+
+    fn abort(&self, name: &str, kind: Kind, task: &AbortHandle) {
+        task.abort();
+        if kind != Kind::Source {
+            self.clean_up_audit_sink(name);
+            self.audit_stop(name);
+        }
     }
 
     /// Returns whether this node has left pages open in an earlier process, although a sibling delivers the pager `name`.
@@ -158,25 +192,23 @@ impl Subscriptions {
         is_sibling && inspection.rank > 0 && turn.open_pages.lock().has_pages()
     }
 
-    fn audit_stop(&self, name: String) {
-        self.context
-            .audit()
-            .record(AuditEvent::done("node".into(), "stopSink", vec![name]));
+    fn audit_stop(&self, name: &str) {
+        self.context.audit().record(AuditEvent::done(
+            "node".into(),
+            "stopSink",
+            vec![name.to_owned()],
+        ));
     }
 
     /// Returns whether this node should run the sink or source `name`.
     fn is_selected(&self, name: &str, inspection: &Inspection, is_running: bool) -> bool {
-        let config = inspection
-            .opened
-            .as_ref()
-            .and_then(|opened| opened.config());
         let is_able = inspection.rank > 0;
 
         match self.context.site().deliverer(name) {
             Deliverer::Me => true,
             Deliverer::Undecided => is_running && is_able,
             // Every node that can forwards its own audit log.
-            Deliverer::Sibling(_) => is_able && config.is_some_and(|config| config.audit),
+            Deliverer::Sibling(_) => is_able && inspection.kind == Kind::AuditSink,
             Deliverer::NoCandidate | Deliverer::Outdated => false,
         }
     }
@@ -193,7 +225,7 @@ impl Subscriptions {
             .site()
             .read(|state| state.subscriptions.clone())
         {
-            if SinkSummary::of(&sink).is_none_or(|summary| !summary.audit) {
+            if Kind::of(&name, &sink) != Kind::AuditSink {
                 self.pause_automatically(&name, sink.version.generation, ROLLED_BACK);
             }
         }
@@ -201,19 +233,11 @@ impl Subscriptions {
     }
 
     pub(super) fn pause_automatically(&self, name: &str, generation: u64, reason: &str) {
-        let Some(sink) = self
-            .connectors
-            .in_generation(name, generation)
-            .filter(Subscription::is_sink)
-        else {
+        let Some(sink) = self.connectors.in_generation(name, generation) else {
             return;
         };
         let inspection = self.connectors.inspect(name, &sink);
-        let Some(opened) = inspection
-            .opened
-            .as_ref()
-            .filter(|opened| opened.is_trusted)
-        else {
+        let Some(opened) = inspection.trusted() else {
             return;
         };
 

@@ -150,10 +150,6 @@ impl Subscriptions {
         name: &str,
         sink: &Subscription,
     ) -> Option<(SinkStatus, Option<String>)> {
-        if !sink.is_sink() {
-            return None;
-        }
-
         let inspection = self.connectors.inspect(name, sink);
         let summary = inspection.settings.sink.clone()?;
         let ConnectorKind::Sink(kind) = summary.kind else {

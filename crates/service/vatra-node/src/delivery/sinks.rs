@@ -20,7 +20,7 @@ use super::sink_changes::audit_subjects;
 use super::subscriptions::{is_readable, report};
 use super::{Subscriptions, Turn};
 use crate::read::RecordReader;
-use crate::sink_trust::{Inspection, Settings};
+use crate::sink_trust::{Inspection, Kind, Settings};
 
 /// Interval between checkpoints of a sink's cursor. Events since the last checkpoint are delivered again after a crash.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ impl Subscriptions {
         };
 
         let generation = subscription.version.generation;
-        let follows_stream = !config.audit && config.attention.is_none();
+        let follows_stream = inspection.kind == Kind::RecordSink;
         if follows_stream {
             self.await_handover(&name).await;
             match self.connectors.in_generation(&name, generation) {
@@ -89,7 +89,7 @@ impl Subscriptions {
             .audit()
             .record(AuditEvent::done("node".into(), "startSink", subjects));
 
-        if config.audit {
+        if inspection.kind == Kind::AuditSink {
             return self.run_audit_sink(name, &subscription, config).await;
         }
 

@@ -18,7 +18,7 @@ use vatra_stream::{
 
 use super::Subscriptions;
 use super::connectors::{Update, not_found_error, successor};
-use crate::sink_trust::{Settings, UNREADABLE, decode_progress, source_name};
+use crate::sink_trust::{Kind, Settings, UNREADABLE, decode_progress, source_name};
 
 /// Time for which a sibling may have received nothing before its link was found to be down, in milliseconds.
 const LINK_SILENCE_MS: u64 = 10_000;
@@ -139,7 +139,6 @@ impl Subscriptions {
                 ..successor(known, version, &place)
             };
             if let Some(known) = known
-                && known.is_sink()
                 && self.connectors.inspect(&name, known).hold.is_some()
             {
                 new.paused = None;
@@ -451,7 +450,7 @@ impl Subscriptions {
                 }
             }
 
-            if known.is_sink() {
+            if Kind::of(&name, known).is_connector() {
                 self.control_sink(caller, &name, known, new, action)
             } else {
                 Ok(Update::Put(Box::new(new)))
@@ -527,12 +526,11 @@ impl Subscriptions {
         let Some(settings) = Settings::of(known) else {
             return false;
         };
-        let inspection = known
-            .is_sink()
-            .then(|| self.connectors.inspect(name, known));
+        let inspection = self.connectors.inspect(name, known);
         let config = inspection
+            .opened
             .as_ref()
-            .and_then(|inspection| inspection.opened.as_ref()?.config());
+            .and_then(|opened| opened.config());
         (&settings.filter, &settings.token, config)
             == (&request.filter, &request.token, request.sink.as_ref())
     }
@@ -772,7 +770,7 @@ fn check_owner(
     subscription: &Subscription,
 ) -> Result<Settings, ServiceError> {
     let settings = Settings::of(subscription).ok_or_else(|| unreadable_error(name))?;
-    if !subscription.is_sink() && settings.token.as_deref() == Some(caller.name()) {
+    if settings.sink.is_none() && settings.token.as_deref() == Some(caller.name()) {
         return Ok(settings);
     }
 

@@ -120,7 +120,7 @@ impl SiteState {
                 changes.secrets |= self
                     .subscriptions
                     .get(name)
-                    .is_some_and(Subscription::is_sink);
+                    .is_some_and(|known| !known.secret.is_empty());
                 self.merge_tombstone(name, *generation);
             }
         }
@@ -234,7 +234,7 @@ impl SiteState {
         changes.definitions |= (merged.definition(), merged.is_unconfirmed)
             != (known.definition(), known.is_unconfirmed);
         changes.progress |= merged.progress() != known.progress();
-        changes.secrets |= known.is_sink() && merged.secret != known.secret;
+        changes.secrets |= !known.secret.is_empty() && merged.secret != known.secret;
         *known = merged;
     }
 
