@@ -33,7 +33,7 @@ const HARMLESS_VERBS: [&str; 7] = [
 /// The observations about the sinks of one site.
 #[derive(Default)]
 pub(super) struct SiteObservations<'h> {
-    /// The time of the last message to each sink about each alert.
+    /// The time of the first message to each sink about each alert since its last change.
     posts: BTreeMap<(&'h str, u64), u64>,
     /// The events that have opened or escalated pages.
     openings: Vec<&'h Page>,
@@ -151,7 +151,7 @@ impl<'h> Checker<'h> {
     /// applies once the site has had [`RECORDING_TIME`] without a fault.
     pub(super) fn check_post(&mut self, at: u64, node: usize, sink: &'h str, alert: u64) {
         let site = self.site(node);
-        let previous = site.posts.insert((sink, alert), at);
+        let previous = site.posts.get(&(sink, alert)).copied();
         if site.has_recovered {
             return;
         }
@@ -159,9 +159,16 @@ impl<'h> Checker<'h> {
         let writes = self.writes_to(alert).map(|write| write.began);
         let changed_at = writes.filter(|began| *began < at).max().unwrap_or(0);
 
-        // A fault has an effect for as long as a sink works off the backlog that it has left.
+        // A fault has an effect for as long as a sink works off the backlog that it has left. Repetitions are no backlog,
+        // or an endless series of them would excuse itself.
+        let is_news = previous.is_none_or(|previous| previous <= changed_at);
+        if is_news {
+            self.site(node).posts.insert((sink, alert), at);
+        }
+
         let is_disturbed = |period: &&mut Range<u64>| period.contains(&at);
-        if at - changed_at > LATE_TIME
+        if is_news
+            && at - changed_at > LATE_TIME
             && let Some(period) = self.disturbances.iter_mut().find(is_disturbed)
         {
             period.end = period.end.max(at + LATE_TIME);

@@ -289,6 +289,28 @@ fn repetition_is_allowed_only_until_the_site_has_been_calm() {
 }
 
 #[test]
+fn repetitions_do_not_extend_their_own_exemption() {
+    let kill = Event::Step(StepInterval {
+        description: "kill node=n1".to_owned(),
+        from_ms: 5_000,
+        to_ms: Some(10_000),
+        heals: true,
+        reconnections_ms: Vec::new(),
+    });
+
+    let mut events = vec![(5, kill)];
+    for second in (6..60).step_by(2) {
+        let post = Event::Posted {
+            node: 0,
+            sink: "chat".to_owned(),
+            alert: 1,
+        };
+        events.push((second, post));
+    }
+    assert!(check_ending(events).contains(&"S14"));
+}
+
+#[test]
 fn stale_copy_is_excused_only_by_a_change_that_no_node_has() {
     let compared = |is_reset| {
         let comparison = Comparison {
