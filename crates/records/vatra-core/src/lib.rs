@@ -448,6 +448,7 @@ impl NodeCore {
             lineage: Arc::new(Lineage::load(views, &snapshot, None)),
             keys,
             carried: Vec::new(),
+            expired_to: self.projector.expired_to(),
         })
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use vatra_projection::lineage::Lineage;
 use vatra_protocol::limits::SITE_CURSOR_BYTES_MAX;
-use vatra_protocol::{LogId, Position};
+use vatra_protocol::{LogId, Position, WallMs};
 use vatra_stream::{CURSOR_PARTS_MAX, CursorPart, KeyTag, ResumePoint};
 
 /// Number of logs that a portable cursor can list, if they have fewer than 16,384 entries on average.
@@ -24,6 +24,8 @@ pub struct StreamPoint {
     pub keys: BTreeSet<KeyTag>,
     /// The subscription's progress for other sealing keys, which this node cannot advance.
     pub carried: Vec<CursorPart>,
+    /// The time up to which the stream reports every expiry.
+    pub expired_to: WallMs,
 }
 
 impl StreamPoint {
@@ -81,6 +83,7 @@ impl StreamPoint {
             lineage: self.lineage.clone(),
             keys: first.keys.clone().unwrap_or_default(),
             carried: carried.iter().map(cap_part).collect(),
+            expired_to: self.expired_to,
         };
         capped.portable()
     }

@@ -181,8 +181,9 @@ pub enum CursorError {
     /// snapshot. Restart with `from=start`.
     #[error("the cursor refers to a history that this store does not have")]
     DiscardedHistory,
-    /// The cursor does not belong to an item of the latest connection to the subscription on this node. Reconnect.
-    #[error("the cursor is not from the latest connection to this subscription on this node")]
+    /// The cursor does not belong to an open connection to the subscription on this node, nor to one that has closed
+    /// since the latest began. Reconnect.
+    #[error("the cursor is not from a current connection to this subscription on this node")]
     UnknownTag,
 }
 

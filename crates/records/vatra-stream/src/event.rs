@@ -117,6 +117,7 @@ pub struct EncodedEvent {
     view: Range<usize>,
     left_variants: Option<Box<LeftVariants>>,
     is_void: bool,
+    is_notice: bool,
     delivered_type: Option<DeliveredType>,
     is_precaution: bool,
 }
@@ -249,6 +250,7 @@ impl EncodedEvent {
             view,
             left_variants: None,
             is_void: event.is_void,
+            is_notice: event.is_notice,
             delivered_type: Some(delivered_type),
         }
     }
@@ -301,6 +303,12 @@ impl EncodedEvent {
         let is_wider = |then: &Summary| then.tlp > now.tlp || now.sectors & !then.sectors != 0;
         self.earlier()
             .any(|then| is_escalated(then) || is_wider(then) || then.status != now.status)
+    }
+
+    /// See [`StoredEvent::is_notice`].
+    #[must_use]
+    pub fn is_notice(&self) -> bool {
+        self.is_notice
     }
 
     /// Returns whether the change was later retracted.

@@ -20,7 +20,7 @@ use crate::filter::Filter;
 use crate::idle::IdleSubscribers;
 use crate::interest::Interest;
 use crate::position_set::PositionSet;
-use crate::provider::{EventBatch, EventProvider};
+use crate::provider::{EventBatch, EventProvider, Frontier};
 use crate::ring::Ring;
 use crate::subscription::{Start, Subscription};
 
@@ -228,7 +228,9 @@ impl Hub {
         let last = *self.shared.provider.durable().borrow();
         let oldest = PositionSet::up_to(self.shared.provider.pruned_to());
         let resumed = match start {
-            Start::Beginning | Start::After(ResumePoint::Portable(_)) => Ok(oldest.clone()),
+            Start::Beginning | Start::After(ResumePoint::Portable(_)) | Start::Beyond(_) => {
+                Ok(oldest.clone())
+            }
             Start::Now => Ok(PositionSet::up_to(last)),
             Start::After(ResumePoint::Cursor(cursor)) => self
                 .check(cursor)
@@ -257,9 +259,14 @@ impl Hub {
         );
 
         match start {
-            Start::After(ResumePoint::Portable(parts)) => subscription
-                .with_frontier(parts.clone(), last)
-                .after_failover(),
+            Start::After(ResumePoint::Portable(parts)) => {
+                let frontier = Frontier {
+                    parts: parts.clone(),
+                    expired_to: None,
+                };
+                subscription.with_frontier(frontier, last)
+            }
+            Start::Beyond(frontier) => subscription.with_frontier(frontier.clone(), last),
             _ if is_reset => subscription.after_failover(),
             _ => subscription,
         }

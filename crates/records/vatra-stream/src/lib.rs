@@ -79,5 +79,5 @@ pub use filter::{FILTER_CONDITIONS_MAX, FILTER_KEYS, FILTER_VALUE_BYTES_MAX, Fil
 pub use hub::{Hub, HubConfig, HubStats, SubscribeError};
 pub use interest::{Interest, Outline, Selection};
 pub use position_set::PositionSet;
-pub use provider::{Arrival, EventBatch, EventProvider, UrgentEvent};
+pub use provider::{Arrival, EventBatch, EventProvider, Frontier, UrgentEvent};
 pub use subscription::{Item, Receipts, Start, StreamError, Subscription};

@@ -65,6 +65,15 @@ pub struct Arrival {
     pub is_notice: bool,
 }
 
+/// What a subscriber has received from another store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Frontier {
+    /// Its portable cursor.
+    pub parts: Vec<CursorPart>,
+    /// The time up to which it knows of the expiries of the records that the first part covers, if that was saved.
+    pub expired_to: Option<WallMs>,
+}
+
 /// Provider of a store's durable events.
 ///
 /// Methods may read from disk. They are called on the blocking thread pool, except for short reads at the end of the
@@ -174,15 +183,23 @@ pub trait EventProvider: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Returns whether the stream has ever retracted or restored a change of a record.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    fn was_retracted(&self, _record: RecordId) -> Result<bool, ReadError> {
+        Ok(false)
+    }
+
     /// Returns the ranges of the stream, up to `to`, that a subscriber with the given frontier has not received.
     ///
-    /// Ranges are inclusive and ascending. A provider that cannot determine them returns the whole retained stream.
+    /// Ranges are inclusive, and may overlap. A provider that cannot determine them returns the whole retained stream.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
     fn undelivered_ranges(
         &self,
-        _frontier: &[CursorPart],
+        _frontier: &Frontier,
         to: Position,
     ) -> Result<Vec<(Position, Position)>, ReadError> {
         Ok(vec![(Position(self.pruned_to().0 + 1), to)])

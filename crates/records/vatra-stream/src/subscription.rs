@@ -21,12 +21,13 @@ use vatra_store::ReadError;
 
 pub use self::receipts::Receipts;
 use crate::clock::wall;
-use crate::cursor::{CursorError, CursorPart, ResumePoint, SavedProgress};
+use crate::cursor::{CursorError, ResumePoint, SavedProgress};
 use crate::dedup::ItemDeduplicator;
 use crate::event::{EncodedEvent, LocalEvent, NodeChange, NodeChangeCounts};
 use crate::hub::HubState;
 use crate::interest::{Interest, Selection};
 use crate::position_set::PositionSet;
+use crate::provider::Frontier;
 use crate::ring::RingRead;
 use crate::subscription::overtaking::QueueId;
 
@@ -50,6 +51,8 @@ pub enum Start {
     After(ResumePoint),
     /// Like [`Start::After`], but also leave out the later events that are done.
     Saved(SavedProgress),
+    /// Like [`Start::After`] with a portable cursor, but exact about expiries.
+    Beyond(Frontier),
     /// The subscriber's cursor could not be parsed. Yield an [`Item::Reset`] and start with the oldest retained event.
     InvalidCursor(CursorError),
 }
@@ -190,7 +193,7 @@ pub struct Subscription {
     incomplete: Option<String>,
     /// Frontier of a portable cursor and the last position at subscription time, until the positions that it
     /// covers have been skipped.
-    pending_frontier: Option<(Vec<CursorPart>, Position)>,
+    pending_frontier: Option<(Frontier, Position)>,
     /// Receiver for node state changes and the counts last delivered, if the subscriber opted in.
     node_changes: Option<(watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
     /// The urgent queues, if [`Subscription::with_receipts`] is enabled.
@@ -252,10 +255,10 @@ impl Subscription {
         }
     }
 
-    /// Skips the events up to `to` that the `parts` of a portable cursor already covers.
-    pub(crate) fn with_frontier(mut self, parts: Vec<CursorPart>, to: Position) -> Subscription {
-        self.pending_frontier = Some((parts, to));
-        self
+    /// Skips the events up to `to` that `frontier` already covers.
+    pub(crate) fn with_frontier(mut self, frontier: Frontier, to: Position) -> Subscription {
+        self.pending_frontier = Some((frontier, to));
+        self.after_failover()
     }
 
     /// Leaves out the `left` events of the changes that are already stored, for a subscriber that has no records.
@@ -305,6 +308,14 @@ impl Subscription {
     pub fn without_lag_timeout(mut self) -> Subscription {
         self.lag_after = Duration::MAX;
         self
+    }
+
+    /// Brings the next checkpoint forward to `deadline`, so that [`Subscription::next`] returns by then.
+    pub fn checkpoint_by(&mut self, deadline: Instant) {
+        if deadline < self.checkpoint_at {
+            self.checkpoint_at = deadline;
+            self.checkpoint_timer = None;
+        }
     }
 
     /// Waits for the next item. Returns `None` after the final item or once the hub has been closed.
@@ -603,13 +614,13 @@ impl Subscription {
 
     /// Scans the store for the ranges that a portable cursor does not cover. Does nothing after the first call.
     async fn resolve_frontier(&mut self) -> Result<(), StreamError> {
-        let Some((parts, to)) = self.pending_frontier.take() else {
+        let Some((frontier, to)) = self.pending_frontier.take() else {
             return Ok(());
         };
 
         let at = self.position();
         let shared = Arc::clone(&self.shared);
-        match tokio::task::spawn_blocking(move || shared.provider.undelivered_ranges(&parts, to))
+        match tokio::task::spawn_blocking(move || shared.provider.undelivered_ranges(&frontier, to))
             .await
         {
             Ok(Ok(ranges)) => {
@@ -802,9 +813,8 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         self.shared.unsubscribe(self.id);
 
-        // Another node may deliver the rejected records from now on.
         if let Some(receipts) = &self.receipts {
-            receipts.forget_rejections();
+            receipts.close();
         }
     }
 }

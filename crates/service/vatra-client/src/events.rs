@@ -224,7 +224,7 @@ impl Events {
         let is_current = self.settle(event);
         match self.node.send(AcknowledgeStream { name, body }).await {
             Ok(_) => Ok(true),
-            // Status 409 means that the cursor is not from the node's latest connection.
+            // Status 409 means that the cursor is not from a current connection.
             Err(error) if error.is_transient() || error.status() == Some(409) => {
                 // Reconnecting for an event of an earlier connection would invalidate the events that were read since, and
                 // so on for ever. The node sends this one again anyway.

@@ -2,6 +2,7 @@
 
 mod audit_sinks;
 mod connectors;
+mod handover;
 mod lateness;
 mod ownership;
 mod paging;
@@ -39,8 +40,8 @@ pub struct Subscriptions {
     desk: Desk,
     /// Local progress of the named subscriptions.
     cursors: PortableCursors,
-    /// The named subscriptions that were opened on this node.
-    opened: Mutex<BTreeMap<String, subscriptions::Consumer>>,
+    /// The connections to each named subscription whose items can be acknowledged.
+    opened: Mutex<BTreeMap<String, Vec<subscriptions::Connection>>>,
     /// How long urgent events have been waiting.
     lateness: Lateness,
     unshared_pages: UnsharedPages,

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
@@ -66,7 +67,13 @@ impl Endpoint {
     pub(crate) fn new(config: &SinkConfig) -> Result<Endpoint, FieldError> {
         let url = checked_url(config)?;
         let tls = if is_encrypted(&url) {
-            Some(Arc::new(tls_settings(config).client_config()?))
+            let mut tls = tls_settings(config).client_config()?;
+
+            // rsyslog's OpenSSL driver issues tickets, but fails each handshake that uses one if it verifies clients.
+            if config.kind == SinkKind::Syslog {
+                tls.resumption = Resumption::disabled();
+            }
+            Some(Arc::new(tls))
         } else {
             None
         };

@@ -2,10 +2,12 @@
 
 mod relay;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use lettre::address::Envelope;
 use lettre::message::{Mailbox, SinglePart};
+use tokio::time::Instant;
 use vatra_protocol::FieldError;
 use vatra_schema::alert_text::AlertText;
 
@@ -13,16 +15,50 @@ use self::relay::Relay;
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;
 use crate::defang::defang;
+use crate::delivery::in_time;
 use crate::message::{Message, SendError};
+
+/// Time after which a mailbox that the relay keeps deferring counts as rejected, if others get their mail.
+const DEFERRAL_MAX: Duration = Duration::from_secs(3_600);
+/// Maximum number of [`Email::unfinished_pages`].
+const UNFINISHED_PAGES_MAX: usize = 1_024;
 
 pub(crate) struct Email {
     relay: Relay,
     from: Mailbox,
     to: Vec<Mailbox>,
-    /// ID of the event being sent.
-    sending: String,
-    /// Indices of the recipients that have accepted that event. Retries skip them.
-    accepted: BTreeSet<usize>,
+    deferrals: Deferrals,
+    /// The mailboxes that have each page which others still lack, by the ID of its event.
+    unfinished_pages: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// Tells a mailbox that stays full from a relay that defers everybody.
+#[derive(Default)]
+struct Deferrals {
+    /// The first deferral of each mailbox since its last mail.
+    since: BTreeMap<String, Instant>,
+    /// The mailboxes that count as rejected until they accept a mail.
+    abandoned: BTreeSet<String>,
+}
+
+impl Deferrals {
+    /// Records the mailboxes that have `accepted` and `deferred` one attempt.
+    fn record(&mut self, accepted: &[String], deferred: &[String], now: Instant) {
+        for mailbox in accepted {
+            self.since.remove(mailbox);
+            self.abandoned.remove(mailbox);
+        }
+        if accepted.is_empty() {
+            return;
+        }
+
+        for mailbox in deferred {
+            let since = self.since.entry(mailbox.clone()).or_insert(now);
+            if now - *since >= DEFERRAL_MAX {
+                self.abandoned.insert(mailbox.clone());
+            }
+        }
+    }
 }
 
 /// The text of an e-mail, before it is defanged.
@@ -49,23 +85,20 @@ impl Email {
             relay: Relay::new(config, endpoint)?,
             from,
             to,
-            sending: String::new(),
-            accepted: BTreeSet::new(),
+            deferrals: Deferrals::default(),
+            unfinished_pages: BTreeMap::new(),
         })
     }
 
-    /// Sends the message in a separate envelope for each recipient, so that one invalid mailbox does not block the
-    /// others.
-    pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
-        // Omit the state tag, so that mail programs recognise a message that a sibling repeats.
-        let mut parts = Vec::from_iter(message.attribute("id").split('.'));
-        if parts.len() > 1 {
-            parts.remove(1);
-        }
+    pub(crate) fn mailboxes(&self) -> Vec<String> {
+        self.to.iter().map(|to| to.email.to_string()).collect()
+    }
 
-        let name = parts.join(".");
+    /// Sends the message to the mailboxes that are not [served](Message::served), and adds those that then are.
+    pub(crate) async fn send(&mut self, message: &mut Message) -> Result<(), SendError> {
         let thread = message.attribute("subject");
-        self.send_text(&name, thread, compose(message), None).await
+        let mail = self.format(&message.mail_id(), thread, &compose(message))?;
+        in_time(self.send_copies(&mail, None, &mut message.served)).await
     }
 
     /// Sends an attention event to its addressee, or to all recipients if it has none.
@@ -79,59 +112,65 @@ impl Email {
             body: field("message") + "\n",
             link: page.field("link").map(str::to_owned),
         };
-        self.send_text(
-            page.attribute("id"),
-            page.attribute("subject"),
-            content,
-            page.field("address"),
-        )
-        .await
+        let id = page.attribute("id");
+        let mail = self.format(id, page.attribute("subject"), &content)?;
+
+        let mut served = self.unfinished_pages.remove(id).unwrap_or_default();
+        let result = in_time(self.send_copies(&mail, page.field("address"), &mut served)).await;
+        if result.is_err() {
+            if self.unfinished_pages.len() == UNFINISHED_PAGES_MAX {
+                self.unfinished_pages.pop_first();
+            }
+            self.unfinished_pages.insert(id.to_owned(), served);
+        }
+        result
     }
 
-    /// Sends a subject and body, both defanged, under the id `name`, in the thread of the record `thread`.
-    async fn send_text(
+    /// Sends `mail` in a separate envelope for each recipient, so that one invalid mailbox does not block the others.
+    async fn send_copies(
         &mut self,
-        name: &str,
-        thread: &str,
-        content: Content,
+        mail: &[u8],
         only: Option<&str>,
+        served: &mut BTreeSet<String>,
     ) -> Result<(), SendError> {
-        let mail = self.format(name, thread, &content)?;
-        if self.sending != name {
-            self.sending = name.to_owned();
-            self.accepted.clear();
-        }
-
         let mut session = self.relay.session();
-        let mut rejected = None;
-        let mut failed = None;
-        for (index, to) in self.to.iter().enumerate() {
-            if self.accepted.contains(&index)
-                || only.is_some_and(|address| address != AsRef::<str>::as_ref(&to.email))
-            {
+        let mut accepted = Vec::new();
+        let mut deferred = Vec::new();
+        let mut failures = Vec::new();
+        for to in &self.to {
+            let mailbox = to.email.to_string();
+            if served.contains(&mailbox) || only.is_some_and(|address| address != mailbox) {
                 continue;
             }
 
             let envelope = Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()])?;
-            match session.send(&envelope, &mail).await {
-                Ok(()) => {
-                    self.accepted.insert(index);
-                }
-                Err(SendError::Rejected(error)) => {
-                    tracing::warn!(%to, %error, "SMTP relay rejected the message");
-                    rejected = Some(SendError::Rejected(error));
-                }
-                Err(error) => failed = Some(error),
+            let Err(error) = session.send(&envelope, mail).await? else {
+                served.insert(mailbox.clone());
+                accepted.push(mailbox);
+                continue;
+            };
+
+            if matches!(error, SendError::Throttled(_)) {
+                deferred.push(mailbox.clone());
             }
+            failures.push((mailbox, error));
         }
         session.close().await;
+        self.deferrals.record(&accepted, &deferred, Instant::now());
 
         // A temporary failure is always retried. A permanent one counts only if no recipient accepted the message.
-        match (failed, rejected) {
-            (Some(error), _) => Err(error),
-            (None, Some(error)) if self.accepted.is_empty() => Err(error),
-            (None, _) => Ok(()),
+        let mut result = Ok(());
+        for (to, error) in failures {
+            let is_permanent =
+                matches!(error, SendError::Rejected(_)) || self.deferrals.abandoned.contains(&to);
+            if is_permanent {
+                tracing::warn!(%to, error = error.reason(), "SMTP relay rejected the message");
+            }
+            if !is_permanent || (served.is_empty() && result.is_ok()) {
+                result = Err(error);
+            }
         }
+        result
     }
 
     /// Returns the message in the format of RFC 5322.
@@ -203,6 +242,8 @@ fn compose(message: &Message) -> Content {
     let is_open = matches!(field("tlp"), "clear" | "green") && data.get("audience").is_none();
     let subject = if is_open {
         format!("{summary}: {}", preferred.title)
+    } else if data["shown"] == false {
+        format!("{summary} {}", field("kind"))
     } else {
         summary
     };
@@ -223,7 +264,7 @@ fn compose(message: &Message) -> Content {
     }
 
     let ending = match field("status") {
-        _ if data["expired"] == true => "EXPIRED: ".to_owned(),
+        _ if message.is_expired() => "EXPIRED: ".to_owned(),
         "active" | "" => String::new(),
         status => format!("{}: ", status.to_uppercase()),
     };
@@ -245,5 +286,30 @@ fn compose(message: &Message) -> Content {
         subject,
         body: paragraphs.join("\n\n"),
         link: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mailbox_is_abandoned_only_while_others_get_their_mail() {
+        let start = Instant::now();
+        let full = ["full".to_owned()];
+        let desk = ["desk".to_owned()];
+
+        let mut deferrals = Deferrals::default();
+        deferrals.record(&desk, &full, start);
+        deferrals.record(&desk, &full, start + DEFERRAL_MAX / 2);
+        deferrals.record(&[], &full, start + DEFERRAL_MAX);
+        assert!(deferrals.abandoned.is_empty());
+
+        deferrals.record(&desk, &full, start + DEFERRAL_MAX);
+        assert!(deferrals.abandoned.contains("full"));
+
+        deferrals.record(&full, &[], start + DEFERRAL_MAX);
+        deferrals.record(&desk, &full, start + DEFERRAL_MAX);
+        assert!(deferrals.abandoned.is_empty());
     }
 }

@@ -39,6 +39,7 @@
 //! # Ok::<(), serde_json::Error>(())
 //! ```
 
+mod accepted;
 mod allowlist;
 mod config;
 mod connect;
@@ -54,6 +55,7 @@ mod syslog;
 mod template;
 mod webhook;
 
+pub use accepted::AcceptedMessages;
 pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
 pub use delivery::{Attempt, DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};

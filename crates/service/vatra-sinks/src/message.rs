@@ -1,5 +1,6 @@
 //! Conversion of stream events into the CloudEvents that sinks send.
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -11,8 +12,10 @@ use vatra_schema::enums::Handling;
 use vatra_schema::event::{DeliveredType, EventType};
 use vatra_stream::EncodedEvent;
 
+use crate::accepted::Key;
+
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
-const THIN_FIELDS: [&str; 10] = [
+const THIN_FIELDS: [&str; 11] = [
     "record",
     "exercise",
     "id",
@@ -22,6 +25,7 @@ const THIN_FIELDS: [&str; 10] = [
     "severity",
     "status",
     "end_reason",
+    "expired",
     "modified_at",
 ];
 
@@ -52,6 +56,12 @@ pub(crate) struct Message {
     pub(crate) envelope: Envelope,
     /// Whether a person should be notified, because the record is new, has changed materially, or has ended.
     pub(crate) is_notable: bool,
+    /// The time at which the record has expired, if it has.
+    expired_at: Option<String>,
+    /// Whether a change of the record was ever retracted, so that an event with a known ID may be news.
+    pub(crate) was_retracted: bool,
+    /// The mailboxes that do not need this message any more.
+    pub(crate) served: BTreeSet<String>,
 }
 
 impl Message {
@@ -67,6 +77,11 @@ impl Message {
         let record: RecordId = event["subject"].as_str()?.parse().ok()?;
 
         let data = event["data"].as_object_mut()?;
+        let expiry = data.get("expires").or(data.get("valid_until"));
+        let expired_at = expiry
+            .filter(|_| data.contains_key("expired"))
+            .map(Value::to_string);
+
         if data.contains_key("audience") && !whole {
             data.retain(|field, _| THIN_FIELDS.contains(&field.as_str()));
             data.insert("thin".to_owned(), json!(true));
@@ -98,7 +113,71 @@ impl Message {
                 event,
                 delivered_type: Some(delivered_type),
             },
+            expired_at,
+            was_retracted: false,
+            served: BTreeSet::new(),
         })
+    }
+
+    /// Returns the key by which a sink for a machine recognises a repetition.
+    ///
+    /// Only a creation has one. Any other event may have to correct the state that a lagging node has sent.
+    pub(crate) fn key_for_machines(&self) -> Option<Key> {
+        let is_creation = matches!(
+            self.change(),
+            Some(EventType::AlertCreated | EventType::ContactCreated)
+        );
+        is_creation.then(|| Key::of(self.attribute("id")))
+    }
+
+    /// Returns the key by which a sink for people recognises a repetition.
+    pub(crate) fn key_for_people(&self) -> Option<Key> {
+        if self.is_retraction() {
+            return None;
+        }
+        if let Some(expiry) = self.expiry_id() {
+            return Some(Key::of(&expiry));
+        }
+
+        // A notice borrows the ID of a change, and can recur.
+        let identity = format!("{} {}", self.change_id(), self.kind());
+        (!self.encoded.is_notice()).then(|| Key::of(&identity))
+    }
+
+    /// Returns the local part of the Message-ID. Mail systems discard a message whose ID they have seen.
+    pub(crate) fn mail_id(&self) -> String {
+        // Every change of node repeats the recent retractions, so they must keep their IDs.
+        if self.is_retraction() {
+            return self.change_id();
+        }
+
+        let id = match self.expiry_id() {
+            Some(expiry) => expiry,
+            None if self.encoded.is_notice() => format!("{}.{}", self.change_id(), self.kind()),
+            None => self.change_id(),
+        };
+        if self.was_retracted {
+            return format!("{id}.{}", Key::of(self.attribute("recordedtime")));
+        }
+        id
+    }
+
+    /// Identifies the expiry of the record, if it has expired. All of its events then read the same, and each node may
+    /// report the expiry with a different one.
+    fn expiry_id(&self) -> Option<String> {
+        let at = self.expired_at.as_ref()?;
+        let content = self.encoded.summary()?.content_hash;
+        let hash = Key::of(&format!("{} {at} {content}", self.record));
+        Some(format!("{hash}.expired"))
+    }
+
+    /// Returns the event's ID without its state tag, which differs between nodes.
+    fn change_id(&self) -> String {
+        let mut parts = Vec::from_iter(self.attribute("id").split('.'));
+        if parts.len() > 1 {
+            parts.remove(1);
+        }
+        parts.join(".")
     }
 }
 
@@ -224,6 +303,18 @@ impl Envelope {
             .is_some_and(DeliveredType::is_withdrawal)
     }
 
+    fn change(&self) -> Option<EventType> {
+        self.delivered_type?.change
+    }
+
+    pub(crate) fn is_retraction(&self) -> bool {
+        self.change().is_some_and(EventType::is_retraction)
+    }
+
+    pub(crate) fn is_expired(&self) -> bool {
+        self.event["data"]["expired"] == true
+    }
+
     pub(crate) fn is_exercise(&self) -> bool {
         self.delivered_type.is_some_and(|it| it.is_exercise)
     }
@@ -239,6 +330,7 @@ impl Envelope {
         let change = self.delivered_type.map(|it| it.change);
         let mut state = match (change, self.field("status")) {
             (_, Some(status)) if status != "active" => status.to_owned(),
+            _ if self.is_expired() && !self.is_retraction() => "expired".to_owned(),
             (Some(Some(EventType::AlertCreated | EventType::ContactCreated)), _) => {
                 field("severity").to_owned()
             }
@@ -276,10 +368,23 @@ impl Envelope {
 pub(crate) enum SendError {
     /// The receiver is currently not accepting any messages.
     Unavailable(String),
+    /// The receiver works, but asks for the message to be sent later.
+    Throttled(String),
     /// The receiver rejected this message, but may accept others.
     Rejected(String),
     /// The receiver has asked for delivery to stop permanently.
     Gone,
+}
+
+impl SendError {
+    pub(crate) fn reason(&self) -> &str {
+        match self {
+            SendError::Unavailable(reason)
+            | SendError::Throttled(reason)
+            | SendError::Rejected(reason) => reason,
+            SendError::Gone => "HTTP 410 Gone",
+        }
+    }
 }
 
 impl<E: std::error::Error> From<E> for SendError {

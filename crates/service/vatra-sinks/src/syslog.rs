@@ -3,6 +3,9 @@
 //! Syslog has no acknowledgements, and data written to a connection that has just failed is lost silently. Each batch
 //! therefore uses its own connection, and counts as delivered once the receiver has read it to the end and closed its
 //! side. A receiver that closes first has not read to the end.
+//!
+//! A late close proves nothing: the server may be slow, or a load balancer may have given up on it. The batch is then sent
+//! again on a connection that stays open for longer, where a load balancer closes first.
 
 use std::io::ErrorKind;
 use std::ops::Deref;
@@ -10,26 +13,38 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::config::is_encrypted;
 use crate::connect::{Endpoint, Stream};
+use crate::delivery::in_time;
 use crate::message::{Envelope, SendError};
 
 /// The `local0` facility.
 const FACILITY: u8 = 16;
 /// Time that a receiver has to refuse a batch, in addition to a round trip. It delays the next batch, but not this one.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
+/// Time within which a receiver that has read a batch closes after this side, in addition to a round trip.
+const CLOSE_DELAY_MAX: Duration = Duration::from_millis(500);
+/// Time by which the second connection of a batch outlasts the first.
+const LINGER_MARGIN: Duration = Duration::from_secs(1);
+
+/// When the receiver has closed a connection, after this side.
+#[derive(PartialEq)]
+enum Close {
+    Prompt,
+    Late,
+}
 
 pub(crate) async fn send(
     endpoint: &Endpoint,
     node: &str,
     messages: &[impl Deref<Target = Envelope>],
 ) -> Result<(), SendError> {
-    // TLS requires octet counting. Many plain TCP receivers understand only line feeds, which JSON escapes.
+    // TLS requires octet counting. Many receivers understand only line feeds, which JSON escapes.
     let frame = |line: String| {
         if is_encrypted(&endpoint.url) {
-            format!("{} {line}", line.len())
+            format!("{} {line}\n", line.len() + 1)
         } else {
             line + "\n"
         }
@@ -39,25 +54,47 @@ pub(crate) async fn send(
         .map(|message| frame(line(node, message)))
         .collect();
 
-    let winner = endpoint.connect().await?;
-    let mut stream = endpoint.secure(winner.stream).await?;
-    let round_trip = winner.started.elapsed();
-    stream.write_all(frames.as_bytes()).await?;
-    stream.flush().await?;
+    let started = Instant::now();
+    if transmit(endpoint, &frames, REFUSAL_TIMEOUT).await? == Close::Late {
+        transmit(endpoint, &frames, started.elapsed() + LINGER_MARGIN).await?;
+    }
+
+    endpoint.confirm();
+    Ok(())
+}
+
+/// Sends `frames` on a new connection, which then stays open for the time `linger`.
+async fn transmit(endpoint: &Endpoint, frames: &str, linger: Duration) -> Result<Close, SendError> {
+    let write = async {
+        let winner = endpoint.connect().await?;
+        let mut stream = endpoint.secure(winner.stream).await?;
+        let round_trip = winner.started.elapsed();
+        stream.write_all(frames.as_bytes()).await?;
+        stream.flush().await?;
+        Ok((stream, round_trip))
+    };
+    let (mut stream, round_trip) = in_time(write).await?;
 
     // syslog-ng closes without a reset when it cannot parse a frame, and so does a proxy whose server is down. Once this
     // side has closed, that would look like a success.
-    if let Ok(closed) = timeout(REFUSAL_TIMEOUT + round_trip, wait_for_close(&mut stream)).await {
+    if let Ok(closed) = timeout(linger + round_trip, wait_for_close(&mut stream)).await {
         closed?;
         return Err(SendError::Unavailable(
-            "the receiver closed the connection early; check that it expects this framing (RFC 6587)".to_owned(),
+            "the receiver closed the connection early; check its framing (RFC 6587), or the server behind it".to_owned(),
         ));
     }
 
-    stream.shutdown().await?;
-    wait_for_close(&mut stream).await?;
-    endpoint.confirm();
-    Ok(())
+    let closed_at = Instant::now();
+    let close = async {
+        stream.shutdown().await?;
+        wait_for_close(&mut stream).await
+    };
+    in_time(close).await?;
+
+    if closed_at.elapsed() > CLOSE_DELAY_MAX + round_trip {
+        return Ok(Close::Late);
+    }
+    Ok(Close::Prompt)
 }
 
 async fn wait_for_close(stream: &mut Box<dyn Stream>) -> Result<(), SendError> {
@@ -85,7 +122,13 @@ fn line(node: &str, message: &Envelope) -> String {
 fn severity(message: &Envelope) -> u8 {
     const INFORMATIONAL: u8 = 6;
 
-    if message.field("status") != Some("active") || message.is_exercise() {
+    // The pages of an exercise have another type.
+    if message.kind().starts_with("attention.") && message.event["data"]["urgent"] == true {
+        return 1;
+    }
+
+    let is_in_force = message.field("status") == Some("active") && !message.is_expired();
+    if !is_in_force || message.is_exercise() {
         return INFORMATIONAL;
     }
     match message.field("severity") {
@@ -129,5 +172,29 @@ mod tests {
         let expected =
             r#"{"dataclassification":"TLP:GREEN","data":{"handling":["pap:red"],"body":"Text"}}"#;
         assert_eq!(label_first(&event), expected);
+    }
+
+    #[test]
+    fn only_what_needs_action_has_an_urgent_severity() {
+        use serde_json::json;
+
+        for (kind, data, expected) in [
+            ("attention.opened", json!({"urgent": true}), 1),
+            ("attention.closed", json!({"urgent": false}), 6),
+            ("exercise.attention.opened", json!({"urgent": true}), 6),
+            (
+                "alert.created",
+                json!({"status": "active", "severity": "severe"}),
+                2,
+            ),
+            (
+                "alert.expired",
+                json!({"status": "active", "severity": "severe", "expired": true}),
+                6,
+            ),
+        ] {
+            let event = json!({"type": format!("vatra.{kind}"), "data": data});
+            assert_eq!(severity(&Envelope::new(event)), expected, "{kind}");
+        }
     }
 }

@@ -76,6 +76,7 @@ fn outcome(status: StatusCode) -> Result<(), SendError> {
         300..400 => Err(SendError::Unavailable(format!(
             "HTTP {status}; redirects are not followed"
         ))),
+        429 | 503 => Err(SendError::Throttled(format!("HTTP {status}"))),
         410 => Err(SendError::Gone),
         // A web application firewall may respond with 403 or 406 to an alert that quotes an attack payload.
         400 | 403 | 406 | 409 | 413 | 422 | 500 => {

@@ -203,20 +203,22 @@ impl Election {
         polls.own = own;
     }
 
-    /// Moves this node to the back of the queue for the sink `name`.
-    pub(crate) fn hand_over(&self, name: &str) {
-        let mut polls = self.polls();
-        let last_place = polls
+    /// Moves this node to the back of the queue for the sink `name`: `distance` places behind the last sibling.
+    pub(crate) fn move_back(&self, name: &str, distance: u32) {
+        let polls = &mut *self.polls();
+        let Some((own, _)) = polls.own.get_mut(name) else {
+            return;
+        };
+
+        let offers = polls
             .siblings
             .values()
-            .filter_map(|(offers, _)| offers.sinks.get(name))
-            .map(|offer| offer.place)
-            .max()
-            .unwrap_or(0);
-
-        if let Some((own, _)) = polls.own.get_mut(name) {
-            own.place = own.place.max(last_place.saturating_add(1));
-        }
+            .filter_map(|(offers, _)| offers.sinks.get(name));
+        let places = offers
+            .filter(|it| it.version == own.version)
+            .map(|it| it.place);
+        let last_place = places.max().unwrap_or(0);
+        own.place = own.place.max(last_place.saturating_add(distance));
     }
 
     /// Returns this node's offers for the sinks that a sibling asked about.

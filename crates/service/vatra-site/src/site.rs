@@ -913,7 +913,12 @@ impl Site {
 
     /// Yields the sink `name` to the sibling of the same rank that has gone longest without doing so, if there is one.
     pub fn hand_over(&self, name: &str) {
-        self.shared.election.hand_over(name);
+        self.shared.election.move_back(name, 1);
+    }
+
+    /// Gives up any precedence for the sink `name` that this node has only because its siblings have handed that over.
+    pub fn rejoin_queue(&self, name: &str) {
+        self.shared.election.move_back(name, 0);
     }
 
     /// Returns the node that delivers the sink `name`, according to the latest offers.

@@ -152,6 +152,16 @@ impl Projector {
         }
     }
 
+    /// Returns the time up to which the stream reports every expiry.
+    pub fn expired_to(&self) -> WallMs {
+        // A commit may have ended among the records that expire in one millisecond.
+        let at = self.expiry.watermark.at;
+        match self.expiry.next {
+            Some(next) if next.at <= at => WallMs(at.0.saturating_sub(1)),
+            _ => at,
+        }
+    }
+
     fn has_clock_stepped_back(&self, now: WallMs) -> bool {
         now.0.saturating_add(CLOCK_STEP_BACK_MS_MIN) < self.expiry.watermark.at.0
     }

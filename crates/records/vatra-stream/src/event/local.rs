@@ -156,6 +156,7 @@ impl LocalEvent {
             view,
             left_variants: None,
             is_void: false,
+            is_notice: false,
             delivered_type: None,
             is_precaution: false,
         }

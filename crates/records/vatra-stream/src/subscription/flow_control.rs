@@ -47,8 +47,7 @@ impl Subscription {
 
         // Some subscribers acknowledge only checkpoints.
         if matches!(item, Item::Event(_)) && self.is_window_full() {
-            self.checkpoint_at = Instant::now();
-            self.checkpoint_timer = None;
+            self.checkpoint_by(Instant::now());
         }
         item
     }

@@ -3,7 +3,7 @@
 //! Events are delivered out of order, so progress is a set of positions. Resumption and lateness both read that set, and
 //! the order of delivery affects only latency.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -56,6 +56,12 @@ struct State {
     confirmed_at: VecDeque<Instant>,
     /// The records that the receiver has rejected.
     rejected: BTreeSet<RecordId>,
+    /// The events of each [parked](Subscription::park) record.
+    parked: BTreeMap<RecordId, PositionSet>,
+    /// The events that were parked, and wait for the next confirmation.
+    unparked: PositionSet,
+    /// Whether the subscription exists.
+    is_open: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -115,6 +121,12 @@ impl Receipts {
         self.0.state.lock().done.clone()
     }
 
+    /// Returns whether the subscription has been opened, and not yet dropped.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.0.state.lock().is_open
+    }
+
     /// Returns whether the subscriber has recently confirmed at least two events per second.
     #[must_use]
     pub fn is_busy(&self) -> bool {
@@ -144,8 +156,12 @@ impl Receipts {
         self.0.state.lock().rejected.contains(&record)
     }
 
-    pub(super) fn forget_rejections(&self) {
-        self.0.state.lock().rejected.clear();
+    pub(super) fn close(&self) {
+        let mut state = self.0.state.lock();
+        state.is_open = false;
+
+        // Another node may deliver the rejected records from now on.
+        state.rejected.clear();
     }
 
     pub(super) fn unacknowledged_count(&self) -> usize {
@@ -174,6 +190,7 @@ impl Subscription {
     #[must_use]
     pub fn with_receipts(mut self, receipts: Receipts) -> Subscription {
         let mut state = receipts.0.state.lock();
+        state.is_open = true;
         state.interest = Some(Arc::clone(&self.interest));
         state.skipped = self.passed.clone();
         self.overtaking.turns = state.turns.clone();
@@ -192,6 +209,29 @@ impl Subscription {
         let mut state = receipts.0.state.lock();
         state.rejected = rejected.collect();
         state.confirm_up_to(u64::MAX);
+    }
+
+    /// Keeps the unconfirmed events, which belong to `record`, from being done until [`Subscription::unpark`]. A
+    /// subscription that resumes from the receipts delivers them again.
+    pub fn park(&self, record: RecordId) {
+        let Some(receipts) = &self.receipts else {
+            return;
+        };
+
+        let state = &mut *receipts.0.state.lock();
+        let parked = state.parked.entry(record).or_default();
+        for position in state.unacknowledged.drain(..).filter_map(|it| it.position) {
+            parked.insert(position..=position);
+        }
+    }
+
+    /// Lets the next confirmation cover the parked events of `record`.
+    pub fn unpark(&self, record: RecordId) {
+        if let Some(receipts) = &self.receipts {
+            let mut state = receipts.0.state.lock();
+            let parked = state.parked.remove(&record).unwrap_or_default();
+            state.unparked.merge(&parked);
+        }
     }
 
     /// Records that the event at `position` is the next item, in the turn of `queue`.
@@ -237,6 +277,7 @@ impl State {
     fn confirm_up_to(&mut self, index: u64) -> &PositionSet {
         let done = self.done.get_or_insert_default();
         done.merge(&std::mem::take(&mut self.skipped));
+        done.merge(&std::mem::take(&mut self.unparked));
 
         let count = self.unacknowledged.partition_point(|it| it.index <= index);
         for sent in self.unacknowledged.drain(..count) {

@@ -47,6 +47,19 @@ impl Subscription {
         Arc::new(self.shared.encode(&event, 0))
     }
 
+    /// Returns whether a change of `record` was ever retracted. Its restoration repeats events under their old IDs.
+    ///
+    /// # Errors
+    /// Returns a [`StreamError`] if the store cannot be read.
+    pub async fn was_retracted(&self, record: RecordId) -> Result<bool, StreamError> {
+        let shared = self.shared.clone();
+        let at = self.position();
+        let read = tokio::task::spawn_blocking(move || shared.provider.was_retracted(record))
+            .await
+            .map_err(|_| StreamError::Internal { at })?;
+        read.map_err(|source| StreamError::Read { at, source })
+    }
+
     /// Returns the latest event of a record for redelivery, as a `left` event if the record no longer matches the
     /// filter.
     ///

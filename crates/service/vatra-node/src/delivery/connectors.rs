@@ -18,6 +18,7 @@ use vatra_site::{
     Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
 };
 
+use super::handover::Handover;
 use crate::context::{Context, outcome_error};
 use crate::sink_trust::{
     Connector, Inspection, Kind, Settings, SinkAuthority, SinkInspector, source_name,
@@ -322,11 +323,16 @@ pub(crate) fn successor(
         place: place.clone(),
         ..Subscription::default()
     };
-    Subscription {
+    let mut successor = Subscription {
         version,
         acknowledgements: 0,
         ..known.cloned().unwrap_or_else(new)
+    };
+
+    if let Some(known) = known {
+        Handover::of(known).save_in(&mut successor);
     }
+    successor
 }
 
 pub(super) fn not_found_error(name: &str) -> ServiceError {

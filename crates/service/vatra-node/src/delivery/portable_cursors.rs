@@ -17,13 +17,18 @@ use vatra_site::SUBSCRIPTIONS_MAX;
 pub(crate) struct PortableCursors(Mutex<BTreeMap<String, StreamPoint>>);
 
 impl PortableCursors {
-    /// Records that `reader` has consumed the stream up to `at`, while the stream ends at `now`. Returns a portable
-    /// cursor if the subscription has reached a recorded point.
-    pub(crate) fn advance(&self, reader: &str, at: Position, now: StreamPoint) -> Option<String> {
+    /// Records that `reader` has consumed the stream up to `at`, while the stream ends at `now`. Returns the recorded
+    /// point that it has reached, if there is one.
+    pub(crate) fn advance(
+        &self,
+        reader: &str,
+        at: Position,
+        now: StreamPoint,
+    ) -> Option<StreamPoint> {
         let mut points = self.0.lock();
         if at >= now.position {
             points.remove(reader);
-            return now.portable();
+            return Some(now);
         }
 
         let pending = points.get(reader).filter(|pending| pending.position > at);
@@ -35,7 +40,7 @@ impl PortableCursors {
             points.pop_first();
         }
 
-        points.insert(reader.to_owned(), now)?.portable()
+        points.insert(reader.to_owned(), now)
     }
 
     /// Drops the point of `reader`, because another node has served it since. The point would move its cursor back.
@@ -80,29 +85,24 @@ mod tests {
             position: Position(position),
             ..point_at(BTreeMap::from([(LogId([1; 16]), height)]))
         };
+        let advance = |at, now| cursors.advance("siem", at, now)?.portable();
         let portable = |height| point(0, height).portable();
         assert_eq!(
-            cursors.advance("siem", Position(5), point(5, 3)),
+            advance(Position(5), point(5, 3)),
             portable(3),
             "the subscriber is at the end of the stream"
         );
-        assert_eq!(cursors.advance("siem", Position(6), point(9, 7)), None);
+        assert_eq!(advance(Position(6), point(9, 7)), None);
         assert_eq!(
-            cursors.advance("siem", Position(8), point(12, 9)),
+            advance(Position(8), point(12, 9)),
             None,
             "the recorded point has not been reached"
         );
-        assert_eq!(
-            cursors.advance("siem", Position(9), point(15, 11)),
-            portable(7)
-        );
-        assert_eq!(
-            cursors.advance("siem", Position(20), point(20, 15)),
-            portable(15)
-        );
+        assert_eq!(advance(Position(9), point(15, 11)), portable(7));
+        assert_eq!(advance(Position(20), point(20, 15)), portable(15));
 
-        assert_eq!(cursors.advance("siem", Position(21), point(25, 17)), None);
+        assert_eq!(advance(Position(21), point(25, 17)), None);
         cursors.forget("siem");
-        assert_eq!(cursors.advance("siem", Position(80), point(90, 70)), None);
+        assert_eq!(advance(Position(80), point(90, 70)), None);
     }
 }

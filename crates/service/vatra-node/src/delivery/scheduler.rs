@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 use vatra_api_types::SourceConfig;
 use vatra_runtime::audit::AuditEvent;
-use vatra_site::{Deliverer, Subscription};
+use vatra_site::{Deliverer, Standby, Subscription};
 
 use super::{Subscriptions, Turn};
 use crate::sink_trust::{Inspection, Kind, ROLLED_BACK, source_name};
@@ -23,6 +23,8 @@ struct Job {
     kind: Kind,
     turn: Arc<Turn>,
     task: Task,
+    /// Whether no sibling had responded at the last review.
+    was_alone: bool,
 }
 
 #[derive(Default)]
@@ -69,6 +71,7 @@ impl Subscriptions {
                 let mut job = outdated
                     .remove(&id)
                     .unwrap_or_else(|| self.new_job(&name, inspection.kind));
+                job.turn.learn_from(&entry);
                 self.review_turn(&name, &mut job);
 
                 let source = inspection.opened.as_ref().and_then(|it| it.source());
@@ -118,6 +121,7 @@ impl Subscriptions {
             kind,
             turn: Arc::new(turn),
             task: Task::Idle,
+            was_alone: true,
         }
     }
 
@@ -133,6 +137,16 @@ impl Subscriptions {
         } else if job.turn.end_if_over(Instant::now()) {
             site.hand_over(name);
         }
+
+        // A node that returns would deliver everything that it fetches. A pager follows the attention list instead.
+        let is_alone = site
+            .standbys(name)
+            .values()
+            .all(|it| *it == Standby::Absent);
+        if job.was_alone && !is_alone && job.kind == Kind::RecordSink {
+            site.rejoin_queue(name);
+        }
+        job.was_alone = is_alone;
     }
 
     /// Starts or stops the task of `job`, according to the site's selection.

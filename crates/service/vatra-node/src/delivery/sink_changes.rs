@@ -176,12 +176,13 @@ impl Subscriptions {
         let Report {
             failing,
             dead_letters,
+            parked,
             ..
         } = report(sink);
         let failing = if summary.audit {
             self.context.audit().sink_failures().get(name).cloned()
         } else {
-            failing
+            failing.or(parked)
         };
 
         let undeliverable = obstacle.is_some();

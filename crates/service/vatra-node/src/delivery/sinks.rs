@@ -15,6 +15,7 @@ use vatra_sinks::{Attempt, Progress, Report, Sink, SinkConfig, SinkStopReason};
 use vatra_site::{REPORT_BYTES_MAX, Standby, Subscription};
 use vatra_stream::{Filter, PositionSet, Receipts, Start};
 
+use super::handover::{Handover, start_beyond};
 use super::repairs::{Decision, RepairSchedule};
 use super::sink_changes::audit_subjects;
 use super::subscriptions::{is_readable, report};
@@ -60,7 +61,7 @@ impl Subscriptions {
         let generation = subscription.version.generation;
         let follows_stream = inspection.kind == Kind::RecordSink;
         if follows_stream {
-            self.await_handover(&name).await;
+            self.await_handover(&name, &subscription).await;
             match self.connectors.in_generation(&name, generation) {
                 Some(current) => subscription = current,
                 None => return,
@@ -93,7 +94,7 @@ impl Subscriptions {
             return self.run_audit_sink(name, &subscription, config).await;
         }
 
-        let start = self.start_at(&subscription.place);
+        let start = self.start_at(&subscription);
         let task = SinkTask {
             subscriptions: &self,
             name: &name,
@@ -127,16 +128,20 @@ impl Subscriptions {
     }
 
     /// Gives a sibling that still delivers the sink `name` time to pass its progress on.
-    async fn await_handover(&self, name: &str) {
+    async fn await_handover(&self, name: &str, sink: &Subscription) {
         let site = self.context.site();
         let mut offers = site.offer_changes();
-        let is_running = || {
-            site.standbys(name)
-                .values()
-                .any(|it| *it == Standby::Running)
+
+        // The first offer of a sibling for a new sink would otherwise look like its return, and cause a repair.
+        let expects_offers = sink.acknowledgements == 0 && site.unlinked_siblings().is_empty();
+        let is_awaited = |standby| match standby {
+            Standby::Running => true,
+            Standby::Absent => expects_offers,
+            Standby::Idle { .. } => false,
         };
 
-        let handover = async { while is_running() && offers.changed().await.is_ok() {} };
+        let must_wait = || site.standbys(name).into_values().any(is_awaited);
+        let handover = async { while must_wait() && offers.changed().await.is_ok() {} };
         let _ = timeout(HANDOVER_TIMEOUT, handover).await;
     }
 }
@@ -288,8 +293,9 @@ impl SinkTask<'_> {
                 return None;
             }
 
-            let settled = site.read(|state| settled_cursor(state.subscriptions.get(&name)?))?;
-            let start = Start::After(settled.parse().ok()?);
+            let sink = site.read(|state| state.subscriptions.get(&name).cloned())?;
+            let expired_to = Handover::of(&sink).settled_expired_to;
+            let start = start_beyond(&settled_cursor(&sink)?, expired_to);
             Some(
                 reader
                     .subscribe_sink(&start, filter.clone())
@@ -301,7 +307,7 @@ impl SinkTask<'_> {
     /// Builds a sink that audits the restricted records that it sends, and stops as soon as it may no longer deliver.
     fn guarded_sink(&self) -> anyhow::Result<Sink> {
         let context = self.subscriptions.context.clone();
-        let sink = Sink::new(self.config, &context.name)?;
+        let sink = Sink::new(self.config, &context.name)?.skipping(self.turn.accepted.clone());
 
         // The scheduler would stop the sink too, but possibly only after one more event.
         let connectors = self.subscriptions.connectors.clone();
@@ -311,13 +317,16 @@ impl SinkTask<'_> {
         let is_stopping = self.subscriptions.is_stopping.clone();
         let turn = self.turn.clone();
         let is_permitted = move || {
+            let Some(sink) = connectors.in_generation(&name, generation) else {
+                return false;
+            };
+            turn.learn_from(&sink);
+
             // A pager closes its own pages after a handover.
             let has_job = is_pager || !(turn.is_displaced() || *is_stopping.borrow());
             has_job
                 && !context.has_unchecked_sinks().load(Ordering::Relaxed)
-                && connectors
-                    .in_generation(&name, generation)
-                    .is_some_and(|sink| connectors.inspect(&name, &sink).rank > 0)
+                && connectors.inspect(&name, &sink).rank > 0
         };
 
         let turn = self.turn.clone();
@@ -364,11 +373,12 @@ impl SinkTask<'_> {
             let known = self.saved_state();
             let is_replaced = known != written && self.config.attention.is_none();
 
-            let stores = self.sibling_stores.lock().clone();
-            let is_unsettled = known
-                .as_ref()
-                .is_some_and(|it| report(it).settled.is_some());
+            let stores = self.settling_stores();
+            let is_unsettled = known.as_ref().is_some_and(is_unsettled);
             let may_settle = is_unsettled && stores.is_some() && stores != saved_stores;
+            if stores.is_none() {
+                saved_stores = None;
+            }
             if !(has_changed || has_skipped || is_replaced || may_settle) {
                 continue;
             }
@@ -385,6 +395,13 @@ impl SinkTask<'_> {
         }
     }
 
+    /// Returns [`SinkTask::sibling_stores`], unless a repair may be among the parked records.
+    fn settling_stores(&self) -> Option<Vec<Arc<str>>> {
+        let stores = self.sibling_stores.lock().clone()?;
+        let has_parked = self.progress.borrow().report.parked.is_some();
+        (stores.is_empty() || !has_parked).then_some(stores)
+    }
+
     fn saved_state(&self) -> Option<Subscription> {
         let connectors = &self.subscriptions.connectors;
         connectors.in_generation(self.name, self.generation)
@@ -398,12 +415,25 @@ impl SinkTask<'_> {
         let done = self.done();
 
         let point = end.clone();
-        let encode_report = |known: &Subscription, portable: Option<&str>| {
-            report.settled = None;
-            let room = REPORT_BYTES_MAX.saturating_sub(encode(&report).len() + FIELD_BYTES);
-            report.settled = self.settle(known, portable, point, room);
-            encode(&report)
-        };
+        let encode_report =
+            |known: &Subscription, portable: Option<&str>, handover: &mut Handover| {
+                let room = |report: &Report, handover: &Handover| {
+                    let encoded = handover.add_to(&encode(report), self.generation);
+                    REPORT_BYTES_MAX.saturating_sub(encoded.len() + FIELD_BYTES)
+                };
+
+                if portable.is_some() && self.settling_stores().is_some() {
+                    handover.settled_expired_to = handover.expired_to;
+                }
+
+                // The keys get the room that remains.
+                handover.accepted.clear();
+                report.settled = None;
+                report.settled = self.settle(known, portable, point, room(&report, handover));
+                self.turn.learn_from(known);
+                handover.accepted = self.turn.accepted.encode(room(&report, handover));
+                encode(&report)
+            };
         self.subscriptions
             .record_progress(self.name, self.generation, done, end, encode_report)
     }
@@ -418,7 +448,7 @@ impl SinkTask<'_> {
         bytes_max: usize,
     ) -> Option<String> {
         point.carry_over(known.place.portable.as_deref());
-        match (portable, &*self.sibling_stores.lock()) {
+        match (portable, &self.settling_stores()) {
             (Some(_), Some(stores)) if stores.is_empty() => return None,
             (Some(portable), Some(stores)) => {
                 point.limit_to(portable);
@@ -455,6 +485,12 @@ impl SinkTask<'_> {
 /// Returns the portable cursor up to which the changes of `sink` are settled.
 fn settled_cursor(sink: &Subscription) -> Option<String> {
     report(sink).settled.or_else(|| sink.place.portable.clone())
+}
+
+/// Returns whether `sink` has delivered changes or expiries that are not settled.
+fn is_unsettled(sink: &Subscription) -> bool {
+    let handover = Handover::of(sink);
+    report(sink).settled.is_some() || handover.settled_expired_to != handover.expired_to
 }
 
 fn encode(report: &Report) -> String {

@@ -18,6 +18,7 @@ use vatra_stream::{
 
 use super::Subscriptions;
 use super::connectors::{Update, not_found_error, successor};
+use super::handover::{Handover, start_beyond};
 use crate::sink_trust::{Kind, Settings, UNREADABLE, decode_progress, source_name};
 
 /// Time for which a sibling may have received nothing before its link was found to be down, in milliseconds.
@@ -39,9 +40,8 @@ pub struct OpenedSubscription {
     pub has_siblings: bool,
 }
 
-/// The latest connection to a named subscription at this node.
-#[derive(Clone)]
-pub(super) struct Consumer {
+/// A connection to a named subscription at this node.
+pub(super) struct Connection {
     /// The generation in which it has opened the subscription.
     generation: u64,
     receipts: Receipts,
@@ -52,7 +52,7 @@ pub(super) struct Consumer {
 pub enum SubscriptionAction {
     /// Stops delivery and keeps the cursor.
     Pause,
-    /// Resumes delivery immediately, starting with the dead letters.
+    /// Resumes delivery immediately, and retries the dead letters.
     Resume,
     /// Redelivers the events stored since the given time, or all events if `None`.
     Replay(Option<WallMs>),
@@ -120,7 +120,8 @@ impl Subscriptions {
             }
         }
 
-        let place = self.initial_place(request.from_start).await?;
+        let start = self.initial_point(request.from_start).await?;
+        let place = self.progress_at(&start);
         let put = |known: Option<&Subscription>, version| {
             match known {
                 Some(known) if request.replace => {
@@ -146,6 +147,9 @@ impl Subscriptions {
 
             if !is_report_readable(&new.report) {
                 new.report.clear();
+            }
+            if known.is_none() {
+                Handover::starting_at(start.expired_to).save_in(&mut new);
             }
 
             let filter = request.filter.clone();
@@ -201,11 +205,14 @@ impl Subscriptions {
             opened.retain(|name, _| site.read(|state| state.subscriptions.contains_key(name)));
 
             let receipts = self.lateness.open(&name, generation);
-            let consumer = Consumer {
+
+            // The replicas of a service share a name during a deployment, and must not void each other's tags.
+            let connections = opened.entry(name.clone()).or_default();
+            connections.retain(|it| it.receipts.is_open());
+            connections.push(Connection {
                 generation,
                 receipts: receipts.clone(),
-            };
-            opened.insert(name.clone(), consumer);
+            });
             receipts
         };
 
@@ -233,7 +240,7 @@ impl Subscriptions {
         });
 
         Ok(OpenedSubscription {
-            start: self.start_at(&subscription.place),
+            start: self.start_at(&subscription),
             filter: settings.filter,
             changed,
             incomplete,
@@ -256,9 +263,13 @@ impl Subscriptions {
 
         let after_reset = self.place_after_reset(place, presented);
         let needs_generation = after_reset.is_some() || (has_failed_over && site.is_cut_off());
+        let mut handover = Handover::of(&subscription);
         let replacement = match after_reset {
             Some(place) => Some(place),
-            None => self.place_after_failover(place, presented).await,
+            None => {
+                self.place_after_failover(place, presented, &mut handover)
+                    .await
+            }
         };
 
         // In the next generation, this node's progress overrules that of the siblings once they meet. Any change by an
@@ -267,13 +278,16 @@ impl Subscriptions {
         if needs_generation {
             subscription.version = Version::after(based_on, WallMs(0));
             subscription.place = replacement.unwrap_or(subscription.place);
+            handover.save_in(&mut subscription);
             if !site.put_locally(name, based_on, Box::new(subscription.clone())) {
                 let detail = format!("subscription {name} has changed while it was being opened");
                 return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail));
             }
         } else if let Some(place) = replacement {
+            handover.save_in(&mut subscription);
+
             // If the generation has changed, the stream ends at once, and the consumer reconnects.
-            site.acknowledge(name, based_on, place.clone(), String::new());
+            site.acknowledge(name, based_on, place.clone(), subscription.report.clone());
             site.share_progress(name);
             subscription.place = place;
         }
@@ -282,11 +296,12 @@ impl Subscriptions {
     }
 
     /// Returns `place` without the changes that the consumer's states may lack after a change of node, or `None` if it
-    /// stays.
+    /// stays. Lowers the expiry watermark in `handover` likewise.
     async fn place_after_failover(
         &self,
         place: &StreamPosition,
         presented: &Start,
+        handover: &mut Handover,
     ) -> Option<StreamPosition> {
         let out_of_touch_since = self.unrecorded_visit(place, presented);
         let has_moved = !self.is_local(place) || out_of_touch_since.is_some();
@@ -314,6 +329,8 @@ impl Subscriptions {
             let is_later = move |row: &StreamRow| row.received.plus(LINK_SILENCE_MS) >= since;
             point = self.catalog.rewind(point, is_later).await.ok()?;
         }
+
+        handover.expired_to = handover.expired_to.min(Some(point.expired_to));
 
         // The sibling's own cursor would skip those changes if the consumer returned before its next acknowledgement.
         Some(StreamPosition {
@@ -439,7 +456,10 @@ impl Subscriptions {
                 SubscriptionAction::Remove => return Ok(Update::Remove),
                 SubscriptionAction::Pause => new.paused = Some(format!("by {}", caller.name())),
                 SubscriptionAction::Resume => new.paused = None,
-                SubscriptionAction::Replay(_) => new.place = place.clone(),
+                SubscriptionAction::Replay(since) => {
+                    new.place = place.clone();
+                    Handover::starting_at(since.unwrap_or_default().min(wall())).save_in(&mut new);
+                }
                 SubscriptionAction::Discard { withdrawals } => {
                     let mut report = report(known);
                     report.failing = None;
@@ -447,6 +467,7 @@ impl Subscriptions {
                         .dead_letters
                         .retain(|_, failure| failure.withdrawal.is_some() && !withdrawals);
                     new.report = serde_json::json!(report).to_string();
+                    Handover::of(known).save_in(&mut new);
                 }
             }
 
@@ -550,14 +571,17 @@ impl Subscriptions {
 
     /// Returns the point at which a subscription resumes on this node. If neither of its cursors is usable, the stream
     /// reports the loss and starts again.
-    pub(super) fn start_at(&self, place: &StreamPosition) -> Start {
-        let start = match &place.portable {
+    pub(super) fn start_at(&self, subscription: &Subscription) -> Start {
+        let place = &subscription.place;
+        match &place.portable {
             Some(portable) if self.usable_progress(place).is_none() => {
-                portable.parse().map(Start::After)
+                start_beyond(portable, Handover::of(subscription).expired_to)
             }
-            _ => place.cursor.parse().map(Start::Saved),
-        };
-        start.unwrap_or_else(Start::InvalidCursor)
+            _ => place
+                .cursor
+                .parse()
+                .map_or_else(Start::InvalidCursor, Start::Saved),
+        }
     }
 
     /// Returns the progress of a consumer that has completed the positions `done` of this store.
@@ -586,7 +610,7 @@ impl Subscriptions {
     }
 
     /// Returns the position at which a new subscription starts.
-    async fn initial_place(&self, from_start: bool) -> Result<StreamPosition, ServiceError> {
+    async fn initial_point(&self, from_start: bool) -> Result<StreamPoint, ServiceError> {
         let mut point = if from_start {
             StreamPoint::default()
         } else {
@@ -601,7 +625,7 @@ impl Subscriptions {
                 .sealing_keys(self.context.member)
                 .map(|key| KeyTag::of(&key)),
         );
-        Ok(self.progress_at(&point))
+        Ok(point)
     }
 
     /// Creates the subscription that a client asks for by following an unknown name.
@@ -611,7 +635,8 @@ impl Subscriptions {
         name: &str,
         from_start: bool,
     ) -> Result<Subscription, ServiceError> {
-        let place = self.initial_place(from_start).await?;
+        let start = self.initial_point(from_start).await?;
+        let place = self.progress_at(&start);
         let client = Some(caller.name().to_owned());
         let settings = Settings {
             token: client.clone(),
@@ -619,11 +644,13 @@ impl Subscriptions {
         }
         .encode();
         let new = |version| {
-            Box::new(Subscription {
+            let mut new = Subscription {
                 settings: settings.clone(),
                 client: client.clone(),
                 ..successor(None, version, &place)
-            })
+            };
+            Handover::starting_at(start.expired_to).save_in(&mut new);
+            Box::new(new)
         };
         let subscribe = |known: Option<&Subscription>, version| {
             Ok(if known.is_some() {
@@ -658,7 +685,8 @@ impl Subscriptions {
     /// Records that the consumer has processed the item with `cursor`, and all that its connection sent before it.
     ///
     /// # Errors
-    /// Fails if the cursor is not from the latest connection to this node, or if the subscription is not the caller's.
+    /// Fails if the cursor is from another node or from a connection that had closed when a later one began, or if the
+    /// subscription is not the caller's.
     pub async fn acknowledge(
         &self,
         caller: &Caller,
@@ -669,18 +697,24 @@ impl Subscriptions {
         let subscription = self.connectors.find(name)?;
         check_owner(caller, name, &subscription)?;
 
-        let consumer = self.opened.lock().get(name).cloned();
-        let (Some(consumer), Some(tag)) = (consumer, cursor.tag) else {
+        let acknowledged = self.opened.lock().get(name).and_then(|connections| {
+            let tag = cursor.tag?;
+            let acknowledge =
+                |it: &Connection| Some((it.generation, it.receipts.acknowledge(tag).ok()?));
+            connections.iter().find_map(acknowledge)
+        });
+        let Some((generation, mut done)) = acknowledged else {
             return Err(cursor_error(CursorError::UnknownTag));
         };
-        let done = consumer.receipts.acknowledge(tag).map_err(cursor_error)?;
 
-        // Idle consumers acknowledge every checkpoint, which must not cause a write.
+        // Idle consumers acknowledge every checkpoint, and a second connection what the first has. Neither needs a write.
         let saved = self.usable_progress(&subscription.place);
+        if let Some(saved) = &saved {
+            done.merge(&saved.done);
+        }
         if saved.is_none_or(|saved| saved.done != done) {
             let end = self.context.stream_point().await?;
-            let no_report = |_: &Subscription, _: Option<&str>| String::new();
-            self.record_progress(name, consumer.generation, Some(done), end, no_report)?;
+            self.record_progress(name, generation, Some(done), end, |_, _, _| String::new())?;
         }
 
         Ok(self.describe(name, &self.connectors.find(name)?))
@@ -688,19 +722,21 @@ impl Subscriptions {
 
     /// Adds the positions `done` of this store to the progress in the site's state, while the stream ends at `end`.
     ///
-    /// `report` returns the new report. It receives the subscription as it was, and its new portable cursor if there is one.
+    /// `report` returns the new report. It receives the subscription as it was, its new portable cursor if there is one, and
+    /// the state that will be added to the report.
     pub(super) fn record_progress(
         &self,
         name: &str,
         generation: u64,
         done: Option<PositionSet>,
         mut end: StreamPoint,
-        report: impl FnOnce(&Subscription, Option<&str>) -> String,
+        report: impl FnOnce(&Subscription, Option<&str>, &mut Handover) -> String,
     ) -> Result<(), ServiceError> {
         // Concurrent acknowledgements must not overwrite each other.
         let _guard = self.opened.lock();
         let known = self.connectors.find(name)?;
         let mut place = known.place.clone();
+        let mut handover = Handover::of(&known);
 
         let mut portable = None;
         if let Some(mut done) = done {
@@ -710,7 +746,10 @@ impl Subscriptions {
             }
 
             end.carry_over(place.portable.as_deref());
-            portable = self.cursors.advance(name, done.prefix_end(), end);
+            if let Some(reached) = self.cursors.advance(name, done.prefix_end(), end) {
+                portable = reached.portable();
+                handover.expired_to = Some(reached.expired_to);
+            }
             place.portable = portable.clone().or(place.portable);
 
             // The two cursors share their space in the site's state.
@@ -720,7 +759,8 @@ impl Subscriptions {
             place.at = wall();
         }
 
-        let report = report(&known, portable.as_deref());
+        let report = report(&known, portable.as_deref(), &mut handover);
+        let report = handover.add_to(&report, generation);
         let site = self.context.site();
         if site.acknowledge(name, generation, place, report) {
             return Ok(());

@@ -5,7 +5,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use vatra_sinks::{Attempt, PagerReport};
+use vatra_sinks::{AcceptedMessages, Attempt, PagerReport};
+use vatra_site::Subscription;
+
+use super::handover::Handover;
 
 /// Time for which a node keeps failing before it hands over. It outlasts the restart of a receiver.
 const TURN: Duration = Duration::from_secs(10);
@@ -24,6 +27,10 @@ pub(crate) struct Turn {
     is_displaced: watch::Sender<bool>,
     /// The pages that this node has not closed. The site's report lacks them if a sibling has replaced it.
     pub(super) open_pages: Mutex<PagerReport>,
+    /// The messages that the receiver has accepted from any node.
+    pub(super) accepted: AcceptedMessages,
+    /// The report whose keys were last added to them.
+    learned_report: Mutex<String>,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +71,15 @@ impl Turn {
             failures.handed_over_at = Some(now);
         }
         is_over
+    }
+
+    /// Remembers the messages that were accepted according to the report of `sink`.
+    pub(super) fn learn_from(&self, sink: &Subscription) {
+        let mut learned = self.learned_report.lock();
+        if *learned != sink.report {
+            self.accepted.merge(&Handover::of(sink).accepted);
+            learned.clone_from(&sink.report);
+        }
     }
 
     pub(super) fn set_displaced(&self, is_displaced: bool) {

@@ -7,18 +7,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
+use vatra_projection::expiry::{self, Expiry};
 use vatra_projection::listing::{ListRow, Listing, selected_events};
 use vatra_projection::views::{Views, event_type, is_restoration};
 use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_runtime::threads::driver::{DriverHandle, UnscopedRecords};
 use vatra_runtime::threads::recent_events::RecentEvents;
 use vatra_schema::enums::{AlertStatus, Tlp};
-use vatra_schema::view::ItemTag;
+use vatra_schema::view::{ItemTag, Summary};
 use vatra_store::engine::EngineError;
-use vatra_store::{CommitId, ReadError, StreamRow};
+use vatra_store::{CommitId, ReadError, Snapshot, StreamRow};
 use vatra_stream::{
-    Arrival, CursorPart, Doubt, EventBatch, EventProvider, EventType, KeyTag, NodeChangeCounts,
-    Selection, StoreId, StoredEvent, UrgentEvent,
+    Arrival, CursorPart, Doubt, EventBatch, EventProvider, EventType, Frontier, KeyTag,
+    NodeChangeCounts, Selection, StoreId, StoredEvent, UrgentEvent,
 };
 
 use crate::context::Context;
@@ -47,7 +48,7 @@ enum RowRole {
     Retraction,
     /// A notice that a record is restored. The received changes in its commit are repetitions.
     Restoration,
-    /// Any other notice, such as an expiry.
+    /// Any other notice. An expiry counts as one only if the frontier has no watermark.
     Notice,
 }
 
@@ -230,13 +231,38 @@ impl NodeEvents {
         Ok(EventBatch { events, end })
     }
 
-    fn stream_event(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
-        let batch = self.events_after(Position(position.0.saturating_sub(1)), 1)?;
-        Ok(batch
-            .events
-            .into_iter()
-            .find(|event| event.position == position))
+    /// Returns whether a record expires with `row`, or has arrived expired. The latter gets no notice.
+    fn reports_expiry(&self, row: &StreamRow) -> bool {
+        let row = self.views.origins.unmasked(*row);
+        let is_expired = |bytes| Summary::from_bytes(bytes).is_some_and(|it| it.is_expired);
+        let was_expired = match &row.before {
+            Some(before) => is_expired(before),
+            None => !matches!(
+                event_type(row.kind),
+                Some(EventType::AlertCreated | EventType::ContactCreated)
+            ),
+        };
+        is_expired(&row.summary) && !was_expired
     }
+}
+
+/// Returns the records that have expired on this node after the time `after`.
+fn expired_after(snapshot: &Snapshot, after: WallMs) -> Result<HashSet<RecordId>, ReadError> {
+    let watermark = expiry::watermark(snapshot)?;
+    let mut records = HashSet::new();
+    let mut at = Expiry::last_at(after);
+    while at < watermark {
+        let page = expiry::after(snapshot, at, PAGE_ROWS)?;
+        records.extend(
+            page.iter()
+                .filter(|it| **it <= watermark)
+                .map(|it| it.record),
+        );
+
+        let Some(last) = page.last() else { break };
+        at = *last;
+    }
+    Ok(records)
 }
 
 impl EventProvider for NodeEvents {
@@ -400,12 +426,29 @@ impl EventProvider for NodeEvents {
             .reader
             .snapshot()?
             .id(record)?
-            .map_or(Ok(None), |id| self.stream_event(id.latest))
+            .map_or(Ok(None), |id| self.event_at(id.latest, id.latest))
+    }
+
+    fn was_retracted(&self, record: RecordId) -> Result<bool, ReadError> {
+        let snapshot = self.views.reader.snapshot()?;
+        let revision_after = |position| self.listing.read().revision_after(record, position);
+
+        let mut at = Position(0);
+        while let Some(position) = revision_after(at) {
+            if let Some(row) = snapshot.stream_row(position)?
+                && (is_restoration(&row)
+                    || event_type(row.kind).is_some_and(EventType::is_retraction))
+            {
+                return Ok(true);
+            }
+            at = position;
+        }
+        Ok(false)
     }
 
     fn undelivered_ranges(
         &self,
-        frontier: &[CursorPart],
+        frontier: &Frontier,
         to: Position,
     ) -> Result<Vec<(Position, Position)>, ReadError> {
         let snapshot = self.views.reader.snapshot()?;
@@ -415,8 +458,13 @@ impl EventProvider for NodeEvents {
             checksum: None,
             keys: part.keys.clone(),
         };
-        let frontier = Vec::from_iter(frontier.iter().map(expand));
+        let parts = Vec::from_iter(frontier.parts.iter().map(expand));
+        let newly_expired = frontier
+            .expired_to
+            .map(|to| expired_after(&snapshot, to))
+            .transpose()?;
 
+        let mut missed_expiries = Vec::new();
         let mut missed_records = HashSet::new();
         let mut missed = MissedRanges::default();
         let mut at = Position(0);
@@ -424,11 +472,27 @@ impl EventProvider for NodeEvents {
             let page = snapshot.stream_after(at, PAGE_ROWS)?;
             for row in page.rows.iter().filter(|row| row.position <= to) {
                 // A replay may coalesce a missed event into any later one of its record.
-                let is_received =
-                    !missed_records.contains(&row.record) && self.covers(&frontier, row);
+                let is_received = !missed_records.contains(&row.record) && self.covers(&parts, row);
                 if !is_received {
                     missed_records.insert(row.record);
                 }
+
+                // The watermark says nothing about the records that the other node could not decrypt.
+                if let Some(newly_expired) = &newly_expired
+                    && is_received
+                    && self.covers(&parts[..1], row)
+                {
+                    if newly_expired.contains(&row.record) && self.reports_expiry(row) {
+                        missed_expiries.push((row.position, row.position));
+                    }
+                    if matches!(
+                        event_type(row.kind),
+                        Some(EventType::AlertExpired | EventType::ContactExpired)
+                    ) {
+                        continue;
+                    }
+                }
+
                 missed.add(row.position, row.received, RowRole::of(row, is_received));
             }
 
@@ -436,7 +500,7 @@ impl EventProvider for NodeEvents {
             at = last;
         }
 
-        Ok(missed.into_ranges())
+        Ok([missed.into_ranges(), missed_expiries].concat())
     }
 
     fn advance_views_to(&self, position: Position) {

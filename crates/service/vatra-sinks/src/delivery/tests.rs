@@ -14,16 +14,18 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
-use vatra_protocol::{ChangeId, Class, NodeKey};
+use vatra_protocol::{ChangeId, Class, NodeKey, WallMs};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::{AlertKind, AlertStatus, Severity};
 use vatra_schema::view::Summary;
 use vatra_store::ReadError;
 use vatra_stream::{
-    Doubt, EventBatch, EventProvider, Filter, Hub, HubConfig, Origin, ResumePoint, Start, StoreId,
-    StoredEvent,
+    Doubt, EventBatch, EventProvider, EventType, Filter, Hub, HubConfig, Origin, ResumePoint,
+    Start, StoreId, StoredEvent,
 };
 
+use super::letters::redelivery_delay;
+use super::run::REJECTIONS_MAX;
 use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -300,6 +302,7 @@ fn dead_letters(numbers: impl Iterator<Item = u64>) -> Report {
     };
     Report {
         settled: None,
+        parked: None,
         failing: None,
         dead_letters: numbers
             .map(|number| (record(number), failure.clone()))
@@ -444,17 +447,21 @@ async fn dead_letters_get_one_attempt_on_resume() {
 }
 
 #[tokio::test]
-async fn rejected_record_is_not_skipped_at_dead_letter_limit() {
+async fn sink_waits_while_too_many_records_are_parked() {
     // These records are ahead of the cursor, so they are not redelivered.
     let full = dead_letters((100..).take(DEAD_LETTERS_MAX));
-    let mut delivery = Delivery::start(1, &Start::Beginning, full.clone());
-    delivery.listen(&[400; REJECTIONS_MAX as usize]);
+    let mut delivery = Delivery::start(3, &Start::Beginning, full.clone());
+    delivery.listen(&[400; REJECTIONS_MAX as usize + 1]);
 
-    let progress = delivery
-        .wait_for(|progress| progress.position == Position(1))
-        .await;
-    assert_eq!(delivery.numbers(), vec![1; 5]);
-    assert_eq!(progress.delivered, 1);
+    let progress = delivery.wait_for(|it| it.position == Position(2)).await;
+    let reason = progress.report.parked.unwrap().reason;
+    assert!(
+        reason.ends_with("(2 records are parked, and all others wait)"),
+        "{reason}"
+    );
+
+    let progress = delivery.wait_for(|it| it.delivered == 3).await;
+    assert_eq!(delivery.numbers()[..6], [1, 1, 1, 1, 2, 1]);
     assert_eq!(progress.report, full);
 }
 

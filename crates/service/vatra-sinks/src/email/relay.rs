@@ -103,16 +103,24 @@ impl Relay {
 
 impl Session<'_> {
     /// Sends `mail` in one envelope. A failure closes the connection, and the next envelope opens a new one.
-    pub(super) async fn send(&mut self, envelope: &Envelope, mail: &[u8]) -> Result<(), SendError> {
+    ///
+    /// The outer error concerns the relay, and the inner one this envelope.
+    pub(super) async fn send(
+        &mut self,
+        envelope: &Envelope,
+        mail: &[u8],
+    ) -> Result<Result<(), SendError>, SendError> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.relay.connect().await?,
         };
-        connection.send(envelope, mail).await.map_err(classify)?;
+        if let Err(error) = connection.send(envelope, mail).await {
+            return Ok(Err(classify(error)));
+        }
 
         self.relay.endpoint.confirm();
         self.connection = Some(connection);
-        Ok(())
+        Ok(Ok(()))
     }
 
     pub(super) async fn close(self) {
@@ -132,6 +140,8 @@ impl AsyncTokioStream for Box<dyn Stream> {
 fn classify(error: Error) -> SendError {
     if error.is_permanent() {
         SendError::Rejected(error.to_string())
+    } else if error.is_transient() {
+        SendError::Throttled(error.to_string())
     } else {
         error.into()
     }

@@ -10,7 +10,6 @@ use crate::provider::{Arrival, UrgentEvent};
 use crate::subscription::overtaking::FLASH_ESCORTS_MAX;
 
 mod backlog;
-mod progress;
 
 /// Length of a backlog of ordinary alerts, which exceeds what a subscription buffers.
 const BACKLOG: usize = 200;

@@ -1,0 +1,182 @@
+//! The records that wait aside, so that they block no others (ADR 0124).
+//!
+//! A *dead letter* is in the sink's report, and its events are done. The report has room for few, and none for the
+//! recipients of a mail. Any other record is *parked*: only this run knows of it, and its events are not done, so the next
+//! run reads them again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use vatra_protocol::{RecordId, WallMs};
+use vatra_schema::event::DeliveredType;
+use vatra_stream::EventType;
+use vatra_stream::clock::wall;
+
+use super::{BACKOFF, DEAD_LETTERS_MAX, Failure, Report};
+use crate::message::Message;
+
+/// Maximum number of records that wait aside. At this limit, the sink takes no new event.
+pub(super) const LETTERS_MAX: usize = if cfg!(test) {
+    DEAD_LETTERS_MAX + 2
+} else {
+    10_000
+};
+/// Minimum interval between redelivery attempts for a dead letter.
+const REDELIVERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// Maximum interval between them.
+const REDELIVERY_INTERVAL_MAX: Duration = Duration::from_secs(300);
+/// Maximum interval between them for a dead letter that withdraws a record.
+const WITHDRAWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+pub(super) struct Letters {
+    by_record: BTreeMap<RecordId, Letter>,
+    /// The time before which none is retried, because a retry has failed.
+    paused_until: Instant,
+}
+
+/// A record that the receiver has refused.
+#[derive(Clone)]
+pub(super) struct Letter {
+    pub(super) failure: Failure,
+    pub(super) is_parked: bool,
+    /// See [`Message::served`].
+    pub(super) served: BTreeSet<String>,
+    due_at: Instant,
+}
+
+impl Letters {
+    /// Takes over the dead letters of an earlier run, which are due at once.
+    pub(super) fn inherit(report: &Report) -> Letters {
+        let now = Instant::now();
+        let mut by_record = BTreeMap::new();
+        for (record, failure) in report.dead_letters.clone() {
+            let letter = Letter {
+                failure,
+                is_parked: false,
+                served: BTreeSet::new(),
+                due_at: now,
+            };
+            by_record.insert(record, letter);
+        }
+
+        Letters {
+            by_record,
+            paused_until: now,
+        }
+    }
+
+    pub(super) fn get(&self, record: RecordId) -> Option<&Letter> {
+        self.by_record.get(&record)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.by_record.len() >= LETTERS_MAX
+    }
+
+    /// Sets the record of `message` aside, or updates its letter. Parks it unless it can be a dead letter.
+    pub(super) fn insert(&mut self, message: &Message, failure: Failure) -> &Letter {
+        let dead_count = self.by_record.values().filter(|it| !it.is_parked).count();
+        let letter = self.by_record.entry(message.record).or_insert(Letter {
+            failure,
+            is_parked: true,
+            served: BTreeSet::new(),
+            due_at: Instant::now() + REDELIVERY_INTERVAL_MIN,
+        });
+
+        letter.served.clone_from(&message.served);
+        if message.served.is_empty() && dead_count < DEAD_LETTERS_MAX {
+            letter.is_parked = false;
+        }
+        if message.is_withdrawal() {
+            letter.failure.withdrawal = Some(message.kind().to_owned());
+            letter.due_at = letter.due_at.min(Instant::now() + WITHDRAWAL_INTERVAL_MAX);
+        }
+        letter
+    }
+
+    pub(super) fn remove(&mut self, record: RecordId) {
+        self.by_record.remove(&record);
+    }
+
+    /// Returns the time of the next retry.
+    pub(super) fn next_due_at(&self) -> Option<Instant> {
+        let earliest = self.by_record.values().map(|it| it.due_at).min()?;
+        Some(earliest.max(self.paused_until))
+    }
+
+    /// Returns the letter that has been due for longest, and schedules the retry after this one.
+    pub(super) fn take_due(&mut self) -> Option<(RecordId, Letter)> {
+        let now = Instant::now();
+        let (record, letter) = self.by_record.iter_mut().min_by_key(|(_, it)| it.due_at)?;
+        if letter.due_at.max(self.paused_until) > now {
+            return None;
+        }
+
+        letter.due_at = now + redelivery_delay(&letter.failure, wall());
+        Some((*record, letter.clone()))
+    }
+
+    /// Postpones all retries after one that has failed in the time `spent`, so that new events get most of the time.
+    pub(super) fn pause(&mut self, spent: Duration) {
+        self.paused_until = Instant::now() + BACKOFF.delay(0) + 2 * spent;
+    }
+
+    pub(super) fn write_to(&self, report: &mut Report) {
+        let dead = self.by_record.iter().filter(|(_, it)| !it.is_parked);
+        report.dead_letters = dead
+            .map(|(record, it)| (*record, it.failure.clone()))
+            .collect();
+
+        let parked = match self.by_record.len() - report.dead_letters.len() {
+            1 => "1 record is parked".to_owned(),
+            count => format!("{count} records are parked"),
+        };
+        let others = if self.is_full() {
+            "all others wait"
+        } else {
+            "others are sent"
+        };
+
+        let failures = self
+            .by_record
+            .values()
+            .filter(|it| it.is_parked)
+            .map(|it| &it.failure);
+        report.parked = failures.min_by_key(|it| it.since).map(|oldest| Failure {
+            since: oldest.since,
+            reason: format!("{} ({parked}, and {others})", oldest.reason),
+            withdrawal: None,
+        });
+    }
+}
+
+/// Returns the time until a dead letter is retried: a tenth of its age, within bounds.
+///
+/// A receiver that is restarting rejects records just as one does that objects to their content. Only time tells them
+/// apart.
+pub(super) fn redelivery_delay(failure: &Failure, now: WallMs) -> Duration {
+    let age = Duration::from_millis(now.0.saturating_sub(failure.since.0));
+    let delay_max = if failure.withdrawal.is_some() {
+        WITHDRAWAL_INTERVAL_MAX
+    } else {
+        REDELIVERY_INTERVAL_MAX
+    };
+    (age / 10).clamp(REDELIVERY_INTERVAL_MIN, delay_max)
+}
+
+/// Returns whether `message` is some other event of an alert whose cancellation is the dead letter `failure`.
+pub(super) fn follows_cancellation(message: &Message, failure: &Failure) -> bool {
+    withdrawal_of(failure).is_some_and(is_cancellation)
+        && message.field("status") == Some("cancelled")
+        && !message.is_withdrawal()
+}
+
+/// Returns the type of the rejected event, if the dead letter `failure` withdraws a record.
+pub(super) fn withdrawal_of(failure: &Failure) -> Option<DeliveredType> {
+    DeliveredType::parse(failure.withdrawal.as_deref()?)
+}
+
+pub(super) fn is_cancellation(delivered_type: DeliveredType) -> bool {
+    delivered_type.change == Some(EventType::AlertCancelled)
+}

@@ -1,0 +1,504 @@
+//! One run of a sink that follows the event stream.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+use vatra_protocol::{Class, RecordId};
+use vatra_schema::change::RecordKind;
+use vatra_schema::event::DeliveredType;
+use vatra_stream::clock::wall;
+use vatra_stream::{Item, StreamError, Subscription};
+
+use super::letters::{Letters, follows_cancellation, is_cancellation, withdrawal_of};
+use super::repair::Repair;
+use super::{
+    Attempt, BACKOFF, Failure, Progress, Sink, SinkStopReason, Transport, failure_of, in_time,
+};
+use crate::accepted::Key;
+use crate::message::{Message, SendError};
+use crate::syslog;
+
+/// Number of rejections after which a record is set aside.
+pub(super) const REJECTIONS_MAX: u32 = 4;
+/// Time after that in which one rejection is enough. Retrying each of a series would delay the events behind it.
+const SERIES_GAP_MAX: Duration = Duration::from_secs(10);
+/// Time for which a rejection may concern only this node. It lets five nodes try.
+const REJECTION_DOUBT: Duration = Duration::from_secs(60);
+/// Time without work after which a backlog is over. The node has saved and settled its progress by then.
+const BACKLOG_GAP_MAX: Duration = Duration::from_secs(3);
+/// Interval at which the run wakes during that time, so that the node can do so.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of events that a syslog sink sends on one connection.
+const SYSLOG_BATCH_MAX: usize = 128;
+
+pub(super) struct Run<'a> {
+    sink: Sink,
+    subscription: Subscription,
+    progress: &'a watch::Sender<Progress>,
+    letters: Letters,
+    /// Whether the previous run has left parked records.
+    has_inherited_parked: bool,
+    repair: Option<Repair>,
+    /// The time at which the receiver last accepted a message of the current backlog.
+    accepted_at: Option<Instant>,
+    /// The time at which a new event was last set aside.
+    set_aside_at: Option<Instant>,
+}
+
+impl<'a> Run<'a> {
+    pub(super) fn new(
+        sink: Sink,
+        subscription: Subscription,
+        progress: &'a watch::Sender<Progress>,
+    ) -> Run<'a> {
+        Run {
+            sink,
+            subscription: subscription.without_lag_timeout(),
+            progress,
+            letters: Letters::inherit(&progress.borrow().report),
+            has_inherited_parked: progress.borrow().report.parked.is_some(),
+            repair: None,
+            accepted_at: None,
+            set_aside_at: None,
+        }
+    }
+
+    pub(super) async fn deliver(mut self) -> Result<Infallible, SinkStopReason> {
+        loop {
+            if self.repair.is_none() {
+                self.repair = (self.sink.next_repair)().map(Repair::new);
+            }
+
+            match self.letters.next_due_at() {
+                Some(due_at) if self.letters.is_full() => sleep_until(due_at).await,
+                _ => {
+                    let batch = self.next_batch().await?;
+                    self.send(batch).await?;
+                    self.repair.take_if(|repair| repair.is_complete());
+                    self.confirm();
+                }
+            }
+
+            self.retry_letter().await?;
+        }
+    }
+
+    /// Waits for the next messages. Returns none when something else is due.
+    async fn next_batch(&mut self) -> Result<Vec<Message>, SinkStopReason> {
+        if let Some(due_at) = self.letters.next_due_at() {
+            self.subscription.checkpoint_by(due_at);
+        }
+        if self.accepted_at.is_some() {
+            self.subscription
+                .checkpoint_by(Instant::now() + SETTLE_INTERVAL);
+        }
+
+        // Syslog opens one connection per batch, so add the events that are ready.
+        let items_max = match self.sink.transport {
+            Transport::Syslog(_) => SYSLOG_BATCH_MAX,
+            _ => 1,
+        };
+
+        let mut batch = Vec::new();
+        for index in 0..items_max {
+            let item = match &mut self.repair {
+                Some(repair) => repair.next_item(&mut self.subscription).await?,
+                None if index > 0 => self.subscription.try_next().await?,
+                None => Some(
+                    self.subscription
+                        .next()
+                        .await?
+                        .ok_or(SinkStopReason::Closed)?,
+                ),
+            };
+            let Some(item) = item else { break };
+
+            if let Item::Event(event) = item
+                && let Some(mut message) = self.sink.message(&event)
+                && (!self.sink.is_for_people || self.is_news(&message))
+            {
+                self.look_up_retractions(&mut message).await?;
+                batch.push(message);
+            }
+        }
+        Ok(batch)
+    }
+
+    /// Returns whether a person should be notified. Bulk alerts are left out, because one import can create thousands.
+    fn is_news(&self, message: &Message) -> bool {
+        let event = &message.encoded;
+
+        // Of a restoration, a successor gets only the notice, which changes nothing in the record.
+        let is_notable = message.is_notable || self.sink.accepted.is_retracted(message.record);
+        is_notable && !event.is_precaution() && event.class() != Some(Class::Bulk)
+    }
+
+    /// Sets [`Message::was_retracted`], unless nothing depends on it.
+    async fn look_up_retractions(&self, message: &mut Message) -> Result<(), StreamError> {
+        // A node that was away during a whole quarantine has no retraction in its own stream.
+        let accepted = &self.sink.accepted;
+        if accepted.reversal_count(message.record) > 0 {
+            message.was_retracted = true;
+        } else if self.sink.is_for_people
+            || self.key(message).is_some_and(|it| accepted.contains(it))
+        {
+            message.was_retracted = self.subscription.was_retracted(message.record).await?;
+        }
+        Ok(())
+    }
+
+    /// Publishes the progress, after which the events so far are done unless they are parked.
+    fn confirm(&mut self) {
+        let position = self.subscription.position();
+        let is_caught_up = self.repair.is_none() && position >= self.subscription.opened_at();
+        self.progress.send_modify(|progress| {
+            progress.position = position;
+            self.letters.write_to(&mut progress.report);
+
+            // A failure can be inherited from a node that has since had its event delivered by another.
+            if is_caught_up {
+                progress.report.failing = None;
+            }
+        });
+
+        let report = &self.progress.borrow().report;
+        self.subscription
+            .confirm_all(report.dead_letters.keys().copied());
+
+        // A successor would start at the first parked record, so they count as a backlog.
+        let is_quiet = |at: Option<Instant>| at.is_none_or(|at| at.elapsed() >= BACKLOG_GAP_MAX);
+        if is_caught_up
+            && report.parked.is_none()
+            && is_quiet(self.accepted_at.max(self.set_aside_at))
+        {
+            self.accepted_at = None;
+        }
+    }
+
+    /// Sends a batch, retrying until the receiver accepts it or its record is set aside. Only syslog batches contain more
+    /// than one message.
+    #[tracing::instrument(name = "delivery", level = "debug", skip_all)]
+    async fn send(&mut self, mut batch: Vec<Message>) -> Result<(), SinkStopReason> {
+        let is_in_series = self
+            .set_aside_at
+            .is_some_and(|at| at.elapsed() < SERIES_GAP_MAX);
+        let mut retries = 0;
+        let mut rejections = 0;
+
+        while !batch.is_empty() {
+            if !(self.sink.is_permitted)() {
+                return Err(SinkStopReason::Closed);
+            }
+
+            // During the backoff, the record can be erased or relabelled, or a sibling can deliver it.
+            batch.retain_mut(|message| {
+                !self.subscription.is_withdrawn(&message.encoded) && self.is_needed(message)
+            });
+            if batch.is_empty() {
+                break;
+            }
+            if retries == 0 {
+                self.disclose(&batch);
+            }
+
+            let Err(error) = self.attempt(&mut batch).await else {
+                self.progress.send_modify(|it| it.report.failing = None);
+                break;
+            };
+
+            let message = &batch[0];
+            let must_wait_aside = match error {
+                SendError::Gone => return Err(SinkStopReason::Gone),
+                _ if !message.served.is_empty() => true,
+                SendError::Rejected(_) => {
+                    rejections += 1;
+                    rejections >= REJECTIONS_MAX
+                        || is_in_series
+                        || self.letters.get(message.record).is_some()
+                }
+                SendError::Unavailable(_) | SendError::Throttled(_) => false,
+            };
+
+            let reason = error.reason();
+            self.progress.send_modify(|Progress { report, .. }| {
+                if report.record_failure(reason) {
+                    tracing::warn!(reason, "failed to deliver event to sink receiver");
+                }
+                if must_wait_aside {
+                    report.failing = None;
+                }
+            });
+            if must_wait_aside {
+                self.set_aside(message, &error);
+                self.set_aside_at = Some(Instant::now());
+                break;
+            }
+
+            sleep(BACKOFF.delay(retries)).await;
+            retries += 1;
+        }
+        Ok(())
+    }
+
+    fn key(&self, message: &Message) -> Option<Key> {
+        if message.was_retracted {
+            None
+        } else if self.sink.is_for_people {
+            message.key_for_people()
+        } else {
+            message.key_for_machines()
+        }
+    }
+
+    /// Returns whether any recipient lacks `message`, and marks the mailboxes that have it as served.
+    fn is_needed(&self, message: &mut Message) -> bool {
+        // The record has been restored while its removal was waiting.
+        let is_removal = message.is_retraction() && message.encoded.summary().is_none();
+        if self.sink.is_for_people && is_removal && !self.subscription.is_removed(message.record) {
+            return false;
+        }
+
+        let Some(key) = self.key(message) else {
+            return true;
+        };
+        if self.sink.accepted.contains(key) {
+            return false;
+        }
+        let Transport::Email(email) = &self.sink.transport else {
+            return true;
+        };
+
+        let mut is_needed = false;
+        for mailbox in email.mailboxes() {
+            if self.sink.accepted.contains(key.for_mailbox(&mailbox)) {
+                message.served.insert(mailbox);
+            } else {
+                is_needed = true;
+            }
+        }
+        is_needed
+    }
+
+    /// Records what the receiver may learn from an attempt, even from one that fails.
+    fn disclose(&self, batch: &[Message]) {
+        for message in batch {
+            if message.is_retraction() {
+                self.sink.accepted.set_retracted(message.record, true);
+            }
+            if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok()) {
+                (self.sink.on_sent)(message.record, tlp);
+            }
+        }
+    }
+
+    /// Makes one attempt to send a batch that is not empty, and records what the receiver has accepted.
+    async fn attempt(&mut self, batch: &mut [Message]) -> Result<(), SendError> {
+        let served_before = batch[0].served.clone();
+        let started = Instant::now();
+        self.progress.send_modify(|it| it.is_sending = true);
+        let result = match &mut self.sink.transport {
+            Transport::Webhook(webhook) => in_time(webhook.send(&batch[0])).await,
+            Transport::Syslog(endpoint) => syslog::send(endpoint, &self.sink.node, batch).await,
+            Transport::Nats(nats) => in_time(nats.send(&batch[0])).await,
+            Transport::Email(email) => email.send(&mut batch[0]).await,
+        };
+
+        for message in &*batch {
+            match self.key(message) {
+                Some(key) if result.is_ok() && served_before.is_empty() => {
+                    self.sink.accepted.insert(key)
+                }
+                Some(key) => {
+                    for mailbox in message.served.difference(&served_before) {
+                        self.sink.accepted.insert(key.for_mailbox(mailbox));
+                    }
+                }
+                None => {}
+            }
+
+            if result.is_ok() && !message.is_retraction() {
+                self.sink.accepted.set_retracted(message.record, false);
+            }
+
+            // Each event carries the whole record, so it replaces the one that was refused.
+            let letter = self.letters.get(message.record);
+            if result.is_ok()
+                && letter.is_some_and(|it| !follows_cancellation(message, &it.failure))
+            {
+                self.forget_letter(message.record);
+            }
+        }
+
+        let is_success = result.is_ok() || batch[0].served != served_before;
+        if is_success {
+            self.accepted_at = Some(Instant::now());
+        }
+        if is_success
+            || result
+                .as_ref()
+                .is_err_and(|error| self.may_sibling_help(&batch[0], error))
+        {
+            (self.sink.on_attempt)(Attempt {
+                started,
+                is_success,
+            });
+        }
+
+        trace_attempt(
+            batch,
+            if result.is_ok() {
+                "delivered"
+            } else {
+                "not delivered"
+            },
+        );
+        self.progress.send_modify(|progress| {
+            progress.is_sending = false;
+            if is_success {
+                progress.delivered += batch.len() as u64;
+            }
+        });
+        result
+    }
+
+    /// Returns whether a failure may concern only this node. A needless handover would repeat part of the backlog.
+    fn may_sibling_help(&self, message: &Message, error: &SendError) -> bool {
+        match (error, self.letters.get(message.record)) {
+            (SendError::Unavailable(_) | SendError::Gone, _) => true,
+            (SendError::Throttled(_), _) => self.accepted_at.is_none() && message.served.is_empty(),
+            // Each run finds the parked records anew, so they would move the sink forever.
+            (SendError::Rejected(_), None) if self.is_rereading_parked() => false,
+            (SendError::Rejected(_), None) => self
+                .accepted_at
+                .is_none_or(|at| at.elapsed() > REJECTION_DOUBT),
+            // A record that every node fails to deliver must not keep moving the sink.
+            (SendError::Rejected(_), Some(letter)) => {
+                let age = Duration::from_millis(wall().0.saturating_sub(letter.failure.since.0));
+                self.accepted_at.is_none() && !letter.is_parked && age < REJECTION_DOUBT
+            }
+        }
+    }
+
+    /// Returns whether the last event may be one that an earlier run has parked.
+    fn is_rereading_parked(&self) -> bool {
+        self.has_inherited_parked && self.subscription.position() <= self.subscription.opened_at()
+    }
+
+    fn set_aside(&mut self, message: &Message, error: &SendError) {
+        if self
+            .letters
+            .insert(message, failure_of(error.reason()))
+            .is_parked
+        {
+            self.subscription.park(message.record);
+        } else {
+            self.subscription.unpark(message.record);
+        }
+    }
+
+    fn forget_letter(&mut self, record: RecordId) {
+        self.letters.remove(record);
+        self.subscription.unpark(record);
+    }
+
+    /// Makes one attempt to send the current state of a record that waits aside, if one is due.
+    async fn retry_letter(&mut self) -> Result<(), SinkStopReason> {
+        let Some((record, letter)) = self.letters.take_due() else {
+            return Ok(());
+        };
+        let Some(mut message) = self.message_for_letter(record, &letter.failure).await? else {
+            return Ok(());
+        };
+        message.served = letter.served;
+        self.look_up_retractions(&mut message).await?;
+
+        if !(self.sink.is_permitted)() {
+            return Err(SinkStopReason::Closed);
+        }
+        if self.subscription.is_withdrawn(&message.encoded) {
+            return Ok(());
+        }
+
+        let started = Instant::now();
+        let mut batch = [message];
+        self.disclose(&batch);
+        match self.attempt(&mut batch).await {
+            Ok(()) => {}
+            Err(SendError::Gone) => return Err(SinkStopReason::Gone),
+            Err(error) => {
+                self.set_aside(&batch[0], &error);
+                self.letters.pause(started.elapsed());
+            }
+        }
+
+        self.confirm();
+        Ok(())
+    }
+
+    /// Builds the message that retries `failure`, if there is one now. Forgets a record that needs none any more.
+    async fn message_for_letter(
+        &mut self,
+        record: RecordId,
+        failure: &Failure,
+    ) -> Result<Option<Message>, StreamError> {
+        let withdrawal = withdrawal_of(failure);
+        if let Some(event) = self.subscription.redeliver(record).await? {
+            let mut message = self.sink.message(&event);
+
+            // The latest event may be a response to the cancelled alert. The receiver must still get the cancellation,
+            // under an ID that it does not discard as a duplicate.
+            if let (Some(message), Some(cancellation)) = (&mut message, withdrawal)
+                && follows_cancellation(message, failure)
+            {
+                message.envelope.event["id"] =
+                    format!("{}.cancelled", message.attribute("id")).into();
+                message.envelope.set_type(cancellation);
+            }
+            return Ok(message);
+        }
+
+        if !self.subscription.is_removed(record) {
+            return Ok(None);
+        }
+        if failure.withdrawal.is_none() {
+            self.forget_letter(record);
+        }
+
+        // A cancelled record is not reported as erased: after a failover, this node may simply not have received it yet.
+        // A withdrawal that only a newer version knows is kept too.
+        let Some(withdrawal) = withdrawal.filter(|it| !is_cancellation(*it)) else {
+            return Ok(None);
+        };
+
+        // The store has no event left for an erased record, so build one.
+        let is_contact = withdrawal.record_kind == RecordKind::Contact;
+        let notice = self
+            .subscription
+            .erasure_notice(record, is_contact, failure.since);
+        let mut message = self.sink.message(&notice);
+        if let (Some(message), Some(erasure)) = (&mut message, notice.delivered_type()) {
+            let is_exercise = withdrawal.is_exercise;
+            message.envelope.set_type(DeliveredType {
+                is_exercise,
+                ..erasure
+            });
+        }
+        Ok(message)
+    }
+}
+
+/// Logs the outcome of an attempt for each message. The ID of a sealed record is omitted, because it can reveal the
+/// record's subject.
+fn trace_attempt(batch: &[Message], outcome: &str) {
+    for message in batch {
+        let summary = message.encoded.summary();
+        let is_unsealed = summary.is_some_and(|summary| !summary.is_sealed);
+        tracing::debug!(
+            record = is_unsealed.then_some(tracing::field::display(message.record)),
+            position = message.encoded.position().0,
+            "{outcome}"
+        );
+    }
+}
