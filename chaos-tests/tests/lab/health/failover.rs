@@ -16,21 +16,6 @@ use vatra_client::reqwest::Method;
 use super::{add_pager, deliverer};
 use crate::site_lab::{SiteLab, alert, has_seen};
 
-fn add_chat(site: &SiteLab) -> Result<Receiver> {
-    let chat = Receiver::start()?;
-    let mut sink = chat.sink();
-    sink["preset"] = json!("slack");
-
-    site.wait("the chat sink", || {
-        let body = json!({"sink": sink});
-        let response = site
-            .client(0)
-            .json(Method::PUT, "/api/v1/subscriptions/chat", &body)?;
-        response.expect_status(200).map(|_| true)
-    })?;
-    Ok(chat)
-}
-
 /// Has the first node acknowledge a new alert of LT, and returns its ID once every node has the response.
 fn acknowledged_alert(site: &SiteLab) -> Result<String> {
     let id = site
@@ -70,76 +55,6 @@ fn removals(site: &SiteLab, node: usize) -> Result<Vec<Value>> {
 fn isolate(site: &SiteLab, node: usize) -> Result<()> {
     site.run(node, "link cut all --for 5m --reason test")
         .map(drop)
-}
-
-#[test]
-fn orderly_restart_repeats_no_post_even_after_an_erasure() -> Result<()> {
-    let mut site = SiteLab::start(3)?;
-    erase(&site, &acknowledged_alert(&site)?)?;
-    site.wait("the erasure", || Ok(!removals(&site, 0)?.is_empty()))?;
-
-    let chat = add_chat(&site)?;
-    chat.respond_with(|_| {
-        sleep(Duration::from_millis(100));
-        200
-    });
-    let victim = deliverer(&site, "chat")?;
-
-    // These alerts follow the response to the erased one in their log. The node stops before it has saved the last one.
-    for number in 0..20 {
-        let title = format!("Warning {number}.");
-        site.client(0).publish(&alert(&title, "green"))?;
-        site.wait("the post", || Ok(has_seen(&chat, &title)))?;
-    }
-    site.lab.node_mut(victim).stop()?;
-
-    // Only a repetition could still follow this post.
-    site.deliver(&chat, "First", "green")?;
-    let mut last = alert("Last", "green");
-    last["class"] = json!("routine");
-    site.client(site.size).publish(&last)?;
-    site.wait("the last post", || Ok(has_seen(&chat, "Last")))?;
-
-    let posts = chat.events().into_iter().map(|post| post.to_string());
-    assert_eq!(posts.filter(|post| post.contains("Warning")).count(), 20);
-    Ok(())
-}
-
-#[test]
-fn webhook_is_repaired_after_a_lagging_node_has_overwritten_it() -> Result<()> {
-    let mut site = SiteLab::start(3)?;
-    let webhook = Receiver::start()?;
-    site.add_sink(site.client(0), "soar", &webhook, "green")?;
-    let lagging = (deliverer(&site, "soar")? + 1) % site.size;
-
-    let lt = site.client(site.size).clone();
-    let id = site.deliver(&webhook, "Flood", "green")?;
-    site.wait("the alert", || site.client(lagging).has_alert(&id))?;
-
-    // The isolated node responds to an alert that has ended, and delivers the state that it knows.
-    isolate(&site, lagging)?;
-    lt.post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
-        .expect_status(200)?;
-    site.wait("the cancellation", || {
-        Ok(has_seen(&webhook, "alert.cancelled"))
-    })?;
-    site.client(lagging)
-        .respond(&id, &json!({"note": "Stale"}))?;
-    site.wait("the stale state", || Ok(has_seen(&webhook, "Stale")))?;
-
-    // No surviving node has that response, so no event of it can correct the copy.
-    site.lab.node_mut(lagging).kill()?;
-    site.replace_disk(lagging)?;
-    site.lab.start(lagging)?;
-    site.client(lagging).heal()?;
-
-    let mut copy = AlertCopy::default();
-    site.wait("the repair", || {
-        for event in webhook.take_events() {
-            copy.apply(event);
-        }
-        Ok(copy.held() == AlertCopy::listed(&lt, "")?)
-    })
 }
 
 #[test]

@@ -1,0 +1,293 @@
+//! The site under test, which belongs to UA, and one node of LT that writes the alerts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::ensure;
+use prometheus_client::registry::Registry;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use vatra_api_types::{FindingCode, IfMatch};
+use vatra_config::NodeConfig;
+use vatra_config::layout::{FENCE_FILE, SITE_STATE_FILE};
+use vatra_founding::{LabPlan, Topology};
+use vatra_node::records::{NewAlert, OnExisting};
+use vatra_node::{Node, NodeHandle};
+use vatra_protocol::RecordId;
+use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
+use vatra_runtime::threads::node_runtime::Platform;
+use vatra_schema::draft::{AlertDraft, AlertPatch};
+use vatra_store::MemoryDisk;
+use vatra_store::engine::DiskImage;
+use vatra_transport::{MemoryEndpoint, MemoryLink};
+
+use crate::receivers::{Behaviour, Kind, Receiver};
+use crate::{advance, within};
+
+pub(crate) struct Federation {
+    /// The nodes of the site, followed by that of the author.
+    machines: Vec<Machine>,
+    links: BTreeMap<(usize, usize), MemoryLink>,
+    cuts: BTreeSet<(usize, usize)>,
+    /// The running nodes of the site.
+    pub(crate) site: watch::Sender<BTreeMap<usize, NodeHandle>>,
+    _home: TempDir,
+}
+
+struct Machine {
+    dir: PathBuf,
+    disk: MemoryDisk,
+    running: Option<(Node, Arc<MemoryEndpoint>)>,
+}
+
+/// What a machine has on its disk.
+pub(crate) struct Snapshot {
+    store: DiskImage,
+    /// The files outside the store, by name.
+    pub(crate) files: BTreeMap<&'static str, Vec<u8>>,
+}
+
+pub(crate) fn admin() -> Caller {
+    Caller::unrestricted("admin")
+}
+
+impl Federation {
+    pub(crate) async fn with_site_of(size: usize) -> Federation {
+        // Each node synchronises a file every simulated second.
+        let home = TempDir::new_in("/dev/shm")
+            .or_else(|_| TempDir::new())
+            .unwrap();
+        let plan = LabPlan {
+            members: vec!["UA".parse().unwrap(), "LT".parse().unwrap()],
+            nodes_per_site: size,
+            base_port: 4100,
+            host: "127.0.0.1".to_owned(),
+            topology: Topology::Full,
+        };
+        let locations = plan.create(&home.path().join("lab"), wall()).unwrap();
+        let machines = locations.into_iter().take(size + 1).map(|it| Machine {
+            dir: it.dir,
+            disk: MemoryDisk::new(),
+            running: None,
+        });
+
+        let mut federation = Federation {
+            machines: machines.collect(),
+            links: BTreeMap::new(),
+            cuts: BTreeSet::new(),
+            site: watch::Sender::default(),
+            _home: home,
+        };
+        federation.heal().await;
+        advance(5).await;
+        federation
+    }
+
+    pub(crate) fn site_size(&self) -> usize {
+        self.machines.len() - 1
+    }
+
+    pub(crate) fn node(&self, index: usize) -> NodeHandle {
+        self.machines[index].running.as_ref().unwrap().0.handle()
+    }
+
+    pub(crate) fn author(&self) -> NodeHandle {
+        self.node(self.site_size())
+    }
+
+    pub(crate) fn running_nodes(&self) -> Vec<NodeHandle> {
+        self.site.borrow().values().cloned().collect()
+    }
+
+    /// Starts every stopped node, and restores all links.
+    pub(crate) async fn heal(&mut self) {
+        self.cuts.clear();
+        for index in 0..self.machines.len() {
+            self.start(index).await;
+        }
+    }
+
+    pub(crate) async fn start(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        if machine.running.is_none() {
+            let config = NodeConfig::load(&machine.dir).unwrap();
+            let key = config.certificate.certificate().key;
+            let (endpoint, mesh, events) = MemoryEndpoint::start(key, config.mesh.listen);
+            let platform = Platform {
+                mesh,
+                events,
+                simulated_disk: Some(machine.disk.clone()),
+            };
+
+            let mut registry = Registry::default();
+            let runtime = Handle::current();
+            let node = Node::start_on(platform, config, "test", &runtime, &mut registry).await;
+            machine.running = Some((node.unwrap(), endpoint));
+        }
+        self.update_links();
+    }
+
+    pub(crate) async fn stop(&mut self, index: usize) {
+        self.site.send_modify(|site| drop(site.remove(&index)));
+        if let Some((node, _)) = self.machines[index].running.take() {
+            node.stop().await;
+        }
+        self.update_links();
+    }
+
+    pub(crate) async fn crash(&mut self, index: usize) {
+        self.revert(index, &self.snapshot(index)).await;
+    }
+
+    pub(crate) fn snapshot(&self, index: usize) -> Snapshot {
+        let machine = &self.machines[index];
+        let read = |name| (name, fs::read(machine.dir.join(name)).unwrap());
+        Snapshot {
+            store: machine.disk.image(),
+            files: [FENCE_FILE, SITE_STATE_FILE].map(read).into(),
+        }
+    }
+
+    /// Stops a node without a word to its peers, and returns its disk to `snapshot`.
+    pub(crate) async fn revert(&mut self, index: usize, snapshot: &Snapshot) {
+        self.links
+            .retain(|(one, other), _| ![*one, *other].contains(&index));
+        self.stop(index).await;
+
+        let machine = &self.machines[index];
+        machine.disk.restore(&snapshot.store);
+        for (name, bytes) in &snapshot.files {
+            fs::write(machine.dir.join(name), bytes).unwrap();
+        }
+    }
+
+    /// Cuts a node off from its siblings. It still gets alerts, and reaches the receivers.
+    pub(crate) fn split(&mut self, index: usize) {
+        for other in 0..self.site_size() {
+            self.cuts.insert((index.min(other), index.max(other)));
+        }
+        self.update_links();
+    }
+
+    /// Cuts a node off from all other nodes. It still reaches the receivers.
+    pub(crate) fn isolate(&mut self, index: usize) {
+        self.cuts.insert((index, self.site_size()));
+        self.split(index);
+    }
+
+    fn update_links(&mut self) {
+        for other in 0..self.machines.len() {
+            for one in 0..other {
+                let pair = (one, other);
+                match (&self.machines[one].running, &self.machines[other].running) {
+                    (Some((_, near)), Some((_, far))) if !self.cuts.contains(&pair) => {
+                        self.links.entry(pair).or_insert_with(|| near.link(far));
+                    }
+                    _ => drop(self.links.remove(&pair)),
+                }
+            }
+        }
+
+        let running = (0..self.site_size()).filter(|it| self.machines[*it].running.is_some());
+        let site = running.map(|index| (index, self.node(index)));
+        self.site.send_replace(site.collect());
+    }
+
+    pub(crate) async fn subscribe(&self, name: &str, request: Value) {
+        let node = self.node(0);
+        let request = serde_json::from_value(request).unwrap();
+        let added = node
+            .subscriptions()
+            .put(&admin(), name.to_owned(), request)
+            .await;
+        added.unwrap();
+    }
+
+    /// Starts a receiver, and adds a sink for all alerts, including the stored ones.
+    pub(crate) async fn add_sink(&self, kind: Kind, behaviour: Behaviour) -> Receiver {
+        let receiver = Receiver::start(kind, behaviour).await;
+        let request = json!({"sink": receiver.config(), "from_start": true});
+        self.subscribe(kind.name(), request).await;
+
+        within(15, || {
+            ensure!(self.deliverer(kind).is_some(), "no node delivers {kind:?}");
+            Ok(())
+        })
+        .await;
+        receiver
+    }
+
+    /// Returns a node that says that it delivers to the receiver of `kind`.
+    pub(crate) fn deliverer(&self, kind: Kind) -> Option<usize> {
+        for (index, node) in self.site.borrow().iter() {
+            let mut all = node.subscriptions().list().into_iter();
+            let sink = all.find(|it| it.name == kind.name()).and_then(|it| it.sink);
+            if sink.and_then(|it| it.delivered_by) == Some(node.identity().node) {
+                return Some(*index);
+            }
+        }
+        None
+    }
+
+    /// Stops the node that delivers to the receiver of `kind` in order, and starts it after a sibling has taken over.
+    pub(crate) async fn restart_deliverer(&mut self, kind: Kind) {
+        self.stop(self.deliverer(kind).unwrap()).await;
+        advance(4).await;
+        self.heal().await;
+        advance(4).await;
+    }
+
+    /// Returns the message of a finding of the first node.
+    pub(crate) async fn finding(&self, code: FindingCode) -> Option<String> {
+        let diagnosis = self.node(0).admin().diagnose(&admin()).await.unwrap();
+        let finding = diagnosis.findings.into_iter().find(|it| it.code == code)?;
+        Some(finding.message)
+    }
+
+    /// Publishes `count` alerts at the author, in one entry.
+    pub(crate) async fn publish(&self, count: usize, fields: Value) -> Vec<RecordId> {
+        publish(&self.author(), count, fields).await
+    }
+}
+
+/// Publishes `count` alerts, which are severe and green unless `fields` says otherwise.
+pub(crate) async fn publish(node: &NodeHandle, count: usize, fields: Value) -> Vec<RecordId> {
+    let mut draft = json!({
+        "kind": "outage", "title": "Outage", "severity": "severe", "sectors": ["energy"], "tlp": "green",
+    });
+    for (name, value) in fields.as_object().unwrap() {
+        draft[name] = value.clone();
+    }
+
+    let alert = NewAlert {
+        draft: AlertDraft::from_json(draft.to_string().as_bytes()).unwrap(),
+        nonce: None,
+        on_existing: OnExisting::Keep,
+    };
+    let results = node
+        .records()
+        .create_alerts(&admin(), vec![alert; count])
+        .await;
+    results.into_iter().map(|it| it.unwrap().id).collect()
+}
+
+/// Returns whether the alert has changed. One that has ended refuses most edits.
+pub(crate) async fn edit(node: &NodeHandle, alert: RecordId, fields: Value) -> bool {
+    let patch = AlertPatch::from_json(fields.to_string().as_bytes()).unwrap();
+    let result = node
+        .records()
+        .update_alert(&admin(), alert, patch, IfMatch::default())
+        .await;
+    result.is_ok_and(|it| it.changed)
+}
+
+/// Returns the alert as the node lists it.
+pub(crate) async fn view(node: &NodeHandle, alert: RecordId) -> Option<Value> {
+    let view = node.reader(&admin()).alert(alert).await.unwrap()?;
+    Some(serde_json::from_slice(&view.json).unwrap())
+}

@@ -1,0 +1,52 @@
+//! Delivery by whole nodes in paused time (ADR 0124).
+//!
+//! Only the links between the nodes and the disks of their stores are simulated. Sinks reach their receivers through
+//! loopback sockets.
+
+#![expect(clippy::unwrap_used, reason = "this whole crate is a test")]
+
+mod checks;
+mod federation;
+mod receivers;
+mod scenarios;
+mod sinks;
+mod subscribers;
+
+use std::time::Duration;
+
+use tokio::runtime::Builder;
+use tokio::time::{Instant, sleep};
+
+/// The longest step of the simulated clock.
+const TICK: Duration = Duration::from_millis(25);
+
+fn in_paused_time<T>(test: impl Future<Output = T>) -> T {
+    vatra_stream::clock::follow_tokio_time();
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .start_paused(true)
+        .build()
+        .unwrap();
+
+    // Tokio jumps to the next timer while the kernel still carries a packet, so that timer must never be a timeout.
+    runtime.spawn(async {
+        loop {
+            sleep(TICK).await;
+        }
+    });
+    runtime.block_on(test)
+}
+
+/// Lets simulated time pass.
+async fn advance(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
+}
+
+/// Waits until `check` succeeds. Panics with its last error if that takes more than `seconds`.
+async fn within(seconds: u64, mut check: impl FnMut() -> anyhow::Result<()>) {
+    let deadline = Instant::now() + Duration::from_secs(seconds);
+    while let Err(error) = check() {
+        assert!(Instant::now() < deadline, "after {seconds} s: {error:#}");
+        sleep(Duration::from_millis(500)).await;
+    }
+}

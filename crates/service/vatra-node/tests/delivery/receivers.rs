@@ -1,0 +1,320 @@
+//! Webhook, mail and syslog servers that can be slow, limited, selective or down.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use vatra_protocol::{RecordId, WallMs};
+use vatra_runtime::clock::wall;
+
+/// The text that a selective webhook rejects.
+pub(crate) const FILTERED: &str = "filtered phrase";
+/// The mailbox that always works, and the one that a selective relay defers.
+pub(crate) const DESK: &str = "desk@cert.example";
+pub(crate) const ABSENT: &str = "absent@cert.example";
+
+type Connection = BufReader<TcpStream>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Webhook,
+    Chat,
+    Mail,
+    Syslog,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Behaviour {
+    /// Time from a request to its response.
+    pub(crate) delay: Duration,
+    /// Syslog has no way to express this, nor `is_selective`.
+    pub(crate) limit: Option<RateLimit>,
+    /// Whether the receiver rejects [`FILTERED`], or defers [`ABSENT`].
+    pub(crate) is_selective: bool,
+    pub(crate) is_down: bool,
+}
+
+/// After each `count` messages, the receiver refuses all for `pause`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RateLimit {
+    pub(crate) count: usize,
+    pub(crate) pause: Duration,
+}
+
+/// A message that a receiver has accepted.
+#[derive(Clone, Debug)]
+pub(crate) struct Message {
+    pub(crate) at: WallMs,
+    pub(crate) record: RecordId,
+    /// The recipient of a mail, or else [`DESK`].
+    pub(crate) mailbox: &'static str,
+    /// The ID by which the receiver discards duplicates. Chat has none.
+    pub(crate) id: Option<String>,
+    /// The first line of a post, the subject of a mail, or the type of an event.
+    pub(crate) headline: String,
+    /// The record in an event.
+    pub(crate) data: Value,
+}
+
+#[derive(Clone)]
+pub(crate) struct Receiver {
+    pub(crate) kind: Kind,
+    address: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+pub(crate) struct State {
+    pub(crate) behaviour: Behaviour,
+    pub(crate) messages: Vec<Message>,
+    paused_until: Instant,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Kind; 4] = [Kind::Webhook, Kind::Chat, Kind::Mail, Kind::Syslog];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Kind::Webhook => "webhook",
+            Kind::Chat => "chat",
+            Kind::Mail => "mail",
+            Kind::Syslog => "syslog",
+        }
+    }
+
+    pub(crate) fn is_for_people(self) -> bool {
+        matches!(self, Kind::Chat | Kind::Mail)
+    }
+
+    pub(crate) fn mailboxes(self) -> &'static [&'static str] {
+        match self {
+            Kind::Mail => &[ABSENT, DESK],
+            _ => &[DESK],
+        }
+    }
+}
+
+impl Receiver {
+    pub(crate) async fn start(kind: Kind, behaviour: Behaviour) -> Receiver {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let state = State {
+            behaviour,
+            messages: Vec::new(),
+            paused_until: Instant::now(),
+        };
+        let receiver = Receiver {
+            kind,
+            address: listener.local_addr().unwrap(),
+            state: Arc::new(Mutex::new(state)),
+        };
+
+        let server = receiver.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(server.clone().serve(stream));
+            }
+        });
+        receiver
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Returns the settings of a sink for this receiver.
+    pub(crate) fn config(&self) -> Value {
+        let url = |scheme| format!("{scheme}://{}", self.address);
+        let mut config = match self.kind {
+            Kind::Webhook | Kind::Chat => {
+                json!({"kind": "webhook", "url": url("http"), "allow_private": true})
+            }
+            Kind::Mail => {
+                json!({"kind": "email", "url": url("smtp"), "from": DESK, "to": [ABSENT, DESK]})
+            }
+            Kind::Syslog => json!({"kind": "syslog", "url": url("tcp")}),
+        };
+
+        config["tlp"] = "green".into();
+        if self.kind == Kind::Chat {
+            config["preset"] = "slack".into();
+        }
+        config
+    }
+
+    async fn serve(self, stream: TcpStream) -> io::Result<()> {
+        // Nagle's algorithm would wait in real time.
+        stream.set_nodelay(true)?;
+
+        let connection = BufReader::new(stream);
+        match self.kind {
+            Kind::Webhook | Kind::Chat => self.serve_http(connection).await,
+            Kind::Mail => self.serve_smtp(connection).await,
+            Kind::Syslog => self.serve_syslog(connection).await,
+        }
+    }
+
+    async fn serve_http(&self, mut connection: Connection) -> io::Result<()> {
+        loop {
+            let head = read_until(&mut connection, "\r\n\r\n").await?;
+            let mut body = vec![0; header(&head, "content-length").parse().unwrap()];
+            connection.read_exact(&mut body).await?;
+            let body = String::from_utf8(body).unwrap();
+
+            let behaviour = self.state().behaviour;
+            let status = if behaviour.is_down {
+                502
+            } else if self.is_limiting() {
+                429
+            } else if behaviour.is_selective && body.contains(FILTERED) {
+                403
+            } else {
+                self.accept(match self.kind {
+                    Kind::Chat => Message::from_post(&body),
+                    _ => Message::from_event(&body),
+                });
+                200
+            };
+
+            sleep(behaviour.delay).await;
+            let response = format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n");
+            connection.write_all(response.as_bytes()).await?;
+        }
+    }
+
+    async fn serve_smtp(&self, mut connection: Connection) -> io::Result<()> {
+        let behaviour = self.state().behaviour;
+        if behaviour.is_down {
+            return Ok(());
+        }
+
+        let mut mailbox = DESK;
+        let mut reply = "220 ready\r\n";
+        loop {
+            connection.write_all(reply.as_bytes()).await?;
+            let command = read_until(&mut connection, "\r\n").await?;
+
+            reply = "250 ok\r\n";
+            if command.starts_with("RCPT") {
+                mailbox = if command.contains(ABSENT) {
+                    ABSENT
+                } else {
+                    DESK
+                };
+                if self.is_limiting() || (behaviour.is_selective && mailbox == ABSENT) {
+                    reply = "452 try again later\r\n";
+                }
+            } else if command.starts_with("DATA") {
+                connection.write_all(b"354 continue\r\n").await?;
+                let mail = read_until(&mut connection, "\r\n.\r\n").await?;
+                self.accept(Message::from_mail(&mail, mailbox));
+                sleep(behaviour.delay).await;
+            }
+        }
+    }
+
+    async fn serve_syslog(&self, mut connection: Connection) -> io::Result<()> {
+        let behaviour = self.state().behaviour;
+        let mut lines = String::new();
+        let read = connection.read_to_string(&mut lines);
+
+        // HAProxy tries a server for three seconds, and then closes in order.
+        if behaviour.is_down {
+            let deadline = Instant::now() + Duration::from_secs(3);
+            let _ = timeout_at(deadline, read).await;
+            sleep_until(deadline).await;
+            return Ok(());
+        }
+
+        sleep(behaviour.delay).await;
+        read.await?;
+        for line in lines.lines() {
+            self.accept(Message::from_event(&line[line.find('{').unwrap()..]));
+        }
+        Ok(())
+    }
+
+    fn is_limiting(&self) -> bool {
+        Instant::now() < self.state().paused_until
+    }
+
+    fn accept(&self, message: Message) {
+        let Message {
+            at,
+            record,
+            mailbox,
+            headline,
+            ..
+        } = &message;
+        println!("{at} {:?} {mailbox} {record} {headline}", self.kind);
+
+        let mut state = self.state();
+        state.messages.push(message);
+        if let Some(limit) = state.behaviour.limit
+            && state.messages.len().is_multiple_of(limit.count)
+        {
+            state.paused_until = Instant::now() + limit.pause;
+        }
+    }
+}
+
+impl Message {
+    fn new(record: &str, headline: &str) -> Message {
+        Message {
+            at: wall(),
+            record: record.parse().unwrap(),
+            mailbox: DESK,
+            id: None,
+            headline: headline.to_owned(),
+            data: Value::Null,
+        }
+    }
+
+    fn from_event(json: &str) -> Message {
+        let event: Value = serde_json::from_str(json).unwrap();
+        let attribute = |name: &str| event[name].as_str().unwrap();
+        Message {
+            id: Some(attribute("id").to_owned()),
+            data: event["data"].clone(),
+            ..Message::new(attribute("subject"), attribute("type"))
+        }
+    }
+
+    fn from_post(json: &str) -> Message {
+        let post: Value = serde_json::from_str(json).unwrap();
+        let text = post["text"].as_str().unwrap();
+        let (_, record) = text.trim_end_matches('`').rsplit_once(' ').unwrap();
+        Message::new(record, text.lines().next().unwrap())
+    }
+
+    fn from_mail(mail: &str, mailbox: &'static str) -> Message {
+        let unfolded = mail.replace("\r\n ", " ");
+        let (record, _) = header(&unfolded, "References")[1..]
+            .split_once('@')
+            .unwrap();
+        Message {
+            mailbox,
+            id: Some(header(&unfolded, "Message-ID").to_owned()),
+            ..Message::new(record, header(&unfolded, "Subject"))
+        }
+    }
+}
+
+async fn read_until(connection: &mut Connection, end: &str) -> io::Result<String> {
+    let mut text = String::new();
+    while !text.ends_with(end) {
+        if connection.read_line(&mut text).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(text)
+}
+
+fn header<'a>(message: &'a str, name: &str) -> &'a str {
+    let mut headers = message.lines().filter_map(|line| line.split_once(':'));
+    headers.find(|(key, _)| *key == name).unwrap().1.trim()
+}

@@ -1,0 +1,401 @@
+//! One history for each rule of sinks that random ones reach rarely, or judge loosely.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::ensure;
+use serde_json::json;
+use tokio::time::sleep;
+use vatra_api_types::{FindingCode, IfMatch};
+use vatra_node::delivery::SubscriptionAction;
+use vatra_protocol::RecordId;
+use vatra_runtime::clock::wall;
+use vatra_schema::draft::ResponseDraft;
+
+use crate::checks::check_nothing_is_reported;
+use crate::federation::{Federation, admin, edit, publish};
+use crate::receivers::{ABSENT, Behaviour, DESK, FILTERED, Kind, RateLimit, Receiver};
+use crate::{advance, in_paused_time, within};
+
+const PROMPT: Behaviour = Behaviour {
+    delay: Duration::ZERO,
+    limit: None,
+    is_selective: false,
+    is_down: false,
+};
+const SLOW: Behaviour = Behaviour {
+    delay: Duration::from_millis(300),
+    ..PROMPT
+};
+const SELECTIVE: Behaviour = Behaviour {
+    is_selective: true,
+    ..PROMPT
+};
+
+impl Receiver {
+    /// Returns the number of messages to `mailbox`.
+    fn count(&self, mailbox: &str) -> usize {
+        self.state()
+            .messages
+            .iter()
+            .filter(|it| it.mailbox == mailbox)
+            .count()
+    }
+
+    /// Waits until the desk has, for each of `alerts`, a message whose headline contains `text`.
+    async fn expect(&self, seconds: u64, alerts: &[RecordId], text: &str) {
+        within(seconds, || {
+            let mut missing = BTreeSet::from_iter(alerts);
+            for message in &self.state().messages {
+                if message.mailbox == DESK && message.headline.contains(text) {
+                    missing.remove(&message.record);
+                }
+            }
+
+            ensure!(
+                missing.is_empty(),
+                "{:?} lacks {text} for {} alerts",
+                self.kind,
+                missing.len()
+            );
+            Ok(())
+        })
+        .await;
+    }
+
+    /// Returns the headlines that the desk sees, if its mail system discards repeated IDs.
+    fn inbox(&self) -> Vec<String> {
+        let mut ids = BTreeSet::new();
+        let mut messages = self.state().messages.clone();
+        messages.retain(|it| it.mailbox == DESK && ids.insert(it.id.clone()));
+        messages.into_iter().map(|it| it.headline).collect()
+    }
+}
+
+async fn control(federation: &Federation, kind: Kind, action: SubscriptionAction) {
+    let node = federation.node(0);
+    node.subscriptions()
+        .control(&admin(), kind.name().to_owned(), action)
+        .await
+        .unwrap();
+}
+
+#[test]
+fn rate_limit_only_delays_a_backlog() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(3).await;
+        let limit = Some(RateLimit {
+            count: 15,
+            pause: Duration::from_secs(14),
+        });
+        let chat = federation
+            .add_sink(Kind::Chat, Behaviour { limit, ..PROMPT })
+            .await;
+        let webhook = federation
+            .add_sink(Kind::Webhook, Behaviour { limit, ..PROMPT })
+            .await;
+
+        let alerts = federation.publish(20, json!({})).await;
+        for alert in &alerts {
+            edit(&federation.author(), *alert, json!({"status": "cancelled"})).await;
+        }
+
+        advance(45).await;
+        assert_eq!((chat.count(DESK), webhook.count(DESK)), (40, 40));
+        webhook.expect(0, &alerts, "cancelled").await;
+    });
+}
+
+#[test]
+fn orderly_restart_continues_a_backlog_and_a_replay_repeats_it() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let chat = federation.add_sink(Kind::Chat, SLOW).await;
+        let alerts = federation.publish(40, json!({})).await;
+
+        advance(3).await;
+        federation.restart_deliverer(Kind::Chat).await;
+        federation.restart_deliverer(Kind::Chat).await;
+        chat.expect(30, &alerts, "SEVERE").await;
+        assert_eq!(chat.count(DESK), 40);
+
+        chat.state().messages.clear();
+        control(&federation, Kind::Chat, SubscriptionAction::Replay(None)).await;
+        chat.expect(30, &alerts, "SEVERE").await;
+    });
+}
+
+#[test]
+fn returning_node_does_not_repost_its_absence() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let chat = federation
+            .add_sink(
+                Kind::Chat,
+                Behaviour {
+                    is_down: true,
+                    ..SLOW
+                },
+            )
+            .await;
+
+        // Two nodes go to the back of the queue.
+        let first = federation.publish(1, json!({})).await;
+        advance(26).await;
+        chat.state().behaviour = SLOW;
+        chat.expect(30, &first, "SEVERE").await;
+
+        let absent = federation.deliverer(Kind::Chat).unwrap();
+        advance(2).await;
+        federation.isolate(absent);
+        let alerts = federation.publish(30, json!({})).await;
+        chat.expect(30, &alerts, "SEVERE").await;
+
+        advance(2).await;
+        federation.heal().await;
+        advance(12).await;
+        assert!(chat.count(DESK) <= 31 + 4, "{} posts", chat.count(DESK));
+        assert_ne!(federation.deliverer(Kind::Chat), Some(absent));
+    });
+}
+
+#[test]
+fn syslog_gets_a_backlog_in_batches_and_survives_an_outage_behind_a_load_balancer() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(3).await;
+        let backlog = federation.publish(150, json!({"severity": "minor"})).await;
+        advance(2).await;
+        let syslog = federation.add_sink(Kind::Syslog, PROMPT).await;
+        syslog.expect(3, &backlog, "created").await;
+
+        syslog.state().behaviour.is_down = true;
+        let urgent = federation.publish(1, json!({})).await;
+        advance(9).await;
+        assert!(federation.finding(FindingCode::SinkFailing).await.is_some());
+
+        // A server that is only slow closes late too, and its two connections together outlast one timeout.
+        syslog.state().behaviour = Behaviour {
+            delay: Duration::from_secs(8),
+            ..PROMPT
+        };
+        syslog.expect(30, &urgent, "created").await;
+        within(90, || check_nothing_is_reported(&federation)).await;
+    });
+}
+
+#[test]
+fn rejected_alerts_block_nothing_and_survive_a_crash() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let webhook = federation.add_sink(Kind::Webhook, SELECTIVE).await;
+        let rejected = federation.publish(40, json!({"body": FILTERED})).await;
+
+        advance(50).await;
+        let urgent = federation.publish(1, json!({"severity": "extreme"})).await;
+        webhook.expect(5, &urgent, "created").await;
+
+        advance(3).await;
+        let finding = federation.finding(FindingCode::SinkFailing).await.unwrap();
+        assert!(finding.contains("15 records are parked"), "{finding}");
+
+        federation
+            .crash(federation.deliverer(Kind::Webhook).unwrap())
+            .await;
+        webhook.state().behaviour = PROMPT;
+        webhook.expect(30, &rejected, "created").await;
+        within(30, || check_nothing_is_reported(&federation)).await;
+    });
+}
+
+#[test]
+fn deferred_mailbox_neither_blocks_nor_repeats_the_mail_of_others() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let mail = federation.add_sink(Kind::Mail, SELECTIVE).await;
+        let alerts = federation.publish(3, json!({})).await;
+        mail.expect(5, &alerts, "SEVERE").await;
+
+        federation.restart_deliverer(Kind::Mail).await;
+        assert!(federation.finding(FindingCode::SinkFailing).await.is_some());
+
+        mail.state().behaviour = PROMPT;
+        control(&federation, Kind::Mail, SubscriptionAction::Resume).await;
+        within(30, || check_nothing_is_reported(&federation)).await;
+        assert_eq!((mail.count(DESK), mail.count(ABSENT)), (3, 3));
+    });
+}
+
+#[test]
+fn expiry_has_its_own_mail_and_restarts_do_not_repeat_it() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let mail = federation.add_sink(Kind::Mail, PROMPT).await;
+        let webhook = federation.add_sink(Kind::Webhook, PROMPT).await;
+        federation
+            .publish(2, json!({"expires": wall().plus(4_000)}))
+            .await;
+
+        advance(12).await;
+        federation.restart_deliverer(Kind::Mail).await;
+        federation.restart_deliverer(Kind::Webhook).await;
+        assert_eq!(
+            (mail.inbox().len(), mail.count(DESK), webhook.count(DESK)),
+            (4, 4, 4)
+        );
+    });
+}
+
+#[test]
+fn successor_that_gets_an_alert_only_after_its_expiry_delivers_that() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let chat = federation.add_sink(Kind::Chat, PROMPT).await;
+        let first = federation.deliverer(Kind::Chat).unwrap();
+        for sibling in (0..3).filter(|it| *it != first) {
+            federation.stop(sibling).await;
+        }
+
+        let alerts = federation
+            .publish(1, json!({"expires": wall().plus(5_000)}))
+            .await;
+        advance(3).await;
+        chat.state().behaviour.is_down = true;
+        advance(3).await;
+        federation.heal().await;
+        advance(5).await;
+
+        federation.crash(first).await;
+        chat.state().behaviour = PROMPT;
+        chat.expect(20, &alerts, "EXPIRED").await;
+    });
+}
+
+#[test]
+fn retraction_names_the_kind_of_record_and_a_release_has_its_own_mail() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let mail = federation.add_sink(Kind::Mail, PROMPT).await;
+        let since = Some(wall());
+        let alerts = federation.publish(1, json!({})).await;
+        mail.expect(5, &alerts, "SEVERE").await;
+
+        let node = federation.node(0);
+        node.admin()
+            .quarantine(&admin(), "LT", None, since)
+            .await
+            .unwrap();
+        mail.expect(5, &alerts, "RETRACTED").await;
+        node.admin().release_origin(&admin(), "LT").await.unwrap();
+        advance(5).await;
+
+        let inbox = mail.inbox();
+        assert_eq!(inbox, [&inbox[0], "RETRACTED alert", &inbox[0]]);
+    });
+}
+
+#[test]
+fn successor_tells_people_of_a_release_that_has_interrupted_the_retractions() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let limit = Some(RateLimit {
+            count: 15,
+            pause: Duration::from_secs(20),
+        });
+        let chat = federation
+            .add_sink(Kind::Chat, Behaviour { limit, ..PROMPT })
+            .await;
+        let since = Some(wall());
+        federation.publish(10, json!({})).await;
+        advance(2).await;
+
+        let node = federation.node(0);
+        node.admin()
+            .quarantine(&admin(), "LT", None, since)
+            .await
+            .unwrap();
+        advance(5).await;
+        node.admin().release_origin(&admin(), "LT").await.unwrap();
+        advance(5).await;
+
+        let posts = std::mem::take(&mut chat.state().messages);
+        let retracted = Vec::from_iter(posts[10..15].iter().map(|it| it.record));
+        federation.restart_deliverer(Kind::Chat).await;
+        chat.expect(30, &retracted, "SEVERE").await;
+    });
+}
+
+#[test]
+fn response_to_an_erased_alert_does_not_hold_the_portable_cursor_back() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let mistake = federation.publish(1, json!({})).await[0];
+        advance(1).await;
+
+        let node = federation.node(0);
+        let response = ResponseDraft::from_json(br#"{"acknowledged": {"by": "desk"}}"#).unwrap();
+        node.records()
+            .respond(&admin(), mistake, response, IfMatch::default())
+            .await
+            .unwrap();
+        advance(1).await;
+        federation
+            .author()
+            .records()
+            .erase(&admin(), mistake, "test".to_owned())
+            .await
+            .unwrap();
+
+        // These changes follow the response in their log. No key would hide a repeated cancellation.
+        let webhook = federation.add_sink(Kind::Webhook, PROMPT).await;
+        let later = publish(&node, 1, json!({})).await[0];
+        edit(&node, later, json!({"status": "cancelled"})).await;
+        advance(8).await;
+
+        federation.restart_deliverer(Kind::Webhook).await;
+        let events = webhook.state().messages.clone();
+        assert_eq!(events.iter().filter(|it| it.record == later).count(), 2);
+    });
+}
+
+#[test]
+fn webhook_is_repaired_after_a_lagging_node_has_overwritten_it() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let webhook = federation
+            .add_sink(
+                Kind::Webhook,
+                Behaviour {
+                    is_down: true,
+                    ..PROMPT
+                },
+            )
+            .await;
+        let standby = (federation.deliverer(Kind::Webhook).unwrap() + 1) % 3;
+        let alerts = federation.publish(1, json!({})).await;
+        edit(&federation.author(), alerts[0], json!({"title": "Stale"})).await;
+
+        // The standby starts its backoff later, so it sends after the deliverer has sent the cancellation.
+        advance(3).await;
+        federation.isolate(standby);
+        edit(
+            &federation.author(),
+            alerts[0],
+            json!({"status": "cancelled"}),
+        )
+        .await;
+        sleep(Duration::from_millis(4_500)).await;
+        webhook.state().behaviour = PROMPT;
+        advance(5).await;
+
+        let status = || webhook.state().messages.last().unwrap().data["status"].clone();
+        assert_eq!(status(), "active");
+
+        federation.crash(standby).await;
+        federation.heal().await;
+        within(15, || {
+            ensure!(status() == "cancelled", "the copy is stale");
+            check_nothing_is_reported(&federation)
+        })
+        .await;
+    });
+}
