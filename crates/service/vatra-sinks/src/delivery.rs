@@ -297,8 +297,8 @@ impl Sink {
                 total: 250_000,
             },
             Transport::Syslog(_) => SizeLimits {
-                with_indicators: 7_000,
-                total: 7_000,
+                with_indicators: syslog::BYTES_MAX,
+                total: syslog::BYTES_MAX,
             },
             Transport::Nats(_) | Transport::Email(_) => SizeLimits {
                 with_indicators: 1_000_000,

@@ -20,6 +20,8 @@ use crate::connect::{Endpoint, Stream};
 use crate::delivery::in_time;
 use crate::message::{Envelope, SendError};
 
+/// Size of JSON that leaves room for its envelope within the 8 KiB at which rsyslog splits a message.
+pub(crate) const BYTES_MAX: usize = 7_000;
 /// The `local0` facility.
 const FACILITY: u8 = 16;
 /// Time that a receiver has to refuse a batch, in addition to a round trip. It delays the next batch, but not this one.
@@ -114,7 +116,14 @@ fn line(node: &str, message: &Envelope) -> String {
     let priority = FACILITY * 8 + severity(message);
     let time = message.attribute("recordedtime");
     let kind = message.kind();
-    let event = label_first(&message.event);
+
+    let mut event = label_first(&message.event);
+    if event.len() > BYTES_MAX && message.event["data"]["item"]["calls"].is_array() {
+        // Only this list lets a page grow. The page's text still says what has happened.
+        let mut shortened = message.event.clone();
+        shortened["data"]["item"]["calls"] = Value::Array(Vec::new());
+        event = label_first(&shortened);
+    }
     format!("<{priority}>1 {time} {node} vatra - {kind} - {event}")
 }
 
@@ -196,5 +205,11 @@ mod tests {
             let event = json!({"type": format!("vatra.{kind}"), "data": data});
             assert_eq!(severity(&Envelope::new(event)), expected, "{kind}");
         }
+    }
+
+    #[test]
+    fn page_with_many_calls_fits_into_one_message() {
+        let event = serde_json::json!({"data": {"item": {"calls": vec!["call"; BYTES_MAX]}}});
+        assert!(line("ua-1", &Envelope::new(event)).len() < BYTES_MAX);
     }
 }
