@@ -61,6 +61,7 @@ pub mod oracle;
 pub mod rng;
 pub mod signatures;
 pub mod sizes;
+pub mod uplinks;
 pub mod workload;
 
 mod changes;

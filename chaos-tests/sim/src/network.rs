@@ -14,6 +14,7 @@ use vatra_protocol::wire::Message;
 
 use crate::checks::p9_priority::Rank;
 use crate::rng::SimRng;
+use crate::uplinks::Uplinks;
 
 /// Maximum number of frames queued in one lane.
 pub const LANE_FRAMES_MAX: usize = 1024;
@@ -227,6 +228,17 @@ struct LaneQueue {
     last_arrival: u64,
 }
 
+/// The ends of a pipe, and the uplinks that may lie between them.
+#[derive(Debug)]
+pub struct Route<'u> {
+    /// Index of the sender.
+    pub from: usize,
+    /// Index of the receiver.
+    pub to: usize,
+    /// All shared uplinks of the mesh.
+    pub uplinks: &'u mut Uplinks,
+}
+
 /// The result of transmitting one piece of a frame.
 #[derive(Debug)]
 pub struct Transmission {
@@ -338,7 +350,13 @@ impl Pipe {
     /// signals that the previous transmission has ended.
     ///
     /// Returns `None` if the pipe is busy or has nothing to send.
-    pub fn send(&mut self, now: u64, is_free: bool, rng: &mut SimRng) -> Option<Transmission> {
+    pub fn send(
+        &mut self,
+        now: u64,
+        is_free: bool,
+        route: Route<'_>,
+        rng: &mut SimRng,
+    ) -> Option<Transmission> {
         self.is_sending &= !is_free;
         if self.is_sending {
             return None;
@@ -348,11 +366,11 @@ impl Pipe {
         let lane = &mut self.lanes[lane_index];
         let len = lane.frames.front().map_or(0, |(frame, _)| frame.bytes());
 
+        let Route { from, to, uplinks } = route;
+        let bottleneck = uplinks.bottleneck(from, to, self.shape.rate);
+
         // Send about 5 ms of data at a time, so that a more urgent lane can interrupt a large frame.
-        let piece_max = self
-            .shape
-            .rate
-            .map_or(len, |rate| (rate / 200).max(MTU_MIN as u64) as usize);
+        let piece_max = bottleneck.map_or(len, |rate| (rate / 200).max(MTU_MIN as u64) as usize);
         let piece = (len - lane.sent_bytes).min(piece_max);
         lane.sent_bytes += piece;
 
@@ -360,10 +378,11 @@ impl Pipe {
         let wire_bytes = piece as u64 + packets * PACKET_OVERHEAD_BYTES;
         self.counts.bytes += wire_bytes;
 
-        let free_at = self
+        let link_free_at = self
             .shape
             .rate
             .map(|rate| now + (wire_bytes * 1_000_000).div_ceil(rate));
+        let free_at = link_free_at.max(uplinks.transmit(now, from, to, wire_bytes));
         self.is_sending = free_at.is_some();
 
         let mut completed = None;

@@ -30,6 +30,7 @@ use crate::node::Node;
 use crate::rng::SimRng;
 use crate::signatures::Fidelity;
 use crate::tally::{History, Tally};
+use crate::uplinks::Uplinks;
 use crate::world::links::{Link, Links};
 use crate::world::queue::Queue;
 
@@ -155,6 +156,8 @@ pub struct World {
     pub federation: Federation,
     /// The nodes, by index.
     pub nodes: Vec<Node>,
+    /// The capacities that the links of a site share.
+    pub uplinks: Uplinks,
     /// Event and traffic counters.
     pub tally: Tally,
     /// Replication latency samples.
@@ -223,6 +226,7 @@ impl World {
                 .map(|(index, site)| (site.key, index))
                 .collect(),
             links: Links::default(),
+            uplinks: Uplinks::default(),
             now_us: 0,
             queue: Queue::default(),
             inbox: VecDeque::new(),

@@ -108,6 +108,19 @@ const KEYS: &[(&str, &str)] = &[
         "link.cost",
         "link cost in the simulator: lan, wan or metered; real nodes measure it",
     ),
+    (
+        "uplink",
+        "[[uplink]]: a capacity that all links of a site share; only in the simulator",
+    ),
+    ("uplink.nodes", "the nodes behind the uplink"),
+    (
+        "uplink.rate",
+        "bandwidth of each direction in bits per second",
+    ),
+    (
+        "uplink.profile",
+        "preset conditions of the links that cross the uplink; overrides the [link.*] tables",
+    ),
     ("workload", "the client load"),
     (
         "workload.alerts",

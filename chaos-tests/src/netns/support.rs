@@ -24,6 +24,13 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
         ));
     }
 
+    if !scenario.uplinks.is_empty() {
+        return Err(FileError::at(
+            "uplink",
+            "the netns backend does not support shared uplinks: it limits each link separately; use the simulator",
+        ));
+    }
+
     let site_size = scenario.mesh.nodes_per_site();
     if !scenario.mesh.observers.is_empty() && !scenario.mesh.nodes.len().is_multiple_of(site_size) {
         return Err(FileError::at(

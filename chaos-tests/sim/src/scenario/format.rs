@@ -25,7 +25,7 @@ use toml::de::{DeTable, DeValue};
 use crate::scenario::format::compare::Comparison;
 use crate::scenario::format::error::{FileError, Keys, line_at, read};
 use crate::scenario::format::line::LineChange;
-use crate::scenario::format::mesh::{Mesh, Workload};
+use crate::scenario::format::mesh::{Mesh, Uplink, Workload};
 use crate::scenario::format::quantity::{Between, Share, Span};
 use crate::scenario::format::selector::{Links, Nodes};
 use crate::scenario::format::step::Step;
@@ -67,6 +67,9 @@ pub struct Scenario {
     /// Network conditions in file order, with the default first. A later rule overrides an earlier one.
     #[serde(rename = "link", default, with = "in_order")]
     pub links: Vec<(Links, LineChange)>,
+    /// Capacities that several links share.
+    #[serde(rename = "uplink", default, skip_serializing_if = "Vec::is_empty")]
+    pub uplinks: Vec<Uplink>,
     /// The client load.
     #[serde(default)]
     pub workload: Workload,

@@ -23,6 +23,7 @@ library!(
     "flapping",
     "swizzle",
     "satellite",
+    "shared-uplink",
     "urgent-first",
     "lossy",
     "kill-storm",

@@ -153,20 +153,31 @@ impl NetworkFaults {
 
 /// Returns the configured conditions of the direction from `from` to `to`.
 ///
-/// Later rules override earlier ones. Unset fields default to the `near` profile, except for `cost`.
+/// Later rules override earlier ones, and the profile of an uplink overrides them all.
+/// Unset fields default to the `near` profile, except for `cost`.
 #[must_use]
 pub fn configured_conditions(scenario: &Scenario, from: &str, to: &str) -> LineChange {
     let rules = scenario
         .links
         .iter()
         .filter(|(links, _)| links.matches(from, to));
-    rules.fold(
+    let mut line = rules.fold(
         LineChange {
             cost: None,
             ..Profile::Near.line()
         },
         |line, (_, change)| change.over(line),
-    )
+    );
+
+    for uplink in &scenario.uplinks {
+        if let Some(profile) = uplink.profile
+            && uplink.separates(from, to)
+        {
+            line = profile.line().over(line);
+        }
+    }
+
+    line
 }
 
 /// Returns the schedule of cuts for a step that affects `nodes`, or `None` if its verb does not cut links.

@@ -261,6 +261,10 @@ impl Search<'_> {
             ..best.clone()
         });
         candidates.push(Scenario {
+            uplinks: Vec::new(),
+            ..best.clone()
+        });
+        candidates.push(Scenario {
             core: Core {
                 keep_broken: Some(Nodes::Named(Vec::new())),
             },
@@ -346,6 +350,10 @@ fn without_node(scenario: &Scenario, name: &str) -> Scenario {
     smaller.mesh.byzantine = keep(&scenario.mesh.byzantine);
     smaller.mesh.version.remove(name);
     smaller.mesh.engine.remove(name);
+    for uplink in &mut smaller.uplinks {
+        uplink.nodes = keep(&uplink.nodes);
+    }
+    smaller.uplinks.retain(|uplink| !uplink.nodes.is_empty());
     if let Some(links) = &mut smaller.mesh.links {
         links.retain(|link| !link.names().any(|other| other == name));
     }

@@ -3,8 +3,8 @@
 use crate::hostile::Act;
 use crate::rng::SimRng;
 use crate::scenario::format::line::{LineChange, Profile};
-use crate::scenario::format::mesh::{Mesh, SizeDistribution, Topology, Workload};
-use crate::scenario::format::quantity::{Between, Bytes, Offset, Pace, Share, Span};
+use crate::scenario::format::mesh::{Mesh, SizeDistribution, Topology, Uplink, Workload};
+use crate::scenario::format::quantity::{Between, BitRate, Bytes, Offset, Pace, Share, Span};
 use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::scenario::format::step::{Step, When};
 use crate::scenario::format::text::Count;
@@ -25,6 +25,9 @@ const OPERATIONS_PERMILLE: u32 = 500;
 
 /// Probability, in thousandths, that a host is cloned in a generated scenario that allows it.
 const CLONE_PERMILLE: u32 = 600;
+
+/// One seed in this many has a shared uplink, if its mesh is large enough.
+const UPLINK_ONE_IN: u64 = 10;
 
 /// The operations on records and keys that recur. They have their own schedule, so that they do not displace faults.
 const OPERATIONS: [SwarmKind; 4] = [
@@ -428,15 +431,22 @@ pub fn scenario(seed: u64) -> Scenario {
         kinds.push(SwarmKind::Clone);
     }
 
+    let uplinks = random_uplinks(seed, &mesh);
+    let mut backends = vec![Backend::Sim];
+    if uplinks.is_empty() {
+        backends.push(Backend::Netns);
+    }
+
     Scenario {
         schema: SCHEMA,
         name: format!("seed-{seed}"),
         why: "generated from the seed".to_owned(),
         seed,
-        backends: vec![Backend::Sim, Backend::Netns],
+        backends,
         duration,
         settle: Span(60 * SECOND),
         links,
+        uplinks,
         mesh,
         workload,
         steps: Vec::new(),
@@ -476,6 +486,32 @@ fn random_mesh(rng: &mut SimRng) -> Mesh {
         topology: rng.pick(&topologies).copied().unwrap_or_default(),
         links: None,
     }
+}
+
+/// Generates up to two sites on satellites, each with up to three nodes.
+fn random_uplinks(seed: u64, mesh: &Mesh) -> Vec<Uplink> {
+    if seed % UPLINK_ONE_IN != UPLINK_ONE_IN - 1 {
+        return Vec::new();
+    }
+
+    // Use a separate random stream, so that these choices do not change the rest of the scenario.
+    let mut rng = SimRng::new(seed, "uplinks");
+    let mut outside = mesh.nodes.clone();
+    rng.shuffle(&mut outside);
+
+    let sites = if rng.permille(250) { 2 } else { 1 };
+    let mut uplinks = Vec::new();
+    while uplinks.len() < sites && outside.len() >= 3 {
+        let size_max = (outside.len() / 2).min(3);
+        let size = rng.between(1, size_max as u64) as usize;
+        uplinks.push(Uplink {
+            nodes: outside.drain(..size).collect(),
+            rate: BitRate(256_000),
+            profile: Some(Profile::Satellite),
+        });
+    }
+
+    uplinks
 }
 
 /// Selects at least one of the recurring kinds of fault.

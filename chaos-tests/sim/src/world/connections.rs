@@ -5,7 +5,7 @@ use vatra_replica::{Cost, Input};
 
 use crate::checks::p9_priority::{self, Rank};
 use crate::injected_bugs::Bug;
-use crate::network::{Frame, InFlight, Pipe};
+use crate::network::{Frame, InFlight, Pipe, Route};
 use crate::world::links::{Cause, Link};
 use crate::world::{Event, World};
 
@@ -63,7 +63,8 @@ impl World {
 
     /// Returns the bandwidth from `from` to `to` in bytes per second, or `None` if it is unlimited or they are not linked.
     pub(crate) fn rate(&self, from: usize, to: usize) -> Option<u64> {
-        self.link(from, to)?.pipes[end(from, to)].shape.rate
+        let link_rate = self.link(from, to)?.pipes[end(from, to)].shape.rate;
+        self.uplinks.bottleneck(from, to, link_rate)
     }
 
     pub(crate) fn peers_of(&self, node: usize) -> Vec<usize> {
@@ -308,7 +309,7 @@ impl World {
     /// Sets the cost class of a link, or restores the default if `cost` is `None`.
     ///
     /// Nodes read the cost when a connection comes up, so a change closes the current connection.
-    pub(crate) fn set_cost(&mut self, a: usize, b: usize, cost: Option<Cost>) {
+    pub fn set_cost(&mut self, a: usize, b: usize, cost: Option<Cost>) {
         let default_cost = self.setup.cost;
         let Some(link) = self.link_mut(a, b) else {
             return;
@@ -449,7 +450,13 @@ impl World {
         loop {
             let now = self.now_us;
             let link = self.links.get_mut(from, to).expect("the nodes are linked");
-            let Some(step) = link.pipes[end(from, to)].send(now, is_free, &mut self.network_rng)
+            let route = Route {
+                from,
+                to,
+                uplinks: &mut self.uplinks,
+            };
+            let Some(step) =
+                link.pipes[end(from, to)].send(now, is_free, route, &mut self.network_rng)
             else {
                 return;
             };

@@ -134,6 +134,7 @@ impl World {
         copy.run = 1_000 * (twin as u64 + 1);
         self.nodes.push(copy);
         self.monitor.grow(twin);
+        self.uplinks.add_clone(node, twin);
         for peer in self.peers_of(node) {
             let shape = self.pipe(node, peer).shape;
             self.links.insert(peer, twin, Link::new(shape));

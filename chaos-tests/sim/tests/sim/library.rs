@@ -91,6 +91,7 @@ library!(
     flapping_passes "flapping",
     swizzle_passes "swizzle",
     satellite_passes "satellite",
+    shared_uplink_passes "shared-uplink",
     urgent_first_passes "urgent-first",
     lossy_passes "lossy",
     kill_storm_passes "kill-storm",

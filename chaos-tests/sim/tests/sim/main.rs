@@ -28,5 +28,6 @@ mod sealing;
 mod text;
 mod thin;
 mod trust;
+mod uplink;
 mod verdicts;
 mod years;

@@ -144,7 +144,7 @@ impl Profile {
     #[must_use]
     pub fn line(self) -> LineChange {
         let (delay_us, jitter_us, loss_ppm, bits, cost) = match self {
-            Profile::Local => (200, 50, 0, None, LineCost::Lan),
+            Profile::Local => (200, 50, 0, None, LineCost::Wan),
             Profile::Near => (10_000, 1_000, 0, None, LineCost::Wan),
             Profile::Far => (75_000, 5_000, 1_000, None, LineCost::Wan),
             Profile::Satellite => (300_000, 10_000, 5_000, Some(256_000), LineCost::Metered),

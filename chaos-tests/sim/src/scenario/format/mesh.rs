@@ -1,4 +1,4 @@
-//! The `[mesh]` and `[workload]` tables of a scenario.
+//! The `[mesh]`, `[[uplink]]` and `[workload]` tables of a scenario.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,7 +8,8 @@ use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::quantity::Span;
+use super::line::Profile;
+use super::quantity::{BitRate, Span};
 use crate::rng::SimRng;
 use crate::scenario::format::quantity::{Between, Bytes, Pace, ParseError, Share};
 use crate::scenario::format::selector::Links;
@@ -53,6 +54,30 @@ impl Mesh {
     #[must_use]
     pub fn nodes_per_site(&self) -> usize {
         self.site_size.map_or(1, |size| size.0 as usize)
+    }
+}
+
+/// A capacity that all links between some nodes and the rest of the mesh share.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a table [[uplink]] with \"nodes\" and \"rate\""
+)]
+pub struct Uplink {
+    /// The nodes behind the uplink.
+    pub nodes: Vec<String>,
+    /// Bandwidth of each direction.
+    pub rate: BitRate,
+    /// Conditions of the links that cross the uplink. They override the `[link.*]` tables.
+    pub profile: Option<Profile>,
+}
+
+impl Uplink {
+    /// Returns whether exactly one of two nodes is behind the uplink.
+    #[must_use]
+    pub fn separates(&self, a: &str, b: &str) -> bool {
+        let is_behind = |name: &str| self.nodes.iter().any(|node| node == name);
+        is_behind(a) != is_behind(b)
     }
 }
 

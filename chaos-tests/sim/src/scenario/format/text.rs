@@ -14,7 +14,7 @@ use crate::hostile::Act;
 use crate::scenario::format::compare::{Comparison, Condition};
 use crate::scenario::format::line::Rate;
 use crate::scenario::format::mesh::SizeDistribution;
-use crate::scenario::format::quantity::{Between, Bytes, Offset, Pace, Share, Span};
+use crate::scenario::format::quantity::{Between, BitRate, Bytes, Offset, Pace, Share, Span};
 use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 
 /// Visitor that parses a string with `FromStr`. The first field describes the expected form in errors.
@@ -57,6 +57,7 @@ written_as_text! {
     Share: "a percentage such as \"5%\" or \"0.1%\", at most 100%",
     Bytes: "a size such as \"200B\" or \"16KiB\"",
     SizeDistribution: "\"300B\", \"200B..4KiB\" or \"zipf 200B..16KiB\"",
+    BitRate: "a bandwidth such as \"256kbit\" or \"50mbit\" (per second)",
     Rate: "a bandwidth such as \"256kbit\" or \"50mbit\" (per second), or \"unlimited\"",
     Label: "a label of lower-case letters, digits and hyphens",
     Links: "\"a<->b\" (both directions), \"a->b\" (one direction), \"random\" or \"*\"; either end may be \"*\"",

@@ -26,6 +26,7 @@ impl Scenario {
         }
 
         self.validate_references()?;
+        self.validate_uplinks()?;
         if self.keep_broken_leaves_no_core() {
             let message = "no core remains that could converge; keep fewer nodes broken, so that at least two linked nodes \
                  outside mesh.byzantine are healed";
@@ -233,6 +234,30 @@ impl Scenario {
             "core.keep_broken",
             self.core.keep_broken.iter().flat_map(Nodes::names),
         )
+    }
+
+    /// Checks that each uplink has nodes on both sides, and that no node is behind two.
+    fn validate_uplinks(&self) -> Result<(), FileError> {
+        let mut seen = BTreeSet::new();
+        for (index, uplink) in self.uplinks.iter().enumerate() {
+            let key = format!("uplink[{}].nodes", index + 1);
+            self.require_nodes(&key, &uplink.nodes)?;
+
+            for name in &uplink.nodes {
+                if !seen.insert(name) {
+                    let message =
+                        format!("\"{name}\" is already behind an uplink; list each node once");
+                    return Err(FileError::at(key, message));
+                }
+            }
+
+            if uplink.nodes.is_empty() || uplink.nodes.len() == self.node_names().count() {
+                let message = "no link crosses this uplink; list some of the nodes, but not all";
+                return Err(FileError::at(key, message));
+            }
+        }
+
+        Ok(())
     }
 
     /// Returns whether `core.keep_broken` excludes so many nodes that no core remains.

@@ -226,6 +226,16 @@ pub const COUNTERS: &[Counter] = &[
         read: |simulation| simulation.world.tally.duplicates,
     },
     Counter {
+        name: "uplink_sent_bytes",
+        about: "bytes that shared uplinks carried from their sites (sim)",
+        read: |simulation| simulation.world.uplinks.total_bytes().sent,
+    },
+    Counter {
+        name: "uplink_received_bytes",
+        about: "bytes that shared uplinks carried to their sites (sim)",
+        read: |simulation| simulation.world.uplinks.total_bytes().received,
+    },
+    Counter {
         name: "connections",
         about: "connections that were established",
         read: |simulation| simulation.world.tally.connections,

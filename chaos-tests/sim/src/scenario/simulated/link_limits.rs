@@ -26,10 +26,21 @@ const RATE_MIN: BitRate = BitRate(8_000);
 const PACKET_SIZE: Bytes = Bytes(MTU_MIN as u64);
 const QUEUE_MAX: Bytes = Bytes(LANE_BYTES_MAX as u64);
 
-/// Checks that the link model is valid for all `[link.*]` tables and `set` steps of `scenario`.
+/// Checks that the link model is valid for all `[link.*]` tables, uplinks and `set` steps of `scenario`.
 pub(super) fn check(scenario: &Scenario) -> Result<(), FileError> {
     for (links, line) in &scenario.links {
         check_conditions(&format!("link.{links}"), line)?;
+    }
+
+    for (index, uplink) in scenario.uplinks.iter().enumerate() {
+        if uplink.rate < RATE_MIN {
+            let key = format!("uplink[{}].rate", index + 1);
+            return Err(unsupported_error(
+                &key,
+                &format!("a rate below {RATE_MIN}"),
+                &[],
+            ));
+        }
     }
 
     for (index, step) in scenario.steps.iter().enumerate() {

@@ -84,6 +84,11 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
         .collect();
     world.links.retain(|a, b| pairs.contains(&(a, b)));
 
+    for uplink in &scenario.uplinks {
+        let nodes: Vec<usize> = uplink.nodes.iter().filter_map(|name| index(name)).collect();
+        world.uplinks.add(&nodes, (uplink.rate.0 / 8).max(1));
+    }
+
     for (a, b) in pairs {
         for (from, to) in [(a, b), (b, a)] {
             let line = configured_conditions(scenario, &names[from], &names[to]);
