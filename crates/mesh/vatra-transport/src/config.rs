@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustls::ServerConfig;
 use vatra_egress::tls::Roots;
-use vatra_protocol::{NodeKey, limits};
+use vatra_protocol::{MemberCode, NodeKey, limits};
 
 use crate::address::DialAddress;
 use crate::identity::Identity;
@@ -82,6 +82,17 @@ pub struct PeerAddress {
     pub address: DialAddress,
     /// Whether to dial the peer. If `false`, only incoming connections from it are used.
     pub dial: bool,
+}
+
+/// The role of a link that shares a metered uplink with other links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UplinkRole {
+    /// Whether the link is spare. Otherwise it is listed, and carries the uplink's traffic.
+    pub is_spare: bool,
+    /// Whether this node is the one behind the uplink.
+    pub is_local: bool,
+    /// The peer's member.
+    pub member: MemberCode,
 }
 
 /// Admission policy: which keys may link with this node.

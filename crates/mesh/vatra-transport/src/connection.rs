@@ -59,6 +59,9 @@ pub(crate) trait Connection: Send + Sync {
     /// Sends a small message that the peer acknowledges.
     fn probe(&self);
 
+    /// Sets whether the link is spare, which reduces any periodic traffic of the connection itself.
+    fn set_spare(&self, _is_spare: bool) {}
+
     /// Closes the connection and sends `code` to the peer. The returned future completes when the code has been sent,
     /// and need not be polled.
     fn close(&self, code: CloseCode) -> BoxFuture<'static, ()>;

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use vatra_protocol::{Lane, NodeKey};
 
 use crate::address::{DialAddress, Host};
-use crate::config::{Admission, PeerAddress};
+use crate::config::{Admission, PeerAddress, UplinkRole};
 use crate::connection::Transport;
 use crate::counters::{Counters, MeshTotals};
 use crate::dialer::Destination;
@@ -144,6 +144,17 @@ impl Mesh {
         // Every change makes the driver apply the whole desired state again.
         if self.inner.shared.desired().urgent != urgent {
             self.inner.shared.change(|desired| desired.urgent = urgent);
+        }
+    }
+
+    /// Replaces the roles of the live metered links whose two ends support spare links.
+    ///
+    /// An idle spare link is probed only every 20 s. Sending a frame on it restores the usual timeout.
+    pub fn set_uplink_roles(&self, roles: BTreeMap<NodeKey, UplinkRole>) {
+        if self.inner.shared.desired().uplink_roles != roles {
+            self.inner
+                .shared
+                .change(|desired| desired.uplink_roles = roles);
         }
     }
 
@@ -319,6 +330,7 @@ pub(crate) struct DesiredState {
     pub(crate) admission: Admission,
     pub(crate) peers: Vec<PeerAddress>,
     pub(crate) urgent: BTreeSet<NodeKey>,
+    pub(crate) uplink_roles: BTreeMap<NodeKey, UplinkRole>,
     pub(crate) cut: Cut,
     pub(crate) shutdown: bool,
 }

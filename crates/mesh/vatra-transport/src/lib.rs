@@ -94,7 +94,7 @@ mod frame;
 pub use address::{DialAddress, ParseAddressError};
 pub use config::{
     Admission, FallbackConfig, MeshConfig, MeshLimits, PROVISIONAL_LINK_TIMEOUT, PeerAddress,
-    ServerConfigProvider, TlsListener,
+    ServerConfigProvider, TlsListener, UplinkRole,
 };
 pub use connection::Transport;
 pub use counters::{LaneCounters, MeshTotals};

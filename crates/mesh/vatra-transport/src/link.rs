@@ -243,6 +243,14 @@ impl Link {
         }
     }
 
+    /// Returns the number of frames that have been written on all lanes.
+    pub(crate) fn sent_frames(&self) -> u64 {
+        Lane::ALL
+            .into_iter()
+            .map(|lane| self.counters.read(lane).sent_frames)
+            .sum()
+    }
+
     /// Updates the smoothed round-trip time.
     pub(crate) fn set_rtt(&self, rtt: Duration) {
         self.rtt_us.store(

@@ -6,6 +6,9 @@
 //! when only one direction fails. On TCP, the probe is a ping of the session protocol.
 //!
 //! A link on which only small packets arrive is alive but makes no progress. It counts as stalled.
+//!
+//! A spare link *rests* after each packet: its silence starts to count only when its rare probe is nearly due, when this
+//! node sends data, or when it stops being spare. The two nodes therefore need not agree on whether it is spare.
 
 use std::time::{Duration, Instant};
 
@@ -19,6 +22,8 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const PROBE_AFTER: Duration = Duration::from_secs(1);
 /// Silence before a probe on a low-bandwidth link, where every packet is costly.
 const PROBE_AFTER_LOW_BANDWIDTH: Duration = Duration::from_millis(2_200);
+/// Silence before a probe on an idle spare link. QUIC and common NATs forget a connection after 30 s.
+const PROBE_AFTER_SPARE: Duration = Duration::from_secs(20);
 
 /// Minimum RTT at or above which a link is treated as low-bandwidth. A geostationary satellite link has an RTT of about
 /// 500 ms.
@@ -47,13 +52,33 @@ pub(crate) enum LivenessAction {
     Stalled,
 }
 
+/// How often an idle link is probed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProbeMode {
+    Normal,
+    /// Every [`PROBE_AFTER_SPARE`].
+    Spare,
+    /// At the normal rate and by this node, because the peer treats the link as spare.
+    Sentinel,
+}
+
 /// Tracks how long one peer has been silent.
 #[derive(Debug)]
 pub(crate) struct LivenessMonitor {
     dialed_by_us: bool,
     /// Packet count at the previous check.
     packets: u64,
+    mode: ProbeMode,
+    /// Number of frames sent, and whether it has grown since the previous check.
+    sent_frames: u64,
+    has_sent: bool,
+    /// Time since the last packet for which the link has rested, and the remainder, which counts towards the timeout.
+    rest: Duration,
     silence: Duration,
+    /// Silence by which a probe of either node should have been answered.
+    overdue_after: Duration,
+    /// Whether the last packet arrived together with sent data, which it may not have acknowledged.
+    awaits_ack: bool,
     has_probed: bool,
     is_low_bandwidth: bool,
     timeout_min: Duration,
@@ -80,7 +105,13 @@ impl LivenessMonitor {
         LivenessMonitor {
             dialed_by_us,
             packets: 0,
+            mode: ProbeMode::Normal,
+            sent_frames: 0,
+            has_sent: false,
+            rest: Duration::ZERO,
             silence: Duration::ZERO,
+            overdue_after: timeout_min,
+            awaits_ack: false,
             has_probed: false,
             is_low_bandwidth: false,
             timeout_min,
@@ -91,7 +122,66 @@ impl LivenessMonitor {
 
     /// Returns whether the peer was seen so recently that it cannot have timed the link out.
     pub(crate) fn is_recently_seen(&self) -> bool {
-        self.silence * 3 < self.timeout * 2
+        self.since_last_packet() * 3 < self.timeout * 2
+    }
+
+    pub(crate) fn since_last_packet(&self) -> Duration {
+        self.rest + self.silence
+    }
+
+    /// Returns the time by which a response is late.
+    pub(crate) fn overdue_by(&self) -> Duration {
+        self.silence.saturating_sub(self.overdue_after)
+    }
+
+    pub(crate) fn set_mode(&mut self, mode: ProbeMode) {
+        self.mode = mode;
+    }
+
+    /// Records the total number of frames sent on the link. Call it before each check.
+    pub(crate) fn record_sent(&mut self, sent_frames: u64) {
+        self.has_sent = sent_frames != self.sent_frames;
+        self.sent_frames = sent_frames;
+    }
+
+    /// Returns whether the link is probed at the normal rate, and the response is late.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.mode != ProbeMode::Spare && self.silence >= self.overdue_after
+    }
+
+    /// Returns whether to probe this link because another is late by `overdue_by`, and records the probe if so.
+    pub(crate) fn probe_on_suspicion(&mut self, overdue_by: Duration) -> bool {
+        let since_last_packet = self.since_last_packet();
+
+        // A packet that arrived after the other link became overdue shows that this one works.
+        if self.has_probed || since_last_packet < overdue_by {
+            return false;
+        }
+
+        self.silence = self.silence.max(self.probe_after().min(since_last_packet));
+        self.rest = since_last_packet - self.silence;
+        self.has_probed = true;
+        true
+    }
+
+    /// Returns whether a probe is unanswered.
+    pub(crate) fn has_probed(&self) -> bool {
+        self.has_probed
+    }
+
+    fn probe_after(&self) -> Duration {
+        if self.is_low_bandwidth {
+            PROBE_AFTER_LOW_BANDWIDTH
+        } else {
+            PROBE_AFTER
+        }
+    }
+
+    fn is_resting(&self) -> bool {
+        let expects_packet = self.has_sent || self.awaits_ack || !self.silence.is_zero();
+        self.mode == ProbeMode::Spare
+            && !expects_packet
+            && self.rest + self.probe_after() < PROBE_AFTER_SPARE
     }
 
     /// Returns whether to probe this peer early, along with another peer's probe, and records the probe if so.
@@ -122,11 +212,8 @@ impl LivenessMonitor {
         let elapsed = elapsed.min(CHECK_INTERVAL * 2);
         self.is_low_bandwidth = min_rtt >= LOW_BANDWIDTH_RTT;
 
-        let probe_after = if self.is_low_bandwidth {
-            PROBE_AFTER_LOW_BANDWIDTH
-        } else {
-            PROBE_AFTER
-        };
+        let probe_after = self.probe_after();
+        self.overdue_after = probe_after + 2 * rtt + CHECK_INTERVAL;
         self.timeout = self.timeout_min.max(probe_after + 4 * rtt + TIMEOUT_MARGIN);
 
         // A stall is checked first, because the small packets that still arrive would end the check below. The margin
@@ -141,8 +228,15 @@ impl LivenessMonitor {
 
         if packets != self.packets {
             self.packets = packets;
+            self.awaits_ack = self.has_sent;
+            self.rest = Duration::ZERO;
             self.silence = Duration::ZERO;
             self.has_probed = false;
+            return LivenessAction::Wait;
+        }
+
+        if self.is_resting() {
+            self.rest += elapsed;
             return LivenessAction::Wait;
         }
 
@@ -151,7 +245,7 @@ impl LivenessMonitor {
             return LivenessAction::TimedOut(self.silence);
         }
 
-        let probe_delay = if self.dialed_by_us {
+        let probe_delay = if self.dialed_by_us || self.mode == ProbeMode::Sentinel {
             probe_after
         } else {
             probe_after + probe_after / 2
@@ -301,5 +395,46 @@ mod tests {
             silence.check(CHECK_INTERVAL, stats(2, MS)),
             LivenessAction::Wait
         );
+    }
+
+    /// Simulates a dead spare satellite link, and applies `event` after 10 s. Returns the times of any probe and of the
+    /// timeout, in milliseconds.
+    fn simulate_dead_spare_link(event: impl Fn(&mut LivenessMonitor)) -> Vec<u32> {
+        let mut monitor = LivenessMonitor::new(true, Transport::Quic);
+        monitor.set_mode(ProbeMode::Spare);
+
+        let mut times = Vec::new();
+        for at_ms in (0..30_000).step_by(200) {
+            match monitor.check(CHECK_INTERVAL, stats(7, 600 * MS)) {
+                LivenessAction::Wait => {}
+                LivenessAction::Probe => times.push(at_ms),
+                _ => {
+                    times.push(at_ms);
+                    break;
+                }
+            }
+            if at_ms == 10_000 {
+                event(&mut monitor);
+            }
+        }
+        times
+    }
+
+    #[test]
+    fn idle_spare_link_is_probed_rarely() {
+        assert_eq!(simulate_dead_spare_link(|_| {}), [20_000, 22_800]);
+    }
+
+    #[test]
+    fn data_promotion_and_suspicion_end_the_rest_of_a_spare_link() {
+        let sent = simulate_dead_spare_link(|link| link.record_sent(1));
+        assert_eq!(sent, [12_200, 15_000]);
+
+        let promoted = simulate_dead_spare_link(|link| link.set_mode(ProbeMode::Normal));
+        assert_eq!(promoted, [12_200, 15_000]);
+
+        let suspected =
+            simulate_dead_spare_link(|link| assert!(link.probe_on_suspicion(Duration::ZERO)));
+        assert_eq!(suspected, [12_800]);
     }
 }

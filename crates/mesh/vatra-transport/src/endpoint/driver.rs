@@ -16,7 +16,7 @@ use vatra_protocol::{Lane, NodeKey};
 use super::handshakes::Handshakes;
 use super::rejections::RejectionLimiter;
 use crate::address::DialAddress;
-use crate::config::{MeshLimits, PROVISIONAL_LINK_TIMEOUT};
+use crate::config::{MeshLimits, PROVISIONAL_LINK_TIMEOUT, UplinkRole};
 use crate::connection::{Authenticated, CloseCause, CloseCode, Connection};
 use crate::counters::increment;
 use crate::dialer::{Destination, Dialer};
@@ -37,6 +37,7 @@ mod close;
 mod dials;
 mod incoming;
 mod shutdown;
+mod uplink;
 
 use dials::Dials;
 pub(super) use incoming::TcpListeners;
@@ -100,6 +101,8 @@ struct ConnectionState {
     outbound_ready: [bool; Lane::COUNT],
     inbound_ready: [bool; Lane::COUNT],
     liveness: LivenessMonitor,
+    /// The role of the link, if it shares a metered uplink.
+    role: Option<UplinkRole>,
     /// Whether the link came up and did not end because of misbehaviour by the peer.
     healthy: bool,
     /// The address that this node dialled, unless the connection is incoming.
@@ -262,12 +265,14 @@ impl Driver {
     fn check_liveness(&mut self, now: Instant) {
         let elapsed = now.saturating_duration_since(self.liveness_checked_at);
         self.liveness_checked_at = now;
+        self.apply_uplink_roles();
 
         let mut failed = Vec::new();
         let mut has_probed = false;
         for (id, state) in &mut self.state {
             let stats = state.connection.stats();
             state.link.set_rtt(stats.rtt);
+            state.liveness.record_sent(state.link.sent_frames());
 
             match state.liveness.check(elapsed, stats) {
                 LivenessAction::Wait => {}
@@ -289,8 +294,10 @@ impl Driver {
         }
 
         for (id, reason) in failed {
+            self.end_spare_links_with(id);
             self.end(id, reason);
         }
+        self.probe_suspect_uplinks();
     }
 
     fn history(&self, node: NodeKey) -> PathHistory {
@@ -417,6 +424,7 @@ impl Driver {
             outbound_ready: [false; Lane::COUNT],
             inbound_ready: [false; Lane::COUNT],
             liveness: LivenessMonitor::new(dialed_by_us, transport),
+            role: None,
             healthy: false,
             dialled,
             is_migration,

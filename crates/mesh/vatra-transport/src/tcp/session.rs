@@ -38,6 +38,8 @@ const CLOSE: u8 = 4;
 const MESSAGE_BYTES_MAX: usize = 256;
 /// Maximum interval between round-trip measurements.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// The same on a spare link, whose liveness probes usually come first.
+const PING_INTERVAL_SPARE: Duration = Duration::from_secs(55);
 /// Time without a pong or an acknowledgement from which the connection counts as making no progress, even if bytes arrive.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a closed connection waits for the peer to receive the close code and disconnect.
@@ -73,6 +75,8 @@ struct State {
     /// Time at which the outstanding ping was sent.
     ping_sent: Option<Instant>,
     acknowledged_at: Option<Instant>,
+    pong_received: Option<Instant>,
+    is_spare: bool,
     is_ping_due: bool,
     is_pong_due: bool,
     close_code: Option<CloseCode>,
@@ -112,6 +116,16 @@ impl State {
             .acknowledged_at
             .map_or(ping_sent, |at| at.max(ping_sent));
         (now >= since + PROGRESS_TIMEOUT).then_some(since)
+    }
+
+    /// Requests the periodic ping, unless the link is spare and was measured recently.
+    fn on_ping_timer(&mut self, now: Instant) {
+        let is_recent = self
+            .pong_received
+            .is_some_and(|at| now < at + PING_INTERVAL_SPARE);
+        if !(self.is_spare && is_recent) {
+            self.is_ping_due = true;
+        }
     }
 
     fn is_ack_due(&self) -> bool {
@@ -173,6 +187,8 @@ impl State {
         let Some(sample) = self.ping_sent.take().map(|sent| sent.elapsed()) else {
             return;
         };
+
+        self.pong_received = Some(Instant::now());
 
         let known = self.rtt.unwrap_or(Rtt::from_sample(sample));
         self.rtt = Some(Rtt {
@@ -306,7 +322,7 @@ impl Session {
         loop {
             tokio::select! {
                 () = self.has_output.notified() => {}
-                _ = pings.tick() => self.state().is_ping_due = true,
+                _ = pings.tick() => self.state().on_ping_timer(Instant::now()),
             }
             let messages = self.state().take_output();
             if let Err(error) = write_frames(&mut stream, &mut scratch, &messages).await {
@@ -430,6 +446,10 @@ impl Connection for TcpConnection {
 
     fn probe(&self) {
         self.session.update(|state| state.is_ping_due = true);
+    }
+
+    fn set_spare(&self, is_spare: bool) {
+        self.session.state().is_spare = is_spare;
     }
 
     fn close(&self, code: CloseCode) -> BoxFuture<'static, ()> {
@@ -583,5 +603,22 @@ mod tests {
 
         state.on_pong();
         assert_eq!(state.stalled_since(late + PROGRESS_TIMEOUT), None);
+    }
+
+    #[test]
+    fn spare_link_is_pinged_rarely() {
+        let pings = |is_spare, after| {
+            let mut state = State {
+                is_spare,
+                ping_sent: Some(Instant::now()),
+                ..State::default()
+            };
+            state.on_pong();
+            state.on_ping_timer(Instant::now() + after);
+            state.is_ping_due
+        };
+        assert!(pings(false, PING_INTERVAL));
+        assert!(!pings(true, PING_INTERVAL));
+        assert!(pings(true, PING_INTERVAL_SPARE));
     }
 }

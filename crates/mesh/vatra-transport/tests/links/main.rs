@@ -9,3 +9,4 @@ mod hostile;
 mod loss;
 mod names;
 mod shared_keys;
+mod uplink;
