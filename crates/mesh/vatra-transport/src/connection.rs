@@ -224,6 +224,8 @@ pub(crate) enum DialError {
     PacketSize,
     #[error("the handshake timed out")]
     HandshakeTimeout,
+    #[error("the peer responded, and the handshake is waiting for its turn")]
+    Deferred,
     /// A node with an unexpected key responded, possibly this node itself.
     #[error("the node there has a different key")]
     WrongKey(NodeKey),

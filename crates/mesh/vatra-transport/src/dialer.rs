@@ -16,13 +16,15 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
-use vatra_protocol::NodeKey;
+use vatra_protocol::{MemberCode, NodeKey};
 
 use crate::address::DialAddress;
 
 mod effort;
+mod pacing;
 
 pub(crate) use effort::Effort;
+use pacing::Pacing;
 
 /// Number of overlapping attempts at the start of a schedule, and the interval between them.
 const QUICK_ATTEMPTS: u32 = 3;
@@ -106,6 +108,8 @@ pub(crate) struct Dialer {
     spent_until: Option<Instant>,
     /// Time of the last handshake without a probe.
     unprobed_at: Option<Instant>,
+    /// Time of the last paced handshake with each member across this node's uplink.
+    turns: BTreeMap<MemberCode, Instant>,
     rng: SmallRng,
 }
 
@@ -122,6 +126,8 @@ struct Target {
     timeouts: u32,
     /// Whether the last attempt that ended got no response.
     is_silent: bool,
+    /// Present from the failure of a spare link until the next connection.
+    pacing: Option<Pacing>,
 }
 
 #[derive(Debug)]
@@ -147,6 +153,7 @@ impl Dialer {
             orphans: BTreeMap::new(),
             spent_until: None,
             unprobed_at: None,
+            turns: BTreeMap::new(),
             rng: SmallRng::seed_from_u64(seed),
         }
     }
@@ -215,6 +222,7 @@ impl Dialer {
             backoff,
             timeouts: 0,
             is_silent: false,
+            pacing: None,
         };
         self.targets.insert(to, target);
     }
@@ -224,6 +232,7 @@ impl Dialer {
         if let Some(target) = self.targets.get_mut(&Destination::Node(node)) {
             target.connections += 1;
             target.timeouts = 0;
+            target.pacing = None;
         }
     }
 
@@ -321,8 +330,14 @@ impl Dialer {
         }
     }
 
+    fn is_urgent(&self, to: &Destination) -> bool {
+        matches!(to, Destination::Node(node) if self.urgent.contains(node))
+    }
+
     /// Returns the attempts to start now. Peers with no attempt in flight come first, then the most overdue.
     pub(crate) fn due(&mut self, now: Instant) -> Vec<Attempt> {
+        self.advance_turns(now);
+
         let mut due: Vec<(bool, Instant, Destination)> = self
             .targets
             .iter()
@@ -339,6 +354,7 @@ impl Dialer {
             }
 
             let spent_until = self.spent_until;
+            let is_urgent = self.is_urgent(&to);
             let Some(target) = self.targets.get_mut(&to) else {
                 continue;
             };
@@ -353,6 +369,7 @@ impl Dialer {
                 target.timeouts,
                 &target.addresses,
             );
+            effort.defers_handshake = target.defers_handshake(is_urgent);
             if !is_exempt {
                 let cost_bytes = effort.cost_bytes(&target.addresses);
                 let cost = Duration::from_secs(cost_bytes.into()) / BUDGET_BYTES_PER_SECOND;
@@ -361,9 +378,10 @@ impl Dialer {
                 let start = spent_until.map_or(now, |until| until.max(now));
                 self.spent_until = Some(start + cost);
 
-                effort.skips_probe = self
-                    .unprobed_at
-                    .is_none_or(|at| now >= at + UNPROBED_INTERVAL);
+                effort.skips_probe = (is_urgent || target.may_skip_probe(now))
+                    && self
+                        .unprobed_at
+                        .is_none_or(|at| now >= at + UNPROBED_INTERVAL);
                 if effort.skips_probe {
                     self.unprobed_at = Some(now);
                 }
@@ -372,8 +390,7 @@ impl Dialer {
             target.in_flight += 1;
 
             // The budget does not count handshakes, so a peer that responds and then refuses the link must back off.
-            let is_urgent = target.is_silent
-                && matches!(&to, Destination::Node(node) if self.urgent.contains(node));
+            let is_urgent = is_urgent && target.is_silent;
             target.backoff.attempted(now, is_urgent, &mut self.rng);
             self.in_flight += 1;
             attempts.push(Attempt {
@@ -388,10 +405,15 @@ impl Dialer {
 
     /// Returns the next time at which [`Dialer::due`] will return an attempt, if nothing else changes.
     pub(crate) fn deadline(&self) -> Option<Instant> {
+        let turns = self
+            .targets
+            .iter()
+            .filter_map(|(to, target)| self.turn_at(to, target));
         self.targets
             .values()
             .filter(|target| target.may_dial() && self.has_capacity(target.in_flight > 0))
             .map(|target| target.ready_at(self.spent_until))
+            .chain(turns)
             .min()
     }
 
@@ -416,7 +438,7 @@ impl Target {
         } else {
             1
         };
-        self.connections == 0 && self.in_flight < in_flight_max
+        self.connections == 0 && self.in_flight < in_flight_max && !self.awaits_turn()
     }
 
     /// Returns the time at which both the schedule and the budget allow the next attempt.

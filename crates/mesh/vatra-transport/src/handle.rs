@@ -149,7 +149,8 @@ impl Mesh {
 
     /// Replaces the roles of the live metered links whose two ends support spare links.
     ///
-    /// An idle spare link is probed only every 20 s. Sending a frame on it restores the usual timeout.
+    /// An idle spare link is probed only every 20 s. Sending a frame on it restores the usual timeout. If it fails,
+    /// the transport remembers its role and paces the next handshake.
     pub fn set_uplink_roles(&self, roles: BTreeMap<NodeKey, UplinkRole>) {
         if self.inner.shared.desired().uplink_roles != roles {
             self.inner

@@ -29,6 +29,8 @@ pub(crate) struct PathHistory {
     has_tcp_timed_out: bool,
     /// The remote address and the minimum RTT of the last connection.
     pub(crate) last_path: Option<(SocketAddr, Duration)>,
+    /// Whether the last link was spare.
+    pub(crate) was_spare: bool,
 }
 
 impl PathHistory {

@@ -48,6 +48,14 @@ const PROBE: Bytes = Bytes::from_static(&[0]);
 /// Lower bound of the RTT that a handshake assumes. A small probe underestimates the time that full packets take.
 const INITIAL_RTT_MIN: Duration = Duration::from_millis(100);
 
+/// What is known about a path before the handshake.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PathHint {
+    pub(crate) rtt: Option<Duration>,
+    /// Whether the last link on the path was spare.
+    pub(crate) was_spare: bool,
+}
+
 /// A UDP socket with a QUIC endpoint. Clones refer to the same socket.
 #[derive(Clone)]
 pub(crate) struct QuicEndpoint {
@@ -63,7 +71,7 @@ impl QuicEndpoint {
         identity: &Identity,
         totals: Arc<Counters>,
     ) -> io::Result<QuicEndpoint> {
-        let server = server_config(identity, None);
+        let server = server_config(identity, PathHint::default());
         QuicEndpoint::bind(address, Some(server), identity, totals)
     }
 
@@ -94,18 +102,16 @@ impl QuicEndpoint {
     }
 
     /// Performs the handshake with the node at `remote`, which must have the key `expected` if that is given.
-    ///
-    /// `rtt` is the round-trip time of the path, if it is known.
     pub(crate) async fn connect(
         &self,
         remote: SocketAddr,
         expected: Option<NodeKey>,
         introduction: Introduction,
-        rtt: Option<Duration>,
+        hint: PathHint,
     ) -> Result<Authenticated, DialError> {
         let expectation = tls::KeyExpectation::new(self.identity.node(), expected);
         let mut config = ClientConfig::new(tls::client_config(&self.identity, expectation.clone()));
-        config.transport_config(transport_config(rtt));
+        config.transport_config(transport_config(hint));
 
         let sender = self.socket.expect(remote);
         let connecting = self
@@ -132,14 +138,14 @@ impl QuicEndpoint {
         }
     }
 
-    /// Performs the handshake of an incoming connection. `rtt` is the round-trip time of the path, if it is known.
+    /// Performs the handshake of an incoming connection.
     pub(crate) async fn accept(
         self,
         incoming: Incoming,
-        rtt: Option<Duration>,
+        hint: PathHint,
     ) -> io::Result<Authenticated> {
         let sender = self.socket.expect(incoming.remote_address());
-        let config = Arc::new(server_config(&self.identity, rtt));
+        let config = Arc::new(server_config(&self.identity, hint));
         let connection = incoming.accept_with(config)?.await?;
         let node = tls::peer_key(&connection)
             .ok_or_else(|| io::Error::other("the peer presented no key"))?;
@@ -177,17 +183,21 @@ impl QuicEndpoint {
     }
 }
 
-fn server_config(identity: &Identity, rtt: Option<Duration>) -> ServerConfig {
+fn server_config(identity: &Identity, hint: PathHint) -> ServerConfig {
     let mut config = ServerConfig::with_crypto(tls::server_config(identity));
     config
-        .transport_config(transport_config(rtt))
+        .transport_config(transport_config(hint))
         .migration(false);
     config
 }
 
-fn transport_config(rtt: Option<Duration>) -> Arc<TransportConfig> {
+fn transport_config(hint: PathHint) -> Arc<TransportConfig> {
     let mut transport = TransportConfig::default();
-    if let Some(rtt) = rtt {
+    if hint.was_spare {
+        // MTU discovery costs about 11 kB, which larger packets would never save on a spare link.
+        transport.mtu_discovery_config(None);
+    }
+    if let Some(rtt) = hint.rtt {
         // With the default of RFC 9002, section 6.2.2, every lost handshake packet costs a second.
         transport.initial_rtt(rtt.max(INITIAL_RTT_MIN));
     }

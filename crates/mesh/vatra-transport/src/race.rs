@@ -18,7 +18,7 @@ use vatra_protocol::NodeKey;
 use crate::address::{DialAddress, Host, Scheme};
 use crate::connection::{Authenticated, DialError, Introduction, ProcessId, Transport};
 use crate::dialer::Effort;
-use crate::quic::{ProbeSize, QuicEndpoint};
+use crate::quic::{PathHint, ProbeSize, QuicEndpoint};
 use crate::resolver::Resolver;
 use crate::tcp::{self, Io, Proxy, ProxyServer, Upgrader};
 
@@ -91,6 +91,12 @@ pub(crate) struct DialFailure {
     pub(crate) cause: DialError,
 }
 
+impl DialFailure {
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.cause == DialError::Deferred
+    }
+}
+
 impl fmt::Display for DialFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.route, self.cause)
@@ -111,6 +117,8 @@ pub(crate) struct Race {
     /// Whether TCP gets the head start instead of QUIC.
     pub(crate) prefers_tcp: bool,
     pub(crate) segment_bytes: u32,
+    /// Whether the last link to the peer was spare.
+    pub(crate) was_spare: bool,
     /// The rank of the peer's current link. If it has one, only better routes are tried.
     pub(crate) current: Option<Rank>,
 }
@@ -335,7 +343,8 @@ impl Race {
         };
 
         if self.effort.skips_probe {
-            let handshake = endpoint.connect(remote, self.expected, self.introduction(), None);
+            let handshake =
+                endpoint.connect(remote, self.expected, self.introduction(), self.hint(None));
             return timeout(self.effort.response_timeout, handshake)
                 .await
                 .unwrap_or(Err(DialError::Timeout));
@@ -396,6 +405,10 @@ impl Race {
         remote: SocketAddr,
         rtt: Duration,
     ) -> Result<Authenticated, DialError> {
+        if self.effort.defers_handshake {
+            return Err(DialError::Deferred);
+        }
+
         // The small probe is the control: if both are lost, the path is down rather than too narrow.
         let drops_large_packets = async || {
             let probe = |size| {
@@ -417,7 +430,12 @@ impl Race {
 
         match timeout(
             self.handshake_timeout(rtt),
-            endpoint.connect(remote, self.expected, self.introduction(), Some(rtt)),
+            endpoint.connect(
+                remote,
+                self.expected,
+                self.introduction(),
+                self.hint(Some(rtt)),
+            ),
         )
         .await
         {
@@ -522,6 +540,10 @@ impl Race {
         address: &DialAddress,
         rtt: Duration,
     ) -> Result<Authenticated, DialError> {
+        if self.effort.defers_handshake {
+            return Err(DialError::Deferred);
+        }
+
         let handshake =
             self.upgrader()
                 .dial(stream, remote, address, self.expected, self.introduction());
@@ -540,6 +562,13 @@ impl Race {
     /// Returns the handshake timeout on a path with the given RTT. It allows for retransmissions.
     fn handshake_timeout(&self, rtt: Duration) -> Duration {
         self.effort.handshake_timeout + 8 * rtt
+    }
+
+    fn hint(&self, rtt: Option<Duration>) -> PathHint {
+        PathHint {
+            rtt,
+            was_spare: self.was_spare,
+        }
     }
 
     fn introduction(&self) -> Introduction {
@@ -604,8 +633,9 @@ fn race_result(
 
     // Most other local addresses lead nowhere, so their failures would only obscure the cause.
     let Route { address, local_end } = route;
-    if local_end.is_indirect() || (local_end != LocalEnd::Listener && transport == Transport::Quic)
-    {
+    let is_alternative = local_end.is_indirect()
+        || (local_end != LocalEnd::Listener && transport == Transport::Quic);
+    if is_alternative && cause != DialError::Deferred {
         return Err(Vec::new());
     }
 
@@ -623,6 +653,7 @@ fn race_result(
 }
 
 /// Waits for the first route that succeeds. Gives up when all have failed, or one has failed in a way that `is_final`.
+/// A deferred handshake is always final.
 async fn first_success(
     mut routes: FuturesUnordered<BoxFuture<'_, RaceResult>>,
     is_final: impl Fn(&DialFailure) -> bool,
@@ -633,7 +664,10 @@ async fn first_success(
             Ok(winner) => return Ok(winner),
             Err(more) => failures.extend(more),
         }
-        if failures.iter().any(&is_final) {
+        if failures
+            .iter()
+            .any(|failure| failure.is_deferred() || is_final(failure))
+        {
             break;
         }
     }

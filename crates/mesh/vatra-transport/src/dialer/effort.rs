@@ -35,6 +35,8 @@ pub(crate) struct Effort {
     pub(crate) tcp_local_end: Option<usize>,
     /// Whether to start the QUIC handshake without a response to a probe.
     pub(crate) skips_probe: bool,
+    /// Whether a response ends the attempt, because the handshake must wait for its turn.
+    pub(crate) defers_handshake: bool,
     pub(crate) response_timeout: Duration,
     pub(crate) handshake_timeout: Duration,
 }
@@ -73,6 +75,7 @@ impl Effort {
             udp_local_end: every(UDP_LOCAL_END_EVERY),
             tcp_local_end: tcp_round.map(tcp_local_end),
             skips_probe: false,
+            defers_handshake: false,
             response_timeout: if is_long {
                 RESPONSE_TIMEOUT_LONG
             } else {
@@ -89,6 +92,7 @@ impl Effort {
             udp_local_end: nth.is_multiple_of(2).then_some(0),
             tcp_local_end: Some(0),
             skips_probe: nth.is_multiple_of(UNPROBED_MIGRATION_EVERY),
+            defers_handshake: false,
             response_timeout: RESPONSE_TIMEOUT,
             handshake_timeout: 2 * HANDSHAKE_TIMEOUT,
         }

@@ -440,3 +440,79 @@ fn urgent_peer_that_refuses_the_link_backs_off() {
     let attempts = world.advance(100 * SECOND).len();
     assert!(attempts <= 26, "{attempts} attempts");
 }
+
+impl World {
+    /// Returns a world that has lost a spare link to a node of each of `members`, a minute ago.
+    fn in_outage(is_local: bool, members: &[&str]) -> World {
+        let mut world = World::new(members.len() as u8, 64);
+        for (n, member) in (1..).zip(members) {
+            let role = crate::UplinkRole {
+                is_spare: true,
+                is_local,
+                member: member.parse().expect("valid code"),
+            };
+            world.dialer.pace(world.now, key(n), role);
+        }
+
+        world.outcome = Outcome::Silent;
+        world.advance(60 * SECOND);
+        assert!(
+            world
+                .attempts
+                .iter()
+                .all(|attempt| attempt.effort.defers_handshake && !attempt.effort.skips_probe)
+        );
+        world
+    }
+
+    /// Lets `peers` respond. Returns the second and the peer of each handshake in the next minute.
+    fn recover(&mut self, peers: &[u8]) -> Vec<(u32, u8)> {
+        for n in peers {
+            self.dialer.responded(self.now, &Destination::Node(key(*n)));
+        }
+
+        let mut handshakes = Vec::new();
+        for second in 0..60 {
+            for attempt in self.dialer.due(self.now + second * SECOND) {
+                self.dialer.attempt_ended(&attempt.to, Outcome::Failed);
+                if let Destination::Node(node) = attempt.to
+                    && !attempt.effort.defers_handshake
+                {
+                    self.dialer.connected(node);
+                    handshakes.push((second, node.0[0]));
+                }
+            }
+        }
+        handshakes
+    }
+}
+
+#[test]
+fn site_takes_responding_members_in_turn() {
+    let mut world = World::in_outage(true, &["EE", "LT", "LT", "PL"]);
+    assert_eq!(world.recover(&[2, 3, 4]), [(0, 2), (3, 4), (6, 3)]);
+}
+
+#[test]
+fn urgent_peer_gets_an_earlier_turn() {
+    let mut world = World::in_outage(true, &["EE", "LT", "PL"]);
+    world.dialer.set_urgent(world.now, [key(3)].into());
+    assert_eq!(world.recover(&[1, 2, 3]), [(0, 1), (1, 3), (4, 2)]);
+}
+
+#[test]
+fn remote_node_leaves_handshake_to_site_unless_urgent() {
+    let mut world = World::in_outage(false, &["UA", "UA"]);
+    world.dialer.set_urgent(world.now, [key(2)].into());
+    assert_eq!(world.recover(&[1, 2]), [(0, 2), (40, 1)]);
+}
+
+#[test]
+fn peer_that_falls_silent_again_loses_its_turn() {
+    let mut world = World::in_outage(true, &["EE"]);
+    world
+        .dialer
+        .responded(world.now, &Destination::Node(key(1)));
+    world.advance(20 * SECOND);
+    assert_eq!(world.recover(&[]), []);
+}

@@ -103,6 +103,8 @@ struct ConnectionState {
     liveness: LivenessMonitor,
     /// The role of the link, if it shares a metered uplink.
     role: Option<UplinkRole>,
+    /// The last time at which the link was spare, and its role then.
+    last_spare: Option<(Instant, UplinkRole)>,
     /// Whether the link came up and did not end because of misbehaviour by the peer.
     healthy: bool,
     /// The address that this node dialled, unless the connection is incoming.
@@ -425,6 +427,7 @@ impl Driver {
             inbound_ready: [false; Lane::COUNT],
             liveness: LivenessMonitor::new(dialed_by_us, transport),
             role: None,
+            last_spare: None,
             healthy: false,
             dialled,
             is_migration,
@@ -652,6 +655,10 @@ impl Driver {
         has_timed_out: bool,
     ) -> Option<ConnectionState> {
         let state = self.state.remove(&id)?;
+        let spare_role = state.recent_spare_role();
+
+        // A peer that timed the link out during an outage resets the connection afterwards.
+        let was_reset = matches!(state.connection.close_cause(), Some(CloseCause::Failed(_)));
         state.link.mark_ended();
         drop(state.connection.close(code));
 
@@ -660,10 +667,21 @@ impl Driver {
             let history = self.histories.entry(state.link.node).or_default();
             history.record(state.link.transport, state.since.elapsed(), has_timed_out);
             history.last_path = Some((state.link.remote, state.connection.stats().min_rtt));
+            if state.link.has_been_up() {
+                history.was_spare = spare_role.is_some();
+            }
         }
 
         self.dialer
             .disconnected(Instant::now(), state.link.node, state.healthy);
+
+        // A link that was closed on purpose, as for a restart or a drill, is restored without delay.
+        if let Some(role) = spare_role
+            && (has_timed_out || was_reset)
+        {
+            self.dialer.pace(Instant::now(), state.link.node, role);
+        }
+
         Some(state)
     }
 }

@@ -350,8 +350,9 @@ mod tests {
             process: ProcessId(1),
             is_migration: false,
         };
+        let hint = crate::quic::PathHint::default();
         let (_dialled, connection) =
-            tokio::join!(client.connect(address, None, introduction, None), async {
+            tokio::join!(client.connect(address, None, introduction, hint), async {
                 server.incoming().await.await.unwrap()
             },);
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use vatra_transport::{PeerAddress, UplinkRole};
+use vatra_transport::{PeerAddress, PeerSet, UplinkRole};
 
 use crate::harness::{Node, Relay, eventually};
 
@@ -97,4 +97,29 @@ async fn spare_link_outlives_the_other_links_of_its_uplink() {
         Vec::from_iter(mesh.links().iter().map(|link| link.link)),
         [newest.link]
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn briefly_promoted_links_are_paced_after_outage() {
+    let site = Site::new().await;
+    site.node.mesh.set_uplink_roles(BTreeMap::new());
+    site.set_cut(true).await;
+
+    let restored = site.set_cut(false).await;
+    assert!((6..15).contains(&restored.as_secs()), "{restored:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn links_are_not_paced_after_drill() {
+    let site = Site::new().await;
+    for (peer, _) in &site.peers {
+        peer.mesh.cut(PeerSet::All);
+    }
+    eventually("the links are cut", || site.node.mesh.links().is_empty()).await;
+    for (peer, _) in &site.peers {
+        peer.mesh.heal(PeerSet::All);
+    }
+
+    let restored = site.set_cut(false).await;
+    assert!(restored < Duration::from_secs(5), "{restored:?}");
 }

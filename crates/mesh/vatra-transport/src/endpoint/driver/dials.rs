@@ -72,6 +72,7 @@ impl Driver {
             effort,
             prefers_tcp,
             segment_bytes,
+            was_spare: history.was_spare,
             current: None,
         }
     }
@@ -179,6 +180,12 @@ impl Driver {
 
     fn on_dial_failed(&mut self, attempt: Attempt, failures: &[DialFailure]) {
         let Attempt { to, effort, .. } = attempt;
+        if failures.iter().any(DialFailure::is_deferred) {
+            self.dialer.attempt_ended(&to, Outcome::Failed);
+            self.shared.failed_dials().remove(&to);
+            return self.dialer.responded(Instant::now(), &to);
+        }
+
         tracing::debug!(?to, ?failures, "dial failed");
 
         let is_slow = |failure: &DialFailure| {

@@ -10,6 +10,7 @@ use super::Driver;
 use crate::config::ServerConfigProvider;
 use crate::connection::canonical;
 use crate::counters::increment;
+use crate::quic::PathHint;
 
 /// Pause after a failure to accept a connection, which usually means that the process has no file descriptors left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -104,14 +105,34 @@ impl Driver {
             handshakes.evict();
         }
 
-        // The peer's key is not known yet, so the RTT of an earlier connection can only be found by its address.
-        let remote = canonical(remote);
-        let rtt = self
-            .histories
-            .values()
-            .filter_map(|history| history.last_path)
-            .find_map(|(address, rtt)| (address == remote).then_some(rtt));
-        handshakes.start(sender, self.network.listener.clone().accept(incoming, rtt));
+        let hint = self.path_hint(canonical(remote));
+        let handshake = self.network.listener.clone().accept(incoming, hint);
+        self.quic_handshakes.start(sender, handshake);
+    }
+
+    /// Looks up an earlier connection by its address, because the peer's key is not known before the handshake.
+    fn path_hint(&self, remote: SocketAddr) -> PathHint {
+        let known = self.histories.values().find_map(|history| {
+            let (address, rtt) = history.last_path?;
+            (address == remote).then_some(PathHint {
+                rtt: Some(rtt),
+                was_spare: history.was_spare,
+            })
+        });
+        let mut hint = known.unwrap_or_default();
+
+        // After a short outage, this node may not have noticed yet that a spare link is dead.
+        let mut links = self.state.values();
+        if let Some(stale) =
+            links.find(|state| state.link.remote == remote && state.recent_spare_role().is_some())
+        {
+            hint = PathHint {
+                rtt: Some(stale.connection.stats().min_rtt),
+                was_spare: true,
+            };
+        }
+
+        hint
     }
 
     /// Handles an incoming TCP connection. At the total limit, it displaces another handshake.

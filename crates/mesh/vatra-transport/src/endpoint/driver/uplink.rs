@@ -2,14 +2,24 @@
 //!
 //! Spare links are probed rarely, so the links that are probed at the normal rate detect an outage for all of them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{ConnectionState, Driver};
 use crate::config::UplinkRole;
 use crate::events::{DownReason, LinkId};
 use crate::liveness::ProbeMode;
 
+/// Time for which a promoted link still counts as formerly spare. While an uplink fails, spare links replace the listed
+/// ones until they time out too.
+const PROMOTION_PERIOD: Duration = Duration::from_secs(15);
+
 impl ConnectionState {
+    /// Returns the role that the link had as a spare link, if it was one within [`PROMOTION_PERIOD`].
+    pub(super) fn recent_spare_role(&self) -> Option<UplinkRole> {
+        let (at, role) = self.last_spare?;
+        (at.elapsed() < PROMOTION_PERIOD).then_some(role)
+    }
+
     /// Returns whether this link crosses the same uplink as a link with the role `other`.
     fn shares_uplink(&self, other: UplinkRole) -> bool {
         self.role.is_some_and(|role| {
@@ -28,6 +38,11 @@ impl Driver {
         for state in self.state.values_mut() {
             let role = self.desired.uplink_roles.get(&state.link.node).copied();
             state.role = role.filter(|_| state.link.has_been_up());
+            if let Some(role) = state.role
+                && role.is_spare
+            {
+                state.last_spare = Some((Instant::now(), role));
+            }
 
             let mode = if state.is_spare() {
                 ProbeMode::Spare
