@@ -19,6 +19,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use vatra_protocol::{MemberCode, NodeKey};
 
 use crate::address::DialAddress;
+use crate::liveness::LOW_BANDWIDTH_RTT;
 
 mod effort;
 mod pacing;
@@ -61,6 +62,10 @@ const EXEMPT_PERIOD: Duration = Duration::from_secs(10);
 /// Minimum interval, over all peers, between QUIC handshakes that do not wait for the response to a probe. They reach peers
 /// behind firewalls that pass nothing but QUIC, and are not charged to the budget.
 const UNPROBED_INTERVAL: Duration = Duration::from_secs(120);
+
+/// Maximum pause after a peer has refused this node's key, and the maximum on a low-bandwidth path.
+const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(30);
+const REFUSAL_PAUSE_MAX_LOW_BANDWIDTH: Duration = Duration::from_secs(300);
 
 /// The target of a connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,6 +133,10 @@ struct Target {
     is_silent: bool,
     /// Present from the failure of a spare link until the next connection.
     pacing: Option<Pacing>,
+    /// Time of the first refusal since the last link.
+    refused_since: Option<Instant>,
+    /// End of the pause after the last refusal. It outlasts a restart of the schedule.
+    paused_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -186,6 +195,7 @@ impl Dialer {
                 Some(target) if target.addresses == addresses => {}
                 Some(target) => {
                     target.addresses = addresses;
+                    target.paused_until = None;
                     target.backoff = Backoff::start(now, target.lag, &mut self.rng);
                 }
                 None => self.add_target(now, to, addresses, connected),
@@ -223,6 +233,8 @@ impl Dialer {
             timeouts: 0,
             is_silent: false,
             pacing: None,
+            refused_since: None,
+            paused_until: None,
         };
         self.targets.insert(to, target);
     }
@@ -246,7 +258,37 @@ impl Dialer {
         };
         target.connections = target.connections.saturating_sub(1);
         if healthy {
+            target.refused_since = None;
+            target.paused_until = None;
             target.backoff = Backoff::start(now, target.lag, &mut self.rng);
+        }
+    }
+
+    /// Records that the peer has refused this node's key after a handshake on a path with the given RTT.
+    ///
+    /// The pause grows with the time for which the peer has refused, so a node that is admitted soon also links soon.
+    pub(crate) fn refused(&mut self, now: Instant, node: NodeKey, rtt: Duration, has_links: bool) {
+        let Some(target) = self.targets.get_mut(&Destination::Node(node)) else {
+            return;
+        };
+
+        // A node without links cannot learn of its admission, and its peers may be unable to dial it.
+        let pause_max = if !has_links {
+            INTERVAL_MAX
+        } else if rtt >= LOW_BANDWIDTH_RTT {
+            REFUSAL_PAUSE_MAX_LOW_BANDWIDTH
+        } else {
+            REFUSAL_PAUSE_MAX
+        };
+        let since = *target.refused_since.get_or_insert(now);
+        let pause = (now.saturating_duration_since(since) + 8 * rtt).min(pause_max);
+        target.paused_until = Some(now + pause.mul_f64(self.rng.random_range(0.5..1.0)));
+    }
+
+    /// Allows another attempt to each peer that has refused this node.
+    pub(crate) fn retry_refused(&mut self) {
+        for target in self.targets.values_mut() {
+            target.paused_until = None;
         }
     }
 
@@ -432,8 +474,10 @@ impl Dialer {
 
 impl Target {
     fn may_dial(&self) -> bool {
+        let is_refusing = self.refused_since.is_some() && !self.is_silent;
+
         // On a slow path, overlapping handshakes would delay each other.
-        let in_flight_max = if self.timeouts == 0 {
+        let in_flight_max = if self.timeouts == 0 && !is_refusing {
             ATTEMPTS_PER_PEER_MAX
         } else {
             1
@@ -443,14 +487,18 @@ impl Target {
 
     /// Returns the time at which both the schedule and the budget allow the next attempt.
     fn ready_at(&self, spent_until: Option<Instant>) -> Instant {
+        let scheduled = self.backoff.next;
+        let next = self
+            .paused_until
+            .map_or(scheduled, |until| until.max(scheduled));
         if !self.backoff.is_exempt()
             && let Some(until) = spent_until
             && let Some(affordable) = until.checked_sub(BUDGET_BURST)
         {
-            return affordable.max(self.backoff.next);
+            return affordable.max(next);
         }
 
-        self.backoff.next
+        next
     }
 }
 

@@ -516,3 +516,39 @@ fn peer_that_falls_silent_again_loses_its_turn() {
     world.advance(20 * SECOND);
     assert_eq!(world.recover(&[]), []);
 }
+
+impl World {
+    /// Refuses every attempt for ten minutes, while other links keep coming up. Returns the number of attempts.
+    fn refuse(&mut self, rtt: Duration, has_links: bool) -> usize {
+        for _ in 0..600 {
+            self.dialer.reset_backoff(self.now);
+            for (_, node) in self.advance(SECOND) {
+                self.dialer.refused(self.now, node, rtt, has_links);
+            }
+        }
+        self.attempts.len()
+    }
+}
+
+#[test]
+fn refused_dialler_backs_off_unless_it_has_no_link() {
+    for (rtt_ms, has_links, expected) in [
+        (600, true, 8..16),
+        (30, true, 22..45),
+        (600, false, 100..240),
+    ] {
+        let attempts = World::new(1, 8).refuse(rtt_ms * MS, has_links);
+        assert!(expected.contains(&attempts), "{rtt_ms} ms: {attempts}");
+    }
+}
+
+#[test]
+fn change_of_admission_ends_the_pause_after_a_refusal() {
+    let mut world = World::new(1, 8);
+    world.refuse(600 * MS, true);
+    world.dialer.refused(world.now, key(1), 600 * MS, true);
+    assert_eq!(world.advance(60 * SECOND), []);
+
+    world.dialer.retry_refused();
+    assert_eq!(world.advance(SECOND).len(), 1);
+}

@@ -539,7 +539,7 @@ impl Driver {
         );
         if let Some(state) = self.remove_connection(id, CloseCode::Done, has_timed_out) {
             tracing::debug!(node = %state.link.node, link = %id, %reason, "disconnected");
-            self.record_setup_failure(&state.link, ended.as_ref());
+            self.record_setup_failure(&state, ended.as_ref());
         }
     }
 
@@ -634,6 +634,11 @@ impl Driver {
         state.link.mark_ended();
         self.shared.remove_link(&state.link);
         increment(&self.shared.totals.links_down);
+
+        // A peer that refused this node earlier may now be its only way to the others.
+        if self.shared.links().is_empty() {
+            self.dialer.retry_refused();
+        }
 
         let node = state.link.node;
         tracing::debug!(%node, link = %id, %reason, "link down");

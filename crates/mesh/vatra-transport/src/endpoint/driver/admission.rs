@@ -59,6 +59,11 @@ impl Driver {
         self.dialer
             .set_urgent(Instant::now(), self.desired.urgent.clone());
 
+        // The change that admitted a key here may also have admitted this node elsewhere.
+        if !self.admitted.is_subset(&before) {
+            self.dialer.retry_refused();
+        }
+
         let healed = self
             .admitted
             .iter()

@@ -10,7 +10,6 @@ use crate::connection::{CloseCause, CloseCode};
 use crate::dialer::Destination;
 use crate::events::{DownReason, LinkEvent, LinkId, PendingEvent, RejectReason};
 use crate::handle::FailedDial;
-use crate::link::Link;
 use crate::selection::{Action, CloseReason};
 use crate::takeovers::Holders;
 
@@ -138,7 +137,12 @@ impl Driver {
     }
 
     /// Records the peer's close reason for a connection that never became a link.
-    pub(super) fn record_setup_failure(&mut self, link: &Link, ended: Option<&CloseCause>) {
+    pub(super) fn record_setup_failure(
+        &mut self,
+        state: &ConnectionState,
+        ended: Option<&CloseCause>,
+    ) {
+        let link = &state.link;
         let to = Destination::Node(link.node);
 
         // The peer also closes the losers of a simultaneous dial, which is no failure if another connection remains.
@@ -152,6 +156,13 @@ impl Driver {
                 is_drill: *code == CloseCode::Cut,
             };
             self.shared.failed_dials().insert(to, failure);
+
+            if *code == CloseCode::NotAllowed {
+                let rtt = state.connection.stats().min_rtt;
+                let has_links = !self.shared.links().is_empty();
+                self.dialer
+                    .refused(Instant::now(), link.node, rtt, has_links);
+            }
         }
     }
 }
