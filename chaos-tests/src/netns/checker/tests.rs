@@ -307,7 +307,7 @@ fn repetitions_do_not_extend_their_own_exemption() {
         };
         events.push((second, post));
     }
-    assert!(check_ending(events).contains(&"S14"));
+    assert!(check_ending(events).contains(&"S14".to_owned()));
 }
 
 #[test]

@@ -301,8 +301,10 @@ impl EncodedEvent {
                 || then.class > now.class
         };
         let is_wider = |then: &Summary| then.tlp > now.tlp || now.sectors & !then.sectors != 0;
+        let has_other_status =
+            |then: &Summary| then.status != now.status || (then.is_expired && !now.is_expired);
         self.earlier()
-            .any(|then| is_escalated(then) || is_wider(then) || then.status != now.status)
+            .any(|then| is_escalated(then) || is_wider(then) || has_other_status(then))
     }
 
     /// See [`StoredEvent::is_notice`].

@@ -423,6 +423,12 @@ impl Subscription {
         }
     }
 
+    /// Returns the position of the node's newest durable event.
+    #[must_use]
+    pub fn stream_end(&self) -> Position {
+        *self.shared.provider.durable().borrow()
+    }
+
     /// Returns whether a record is no longer visible on this node.
     #[must_use]
     pub fn is_removed(&self, record: vatra_protocol::RecordId) -> bool {

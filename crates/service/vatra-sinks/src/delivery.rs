@@ -279,9 +279,12 @@ impl Sink {
             Transport::Nats(nats) => in_time(nats.send(first)).await,
             Transport::Email(email) => email.send_page(first).await,
         };
+
+        // A sibling would meet the same full mailbox, and page the others again.
+        let is_partial = matches!(&self.transport, Transport::Email(it) if it.is_unfinished(first));
         (self.on_attempt)(Attempt {
             started,
-            is_success: result.is_ok(),
+            is_success: result.is_ok() || is_partial,
         });
 
         result.map_err(|error| error.reason().to_owned())

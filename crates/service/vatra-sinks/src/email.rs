@@ -20,6 +20,8 @@ use crate::message::{Message, SendError};
 
 /// Time after which a mailbox that the relay keeps deferring counts as rejected, if others get their mail.
 const DEFERRAL_MAX: Duration = Duration::from_secs(3_600);
+/// Time after which a page that some recipients have counts as delivered. It cannot escalate before that.
+const PAGE_DEFERRAL_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of [`Email::unfinished_pages`].
 const UNFINISHED_PAGES_MAX: usize = 1_024;
 
@@ -28,8 +30,8 @@ pub(crate) struct Email {
     from: Mailbox,
     to: Vec<Mailbox>,
     deferrals: Deferrals,
-    /// The mailboxes that have each page which others still lack, by the ID of its event.
-    unfinished_pages: BTreeMap<String, BTreeSet<String>>,
+    /// Since when each page has reached only some mailboxes, and those mailboxes, by the ID of its event.
+    unfinished_pages: BTreeMap<String, (Instant, BTreeSet<String>)>,
 }
 
 /// Tells a mailbox that stays full from a relay that defers everybody.
@@ -115,15 +117,31 @@ impl Email {
         let id = page.attribute("id");
         let mail = self.format(id, page.attribute("subject"), &content)?;
 
-        let mut served = self.unfinished_pages.remove(id).unwrap_or_default();
+        let unfinished = self.unfinished_pages.remove(id);
+        let (since, mut served) = unfinished.unwrap_or((Instant::now(), BTreeSet::new()));
         let result = in_time(self.send_copies(&mail, page.field("address"), &mut served)).await;
-        if result.is_err() {
+        if let Err(error) = &result
+            && !served.is_empty()
+        {
+            if since.elapsed() >= PAGE_DEFERRAL_MAX {
+                tracing::error!(
+                    error = error.reason(),
+                    "a page has reached only some recipients"
+                );
+                return Ok(());
+            }
+
             if self.unfinished_pages.len() == UNFINISHED_PAGES_MAX {
                 self.unfinished_pages.pop_first();
             }
-            self.unfinished_pages.insert(id.to_owned(), served);
+            self.unfinished_pages.insert(id.to_owned(), (since, served));
         }
         result
+    }
+
+    /// Returns whether only some recipients have `page`.
+    pub(crate) fn is_unfinished(&self, page: &crate::message::Envelope) -> bool {
+        self.unfinished_pages.contains_key(page.attribute("id"))
     }
 
     /// Sends `mail` in a separate envelope for each recipient, so that one invalid mailbox does not block the others.
@@ -150,23 +168,22 @@ impl Email {
                 continue;
             };
 
-            if matches!(error, SendError::Throttled(_)) {
-                deferred.push(mailbox.clone());
-            }
+            deferred.push(mailbox.clone());
             failures.push((mailbox, error));
         }
         session.close().await;
         self.deferrals.record(&accepted, &deferred, Instant::now());
 
-        // A temporary failure is always retried. A permanent one counts only if no recipient accepted the message.
+        // Only an acceptance shows that a rejection concerns the mailbox. A relay that is over its quota rejects everybody.
+        let is_served = !served.is_empty();
         let mut result = Ok(());
         for (to, error) in failures {
-            let is_permanent =
-                matches!(error, SendError::Rejected(_)) || self.deferrals.abandoned.contains(&to);
-            if is_permanent {
+            let is_rejected = matches!(error, SendError::Rejected(_));
+            let is_abandoned = is_served && self.deferrals.abandoned.contains(&to);
+            if is_abandoned || (is_rejected && !accepted.is_empty()) {
                 tracing::warn!(%to, error = error.reason(), "SMTP relay rejected the message");
-            }
-            if !is_permanent || (served.is_empty() && result.is_ok()) {
+                served.insert(to);
+            } else if !is_rejected || result.is_ok() {
                 result = Err(error);
             }
         }

@@ -64,7 +64,7 @@ pub(crate) enum ManageCommand {
     List,
     /// Pause delivery, keeping the cursor.
     Pause(SubscriptionName),
-    /// Resume delivery immediately. A sink retries its dead letters first.
+    /// Resume delivery immediately. A sink also retries its dead letters.
     ///
     /// Resuming a sink whose creator was revoked, or that was recovered from a backup, requires the admin role and
     /// makes your token its creator.

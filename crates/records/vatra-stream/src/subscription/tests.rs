@@ -7,13 +7,14 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 use serde_json::Value;
 use tokio::sync::watch;
-use vatra_protocol::{ChangeId, Class, NodeKey, RecordId};
+use vatra_protocol::{ChangeId, Class, NodeKey, RecordId, WallMs};
 use vatra_schema::change::RecordKind;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_schema::view::Summary;
 use vatra_store::CommitId;
 
 use super::*;
+use crate::CursorPart;
 use crate::Doubt;
 use crate::cursor::{Cursor, History, KeyTag, StoreId};
 use crate::event::{EventType, Origin, StoredEvent};

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 use vatra_api_types::SourceConfig;
 use vatra_runtime::audit::AuditEvent;
+use vatra_sinks::AcceptedMessages;
 use vatra_site::{Deliverer, Standby, Subscription};
 
 use super::{Subscriptions, Turn};
@@ -68,9 +69,11 @@ impl Subscriptions {
                 // A changed sink has a new generation, so it gets a new task.
                 let generation = entry.version.generation;
                 let id = (name.clone(), generation);
-                let mut job = outdated
-                    .remove(&id)
-                    .unwrap_or_else(|| self.new_job(&name, inspection.kind));
+                let mut job = outdated.remove(&id).unwrap_or_else(|| {
+                    let earlier = outdated.iter().find(|((it, _), _)| *it == name);
+                    let accepted = earlier.and_then(|(_, it)| it.turn.accepted_for(&entry));
+                    self.new_job(&name, inspection.kind, accepted.unwrap_or_default())
+                });
                 job.turn.learn_from(&entry);
                 self.review_turn(&name, &mut job);
 
@@ -114,8 +117,9 @@ impl Subscriptions {
         }
     }
 
-    fn new_job(&self, name: &str, kind: Kind) -> Job {
-        let turn = Turn::default();
+    fn new_job(&self, name: &str, kind: Kind, accepted: AcceptedMessages) -> Job {
+        let mut turn = Turn::default();
+        turn.accepted = accepted;
         *turn.open_pages.lock() = self.unshared_pages.take_inherited(name);
         Job {
             kind,

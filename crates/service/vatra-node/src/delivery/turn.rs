@@ -82,6 +82,14 @@ impl Turn {
         }
     }
 
+    /// Returns the accepted messages if `sink`, in its next generation, has kept their keys. A replay drops them.
+    pub(super) fn accepted_for(&self, sink: &Subscription) -> Option<AcceptedMessages> {
+        let keys = Handover::of(sink).accepted;
+        let is_kept =
+            !keys.is_empty() && self.learned_report.lock().contains(&format!("\"{keys}\""));
+        is_kept.then(|| self.accepted.clone())
+    }
+
     pub(super) fn set_displaced(&self, is_displaced: bool) {
         self.is_displaced.send_replace(is_displaced);
     }

@@ -399,3 +399,57 @@ fn webhook_is_repaired_after_a_lagging_node_has_overwritten_it() {
         .await;
     });
 }
+
+#[test]
+fn long_series_of_rejections_lets_a_sibling_try() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(3).await;
+        federation.add_sink(Kind::Webhook, SELECTIVE).await;
+        let first = federation.deliverer(Kind::Webhook);
+        federation.publish(1, json!({})).await;
+        federation.publish(30, json!({"body": FILTERED})).await;
+
+        within(20, || {
+            ensure!(federation.deliverer(Kind::Webhook) != first, "no handover");
+            Ok(())
+        })
+        .await;
+    });
+}
+
+#[test]
+fn urgent_record_is_retried_before_other_rejected_ones() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let webhook = federation.add_sink(Kind::Webhook, SELECTIVE).await;
+        federation
+            .publish(40, json!({"body": FILTERED, "severity": "minor"}))
+            .await;
+        advance(5).await;
+        let urgent = federation.publish(1, json!({"body": FILTERED})).await;
+        advance(1).await;
+
+        webhook.state().behaviour = SLOW;
+        webhook.expect(4, &urgent, "created").await;
+    });
+}
+
+#[test]
+fn people_learn_that_an_expired_alert_is_active_again() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let chat = federation.add_sink(Kind::Chat, PROMPT).await;
+        let alerts = federation
+            .publish(1, json!({"expires": wall().plus(2_000)}))
+            .await;
+        chat.expect(10, &alerts, "EXPIRED").await;
+
+        edit(
+            &federation.author(),
+            alerts[0],
+            json!({"expires": wall().plus(60_000)}),
+        )
+        .await;
+        chat.expect(5, &alerts, "NOW SEVERE").await;
+    });
+}

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vatra_protocol::{RecordId, WallMs};
+use vatra_protocol::{Class, RecordId, WallMs};
 use vatra_schema::event::DeliveredType;
 use vatra_stream::EventType;
 use vatra_stream::clock::wall;
@@ -28,6 +28,8 @@ const REDELIVERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const REDELIVERY_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// Maximum interval between them for a dead letter that withdraws a record.
 const WITHDRAWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Number of retries that a pressing letter gets for each one of the others.
+const PRESSING_SHARE: u32 = 32;
 
 pub(super) struct Letters {
     by_record: BTreeMap<RecordId, Letter>,
@@ -43,6 +45,18 @@ pub(super) struct Letter {
     /// See [`Message::served`].
     pub(super) served: BTreeSet<String>,
     due_at: Instant,
+    retry_count: u32,
+    /// Whether the record is urgent or withdrawn.
+    is_pressing: bool,
+}
+
+impl Letter {
+    /// Returns the place among the letters that are due. One that has met a transient error must not wait behind thousands
+    /// that the receiver never accepts.
+    fn rank(&self) -> impl Ord + use<> {
+        let share = if self.is_pressing { PRESSING_SHARE } else { 1 };
+        (self.retry_count / share, !self.is_pressing, self.due_at)
+    }
 }
 
 impl Letters {
@@ -52,10 +66,12 @@ impl Letters {
         let mut by_record = BTreeMap::new();
         for (record, failure) in report.dead_letters.clone() {
             let letter = Letter {
+                is_pressing: failure.withdrawal.is_some(),
                 failure,
                 is_parked: false,
                 served: BTreeSet::new(),
                 due_at: now,
+                retry_count: 0,
             };
             by_record.insert(record, letter);
         }
@@ -82,8 +98,12 @@ impl Letters {
             is_parked: true,
             served: BTreeSet::new(),
             due_at: Instant::now() + REDELIVERY_INTERVAL_MIN,
+            retry_count: 0,
+            is_pressing: false,
         });
 
+        let is_urgent = message.encoded.class().is_some_and(Class::is_urgent);
+        letter.is_pressing |= is_urgent || message.is_withdrawal();
         letter.served.clone_from(&message.served);
         if message.served.is_empty() && dead_count < DEAD_LETTERS_MAX {
             letter.is_parked = false;
@@ -105,14 +125,16 @@ impl Letters {
         Some(earliest.max(self.paused_until))
     }
 
-    /// Returns the letter that has been due for longest, and schedules the retry after this one.
+    /// Returns a letter that is due, and schedules the retry after this one.
     pub(super) fn take_due(&mut self) -> Option<(RecordId, Letter)> {
         let now = Instant::now();
-        let (record, letter) = self.by_record.iter_mut().min_by_key(|(_, it)| it.due_at)?;
-        if letter.due_at.max(self.paused_until) > now {
+        if self.paused_until > now {
             return None;
         }
 
+        let due = self.by_record.iter_mut().filter(|(_, it)| it.due_at <= now);
+        let (record, letter) = due.min_by_key(|(_, it)| it.rank())?;
+        letter.retry_count += 1;
         letter.due_at = now + redelivery_delay(&letter.failure, wall());
         Some((*record, letter.clone()))
     }

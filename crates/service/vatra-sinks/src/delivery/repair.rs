@@ -71,6 +71,18 @@ impl Repair {
             Some(EventType::AlertCreated | EventType::ContactCreated)
         );
 
-        !is_creation && event.record().is_some_and(|it| !self.current.contains(&it))
+        !is_creation
+            && !is_undone_removal(event, &self.replay)
+            && event.record().is_some_and(|it| !self.current.contains(&it))
     }
+}
+
+/// Returns whether `event` retracts a whole record, which has been restored since.
+pub(super) fn is_undone_removal(event: &EncodedEvent, subscription: &Subscription) -> bool {
+    let change = event.delivered_type().and_then(|it| it.change);
+    let is_removal = change.is_some_and(EventType::is_retraction) && event.summary().is_none();
+    is_removal
+        && event
+            .record()
+            .is_some_and(|it| !subscription.is_removed(it))
 }

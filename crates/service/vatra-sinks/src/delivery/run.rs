@@ -1,20 +1,22 @@
 //! One run of a sink that follows the event stream.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
-use vatra_protocol::{Class, RecordId};
+use vatra_protocol::{Class, Position, RecordId};
 use vatra_schema::change::RecordKind;
 use vatra_schema::event::DeliveredType;
 use vatra_stream::clock::wall;
 use vatra_stream::{Item, StreamError, Subscription};
 
 use super::letters::{Letters, follows_cancellation, is_cancellation, withdrawal_of};
-use super::repair::Repair;
+use super::repair::{Repair, is_undone_removal};
 use super::{
-    Attempt, BACKOFF, Failure, Progress, Sink, SinkStopReason, Transport, failure_of, in_time,
+    Attempt, BACKOFF, DEAD_LETTERS_MAX, Failure, Progress, Sink, SinkStopReason, Transport,
+    failure_of, in_time,
 };
 use crate::accepted::Key;
 use crate::message::{Message, SendError};
@@ -45,6 +47,11 @@ pub(super) struct Run<'a> {
     accepted_at: Option<Instant>,
     /// The time at which a new event was last set aside.
     set_aside_at: Option<Instant>,
+    /// The number of new events that were set aside since the receiver last accepted anything.
+    set_aside_in_row: usize,
+    /// The records with obsolete events, which are not done until the run has reached `replacements_end`.
+    obsolete: BTreeSet<RecordId>,
+    replacements_end: Position,
 }
 
 impl<'a> Run<'a> {
@@ -62,6 +69,9 @@ impl<'a> Run<'a> {
             repair: None,
             accepted_at: None,
             set_aside_at: None,
+            set_aside_in_row: 0,
+            obsolete: BTreeSet::new(),
+            replacements_end: Position(0),
         }
     }
 
@@ -163,16 +173,29 @@ impl<'a> Run<'a> {
             }
         });
 
+        if position >= self.replacements_end {
+            for record in std::mem::take(&mut self.obsolete) {
+                if self.letters.get(record).is_none_or(|it| !it.is_parked) {
+                    self.subscription.unpark(record);
+                }
+            }
+        }
+
         let report = &self.progress.borrow().report;
         self.subscription
             .confirm_all(report.dead_letters.keys().copied());
 
-        // A successor would start at the first parked record, so they count as a backlog.
-        let is_quiet = |at: Option<Instant>| at.is_none_or(|at| at.elapsed() >= BACKLOG_GAP_MAX);
-        if is_caught_up
-            && report.parked.is_none()
-            && is_quiet(self.accepted_at.max(self.set_aside_at))
-        {
+        // A successor would start at the first parked record, so they prolong a backlog.
+        let gap_max = match report.parked {
+            Some(_) => REJECTION_DOUBT,
+            None => BACKLOG_GAP_MAX,
+        };
+        let busy_at = self.accepted_at.max(self.set_aside_at);
+        let is_over = is_caught_up && busy_at.is_none_or(|at| at.elapsed() >= gap_max);
+
+        // A burst can make a firewall ban this node's address.
+        let may_be_banned = self.set_aside_in_row > DEAD_LETTERS_MAX;
+        if is_over || may_be_banned {
             self.accepted_at = None;
         }
     }
@@ -193,9 +216,7 @@ impl<'a> Run<'a> {
             }
 
             // During the backoff, the record can be erased or relabelled, or a sibling can deliver it.
-            batch.retain_mut(|message| {
-                !self.subscription.is_withdrawn(&message.encoded) && self.is_needed(message)
-            });
+            batch.retain_mut(|message| !self.skip_if_obsolete(message) && self.is_needed(message));
             if batch.is_empty() {
                 break;
             }
@@ -233,6 +254,7 @@ impl<'a> Run<'a> {
             if must_wait_aside {
                 self.set_aside(message, &error);
                 self.set_aside_at = Some(Instant::now());
+                self.set_aside_in_row += 1;
                 break;
             }
 
@@ -252,14 +274,23 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Returns whether the record of `message` has since been removed, restored or restricted.
+    ///
+    /// If so, the event is not done before the events that say so. A sibling that is away during a whole quarantine has none
+    /// of those, and must send this one.
+    fn skip_if_obsolete(&mut self, message: &Message) -> bool {
+        let is_obsolete = self.subscription.is_withdrawn(&message.encoded)
+            || (self.sink.is_for_people && is_undone_removal(&message.encoded, &self.subscription));
+        if is_obsolete {
+            self.subscription.park(message.record);
+            self.obsolete.insert(message.record);
+            self.replacements_end = self.subscription.stream_end();
+        }
+        is_obsolete
+    }
+
     /// Returns whether any recipient lacks `message`, and marks the mailboxes that have it as served.
     fn is_needed(&self, message: &mut Message) -> bool {
-        // The record has been restored while its removal was waiting.
-        let is_removal = message.is_retraction() && message.encoded.summary().is_none();
-        if self.sink.is_for_people && is_removal && !self.subscription.is_removed(message.record) {
-            return false;
-        }
-
         let Some(key) = self.key(message) else {
             return true;
         };
@@ -334,6 +365,7 @@ impl<'a> Run<'a> {
         let is_success = result.is_ok() || batch[0].served != served_before;
         if is_success {
             self.accepted_at = Some(Instant::now());
+            self.set_aside_in_row = 0;
         }
         if is_success
             || result
