@@ -208,6 +208,7 @@ fn messages() -> Vec<Message> {
             charter_hash: second_charter().hash(),
             frontier_hash,
             clock: NOW,
+            uplink: Default::default(),
         }),
         Message::WantCharter { after: 1 },
         Message::Charter {

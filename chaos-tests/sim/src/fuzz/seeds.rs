@@ -284,6 +284,7 @@ pub(super) fn messages() -> Vec<Message> {
         charter_hash: charter(1).hash(),
         frontier_hash: [0; 32],
         clock: WallMs(9),
+        uplink: Default::default(),
     };
 
     let want = Want {

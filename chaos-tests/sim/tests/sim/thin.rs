@@ -151,6 +151,7 @@ fn forged_hello(world: &World, node: usize) -> Message {
         charter_hash: site.charter.hash(),
         frontier_hash: [9; 32],
         clock: world.nodes[0].now(world.now_ms() * 1000).wall,
+        uplink: Default::default(),
     })
 }
 

@@ -321,6 +321,7 @@ fn node_survives_protocol_violations() {
             charter_hash: [1; 32],
             frontier_hash: [2; 32],
             clock: WallMs(u64::MAX),
+            uplink: Default::default(),
         };
 
         let own = &world.nodes[1].site.certificate;

@@ -468,3 +468,23 @@ fn random_scenarios_have_valid_uplinks() {
         assert_eq!(parsed.uplinks, scenario.uplinks);
     }
 }
+
+#[test]
+fn members_that_have_only_spare_links_left_get_alerts_promptly() {
+    let mut mesh = Mesh::new(8, &[1]);
+    let chosen = mesh.observe_chosen_peers();
+    let mut others = mesh.far.clone();
+    others.retain(|node| !chosen.contains(node));
+
+    // The nodes that remain lose less than a third of their island, so only these two can tell the site.
+    cut_off(&mut mesh, [others[0], others[1]]);
+    mesh.world.run_for(6_000);
+    for author in [others[2], others[0]] {
+        for [flash, urgent, routine] in mesh.time_deliveries(author) {
+            assert!(
+                flash < 2_500 && urgent < 5_000 && routine < 15_000,
+                "{flash}, {urgent} and {routine} ms from node {author}"
+            );
+        }
+    }
+}

@@ -187,6 +187,20 @@ pub struct Hello {
     pub frontier_hash: [u8; 32],
     /// The sender's wall-clock time, used to detect clock skew.
     pub clock: WallMs,
+    /// Whether the sender's way to other sites is metered.
+    pub uplink: Uplink,
+}
+
+/// The last field of a [`Hello`]. By stating it, a node also allows the link to be spare (ADR 0125).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Uplink {
+    /// The field is absent, as in version 0.1.0, or has an unknown value.
+    #[default]
+    Unstated = 0,
+    /// The sender has no reason to save traffic.
+    Unmetered = 1,
+    /// The sender has measured a long round-trip time, or its operator has declared the uplink metered.
+    Metered = 2,
 }
 
 /// A frontier, or a delta of one, in wire format.

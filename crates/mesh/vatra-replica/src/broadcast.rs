@@ -12,6 +12,7 @@ use vatra_protocol::wire::Message;
 use vatra_protocol::{CheckedEntry, Class, Lane, LogId, MonoMs, NodeKey};
 
 use crate::gossip::{Cost, Topology};
+use crate::ingest::entry_bytes;
 use crate::input::{Effect, Now};
 use crate::log::Logs;
 use crate::peer::{Peer, Peers};
@@ -32,6 +33,12 @@ const ANNOUNCE_URGENT_MS: u64 = 50;
 const ANNOUNCE_GAP_MS: u64 = 1_000;
 /// Minimum interval between announcements of urgent entries to a peer, in milliseconds.
 const ANNOUNCE_FLASH_GAP_MS: u64 = 250;
+/// Delay before another node's flash entry is announced on spare links, in milliseconds. Its receipts often arrive first.
+const ANNOUNCE_SPARE_MS: u64 = 5_000;
+/// The same for a short entry on links to its author's member. If that site splits, the author cannot push it there.
+const ANNOUNCE_SPARE_SHORT_MS: u64 = 250;
+/// Maximum size of a flash entry that its author also pushes on spare links, in bytes.
+const SPARE_PUSH_BYTES_MAX: u64 = 2_048;
 /// Maximum number of heights in one announcement.
 const ANNOUNCE_LOGS_MAX: usize = 1024;
 
@@ -64,6 +71,7 @@ impl Replica {
                 if let Some(state) = self.logs.get(&entry.header().log) {
                     self.fetch.rates.record(now.mono, state.member(), 1);
                 }
+                self.fetcher().record_arrival(now, entry, ingress.peer());
                 self.gossip.receipts.record(now, entry, &self.logs);
             } else if entry.header().class == Class::Flash {
                 self.recent_flash.record(now, entry);
@@ -178,13 +186,20 @@ impl Broadcaster<'_> {
     /// Returns our children in the origin's tree that are not known to have `entry`. For a flash entry, these include
     /// the nodes whose second route leads through this node.
     ///
-    /// An entry that was fetched or imported from a file is pushed only if its class is prioritised.
+    /// An entry that was fetched or imported from a file is pushed only if its class is prioritised, or if it has crossed
+    /// an uplink. The nodes behind this one would otherwise see no progress, and fetch it over their spare links.
     fn push_targets(&mut self, now: Now, entry: &CheckedEntry, ingress: Ingress) -> Vec<NodeKey> {
         let header = entry.header();
+        let sender = ingress.peer().and_then(|key| self.peers.get(&key));
         let is_pushed = ingress.is_along_tree()
             || header.class.is_prioritised()
             || matches!(ingress, Ingress::Expedited(_));
-        let Some(state) = self.logs.get(&header.log).filter(|_| is_pushed) else {
+        let has_crossed = sender.is_some_and(|peer| peer.optional.is_some());
+        let Some(state) = self
+            .logs
+            .get(&header.log)
+            .filter(|_| is_pushed || has_crossed)
+        else {
             return Vec::new();
         };
 
@@ -198,8 +213,23 @@ impl Broadcaster<'_> {
 
         let children = self.topology.children(&state.origin());
         let mut targets = Vec::from_iter(children.first.iter().copied().filter(is_missing));
+        if !is_pushed {
+            // A metered link must not get a backlog faster than its peer asks for it.
+            targets.retain(|key| {
+                self.peers
+                    .get(key)
+                    .is_some_and(|peer| peer.path.cost() != Cost::Metered)
+            });
+        }
         if !header.class.is_urgent() {
             return targets;
+        }
+
+        if ingress == Ingress::Local
+            && header.class == Class::Flash
+            && entry_bytes(entry) <= SPARE_PUSH_BYTES_MAX
+        {
+            targets.extend(self.peers.spare().filter(is_missing));
         }
 
         // After a partition, an urgent entry can arrive before the beacons that put this node in its origin's tree. Behind
@@ -232,8 +262,20 @@ impl Broadcaster<'_> {
         let log = entry.header().log;
         let class = entry.header().class;
         let height = self.logs.durable_height(&log);
+        let origin = self.logs.get(&log).map(|state| state.member());
         let topology = &self.topology;
         self.peers.announce(&[log], |key, peer| {
+            if peer.is_spare() && ingress.peer().is_some() {
+                let is_missing = Some(*key) != ingress.peer() && peer.heights.of(&log) < height;
+                let is_at_origin = peer.optional.map(|it| it.role.member) == origin;
+                let delay_ms = if is_at_origin && entry_bytes(entry) <= SPARE_PUSH_BYTES_MAX {
+                    ANNOUNCE_SPARE_SHORT_MS
+                } else {
+                    ANNOUNCE_SPARE_MS
+                };
+                return (is_missing && class == Class::Flash).then(|| now.mono.plus(delay_ms));
+            }
+
             let is_responsible = match ingress {
                 Ingress::Pushed(_) => !peer.outgoing.is_watched_by_others,
                 Ingress::Fetched(sender) | Ingress::Expedited(sender) => {
@@ -288,7 +330,10 @@ impl Broadcaster<'_> {
                     .iter()
                     .any(|sender| sender != key && topology.linked(sender, key));
                 let is_responsible = !peer.outgoing.is_watched_by_others || !is_reached;
-                (peer.greeted && peer.heights.of(&log) < height && is_responsible)
+                (peer.greeted
+                    && !peer.is_spare()
+                    && peer.heights.of(&log) < height
+                    && is_responsible)
                     .then(|| announcement_due(now, class, peer))
             });
         }

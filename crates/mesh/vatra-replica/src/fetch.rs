@@ -15,6 +15,7 @@ mod refetch;
 mod rejected_logs;
 mod repair;
 mod responses;
+mod spare_links;
 mod unsaved;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,7 @@ use rate::IngestRates;
 use rejected_logs::RejectedLogs;
 pub(crate) use rejected_logs::is_void_log;
 use repair::Repair;
+pub(crate) use spare_links::Claims;
 use unsaved::Unsaved;
 
 /// Catch-up state for all logs.
@@ -44,6 +46,8 @@ pub(crate) struct Fetch {
     changed: BTreeSet<LogId>,
     /// Whether anything that affects the plan has changed since requests were last planned.
     is_plan_stale: bool,
+    /// The time at which a spare link may next be asked for something.
+    pub(crate) claims_due: Option<MonoMs>,
     rejected_logs: RejectedLogs,
     /// The time at which each lagging log fell behind.
     behind_since: BTreeMap<LogId, MonoMs>,

@@ -7,6 +7,7 @@ mod receipts;
 mod relay;
 mod schedule;
 mod topology;
+mod uplinks;
 
 use vatra_protocol::NodeKey;
 
@@ -22,12 +23,16 @@ use schedule::BeaconSchedule;
 pub use topology::Cost;
 use topology::ReportedLinks;
 pub(crate) use topology::Topology;
+pub use uplinks::LinkRole;
+pub(crate) use uplinks::OptionalLink;
+use uplinks::Uplinks;
 
 /// This node's advertisements, those received from other nodes, and the resulting topology.
 #[derive(Debug, Default)]
 pub(crate) struct Gossip {
     pub(crate) schedule: BeaconSchedule,
     pub(crate) receipts: Receipts,
+    pub(crate) uplinks: Uplinks,
     beacons: Beacons,
     topology: Topology,
     is_topology_fresh: bool,
@@ -72,6 +77,7 @@ impl Gossip {
     /// Invalidates the topology after a link or charter change. It is rebuilt on next use.
     pub(crate) fn links_changed(&mut self) {
         self.is_topology_fresh = false;
+        self.uplinks.needs_review = true;
     }
 
     /// Drops the beacons of nodes that the charter no longer admits.
@@ -121,7 +127,7 @@ impl Gossip {
         reported.insert(
             me,
             peers
-                .greeted()
+                .listed()
                 .map(|(key, peer)| (*key, advertised(key, peer)))
                 .collect(),
         );

@@ -3,7 +3,7 @@
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::Charter;
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
-use vatra_protocol::wire::{Hello, LogDescriptor, PROTOCOL_VERSION};
+use vatra_protocol::wire::{Hello, LogDescriptor, PROTOCOL_VERSION, Uplink};
 use vatra_protocol::{
     CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, MonoMs,
     NodeKey, Realm, Secret, Seq, WallMs,
@@ -124,7 +124,13 @@ impl Identity {
         is_ahead
     }
 
-    pub(crate) fn hello(&self, now: Now, charter: &Charter, frontier_hash: [u8; 32]) -> Hello {
+    pub(crate) fn hello(
+        &self,
+        now: Now,
+        charter: &Charter,
+        frontier_hash: [u8; 32],
+        uplink: Uplink,
+    ) -> Hello {
         Hello {
             version: PROTOCOL_VERSION,
             version_min: PROTOCOL_VERSION,
@@ -134,6 +140,7 @@ impl Identity {
             charter_hash: charter.state_hash(),
             frontier_hash,
             clock: now.wall,
+            uplink,
         }
     }
 

@@ -31,6 +31,8 @@ pub struct Now {
 pub enum Input {
     /// A link to an admitted node was established.
     LinkUp { peer: NodeKey, cost: Cost },
+    /// The operator has declared all links to other sites metered. It applies to the links that come up afterwards.
+    MeteredUplink,
     /// The link to a peer was closed.
     LinkDown { peer: NodeKey },
     /// The transport measured the round-trip time of a link.

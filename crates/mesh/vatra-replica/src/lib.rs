@@ -142,7 +142,7 @@ mod workers;
 pub use broadcast::UNSOLICITED;
 pub use clock::{CLOCK_GRACE_MS, ClockDoubt, ClockOffset, ClockVerdict};
 pub use confirmation::Unconfirmed;
-pub use gossip::Cost;
+pub use gossip::{Cost, LinkRole};
 pub use input::{Batch, Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
 pub use link::{ReceivedDescriptors, ReceivedEntries, SentDescriptors};
 pub use log::{AheadRow, CheckedFork, LogRow, OriginUsage, QuotaExceeded};

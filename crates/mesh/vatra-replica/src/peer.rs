@@ -17,7 +17,8 @@ use vatra_protocol::wire::{Hello, Message, Want};
 use vatra_protocol::{LogId, MonoMs, NodeKey};
 
 use crate::broadcast::StrandedProgress;
-use crate::gossip::Cost;
+use crate::fetch::Claims;
+use crate::gossip::{Cost, OptionalLink};
 use crate::input::{Effect, Now};
 pub(crate) use cache::BeaconVersion;
 use cache::PeerCache;
@@ -41,6 +42,10 @@ pub(crate) struct Peer {
     /// Whether the peer's hello was accepted.
     pub(crate) greeted: bool,
     pub(crate) path: Path,
+    /// The use of the link, if it is metered and both ends allow it to be spare.
+    pub(crate) optional: Option<OptionalLink>,
+    /// What the peer has reported on such a link, and this node lacks.
+    pub(crate) claims: Claims,
     pub(crate) heights: ReportedHeights,
     pub(crate) requests: Requests,
     pub(crate) outgoing: Outgoing,
@@ -65,6 +70,8 @@ impl Peer {
             since,
             greeted: false,
             path: Path::new(cost),
+            optional: None,
+            claims: Claims::default(),
             heights: ReportedHeights::default(),
             requests: Requests::new(cost, since),
             outgoing: Outgoing::default(),
@@ -76,6 +83,11 @@ impl Peer {
             announced_frontier,
             is_frontier_current: false,
         }
+    }
+
+    /// Returns whether the link is in no broadcast tree, and carries only what guards against the loss of those that are.
+    pub(crate) fn is_spare(&self) -> bool {
+        self.optional.is_some_and(|it| it.role.is_spare)
     }
 
     /// Returns how long a request may go without progress, in milliseconds: the link timeout plus the expected transfer
@@ -135,6 +147,8 @@ pub(crate) struct Peers {
     /// A lower bound on the time of the next queued message to any peer. It avoids scanning all peers on every input.
     due: Option<MonoMs>,
     pub(crate) cache: PeerCache,
+    /// See [`Input::MeteredUplink`](crate::Input::MeteredUplink).
+    pub(crate) is_uplink_metered: bool,
     /// The time at which the last link ended, for each admitted node that is not linked now.
     pub(crate) unlinked: BTreeMap<NodeKey, MonoMs>,
     /// Nodes that sent a charter which diverges from ours.
@@ -175,6 +189,20 @@ impl Peers {
     /// Returns the peers whose hello was accepted.
     pub(crate) fn greeted(&self) -> impl Iterator<Item = (&NodeKey, &Peer)> {
         self.links.iter().filter(|(_, peer)| peer.greeted)
+    }
+
+    /// Returns the peers that this node's beacon lists.
+    pub(crate) fn listed(&self) -> impl Iterator<Item = (&NodeKey, &Peer)> {
+        self.greeted()
+            .filter(|(_, peer)| peer.optional.is_none_or(|it| it.is_listed))
+    }
+
+    /// Returns the peers on spare links.
+    pub(crate) fn spare(&self) -> impl Iterator<Item = NodeKey> {
+        self.links
+            .iter()
+            .filter(|(_, peer)| peer.is_spare())
+            .map(|(key, _)| *key)
     }
 
     pub(crate) fn is_greeted(&self, peer: &NodeKey) -> bool {

@@ -210,6 +210,7 @@ impl Replica {
                 self.gossip.schedule.set_addresses(now.mono, observed, lan)
             }
             Input::LinkUp { peer, cost } => self.link_up(now, peer, cost, effects),
+            Input::MeteredUplink => self.peers.is_uplink_metered = true,
             Input::LinkDown { peer } => self.link_down(now, peer),
             Input::RoundTrip { peer, rtt_ms } => self.round_trip(now, peer, rtt_ms),
             Input::Message { peer, message } => self.handle_message(now, peer, *message, effects),
@@ -314,6 +315,7 @@ impl Replica {
 
     /// Runs all expired timers.
     fn run_timers(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        self.review_uplinks(now, effects);
         self.gossiper().run_schedule(now, effects);
         if self.peers.deadline().is_some_and(|due| due <= now.mono) {
             let due_peers = self.peers.due_now(now);
@@ -337,6 +339,14 @@ impl Replica {
         }
 
         self.fetcher().end_grace_periods(now);
+        if self
+            .fetch
+            .claims_due
+            .take_if(|due| *due <= now.mono)
+            .is_some()
+        {
+            self.fetch.invalidate_plan();
+        }
         if self
             .fetch
             .dependencies
@@ -372,6 +382,7 @@ impl Replica {
     pub fn deadline(&self) -> MonoMs {
         let fetch = [
             self.fetch.next_grace_end(),
+            self.fetch.claims_due,
             self.fetch.repair.due(),
             self.fetch.dependencies.due(),
             self.writes.retry(),

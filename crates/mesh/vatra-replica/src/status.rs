@@ -96,7 +96,8 @@ pub struct NodeStatus {
     /// Whether a path of live links leads to the node. If our own link to it has ended, its advertisements must also
     /// confirm that path.
     pub reachable: bool,
-    /// Whether there is a live link to the node, on which its hello was accepted.
+    /// Whether there is a live link to the node, on which its hello was accepted. A spare link counts only while the
+    /// node is reachable without it, because its failure is noticed late.
     pub linked: bool,
     /// The time at which the last link to it ended. `None` while it is linked, or if it has not been linked since
     /// startup.
@@ -251,6 +252,7 @@ impl Replica {
         let reachable = self.reachable();
         let status = |node: NodeKey| {
             let latest = self.gossip.beacons().get(&node);
+            let is_spare = self.peers.get(&node).is_some_and(|peer| peer.is_spare());
             NodeStatus {
                 node,
                 member: self.trust.member(&node),
@@ -259,7 +261,7 @@ impl Replica {
                 writable: latest.is_some_and(crate::gossip::KnownBeacon::writable),
                 frontier_hash: latest.map_or([0; 32], crate::gossip::KnownBeacon::frontier_hash),
                 reachable: reachable.contains(&node) && self.is_seen_since_unlink(&node),
-                linked: self.peers.is_greeted(&node),
+                linked: self.peers.is_greeted(&node) && (!is_spare || reachable.contains(&node)),
                 unlinked_since: self.peers.unlinked.get(&node).copied(),
                 has_other_charter: self.has_other_charter(&node),
                 software: latest.map(|latest| {
@@ -307,12 +309,7 @@ impl Replica {
         ) else {
             return true;
         };
-        latest.last_seen > *unlinked_at
-            || latest
-                .beacon
-                .neighbours
-                .iter()
-                .all(|neighbour| neighbour.node != self.identity.key())
+        latest.last_seen > *unlinked_at || !latest.lists(&self.identity.key())
     }
 
     /// Returns the lag and connectivity of each member.

@@ -25,6 +25,10 @@ impl NodeConfig {
                 self.mesh.announces_lan == newer.mesh.announces_lan,
             ),
             (
+                "mesh.metered",
+                self.mesh.is_metered == newer.mesh.is_metered,
+            ),
+            (
                 "mesh (fallback settings)",
                 self.mesh.fallback == newer.mesh.fallback,
             ),

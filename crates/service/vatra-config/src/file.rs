@@ -131,6 +131,7 @@ impl ConfigFile {
 
         Ok(MeshConfig {
             announces_lan: mesh.announce_lan.unwrap_or(true),
+            is_metered: mesh.metered.unwrap_or(false),
             fallback: has_fallback.then_some(fallback),
             listen: self.address("mesh.listen", &mesh.listen)?,
             peers: self.config.enum_value(

@@ -20,6 +20,8 @@ pub struct MeshConfig {
     pub peers: PeerDiscovery,
     /// Whether the node announces the addresses of its network interfaces to the other nodes of its site.
     pub announces_lan: bool,
+    /// Whether all links to other sites count as metered.
+    pub is_metered: bool,
     /// Settings of the TCP and WebSocket fallback, or `None` if it is disabled.
     pub fallback: Option<FallbackSettings>,
 }

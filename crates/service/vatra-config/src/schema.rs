@@ -152,6 +152,9 @@ pub(crate) struct RawMesh {
     /// Whether to announce this host's interface addresses while the site has other nodes. All members can read them.
     #[cfg_attr(test, schemars(extend("default" = true)))]
     pub announce_lan: Option<bool>,
+    /// Whether traffic to other sites is paid for by volume. Slow links are treated as metered without this setting.
+    #[cfg_attr(test, schemars(extend("default" = false)))]
+    pub metered: Option<bool>,
     /// Whether to accept and dial links over TCP and WebSocket when QUIC does not work.
     #[cfg_attr(test, schemars(extend("default" = true)))]
     pub fallback: Option<bool>,

@@ -198,6 +198,7 @@ fn lab_node_loads_with_defaults() {
             listen,
             peers: PeerDiscovery::Listed,
             announces_lan: true,
+            is_metered: false,
             fallback
         }
     );

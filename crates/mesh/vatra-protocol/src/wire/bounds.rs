@@ -144,6 +144,7 @@ mod tests {
             charter_hash: [0; 32],
             frontier_hash: [0; 32],
             clock: WallMs(0),
+            uplink: Default::default(),
         })
     }
 

@@ -7,7 +7,7 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
-use super::{Hello, Message, PROTOCOL_VERSION, WantClasses};
+use super::{Hello, Message, PROTOCOL_VERSION, Uplink, WantClasses};
 use crate::codec;
 
 const HELLO: u32 = 0;
@@ -160,7 +160,21 @@ fn decode_hello<D: Decoder<Context = ()>>(decoder: &mut D) -> Result<Message, De
         charter_hash: Decode::decode(decoder)?,
         frontier_hash: Decode::decode(decoder)?,
         clock: Decode::decode(decoder)?,
+        uplink: match u8::decode(decoder) {
+            Ok(1) => Uplink::Unmetered,
+            Ok(2) => Uplink::Metered,
+            Ok(_) | Err(_) => Uplink::Unstated,
+        },
     }))
+}
+
+impl Encode for Uplink {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        match self {
+            Uplink::Unstated => Ok(()),
+            stated => (*stated as u8).encode(encoder),
+        }
+    }
 }
 
 impl Encode for WantClasses {
@@ -209,6 +223,7 @@ mod tests {
             charter_hash: [4; 32],
             frontier_hash: [5; 32],
             clock: WallMs(6),
+            uplink: Default::default(),
         })
     }
 
@@ -226,6 +241,17 @@ mod tests {
 
             let longer = [&bytes[..], b"\xff a later field"].concat();
             assert_eq!(Message::from_bytes(&longer), Ok(message));
+        }
+    }
+
+    #[test]
+    fn uplink_is_one_byte_after_the_hello_of_the_first_release() {
+        let first_release = codec::encode(&hello(PROTOCOL_VERSION, PROTOCOL_VERSION));
+        for (byte, uplink) in [(1, Uplink::Unmetered), (2, Uplink::Metered)] {
+            let bytes = [&first_release[..], &[byte]].concat();
+            let message = Message::from_bytes(&bytes).unwrap();
+            assert!(matches!(&message, Message::Hello(hello) if hello.uplink == uplink));
+            assert_eq!(codec::encode(&message), bytes);
         }
     }
 

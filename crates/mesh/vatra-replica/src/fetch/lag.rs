@@ -230,6 +230,7 @@ impl Fetcher<'_> {
 
         ahead.retain(|(log, _)| !self.fetch.rejected_logs.contains_key(log));
         for (log, height) in ahead {
+            self.record_claim(now, key, log);
             self.expect_push(now, log, height, wait);
             self.mark_behind(now, log);
         }

@@ -14,6 +14,7 @@ use vatra_protocol::{LogId, MemberCode, MonoMs, NodeKey, SeqRange};
 use super::prioritised::Coverage;
 use super::ranges::{Ranges, newest, oldest, without};
 use super::responses::Completion;
+use super::spare_links::{must_wait_for, requestable_height};
 use super::{Fetch, Fetcher};
 use crate::input::{Effect, Now};
 use crate::log::LogState;
@@ -35,7 +36,7 @@ const GAPS_MAX: usize = 16;
 
 /// One of the two passes of a plan. Each has its own request slots at every peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Pass {
+pub(super) enum Pass {
     /// Requests whose responses are sent ahead of the bulk lane.
     Prioritised,
     /// Requests for everything else.
@@ -238,6 +239,12 @@ impl Fetcher<'_> {
             if target <= accepted_height(self.logs.get(&log)) {
                 continue;
             }
+
+            // This node may have lost entries since it had what a spare peer reported.
+            for key in Vec::from_iter(self.peers.spare()) {
+                self.record_claim(now, key, log);
+            }
+
             if is_growing(self.logs.get(&log), now.mono, wait) {
                 self.expect_push(now, log, target, wait);
             } else {
@@ -264,6 +271,7 @@ impl Fetcher<'_> {
         // The passes below request only entries below a reported height, and would miss some of these.
         self.request_unsaved(now, effects);
         self.request_dependencies(now, effects);
+        self.review_claims(now, effects);
 
         let mut left = WANTS_PER_PLAN;
         for pass in [Pass::Prioritised, Pass::Backlog] {
@@ -338,7 +346,7 @@ impl Fetcher<'_> {
 
             let mut consider = |log: &LogId| {
                 if let Some(fetch) = self.fetch.states.get(log)
-                    && fetch.fetch_below.min(peer.heights.of(log))
+                    && fetch.fetch_below.min(requestable_height(peer, log))
                         > accepted_height(self.logs.get(log))
                 {
                     open.insert((fetch.last_requested, *log));
@@ -402,12 +410,14 @@ impl Fetcher<'_> {
         let fetch_below = self.fetch.states[&log].fetch_below.min(self.logs.end(&log));
         self.begin_sweep(&log, SeqRange::new(height, fetch_below));
 
-        let is_free = |peer: &Peer| has_free_slot(peer, pass) && peer.heights.of(&log) > height;
+        let is_free =
+            |peer: &Peer| has_free_slot(peer, pass) && requestable_height(peer, &log) > height;
         let rank = |peer: &Peer| {
             (
                 peer.heights.newer.has_log(&log),
                 peer.requests.stalls(),
                 peer.path.cost(),
+                peer.is_spare() && !peer.claims.is_announced(&log),
                 peer.requests.iter().len(),
                 peer.path.rtt_ms(),
             )
@@ -422,7 +432,7 @@ impl Fetcher<'_> {
         free.sort_unstable_by_key(|(rank, key, _)| (*rank, *key));
 
         let found = free.into_iter().find_map(|(_, key, peer)| {
-            let top = fetch_below.min(peer.heights.of(&log));
+            let top = fetch_below.min(requestable_height(peer, &log));
             let part = match pass {
                 Pass::Prioritised => self.prioritised_part(&log, top, &key),
                 Pass::Backlog => self.backlog_part(&log, top, &key),
@@ -512,6 +522,7 @@ impl Fetcher<'_> {
         let others = self
             .peers
             .iter()
+            .filter(|(_, other)| must_wait_for(peer, other, log))
             .map(|(_, other)| &other.requests)
             .filter(|other| other.stalls() <= peer.requests.stalls());
         others
@@ -655,7 +666,7 @@ fn coalesce_gaps(gaps: Vec<SeqRange>) -> Vec<SeqRange> {
 }
 
 /// Returns whether `peer` can be sent another request in `pass`.
-fn has_free_slot(peer: &Peer, pass: Pass) -> bool {
+pub(super) fn has_free_slot(peer: &Peer, pass: Pass) -> bool {
     if !peer.greeted || peer.requests.backoff_until().is_some() {
         return false;
     }

@@ -53,6 +53,11 @@ impl KnownBeacon {
             .map_or(self.beacon.counter, |(pulse, _)| pulse.counter)
     }
 
+    /// Returns whether the beacon lists a link to `node`.
+    pub(crate) fn lists(&self, node: &NodeKey) -> bool {
+        self.beacon.neighbours.iter().any(|link| link.node == *node)
+    }
+
     /// Returns the frontier hash that the node last advertised.
     pub(crate) fn frontier_hash(&self) -> [u8; 32] {
         self.pulse

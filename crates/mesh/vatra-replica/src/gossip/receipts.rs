@@ -305,11 +305,23 @@ impl Gossiper<'_> {
             metered.retain(|child| next_hops.contains(child));
         }
 
-        for peer in metered {
+        self.send_receipt(now, node, signed, metered, effects);
+    }
+
+    /// Sends the receipt of `node` to `peers` ahead of their next batches, within the limits of their links.
+    pub(super) fn send_receipt(
+        &mut self,
+        now: Now,
+        node: NodeKey,
+        signed: &SignedPulse,
+        peers: Vec<NodeKey>,
+        effects: &mut Vec<Effect>,
+    ) {
+        for peer in peers {
             let Some(state) = self.peers.get_mut(&peer) else {
                 continue;
             };
-            if !state.outgoing.admit_receipt(now.mono, signed) {
+            if !state.outgoing.admit_early(now.mono, signed.wire_bytes()) {
                 continue;
             }
             state.outgoing.pulses.remove(&node);

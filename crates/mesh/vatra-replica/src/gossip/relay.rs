@@ -25,10 +25,8 @@ const INTRODUCE_MS: u64 = 500;
 const METERED_BEACONS_MAX: usize = 8;
 
 impl Gossiper<'_> {
-    /// Schedules our beacon, which adds the new link to the topology, and queues the advertisements of all live nodes
-    /// for a newly greeted peer.
+    /// Queues the advertisements of all live nodes for a peer whose link is new, or was spare.
     pub(crate) fn introduce(&mut self, now: Now, peer: NodeKey) {
-        self.gossip.schedule.beacon_changed(now.mono);
         let nodes: Vec<NodeKey> = self
             .gossip
             .beacons
@@ -50,6 +48,20 @@ impl Gossiper<'_> {
 
         let metered = state.path.cost() == Cost::Metered;
         let mut queued = state.outgoing.take_gossip(now.mono);
+        if state.is_spare() {
+            // Our pulse only matters if the listed links have withheld something from the peer.
+            let me = self.identity.key();
+            let theirs = self
+                .gossip
+                .beacons
+                .get(&peer)
+                .map(KnownBeacon::frontier_hash);
+            queued.beacons.retain(|node| *node == me);
+            queued
+                .pulses
+                .retain(|node| *node == me && theirs != Some(self.logs.frontier().hash()));
+        }
+
         let mut left = if metered {
             METERED_BEACONS_MAX
         } else {
@@ -104,12 +116,7 @@ impl Gossiper<'_> {
         }
 
         let latest = self.gossip.beacons.get(&node).filter(|_| node != peer)?;
-        if latest
-            .beacon
-            .neighbours
-            .iter()
-            .any(|link| link.node == peer)
-        {
+        if latest.lists(&peer) {
             return None;
         }
 
@@ -163,6 +170,7 @@ impl Gossiper<'_> {
             .expect("beacon was just stored");
         if had_links.as_ref() != Some(&latest.beacon.neighbours) {
             self.gossip.is_topology_fresh = false;
+            self.gossip.uplinks.needs_review = true;
         }
         if was_at.unwrap_or_default() != addresses(&latest.beacon) {
             effects.push(Effect::TrustChanged);
@@ -192,7 +200,7 @@ impl Gossiper<'_> {
             }
             self.peers
                 .queue_gossip(now, &other, BEACON_HOLD_MS, |peer| {
-                    peer.outgoing.beacons.insert(node)
+                    !peer.is_spare() && peer.outgoing.beacons.insert(node)
                 });
         }
 
@@ -230,9 +238,21 @@ impl Gossiper<'_> {
 
         let tree = self.gossip.topology(me, self.peers).children(&node);
         let children = Vec::from_iter(tree.first.iter().copied().filter(|child| *child != peer));
+        let has_spare_links = self
+            .peers
+            .iter()
+            .any(|(_, peer)| peer.optional.is_some_and(|it| !it.is_listed));
         for child in &children {
-            // Do not spend metered bandwidth on idle pulses.
-            let wants = |peer: &Peer| has_update || peer.path.cost() != Cost::Metered;
+            // Spend metered bandwidth on an idle pulse only if it replaces those that spare links would have carried.
+            let is_linked = self
+                .gossip
+                .beacons
+                .get(&node)
+                .is_some_and(|it| it.lists(child));
+            let wants = |peer: &Peer| {
+                let is_replacement = peer.optional.is_some() && (is_linked || has_spare_links);
+                has_update || is_replacement || peer.path.cost() != Cost::Metered
+            };
             self.peers.queue_gossip(now, child, PULSE_HOLD_MS, |peer| {
                 wants(peer) && peer.outgoing.pulses.insert(node)
             });

@@ -31,6 +31,8 @@ const BEACON_BYTES_PER_S: u64 = 64 * 1024;
 const REFRESH_MS: u64 = 60_000;
 /// Minimum interval between periodic beacons over a metered link, in milliseconds.
 const REFRESH_METERED_MS: u64 = 600_000;
+/// The same over a spare link.
+const REFRESH_SPARE_MS: u64 = 2 * REFRESH_METERED_MS;
 /// Target beacon traffic received per node when nothing changes, in bytes per second.
 const REFRESH_BYTES_PER_S: u64 = 512;
 /// Delay before a changed round-trip time is advertised, in milliseconds.
@@ -75,6 +77,8 @@ pub(crate) struct BeaconSchedule {
     /// The time of the last beacon that also went over metered links, or `None` if its contents have changed
     /// since.
     last_over_metered: Option<MonoMs>,
+    /// The time of the last beacon that also went over spare links.
+    last_over_spare: MonoMs,
     pulse_due: MonoMs,
     last_pulse: MonoMs,
     /// The links in the last beacon, with round-trip time and cost. Other nodes compute their trees from these values.
@@ -134,10 +138,10 @@ impl BeaconSchedule {
         }
     }
 
-    /// Schedules a beacon after a significant change in a link's round-trip time.
+    /// Schedules a beacon after a significant change in a link's round-trip time. That alone is not worth sending over
+    /// metered links.
     pub(crate) fn round_trip_changed(&mut self, now: MonoMs) {
         self.beacon_due = self.beacon_due.min(now.plus(RTT_UPDATE_MS));
-        self.last_over_metered = None;
     }
 
     /// Ensures that the next beacon also goes over metered links, because it reports a new charter.
@@ -377,11 +381,11 @@ impl Gossiper<'_> {
     /// Signs a beacon and sends it to all peers. An unchanged beacon goes over metered links only every
     /// `REFRESH_METERED_MS`.
     fn send_beacon(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        self.gossip.schedule.links = self
+        let links = self
             .peers
-            .greeted()
-            .map(|(key, peer)| (*key, peer.path.advertised()))
-            .collect();
+            .listed()
+            .map(|(key, peer)| (*key, peer.path.advertised()));
+        let earlier_links = std::mem::replace(&mut self.gossip.schedule.links, links.collect());
 
         // Our trees use the advertised links, which have just been replaced. The rebuild also updates the watchers.
         self.gossip.links_changed();
@@ -389,11 +393,12 @@ impl Gossiper<'_> {
 
         self.gossip.schedule.beacon_due = now.mono.plus(self.refresh_ms());
         self.gossip.schedule.last_beacon = Some(now.mono);
-        if self.gossip.schedule.links.is_empty() {
+        if self.peers.greeted().next().is_none() {
             return;
         }
 
         let beacon = self.sign_beacon(now);
+        let bytes = beacon.body.len() as u64;
         let schedule = &mut self.gossip.schedule;
         schedule.beacon = Some(beacon);
 
@@ -401,25 +406,44 @@ impl Gossiper<'_> {
         let is_repeat = schedule
             .last_over_metered
             .is_some_and(|last| now.mono.since(last) < REFRESH_METERED_MS);
+        let is_for_spare = schedule.last_over_metered.is_none()
+            || now.mono.since(schedule.last_over_spare) >= REFRESH_SPARE_MS;
         if !is_repeat {
             schedule.last_over_metered = Some(now.mono);
         }
+        if is_for_spare {
+            schedule.last_over_spare = now.mono;
+        }
 
         let me = self.identity.key();
+        let has_island_shrunk = std::mem::take(&mut self.gossip.uplinks.has_island_shrunk);
+        let reachable = if has_island_shrunk {
+            self.gossip.topology(me, self.peers).reachable(&me)
+        } else {
+            Default::default()
+        };
         let recipients = self
             .peers
             .iter()
-            .filter(|(_, peer)| !is_repeat || peer.path.cost() != Cost::Metered);
-        for peer in recipients.map(|(key, _)| *key).collect::<Vec<_>>() {
+            .filter(|(_, peer)| match peer.path.cost() {
+                Cost::Metered if peer.is_spare() => is_for_spare,
+                Cost::Metered => !is_repeat,
+                Cost::Lan | Cost::Wan => true,
+            });
+        for key in recipients.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.peers
-                .queue_gossip(now, &peer, 0, |peer| peer.outgoing.beacons.insert(me));
-            if self
-                .peers
-                .get(&peer)
-                .and_then(|peer| peer.outgoing.gossip_at())
-                .is_some_and(|at| at <= now.mono)
-            {
-                self.send_gossip(now, peer, effects);
+                .queue_gossip(now, &key, 0, |peer| peer.outgoing.beacons.insert(me));
+            let Some(peer) = self.peers.get_mut(&key) else {
+                continue;
+            };
+
+            // What decides the choice of links does not wait for the next batch.
+            let is_listed = peer.optional.is_some_and(|it| it.is_listed);
+            let is_news = !earlier_links.contains_key(&key)
+                || (has_island_shrunk && (!peer.is_spare() || !reachable.contains(&key)));
+            let is_due = peer.outgoing.gossip_at().is_some_and(|at| at <= now.mono);
+            if is_due || (is_listed && is_news && peer.outgoing.admit_early(now.mono, bytes)) {
+                self.send_gossip(now, key, effects);
             }
         }
     }
@@ -490,6 +514,22 @@ impl Gossiper<'_> {
                 .queue_gossip(now, child, 0, |peer| peer.outgoing.pulses.insert(me));
         }
         self.expedite_receipt(now, me, &receipt.members, &signed, &children.first, effects);
+
+        // The peers on the listed links may withhold entries or receipts.
+        let mut spare = Vec::from_iter(self.peers.spare());
+        if !pulse.heights.is_empty() {
+            for key in &spare {
+                self.peers
+                    .queue_gossip(now, key, METERED_MS, |peer| peer.outgoing.pulses.insert(me));
+            }
+        }
+        spare.retain(|key| {
+            self.trust
+                .member(key)
+                .is_some_and(|it| receipt.members.contains(&it))
+        });
+        self.send_receipt(now, me, &signed, spare, effects);
+
         self.gossip.schedule.pulse = Some(signed);
     }
 }

@@ -73,6 +73,14 @@ pub(crate) struct Route {
     pub(crate) metered_links: u64,
 }
 
+/// A set of nodes that are joined by unmetered links. Islands are ordered by size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Island {
+    pub(crate) size: usize,
+    /// The smallest key, which identifies the island.
+    pub(crate) first: NodeKey,
+}
+
 /// The shortest paths from one origin. The vectors have an item for each node.
 struct Tree {
     origin: usize,
@@ -291,6 +299,33 @@ impl Topology {
             .filter(|(parent, _)| parent.is_some())
             .map(|(_, node)| *node)
             .collect()
+    }
+
+    /// Returns the island of each node: the nodes that it reaches over unmetered links.
+    pub(crate) fn islands(&self) -> BTreeMap<NodeKey, Island> {
+        let mut islands = BTreeMap::new();
+        for (start, first) in self.nodes.iter().enumerate() {
+            if islands.contains_key(first) {
+                continue;
+            }
+
+            let mut found = BTreeSet::from([start]);
+            let mut pending = vec![start];
+            while let Some(node) = pending.pop() {
+                for edge in &self.edges[node] {
+                    if edge.cost != Cost::Metered && found.insert(edge.to) {
+                        pending.push(edge.to);
+                    }
+                }
+            }
+
+            let island = Island {
+                size: found.len(),
+                first: *first,
+            };
+            islands.extend(found.into_iter().map(|node| (self.nodes[node], island)));
+        }
+        islands
     }
 
     /// Selects the watchers of a node from its nearest neighbours.

@@ -38,7 +38,7 @@ impl Peers {
     }
 
     /// Asks a greeted peer for its frontier, as a delta if an earlier one is known.
-    pub(super) fn request_frontier(&self, peer: NodeKey, effects: &mut Vec<Effect>) {
+    pub(crate) fn request_frontier(&self, peer: NodeKey, effects: &mut Vec<Effect>) {
         let last_frontier = self
             .cache
             .get(&peer)
@@ -252,11 +252,13 @@ impl Replica {
                 .is_some_and(|latest| latest.frontier_hash() != ours)
         };
         let eligible = self.peers.greeted().filter(|(key, peer)| {
+            // The many spare links of a site must not all be polled just after an outage.
+            let polled_at = peer
+                .outgoing
+                .frontier_polled
+                .or(peer.is_spare().then_some(peer.since));
             let is_throttled = peer.path.cost() == Cost::Metered
-                && peer
-                    .outgoing
-                    .frontier_polled
-                    .is_some_and(|polled_at| now.mono.since(polled_at) < POLL_METERED_MS);
+                && polled_at.is_some_and(|at| now.mono.since(at) < POLL_METERED_MS);
 
             // The frontier of the handshake may have been lost or rejected.
             let is_unknown = self

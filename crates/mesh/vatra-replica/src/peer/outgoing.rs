@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use vatra_protocol::pacing::{Rate, TokenBucket};
-use vatra_protocol::wire::SignedPulse;
 use vatra_protocol::{LogId, MonoMs, NodeKey};
 
 use crate::gossip::Cost;
@@ -69,9 +68,8 @@ impl Outgoing {
         due
     }
 
-    /// Charges a receipt that is sent between batches. Returns `false` if it exceeds the limit.
-    pub(crate) fn admit_receipt(&mut self, now: MonoMs, receipt: &SignedPulse) -> bool {
-        let bytes = receipt.wire_bytes();
+    /// Charges a receipt or beacon that is sent between batches. Returns `false` if it exceeds the limit.
+    pub(crate) fn admit_early(&mut self, now: MonoMs, bytes: u64) -> bool {
         self.receipt_bytes.take(now, RECEIPT_BYTES, bytes).is_ok()
     }
 
@@ -105,15 +103,10 @@ mod tests {
 
     #[test]
     fn receipts_between_batches_are_limited() {
-        let receipt = SignedPulse {
-            body: vec![0; 960],
-            signature: [0; 64],
-        };
-
         let mut outgoing = Outgoing::default();
         let mut admitted = |ms| {
             (0..1_000)
-                .filter(|_| outgoing.admit_receipt(MonoMs(ms), &receipt))
+                .filter(|_| outgoing.admit_early(MonoMs(ms), 1_024))
                 .count()
         };
         assert_eq!(admitted(0), 128);

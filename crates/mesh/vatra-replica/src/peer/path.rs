@@ -45,6 +45,11 @@ impl Path {
         self.own_cost.max(self.their_cost.unwrap_or(self.own_cost))
     }
 
+    /// Corrects the measured cost, once the peer is known.
+    pub(super) fn set_own_cost(&mut self, cost: Cost) {
+        self.own_cost = cost;
+    }
+
     /// Records the cost that the peer's beacon reports for this link, if any.
     pub(crate) fn set_their_cost(&mut self, cost: Option<Cost>) {
         self.their_cost = cost.or(self.their_cost);

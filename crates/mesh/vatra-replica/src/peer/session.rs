@@ -3,11 +3,11 @@
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{AdmitError, CHARTER_BYTES_MAX, Charter, CharterError, MergeOutcome};
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
-use vatra_protocol::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message};
+use vatra_protocol::wire::{Beacon, Hello, MESSAGE_LOGS_MAX, Message, Uplink};
 use vatra_protocol::{MemberCode, MonoMs, NodeKey, WallMs};
 
 use super::Peer;
-use crate::gossip::Cost;
+use crate::gossip::{Cost, OptionalLink};
 use crate::input::{Effect, Event, Now, Reject};
 use crate::refusals::UnreadCharter;
 use crate::replica::Replica;
@@ -33,9 +33,14 @@ impl Replica {
         // The peer answers our hello with its frontier, so it must already know which one we remember.
         self.peers.send_resume(peer, effects);
 
+        let uplink = if cost == Cost::Metered || self.peers.is_uplink_metered {
+            Uplink::Metered
+        } else {
+            Uplink::Unmetered
+        };
         let hello = self
             .identity
-            .hello(now, self.trust.charter(), frontier_hash);
+            .hello(now, self.trust.charter(), frontier_hash, uplink);
         effects.push(Effect::Send {
             peer,
             message: Message::Hello(hello),
@@ -135,6 +140,10 @@ impl Replica {
             admitted?;
         }
 
+        if let Some(link) = &mut state.optional {
+            self.gossip.uplinks.record_message(now.mono, link);
+        }
+
         // A peer that only a newer charter admits must be able to send that charter before it is greeted.
         let is_awaited = matches!(message, Message::Charter { .. } | Message::CharterPart(_))
             && state.pending_hello.is_some();
@@ -203,7 +212,10 @@ impl Replica {
                     limit: MESSAGE_LOGS_MAX,
                 });
             }
-            Message::Have { heights } => self.learn_peer_heights(now, peer, heights, effects),
+            Message::Have { heights } => {
+                self.learn_peer_heights(now, peer, heights.iter().copied(), effects);
+                self.fetcher().record_announcement(peer, &heights);
+            }
             Message::Want(want) => self.serve(now, peer, want, effects)?,
             Message::Done { request, more } => {
                 // Stray requests and range requests share one sequence of IDs, so at most one of them matches.
@@ -274,6 +286,7 @@ impl Replica {
             Err(error) => return Err(error.into()),
         }
 
+        self.classify_link(now, &certificate, hello.uplink);
         self.greet(now, peer, &hello, effects);
         self.reconcile_charters(peer, &hello, effects);
 
@@ -285,6 +298,7 @@ impl Replica {
 
         effects.push(Effect::Event(Event::Joined { peer }));
         self.gossip.links_changed();
+        self.gossip.schedule.beacon_changed(now.mono);
         self.gossiper().introduce(now, peer);
         Ok(())
     }
@@ -305,6 +319,29 @@ impl Replica {
         }
 
         Ok(certificate)
+    }
+
+    /// Settles the cost of the link to the node with `certificate`, and whether it may be spare.
+    fn classify_link(&mut self, now: Now, certificate: &SignedCertificate, uplink: Uplink) {
+        let own = self.identity.certificate.certificate();
+        let other = certificate.certificate();
+        let Some(peer) = self.peers.links.get_mut(&other.key) else {
+            return;
+        };
+
+        if (own.member, &own.site) == (other.member, &other.site) {
+            if peer.path.cost() == Cost::Wan {
+                peer.path.set_own_cost(Cost::Lan);
+            }
+            return;
+        }
+
+        if self.peers.is_uplink_metered || uplink == Uplink::Metered {
+            peer.path.set_own_cost(Cost::Metered);
+        }
+        if peer.path.cost() == Cost::Metered && uplink != Uplink::Unstated {
+            peer.optional = Some(OptionalLink::new(now.mono, other.member));
+        }
     }
 
     /// Marks an admitted peer as greeted, and exchanges frontiers unless both sides know them to be equal.

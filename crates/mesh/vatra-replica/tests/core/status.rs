@@ -1,8 +1,8 @@
 //! Status reports on links, reachability and replication lag.
 
-use vatra_protocol::wire::{Beacon, Message, Neighbour, SignedBeacon};
+use vatra_protocol::wire::{Beacon, Hello, Message, Neighbour, SignedBeacon, Uplink};
 use vatra_protocol::{Class, Frontier, LogId, MonoMs, Seq};
-use vatra_replica::{Effect, Input, MemberLag};
+use vatra_replica::{Cost, Effect, Input, MemberLag};
 
 use crate::support::*;
 
@@ -296,4 +296,30 @@ fn peer_has_an_entry_only_once_its_height_is_beyond_it() {
     let undelivered = node.replica.reach(&log, Seq(2));
     assert_eq!(undelivered.holders, [key(0)].into());
     assert!(undelivered.others.contains(&key(1)));
+}
+
+#[test]
+fn either_end_can_declare_a_link_metered_but_both_must_allow_it_to_be_spare() {
+    for (is_declared, uplink, cost, role_count) in [
+        (false, Uplink::Unmetered, Cost::Wan, 0),
+        (false, Uplink::Metered, Cost::Metered, 1),
+        (true, Uplink::Unmetered, Cost::Metered, 1),
+        (true, Uplink::Unstated, Cost::Metered, 0),
+    ] {
+        let mut node = Node::new(0);
+        node.act(is_declared.then_some(Input::MeteredUplink));
+        node.act([Input::LinkUp {
+            peer: key(1),
+            cost: Cost::Wan,
+        }]);
+
+        let hello = hello(
+            node.replica.trust().charter(),
+            &certificate(1),
+            &Frontier::default(),
+        );
+        node.act([message(1, Message::Hello(Hello { uplink, ..hello }))]);
+        assert_eq!(node.replica.status(node.now).links[0].cost, cost);
+        assert_eq!(node.replica.link_roles().count(), role_count);
+    }
 }

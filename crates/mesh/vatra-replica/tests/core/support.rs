@@ -59,6 +59,7 @@ pub(crate) fn hello(of: &Charter, certificate: &SignedCertificate, frontier: &Fr
         charter_hash: of.hash(),
         frontier_hash: frontier.hash(),
         clock: WallMs(0),
+        uplink: Default::default(),
     }
 }
 

@@ -117,8 +117,9 @@ impl MeshView {
     ) -> NodeStatus {
         let node = certificate.key;
         let is_own = node == replica.node;
-        let is_linked = link.is_some_and(|link| link.state == LinkState::Up);
         let gossip = replica.nodes.iter().find(|status| status.node == node);
+        let is_linked = link.is_some_and(|link| link.state == LinkState::Up)
+            && gossip.is_some_and(|gossip| gossip.linked);
         let last_seen = gossip
             .and_then(|gossip| gossip.last_seen)
             .map(|at| self.context.clock.wall_of(at));

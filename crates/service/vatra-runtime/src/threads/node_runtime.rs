@@ -14,6 +14,7 @@ use vatra_core::boot::FirstStart;
 use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::listing::{ClockBounds, Listing};
 use vatra_protocol::Position;
+use vatra_replica::Input;
 use vatra_site::{SavedLedger, Site, StoreHistory};
 use vatra_store::{MemoryDisk, Store};
 use vatra_stream::StoreId;
@@ -23,7 +24,7 @@ use super::address_book::AddressBook;
 use super::drill::Drills;
 use super::driver::{Driver, DriverHandle, DriverInput, UnscopedRecords};
 use super::links::Links;
-use super::mailbox::Mailbox;
+use super::mailbox::{Mailbox, Urgency, Weight};
 use super::peer_policy::PeerPolicy;
 use super::rate_limit::OriginRate;
 use super::recent_events::RecentEvents;
@@ -184,6 +185,15 @@ impl NodeRuntime {
         let reader = &core.views().reader.clone();
         let end = reader.last_position()?;
         let mailbox = Arc::<Mailbox<DriverInput>>::default();
+        if config.mesh.is_metered {
+            // The first item of the mailbox precedes every link.
+            mailbox.post(
+                Urgency::Control,
+                Weight::SMALL,
+                DriverInput::Replica(Input::MeteredUplink),
+            );
+        }
+
         let links = Arc::<Links>::default();
         let trust = Arc::new(RwLock::new(Arc::new(core.replica().trust().clone())));
         let me = config.certificate.certificate();

@@ -8,7 +8,7 @@ use vatra_core::boot::REFUSALS;
 use vatra_protocol::NodeKey;
 use vatra_replica::{Refusals, Trust};
 use vatra_store::Commit;
-use vatra_transport::LinkId;
+use vatra_transport::{LinkId, UplinkRole};
 
 use super::{Driver, HOUSEKEEPING_INTERVAL};
 use crate::threads::address_book::AddressBook;
@@ -75,6 +75,7 @@ impl Driver {
         let mut awaiting = self.core.replica().nodes_awaiting_flash(self.clock.now());
         awaiting.retain(|node| !self.neighbours.links.contains_key(node));
         self.mesh.set_urgent(awaiting);
+        self.update_uplink_roles();
 
         let has_settled = self.neighbours.selected_during_startup
             && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
@@ -82,6 +83,21 @@ impl Driver {
             let trust = self.shared.trust.read().clone();
             self.choose_peers(&trust);
         }
+    }
+
+    /// Tells the transport which metered links are spare, so that it probes and redials them less eagerly.
+    fn update_uplink_roles(&self) {
+        let mut roles = BTreeMap::new();
+        for (node, role) in self.core.replica().link_roles() {
+            let role = UplinkRole {
+                is_spare: role.is_spare,
+                is_local: role.is_local,
+                member: role.member,
+            };
+            roles.insert(node, role);
+        }
+
+        self.mesh.set_uplink_roles(roles);
     }
 
     /// Publishes the core's current trust state to the other threads, and updates the transport's admission list and
