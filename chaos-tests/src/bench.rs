@@ -1,7 +1,7 @@
 //! End-to-end benchmarks against real node processes.
 //!
 //! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements.
-//! `mesh-scale` uses the simulator instead. It prints its own results, as does `links`.
+//! `mesh-scale` uses the simulator instead. It prints its own results, as do `links` and `uplink`.
 //!
 //! A comparison alternates between a baseline, which is another build or NATS, and this build, so that a change in the
 //! load of the host affects both.
@@ -69,6 +69,8 @@ pub enum Scenario {
     MeshScale,
     /// Urgent alerts across lossy, slow and cut links, beside NATS. Needs `nats-server` and network namespaces.
     Links,
+    /// Traffic of a site behind one satellite terminal, among 13 members. Needs network namespaces.
+    Uplink,
 }
 
 /// Options of a benchmark invocation.
@@ -143,7 +145,10 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         options.includes(options.scenario),
         "--nats supports only the latency and throughput benchmarks"
     );
-    if !matches!(options.scenario, Scenario::Links | Scenario::MeshScale) {
+    if !matches!(
+        options.scenario,
+        Scenario::Links | Scenario::MeshScale | Scenario::Uplink
+    ) {
         return report_figures(options);
     }
 
@@ -156,6 +161,10 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     }
 
     ensure!(options.runs == 1, "this benchmark does not support --runs");
+    if options.scenario == Scenario::Uplink {
+        return links::uplink::run();
+    }
+
     mesh_scale::print_table(&options.mesh_sizes);
     Ok(())
 }

@@ -4,6 +4,7 @@
 //! run concurrently, because they spend their time waiting for the link.
 
 mod nats;
+pub(super) mod uplink;
 mod vatra;
 
 use std::collections::BTreeMap;

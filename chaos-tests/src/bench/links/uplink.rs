@@ -1,0 +1,230 @@
+//! The `uplink` benchmark: the traffic of a site with three nodes behind one satellite terminal, among 13 members.
+//!
+//! The site is on one host and all other nodes on another, so the 36 links between them share one emulated path.
+
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+use vatra_sim::rng::SimRng;
+
+use super::{ADDRESSES, DIRECTIONS, SATELLITE, TRIAL_ENV_VAR, attach, link_bytes, set_conditions};
+use crate::bench::ALL_MEMBERS;
+use crate::lab::hosts::{Founder, Host};
+use crate::lab::system::in_new_namespaces;
+use crate::lab::{Lab, Wan};
+
+const RUN_SECONDS_MAX: u64 = 1_200;
+const STEP_SECONDS_MAX: u64 = 300;
+/// Time for gossip to end. Pulses repeat a change for 90 s, and a metered link holds them for 60 s.
+const SETTLE_DURATION: Duration = Duration::from_secs(150);
+const IDLE_DURATION: Duration = Duration::from_secs(60);
+/// Time after a delivery in which receipts and surplus copies still cross the uplink.
+const TAIL_DURATION: Duration = Duration::from_secs(3);
+const SECONDS_PER_DAY: f64 = 86_400.0;
+
+/// The nodes behind the terminal. Siblings follow the founders.
+const SITE: [usize; 3] = [0, ALL_MEMBERS.len(), ALL_MEMBERS.len() + 1];
+const GROUND: usize = 1;
+const FIRST_PORT: usize = 4100;
+/// Length of the body of a report, which compresses to about 8 kB.
+const REPORT_DIGITS: usize = 15_000;
+const SHORT_DIGITS: usize = 200;
+
+struct Federation {
+    lab: Lab,
+    wan: Wan,
+    rng: SimRng,
+    idle_bytes_per_second: f64,
+    _hosts: [Host; 2],
+}
+
+/// Measures in new namespaces, and prints each figure as soon as it is known.
+pub(in crate::bench) fn run() -> anyhow::Result<()> {
+    if env::var_os(TRIAL_ENV_VAR).is_none() {
+        let status = in_new_namespaces(RUN_SECONDS_MAX)
+            .arg(env::current_exe()?)
+            .args(env::args_os().skip(1))
+            .env(TRIAL_ENV_VAR, "uplink")
+            .status()?;
+        ensure!(status.success(), "the benchmark failed");
+        return Ok(());
+    }
+
+    println!("IP traffic of the uplink in both directions; the first figure takes four minutes");
+    let mut federation = Federation::start()?;
+    federation.measure_idle()?;
+    federation.measure_alerts()?;
+    federation.measure_outage()
+}
+
+impl Federation {
+    fn start() -> anyhow::Result<Federation> {
+        let mut wan = Wan::router(ADDRESSES.to_vec(), &DIRECTIONS, rand::random())?;
+        let hosts = [
+            attach("site", ADDRESSES[0])?,
+            attach("ground", ADDRESSES[1])?,
+        ];
+        set_conditions(&mut wan, SATELLITE.settings)?;
+
+        let side_of = |node| usize::from(!SITE.contains(&node));
+        let address_of = |node| format!("{}:{}", ADDRESSES[side_of(node)], FIRST_PORT + node);
+        let texts = Vec::from_iter((0..=SITE[2]).map(address_of));
+        let mut addresses = Vec::from_iter(texts.iter().map(|it| vec![it.as_str()]));
+        addresses[0] = SITE.map(|node| texts[node].as_str()).to_vec();
+
+        let mut founders = Vec::new();
+        for (node, member) in ALL_MEMBERS.into_iter().enumerate() {
+            founders.push(Founder(member, &hosts[side_of(node)], &addresses[node]));
+        }
+        let mut lab = Lab::found(&founders, 2)?;
+        lab.add_sibling("UA", "ua-2", &hosts[0])?;
+        lab.add_sibling("UA", "ua-3", &hosts[0])?;
+
+        for (node, address) in lab.nodes().iter().zip(&texts) {
+            let path = node.dir().join("node.toml");
+            let config = fs::read_to_string(&path)?;
+            fs::write(
+                path,
+                config.replace(&format!("0.0.0.0:{FIRST_PORT}"), address),
+            )?;
+        }
+
+        lab.start_all()?;
+        for node in SITE {
+            lab.wait_until(STEP_SECONDS_MAX, "all links", || {
+                Ok(lab.client(node).links_up()?.len() == lab.len() - 1)
+            })?;
+        }
+
+        Ok(Federation {
+            lab,
+            wan,
+            rng: SimRng::new(1, "bodies"),
+            idle_bytes_per_second: 0.0,
+            _hosts: hosts,
+        })
+    }
+
+    fn measure_idle(&mut self) -> anyhow::Result<()> {
+        thread::sleep(SETTLE_DURATION);
+        let before = link_bytes()?;
+        thread::sleep(IDLE_DURATION);
+
+        self.idle_bytes_per_second = (link_bytes()? - before) / IDLE_DURATION.as_secs_f64();
+        print(
+            "Idle, MB a day",
+            self.idle_bytes_per_second * SECONDS_PER_DAY / 1e6,
+        );
+        Ok(())
+    }
+
+    fn measure_alerts(&mut self) -> anyhow::Result<()> {
+        for (author, way) in [(GROUND, "to"), (SITE[0], "from")] {
+            let bytes = self.above_idle(|it| {
+                let id = it.publish(author, "severe", REPORT_DIGITS)?;
+                it.wait_everywhere(&id)
+            })?;
+            print(&format!("A severe report {way} the site, kB"), bytes / 1e3);
+        }
+
+        let bytes = self.above_idle(|it| {
+            let id = it.publish(GROUND, "extreme", SHORT_DIGITS)?;
+            it.wait_everywhere(&id)?;
+
+            let response = json!({"acknowledged": {"by": "Duty officer"}});
+            for node in (0..ALL_MEMBERS.len()).filter(|node| *node != GROUND) {
+                it.lab.client(node).respond(&id, &response)?;
+            }
+            it.wait_converged()
+        })?;
+        print("A short alert that all acknowledge, kB", bytes / 1e3);
+        Ok(())
+    }
+
+    fn measure_outage(&mut self) -> anyhow::Result<()> {
+        self.wan.cut_all(true);
+        let cut_at = Instant::now();
+        for node in SITE {
+            self.lab.wait_until(STEP_SECONDS_MAX, "the outage", || {
+                Ok(self.lab.client(node).links_up()?.len() < SITE.len())
+            })?;
+        }
+        print(
+            "Outage: seconds until the site has noticed",
+            cut_at.elapsed().as_secs_f64(),
+        );
+
+        for _ in 0..10 {
+            self.publish(SITE[0], "minor", REPORT_DIGITS)?;
+            self.publish(GROUND, "minor", REPORT_DIGITS)?;
+        }
+        let outbound = self.publish(SITE[0], "extreme", SHORT_DIGITS)?;
+        let inbound = self.publish(GROUND, "extreme", SHORT_DIGITS)?;
+
+        let before = link_bytes()?;
+        let healed_at = Instant::now();
+        self.wan.cut_all(false);
+        self.lab.wait_alert(GROUND, &outbound, STEP_SECONDS_MAX)?;
+        self.lab.wait_alert(SITE[0], &inbound, STEP_SECONDS_MAX)?;
+        print(
+            "After it: seconds until extreme alerts have crossed",
+            healed_at.elapsed().as_secs_f64(),
+        );
+
+        self.wait_converged()?;
+        print(
+            "After it: seconds until all agree",
+            healed_at.elapsed().as_secs_f64(),
+        );
+        print(
+            "After it: kB for ten reports each way",
+            (link_bytes()? - before) / 1e3,
+        );
+        Ok(())
+    }
+
+    /// Returns the bytes that `work` adds to the idle traffic.
+    fn above_idle(
+        &mut self,
+        work: impl FnOnce(&mut Federation) -> anyhow::Result<()>,
+    ) -> anyhow::Result<f64> {
+        let before = link_bytes()?;
+        let started = Instant::now();
+        work(self)?;
+        thread::sleep(TAIL_DURATION);
+
+        let idle = self.idle_bytes_per_second * started.elapsed().as_secs_f64();
+        Ok(link_bytes()? - before - idle)
+    }
+
+    /// Publishes an alert with a body of random hexadecimal `digits`, and returns its ID.
+    fn publish(&mut self, author: usize, severity: &str, digits: usize) -> anyhow::Result<String> {
+        let draft: Value = json!({
+            "kind": "incident",
+            "title": "Substation offline",
+            "severity": severity,
+            "sectors": ["energy"],
+            "tlp": "green",
+            "body": self.rng.hex_digits(digits),
+        });
+        Ok(self.lab.client(author).publish(&draft)?.id)
+    }
+
+    fn wait_everywhere(&self, id: &str) -> anyhow::Result<()> {
+        for node in 0..self.lab.len() {
+            self.lab.wait_alert(node, id, STEP_SECONDS_MAX)?;
+        }
+        Ok(())
+    }
+
+    fn wait_converged(&self) -> anyhow::Result<()> {
+        let nodes = Vec::from_iter(0..self.lab.len());
+        self.lab.wait_converged(&nodes, STEP_SECONDS_MAX).map(drop)
+    }
+}
+
+fn print(name: &str, value: f64) {
+    println!("{name:<54}{value:>9.1}");
+}
