@@ -307,7 +307,9 @@ fn either_end_can_declare_a_link_metered_but_both_must_allow_it_to_be_spare() {
         (true, Uplink::Unstated, Cost::Metered, 0),
     ] {
         let mut node = Node::new(0);
-        node.act(is_declared.then_some(Input::MeteredUplink));
+        if is_declared {
+            node.act([Input::MeteredUplink]);
+        }
         node.act([Input::LinkUp {
             peer: key(1),
             cost: Cost::Wan,

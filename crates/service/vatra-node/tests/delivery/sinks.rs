@@ -453,3 +453,27 @@ fn people_learn_that_an_expired_alert_is_active_again() {
         chat.expect(5, &alerts, "NOW SEVERE").await;
     });
 }
+
+#[test]
+fn successor_tells_people_of_alerts_that_a_short_quarantine_has_withdrawn() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let chat = federation.add_sink(Kind::Chat, SLOW).await;
+        let since = Some(wall());
+        let alerts = federation
+            .publish(30, json!({"severity": "moderate"}))
+            .await;
+        advance(2).await;
+
+        let first = federation.deliverer(Kind::Chat).unwrap();
+        let node = federation.node((first + 1) % 3);
+        node.admin()
+            .quarantine(&admin(), "LT", None, since)
+            .await
+            .unwrap();
+        advance(2).await;
+        federation.isolate(first);
+        node.admin().release_origin(&admin(), "LT").await.unwrap();
+        chat.expect(60, &alerts, "MODERATE").await;
+    });
+}

@@ -279,8 +279,15 @@ impl<'a> Run<'a> {
     /// If so, the event is not done before the events that say so. A sibling that is away during a whole quarantine has none
     /// of those, and must send this one.
     fn skip_if_obsolete(&mut self, message: &Message) -> bool {
-        let is_obsolete = self.subscription.is_withdrawn(&message.encoded)
-            || (self.sink.is_for_people && is_undone_removal(&message.encoded, &self.subscription));
+        let is_undone =
+            self.sink.is_for_people && is_undone_removal(&message.encoded, &self.subscription);
+
+        // The quarantine may have withdrawn the only message about the record, so its restoration must count as news.
+        if is_undone && self.sink.accepted.reversal_count(message.record) == 0 {
+            self.sink.accepted.set_retracted(message.record, true);
+        }
+
+        let is_obsolete = is_undone || self.subscription.is_withdrawn(&message.encoded);
         if is_obsolete {
             self.subscription.park(message.record);
             self.obsolete.insert(message.record);

@@ -32,8 +32,6 @@ struct Stream {
     versions: Vec<u64>,
     /// Number of events in all histories, including discarded ones.
     written_count: u64,
-    /// The records that the node cannot decrypt.
-    sealed: BTreeSet<u64>,
     /// Whether an edit that no filter can see is left out if its record has a later event.
     coalesces: bool,
     stale_to: Position,
@@ -43,13 +41,9 @@ struct Stream {
 #[derive(Debug)]
 struct Received {
     id: String,
-    record: u64,
     /// The event's own position.
     position: u64,
     cursor: Cursor,
-    /// The version of the record when its view was read, unless the event has no view.
-    version: Option<u64>,
-    has_left: bool,
 }
 
 fn record_id(record: u64) -> RecordId {
@@ -76,14 +70,14 @@ impl Stream {
         Some(CommitId { end, hash })
     }
 
-    /// Returns the event at `position`, unless it is sealed, or coalesced into a later one and before `last`.
+    /// Returns the event at `position`, unless it is coalesced into a later one and before `last`.
     fn event(&self, position: u64, last: u64) -> Option<StoredEvent> {
         let event = self.read(position);
         let record = number_of(event.record);
 
         let is_edit = event.event_type == EventType::AlertUpdated && event.earlier[0].is_none();
         let is_superseded = self.coalesces && is_edit && position < self.latest(record).min(last);
-        (!is_superseded && !self.sealed.contains(&record)).then_some(event)
+        (!is_superseded).then_some(event)
     }
 
     fn urgent(&self, event: &StoredEvent) -> Option<UrgentEvent> {
@@ -133,21 +127,6 @@ impl Records {
             self.append(self.last() + 1, class, |_| {});
         }
         self.last()
-    }
-
-    fn create_sealed(&self, class: Class) -> u64 {
-        self.stream.lock().sealed.insert(self.last() + 1);
-        self.create(1, class)
-    }
-
-    /// Appends the notice that `record` has expired.
-    fn expire(&self, record: u64) -> u64 {
-        let position = self.append(record, Class::Routine, |it| it.is_expired = true);
-        self.amend_last(|event| {
-            event.event_type = EventType::AlertExpired;
-            event.is_notice = true;
-        });
-        position
     }
 
     fn amend_last(&self, amend: impl FnOnce(&mut StoredEvent)) {
@@ -323,11 +302,8 @@ fn decode(event: &EncodedEvent) -> Received {
     let (change, _) = id.split_once('.').unwrap();
 
     Received {
-        record: number_of(event.record().unwrap()),
         position: u64::from_str_radix(change, 16).unwrap(),
         cursor: line["cursor"].as_str().unwrap().parse().unwrap(),
-        version: line["data"]["version"].as_u64(),
-        has_left: event.has_left(),
         id,
     }
 }
