@@ -1,17 +1,13 @@
 //! What receivers and operators are left with after a sink has moved between the nodes of a site.
 
 use std::collections::BTreeSet;
-use std::thread::sleep;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use chaos_tests::lab::faults::FailingCalls;
 use chaos_tests::lab::receiver::Receiver;
-use chaos_tests::lab::stream_consumer::AlertCopy;
 use chaos_tests::lab::{elements, text};
 use chaos_tests::prerequisites::has_programs;
 use serde_json::{Value, json};
-use vatra_client::reqwest::Method;
 
 use super::{add_pager, deliverer};
 use crate::site_lab::{SiteLab, alert, has_seen};
