@@ -295,7 +295,7 @@ routes! {
     POST "/api/v1/subscriptions/{name}/pause" OPERATE PauseSubscription { name: SubscriptionName }
         -> NamedSubscription => subscriptions::pause;
 
-    /// Resume delivery, dead letters first
+    /// Resume delivery, and retry the dead letters
     POST "/api/v1/subscriptions/{name}/resume" OPERATE ResumeSubscription { name: SubscriptionName }
         -> NamedSubscription => subscriptions::resume;
 

@@ -57,6 +57,9 @@ pub struct Report {
     /// some recipients have accepted. Their events are not done.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parked: Option<Failure>,
+    /// A mailbox whose last mail was given up, while the other recipients got theirs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<Failure>,
     /// A portable cursor for the changes that are delivered, and that no node of the site can overwrite with an older
     /// state. It is `None` if that is true of all delivered changes. The node maintains it, and not [`Sink::deliver`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -76,7 +79,7 @@ impl Report {
 }
 
 /// Returns a failure that begins now.
-fn failure_of(reason: &str) -> Failure {
+pub(crate) fn failure_of(reason: &str) -> Failure {
     // Sanitise the text, because it comes from the receiver, is stored in the site's state and is printed on terminals.
     let is_safe = |c: &char| matches!(c, ' '..='~') && !matches!(c, '"' | '\\');
     Failure {
@@ -223,7 +226,8 @@ impl Sink {
     /// Sets a function that is called at least every few seconds while no repair is in progress.
     ///
     /// If it returns a subscription, the sink *repairs* the receiver's copy: whenever no new event waits, it sends one of
-    /// the events that this subscription had when it was opened, except creations.
+    /// the events that this subscription had when it was opened. Machines get no creations, and people get only the
+    /// records that were restored.
     #[must_use]
     pub fn with_repairs(
         self,
@@ -288,6 +292,13 @@ impl Sink {
         });
 
         result.map_err(|error| error.reason().to_owned())
+    }
+
+    /// Updates [`Report::dropped`] after an attempt.
+    pub(crate) fn report_dropped_mail(&self, report: &mut Report) {
+        if let Transport::Email(email) = &self.transport {
+            email.report_dropped(report);
+        }
     }
 
     fn message(&self, event: &Arc<EncodedEvent>) -> Option<Message> {

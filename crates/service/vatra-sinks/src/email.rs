@@ -15,7 +15,7 @@ use self::relay::Relay;
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;
 use crate::defang::defang;
-use crate::delivery::in_time;
+use crate::delivery::{Failure, Report, failure_of, in_time};
 use crate::message::{Message, SendError};
 
 /// Time after which a mailbox that the relay keeps deferring counts as rejected, if others get their mail.
@@ -30,6 +30,8 @@ pub(crate) struct Email {
     from: Mailbox,
     to: Vec<Mailbox>,
     deferrals: Deferrals,
+    /// The mailboxes for which this run has finished a mail, with the reason if it has given the last one up.
+    outcomes: BTreeMap<String, Option<Failure>>,
     /// Since when each page has reached only some mailboxes, and those mailboxes, by the ID of its event.
     unfinished_pages: BTreeMap<String, (Instant, BTreeSet<String>)>,
 }
@@ -88,6 +90,7 @@ impl Email {
             from,
             to,
             deferrals: Deferrals::default(),
+            outcomes: BTreeMap::new(),
             unfinished_pages: BTreeMap::new(),
         })
     }
@@ -124,10 +127,11 @@ impl Email {
             && !served.is_empty()
         {
             if since.elapsed() >= PAGE_DEFERRAL_MAX {
-                tracing::error!(
-                    error = error.reason(),
-                    "a page has reached only some recipients"
-                );
+                for mailbox in self.mailboxes() {
+                    if !served.contains(&mailbox) {
+                        self.give_up(&mailbox, error);
+                    }
+                }
                 return Ok(());
             }
 
@@ -142,6 +146,28 @@ impl Email {
     /// Returns whether only some recipients have `page`.
     pub(crate) fn is_unfinished(&self, page: &crate::message::Envelope) -> bool {
         self.unfinished_pages.contains_key(page.attribute("id"))
+    }
+
+    /// Sets [`Report::dropped`]. What an earlier run has reported stays until this one has finished a mail.
+    pub(crate) fn report_dropped(&self, report: &mut Report) {
+        if !self.outcomes.is_empty() {
+            let failures = self.outcomes.values().flatten();
+            report.dropped = failures.min_by_key(|it| it.since).cloned();
+        }
+    }
+
+    fn give_up(&mut self, to: &str, error: &SendError) {
+        tracing::warn!(
+            to,
+            error = error.reason(),
+            "SMTP relay rejected the message"
+        );
+
+        let failure = failure_of(&format!("dropped mail for {to}: {}", error.reason()));
+        self.outcomes
+            .entry(to.to_owned())
+            .or_default()
+            .get_or_insert(failure);
     }
 
     /// Sends `mail` in a separate envelope for each recipient, so that one invalid mailbox does not block the others.
@@ -164,6 +190,7 @@ impl Email {
             let envelope = Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()])?;
             let Err(error) = session.send(&envelope, mail).await? else {
                 served.insert(mailbox.clone());
+                self.outcomes.insert(mailbox.clone(), None);
                 accepted.push(mailbox);
                 continue;
             };
@@ -181,7 +208,7 @@ impl Email {
             let is_rejected = matches!(error, SendError::Rejected(_));
             let is_abandoned = is_served && self.deferrals.abandoned.contains(&to);
             if is_abandoned || (is_rejected && !accepted.is_empty()) {
-                tracing::warn!(%to, error = error.reason(), "SMTP relay rejected the message");
+                self.give_up(&to, &error);
                 served.insert(to);
             } else if !is_rejected || result.is_ok() {
                 result = Err(error);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use vatra_protocol::RecordId;
 use vatra_protocol::text::floor_char_boundary;
+use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::enums::Handling;
 use vatra_schema::event::{DeliveredType, EventType};
 use vatra_stream::EncodedEvent;
@@ -60,6 +60,8 @@ pub(crate) struct Message {
     expired_at: Option<String>,
     /// Whether a change of the record was ever retracted, so that an event with a known ID may be news.
     pub(crate) was_retracted: bool,
+    /// The time of the repair, if people may have read this message before, and then a stale retraction.
+    pub(crate) repaired_at: Option<WallMs>,
     /// The mailboxes that do not need this message any more.
     pub(crate) served: BTreeSet<String>,
 }
@@ -115,6 +117,7 @@ impl Message {
             },
             expired_at,
             was_retracted: false,
+            repaired_at: None,
             served: BTreeSet::new(),
         })
     }
@@ -156,6 +159,9 @@ impl Message {
             None if self.encoded.is_notice() => format!("{}.{}", self.change_id(), self.kind()),
             None => self.change_id(),
         };
+        if let Some(WallMs(at)) = self.repaired_at {
+            return format!("{id}.{at}");
+        }
         if self.was_retracted {
             return format!("{id}.{}", Key::of(self.attribute("recordedtime")));
         }

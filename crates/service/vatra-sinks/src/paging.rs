@@ -51,6 +51,9 @@ pub struct DeskState {
 pub struct PagerReport {
     /// The reason why a page has not been delivered.
     pub failing: Option<Failure>,
+    /// See [`Report::dropped`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    dropped: Option<Failure>,
     /// Absent from the report of an ordinary sink that a pager has replaced.
     #[serde(default)]
     pages: BTreeMap<String, Page>,
@@ -115,6 +118,7 @@ impl Pager {
         // A failure lasts until the page is delivered, whichever node tries.
         let errors = Report {
             failing: saved.failing.filter(|_| schedule.has_failures()),
+            dropped: saved.dropped,
             ..Report::default()
         };
         Pager {
@@ -248,6 +252,7 @@ impl Pager {
             }
         }
 
+        self.sink.report_dropped_mail(&mut self.errors);
         self.schedule.finish(&notice, is_delivered, wall());
         if is_delivered && !self.schedule.has_failures() {
             self.errors.failing = None;
@@ -290,6 +295,7 @@ impl Pager {
             });
         }
 
+        self.sink.report_dropped_mail(&mut self.errors);
         if !self.schedule.has_failures() && results.iter().all(|it| it.error.is_none()) {
             self.errors.failing = None;
         }
@@ -301,6 +307,7 @@ impl Pager {
     pub fn report(&self) -> PagerReport {
         PagerReport {
             failing: self.errors.failing.clone(),
+            dropped: self.errors.dropped.clone(),
             pages: self.schedule.saved(SAVED_PAGES_MAX),
             informed: self.schedule.recently_informed(SAVED_ALERTS_MAX),
         }

@@ -5,18 +5,25 @@
 //! The changes beyond that are sent again whenever another run of the sink may have ended.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-use vatra_protocol::NodeKey;
+use vatra_protocol::{NodeKey, WallMs};
+use vatra_runtime::clock::wall;
 use vatra_site::Standby;
+use vatra_stream::{ResumePoint, Start};
 
 use super::Subscriptions;
 use crate::sink_trust::Kind;
 
 /// Time after which a repair begins although a sibling may still be delivering. It doubles with each such repair.
 const ABSENCE_REPAIR_DELAY: Duration = Duration::from_secs(60);
+/// Time before a sibling's absence from which people hear of restorations again, in milliseconds. It covers a backlog of
+/// retractions that the sibling was still sending.
+const RESTORATION_DOUBT_MS: u64 = 5 * 60_000;
 /// Interval at which the offer of the stored entries is updated.
 const STORED_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -88,6 +95,38 @@ impl RepairSchedule {
 }
 
 impl Subscriptions {
+    /// Puts the start of a replay into `due` whenever the sink `name`, which people read, needs a repair.
+    ///
+    /// Repetitions annoy people, so there is one repair for each disturbance, once every sibling is back.
+    pub(super) async fn schedule_repairs_for_people(
+        &self,
+        name: &str,
+        due: &Mutex<Option<Start>>,
+    ) -> Infallible {
+        let mut schedule = RepairSchedule::default();
+        let mut settled_at = wall();
+        let mut needs_repair = false;
+
+        loop {
+            let standbys = self.context.site().standbys(name);
+            match schedule.decide(&standbys, Instant::now()) {
+                Decision::Repair => needs_repair = true,
+                Decision::Wait => {}
+                Decision::Settle(_) if !needs_repair => settled_at = wall(),
+                Decision::Settle(_) => {
+                    // The sink reports a store that cannot be read, and the next round tries again.
+                    let since = WallMs(settled_at.0.saturating_sub(RESTORATION_DOUBT_MS));
+                    if let Ok(point) = self.point_before(Some(since)).await {
+                        let cursor = ResumePoint::Cursor(self.catalog.cursor(point.position));
+                        due.lock().get_or_insert(Start::After(cursor));
+                        needs_repair = false;
+                    }
+                }
+            }
+            sleep(STORED_INTERVAL).await;
+        }
+    }
+
     /// Keeps the siblings informed of the entries that this node stores, while the site has sinks. Never returns.
     pub(super) async fn offer_stored(self: Arc<Self>) {
         let site = self.context.site();

@@ -177,12 +177,13 @@ impl Subscriptions {
             failing,
             dead_letters,
             parked,
+            dropped,
             ..
         } = report(sink);
         let failing = if summary.audit {
             self.context.audit().sink_failures().get(name).cloned()
         } else {
-            failing.or(parked)
+            failing.or(dropped).or(parked)
         };
 
         let undeliverable = obstacle.is_some();

@@ -232,7 +232,7 @@ impl SinkTask<'_> {
     }
 
     async fn deliver_from(&self, start: &Start) -> anyhow::Result<SinkStopReason> {
-        let mut sink = self.guarded_sink()?;
+        let sink = self.guarded_sink()?;
         if self.config.attention.is_some() {
             let paging = self.subscriptions.run_pager(
                 self.name,
@@ -254,15 +254,42 @@ impl SinkTask<'_> {
             events = events.after_failover();
         }
 
-        // People are better served by a stale message than by a repeated one, so all that they get is settled at once.
         if sink.is_for_people() {
-            *self.sibling_stores.lock() = Some(Vec::new());
-        } else {
-            sink = sink.with_repairs(self.repairs()?);
+            return self.deliver_to_people(sink, events).await;
         }
 
+        let sink = sink.with_repairs(self.repairs()?);
         let Err(reason) = sink.deliver(events, &self.progress).await;
         Ok(reason)
+    }
+
+    async fn deliver_to_people(
+        &self,
+        sink: Sink,
+        events: vatra_stream::Subscription,
+    ) -> anyhow::Result<SinkStopReason> {
+        // People are better served by a stale edit than by a repeated one, so all that they get is settled at once.
+        *self.sibling_stores.lock() = Some(Vec::new());
+
+        let due = Arc::new(Mutex::new(None));
+        let sink = sink.with_repairs({
+            let due = due.clone();
+            let reader = self.reader.clone();
+            let filter = self.filter()?;
+            move || {
+                let start = due.lock().take()?;
+                Some(
+                    reader
+                        .subscribe_sink(&start, filter.clone())
+                        .after_failover(),
+                )
+            }
+        });
+
+        tokio::select! {
+            Err(reason) = sink.deliver(events, &self.progress) => Ok(reason),
+            never = self.subscriptions.schedule_repairs_for_people(self.name, &due) => match never {},
+        }
     }
 
     /// Returns the function that opens the replay for a repair, whenever one is due.

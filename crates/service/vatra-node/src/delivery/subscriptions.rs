@@ -463,6 +463,7 @@ impl Subscriptions {
                 SubscriptionAction::Discard { withdrawals } => {
                     let mut report = report(known);
                     report.failing = None;
+                    report.dropped = None;
                     report
                         .dead_letters
                         .retain(|_, failure| failure.withdrawal.is_some() && !withdrawals);
@@ -599,7 +600,10 @@ impl Subscriptions {
     }
 
     /// Returns the stream point just before `since`, or the start of the stream if `since` is `None`.
-    async fn point_before(&self, since: Option<WallMs>) -> Result<StreamPoint, ServiceError> {
+    pub(super) async fn point_before(
+        &self,
+        since: Option<WallMs>,
+    ) -> Result<StreamPoint, ServiceError> {
         let Some(since) = since else {
             return Ok(StreamPoint::default());
         };

@@ -29,8 +29,14 @@ pub(crate) struct Turn {
     pub(super) open_pages: Mutex<PagerReport>,
     /// The messages that the receiver has accepted from any node.
     pub(super) accepted: AcceptedMessages,
-    /// The report whose keys were last added to them.
-    learned_report: Mutex<String>,
+    learned: Mutex<LearnedReport>,
+}
+
+/// The report whose keys were last added to [`Turn::accepted`].
+#[derive(Debug, Default)]
+struct LearnedReport {
+    json: String,
+    keys: String,
 }
 
 #[derive(Debug, Default)]
@@ -75,18 +81,18 @@ impl Turn {
 
     /// Remembers the messages that were accepted according to the report of `sink`.
     pub(super) fn learn_from(&self, sink: &Subscription) {
-        let mut learned = self.learned_report.lock();
-        if *learned != sink.report {
-            self.accepted.merge(&Handover::of(sink).accepted);
-            learned.clone_from(&sink.report);
+        let mut learned = self.learned.lock();
+        if learned.json != sink.report {
+            learned.json.clone_from(&sink.report);
+            learned.keys = Handover::of(sink).accepted;
+            self.accepted.merge(&learned.keys);
         }
     }
 
     /// Returns the accepted messages if `sink`, in its next generation, has kept their keys. A replay drops them.
     pub(super) fn accepted_for(&self, sink: &Subscription) -> Option<AcceptedMessages> {
         let keys = Handover::of(sink).accepted;
-        let is_kept =
-            !keys.is_empty() && self.learned_report.lock().contains(&format!("\"{keys}\""));
+        let is_kept = !keys.is_empty() && self.learned.lock().keys == keys;
         is_kept.then(|| self.accepted.clone())
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
-use vatra_api_types::{Failure, Finding, Issue, NamedSubscription, SinkStatus};
+use vatra_api_types::{Failure, Finding, Issue, NamedSubscription, SinkKind, SinkStatus};
 use vatra_config::layout::SITE_STATE_FILE;
 use vatra_protocol::WallMs;
 
@@ -161,7 +161,11 @@ fn failing_finding(name: &str, sink: &SinkStatus) -> Option<Finding> {
     let Failure { reason, since, .. } = sink.failing.as_ref()?;
     if !sink.undeliverable {
         let message = format!("sink {name} cannot deliver to {}: {reason}", sink.receiver);
-        let remedy = "fix the receiver; no events are lost. To retry immediately, run";
+        let remedy = if sink.kind == SinkKind::Email {
+            "fix the relay or the mailbox; mail waits unless it is reported as dropped. To retry immediately, run"
+        } else {
+            "fix the receiver; no events are lost. To retry immediately, run"
+        };
         let warning = resumable_warning(name, Code::SinkFailing, message, remedy);
         return Some(warning.since(Some(*since)));
     }

@@ -72,6 +72,8 @@ pub(crate) struct Receiver {
 pub(crate) struct State {
     pub(crate) behaviour: Behaviour,
     pub(crate) messages: Vec<Message>,
+    /// The mailboxes that the relay rejects permanently.
+    pub(crate) unknown_mailboxes: Vec<&'static str>,
     paused_until: Instant,
 }
 
@@ -105,6 +107,7 @@ impl Receiver {
         let state = State {
             behaviour,
             messages: Vec::new(),
+            unknown_mailboxes: Vec::new(),
             paused_until: Instant::now(),
         };
         let receiver = Receiver {
@@ -207,6 +210,8 @@ impl Receiver {
                 };
                 if self.is_limiting() || (behaviour.is_selective && mailbox == ABSENT) {
                     reply = "452 try again later\r\n";
+                } else if self.state().unknown_mailboxes.contains(&mailbox) {
+                    reply = "550 unknown user\r\n";
                 }
             } else if command.starts_with("DATA") {
                 connection.write_all(b"354 continue\r\n").await?;
@@ -266,7 +271,8 @@ impl Message {
     fn new(record: &str, headline: &str) -> Message {
         Message {
             at: wall(),
-            record: record.parse().unwrap(),
+            // A page is in a thread of its own.
+            record: record.parse().unwrap_or(RecordId([0; 16])),
             mailbox: DESK,
             id: None,
             headline: headline.to_owned(),

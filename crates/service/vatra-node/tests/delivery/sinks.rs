@@ -1,6 +1,6 @@
 //! One history for each rule of sinks that random ones reach rarely, or judge loosely.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -475,5 +475,119 @@ fn successor_tells_people_of_alerts_that_a_short_quarantine_has_withdrawn() {
         federation.isolate(first);
         node.admin().release_origin(&admin(), "LT").await.unwrap();
         chat.expect(60, &alerts, "MODERATE").await;
+    });
+}
+
+#[test]
+fn people_learn_of_a_release_after_an_isolated_node_has_kept_retracting() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let mail = federation.add_sink(Kind::Mail, PROMPT).await;
+        let since = Some(wall());
+        let alerts = federation.publish(20, json!({})).await;
+        mail.expect(10, &alerts, "SEVERE").await;
+        advance(2).await;
+
+        mail.state().behaviour = SLOW;
+        let first = federation.deliverer(Kind::Mail).unwrap();
+        let node = federation.node((first + 1) % 3);
+        node.admin()
+            .quarantine(&admin(), "LT", None, since)
+            .await
+            .unwrap();
+        advance(1).await;
+        federation.isolate(first);
+        node.admin().release_origin(&admin(), "LT").await.unwrap();
+        advance(20).await;
+
+        let is_any_retracted = || {
+            let mut ids = BTreeSet::new();
+            let mut last_headlines = BTreeMap::new();
+            for message in mail.state().messages.clone() {
+                if message.mailbox == DESK && ids.insert(message.id) {
+                    last_headlines.insert(message.record, message.headline);
+                }
+            }
+            last_headlines.values().any(|it| it.contains("RETRACTED"))
+        };
+
+        federation.crash(first).await;
+        federation.heal().await;
+        within(40, || {
+            ensure!(!is_any_retracted(), "an alert stays retracted");
+            Ok(())
+        })
+        .await;
+    });
+}
+
+#[test]
+fn rejected_mailbox_is_reported_until_it_accepts_a_mail() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let mail = federation.add_sink(Kind::Mail, PROMPT).await;
+
+        // A relay that rejects everybody says nothing about a mailbox, so the mail is kept.
+        mail.state().unknown_mailboxes = vec![ABSENT, DESK];
+        let alerts = federation.publish(1, json!({})).await;
+        advance(5).await;
+        mail.state().unknown_mailboxes = vec![ABSENT];
+        mail.expect(10, &alerts, "SEVERE").await;
+
+        federation.restart_deliverer(Kind::Mail).await;
+        let finding = federation.finding(FindingCode::SinkFailing).await.unwrap();
+        assert!(
+            finding.contains(&format!("dropped mail for {ABSENT}")),
+            "{finding}"
+        );
+
+        mail.state().unknown_mailboxes.clear();
+        federation.publish(1, json!({})).await;
+        within(10, || check_nothing_is_reported(&federation)).await;
+    });
+}
+
+#[test]
+fn page_for_a_full_mailbox_is_reported_and_not_repeated_to_others() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let mail = Receiver::start(Kind::Mail, SELECTIVE).await;
+        let mut config = mail.config();
+        config["attention"] = json!({"escalate_seconds": 600});
+        federation.subscribe("pager", json!({"sink": config})).await;
+        advance(2).await;
+
+        federation.publish(1, json!({})).await;
+        advance(110).await;
+        assert_eq!((mail.count(DESK), mail.count(ABSENT)), (1, 0));
+
+        let finding = federation.finding(FindingCode::PagerStopped).await.unwrap();
+        assert!(
+            finding.contains(&format!("dropped mail for {ABSENT}")),
+            "{finding}"
+        );
+
+        mail.state().behaviour = PROMPT;
+        federation.publish(1, json!({})).await;
+        within(10, || check_nothing_is_reported(&federation)).await;
+    });
+}
+
+#[test]
+fn resume_does_not_repeat_a_long_backlog_to_the_mailboxes_that_have_it() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let mail = federation.add_sink(Kind::Mail, SELECTIVE).await;
+
+        // The report has room for only 256 keys.
+        federation.publish(130, json!({})).await;
+        federation.publish(130, json!({})).await;
+        advance(5).await;
+
+        mail.state().behaviour = PROMPT;
+        control(&federation, Kind::Mail, SubscriptionAction::Resume).await;
+        within(30, || check_nothing_is_reported(&federation)).await;
+        advance(2).await;
+        assert_eq!((mail.count(DESK), mail.count(ABSENT)), (260, 260));
     });
 }

@@ -13,17 +13,26 @@ pub(super) struct Repair {
     next: Option<Arc<EncodedEvent>>,
     /// The records that have had an event since the repair began. They need no other, and `next` may be older.
     current: BTreeSet<RecordId>,
+    is_for_people: bool,
+    is_repeating: bool,
     is_complete: bool,
 }
 
 impl Repair {
-    pub(super) fn new(replay: Subscription) -> Repair {
+    pub(super) fn new(replay: Subscription, is_for_people: bool) -> Repair {
         Repair {
             replay: replay.without_lag_timeout(),
             next: None,
             current: BTreeSet::new(),
+            is_for_people,
+            is_repeating: false,
             is_complete: false,
         }
+    }
+
+    /// Returns whether the last item came from the replay.
+    pub(super) fn is_repeating(&self) -> bool {
+        self.is_repeating
     }
 
     /// Returns the next item of `subscription` or, if it has none, the next repeated event.
@@ -31,6 +40,7 @@ impl Repair {
         &mut self,
         subscription: &mut Subscription,
     ) -> Result<Option<Item>, StreamError> {
+        self.is_repeating = false;
         loop {
             if let Some(item) = subscription.next_stored().await? {
                 if let Item::Event(event) = &item {
@@ -42,6 +52,7 @@ impl Repair {
             if let Some(event) = self.next.take().filter(|event| self.is_needed(event)) {
                 // Every event has the present state of its record.
                 self.current.extend(event.record());
+                self.is_repeating = true;
                 return Ok(Some(Item::Event(event)));
             }
 
@@ -64,14 +75,18 @@ impl Repair {
     }
 
     fn is_needed(&self, event: &EncodedEvent) -> bool {
-        // A record that has only been created has no older state.
         let change = event.delivered_type().and_then(|it| it.change);
-        let is_creation = matches!(
-            change,
-            Some(EventType::AlertCreated | EventType::ContactCreated)
-        );
+        let may_correct = if self.is_for_people {
+            !change.is_some_and(EventType::is_retraction)
+        } else {
+            // A record that has only been created has no older state.
+            !matches!(
+                change,
+                Some(EventType::AlertCreated | EventType::ContactCreated)
+            )
+        };
 
-        !is_creation
+        may_correct
             && !is_undone_removal(event, &self.replay)
             && event.record().is_some_and(|it| !self.current.contains(&it))
     }

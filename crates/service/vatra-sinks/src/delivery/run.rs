@@ -77,8 +77,13 @@ impl<'a> Run<'a> {
 
     pub(super) async fn deliver(mut self) -> Result<Infallible, SinkStopReason> {
         loop {
-            if self.repair.is_none() {
-                self.repair = (self.sink.next_repair)().map(Repair::new);
+            // A repair would make news of the restorations that every run reads again.
+            let is_for_people = self.sink.is_for_people;
+            let must_wait =
+                is_for_people && self.subscription.position() < self.subscription.opened_at();
+            if self.repair.is_none() && !must_wait {
+                let replay = (self.sink.next_repair)();
+                self.repair = replay.map(|replay| Repair::new(replay, is_for_people));
             }
 
             match self.letters.next_due_at() {
@@ -127,7 +132,7 @@ impl<'a> Run<'a> {
 
             if let Item::Event(event) = item
                 && let Some(mut message) = self.sink.message(&event)
-                && (!self.sink.is_for_people || self.is_news(&message))
+                && (!self.sink.is_for_people || self.is_news(&mut message).await?)
             {
                 self.look_up_retractions(&mut message).await?;
                 batch.push(message);
@@ -137,12 +142,26 @@ impl<'a> Run<'a> {
     }
 
     /// Returns whether a person should be notified. Bulk alerts are left out, because one import can create thousands.
-    fn is_news(&self, message: &Message) -> bool {
+    async fn is_news(&self, message: &mut Message) -> Result<bool, StreamError> {
         let event = &message.encoded;
+        if event.is_precaution() || event.class() == Some(Class::Bulk) {
+            return Ok(false);
+        }
+
+        // A new event takes the place of the repeated one, so it is sent even if it is a minor edit.
+        if let Some(repair) = &self.repair {
+            self.look_up_retractions(message).await?;
+            if message.was_retracted {
+                message.repaired_at = Some(wall());
+                return Ok(true);
+            }
+            if repair.is_repeating() {
+                return Ok(false);
+            }
+        }
 
         // Of a restoration, a successor gets only the notice, which changes nothing in the record.
-        let is_notable = message.is_notable || self.sink.accepted.is_retracted(message.record);
-        is_notable && !event.is_precaution() && event.class() != Some(Class::Bulk)
+        Ok(message.is_notable || self.sink.accepted.is_retracted(message.record))
     }
 
     /// Sets [`Message::was_retracted`], unless nothing depends on it.
@@ -395,6 +414,7 @@ impl<'a> Run<'a> {
         );
         self.progress.send_modify(|progress| {
             progress.is_sending = false;
+            self.sink.report_dropped_mail(&mut progress.report);
             if is_success {
                 progress.delivered += batch.len() as u64;
             }

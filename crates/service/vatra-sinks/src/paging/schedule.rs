@@ -847,6 +847,7 @@ mod tests {
     fn after_failover(schedule: &Schedule) -> Schedule {
         let report = PagerReport {
             failing: None,
+            dropped: None,
             pages: schedule.saved(32),
             informed: schedule.recently_informed(32),
         };
