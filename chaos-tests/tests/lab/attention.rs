@@ -3,7 +3,7 @@
 mod alarm_pages;
 mod alarms;
 mod night;
-mod paging;
+pub(crate) mod paging;
 mod storm;
 
 use std::fs;

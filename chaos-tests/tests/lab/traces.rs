@@ -5,7 +5,9 @@ use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Lab, LabConfig, Topology, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
+use vatra_protocol::WallMs;
 
+use crate::attention::paging::now;
 use crate::site_lab::SECONDS_MAX;
 use crate::sources::server::Server;
 
@@ -117,6 +119,22 @@ fn record_is_followed_from_request_or_poll_to_delivery() -> Result<()> {
     )?;
     wait_for_steps(&lab, LT, &imported, &at_receiver)?;
 
+    // A parser keeps only one value of a repeated key, so a line with one would shrink.
+    for node in lab.nodes() {
+        for line in node
+            .log()?
+            .split_inclusive('\n')
+            .filter(|line| line.ends_with('\n'))
+        {
+            let parsed = serde_json::from_str::<Value>(line)?.to_string();
+            assert_eq!(
+                parsed.matches("\":").count(),
+                line.matches("\":").count(),
+                "{line}"
+            );
+        }
+    }
+
     for secret in [MARKER, &uuid, lab.client(UA).token()] {
         assert_not_logged(&lab, secret)?;
     }
@@ -149,4 +167,71 @@ fn sealed_record_is_followed_by_its_entry_and_its_id_is_not_logged() -> Result<(
 
     assert_not_logged(&lab, &id)?;
     assert_not_logged(&lab, MARKER)
+}
+
+#[test]
+fn recipe_in_the_manual_shows_who_was_paged() -> Result<()> {
+    let lab = lab()?;
+    let officer = text(&lab.json(UA, "contact add --name Olena")?, "id");
+    let shift = json!({"id": "a", "person": "Olena", "from": WallMs(now().0 - 60_000), "to": now().plus(3_600_000)});
+    let desk = json!({"name": "Desk", "tlp": "green", "shifts": [shift]});
+    lab.client(UA)
+        .post("/api/v1/contacts", &desk)?
+        .expect_status(201)?;
+
+    let gateway = Receiver::start()?;
+    gateway.respond_with(|_| 503);
+    let recipients = lab.write("recipients", "Olena = +15550101")?;
+    let url = text(&gateway.sink(), "url");
+    let add = format!(
+        "sink add webhook sms --attention urgent --url {url} --allow-private --recipients-file {recipients}"
+    );
+    lab.wait_until(SECONDS_MAX, "the pager", || {
+        lab.json(UA, &add).map(|_| true)
+    })?;
+
+    let siem = Receiver::start()?;
+    siem.respond_with(|_| 403);
+    siem.subscribe(lab.client(UA), "siem", &[])?;
+    let draft = json!({"kind": "outage", "severity": "extreme", "sectors": ["energy"], "tlp": "green", "title": MARKER});
+    let alert = lab.client(LT).publish(&draft)?.id;
+
+    let manual =
+        include_str!("../../../docs/operations/troubleshooting.md").replace("\"$ALERT\"", &alert);
+    let commands = Vec::from_iter(manual.lines().filter_map(|line| {
+        let (options, _) = line
+            .strip_prefix("vatra audit list")?
+            .split_once(" --dir")?;
+        Some(format!("audit list{options}"))
+    }));
+    let expect = |command: &str, row: &str| {
+        lab.wait_until(SECONDS_MAX, row, || {
+            let table = lab.run(UA, command)?.stdout;
+            anyhow::ensure!(
+                Vec::from_iter(table.split_whitespace())
+                    .join(" ")
+                    .contains(row),
+                "{table}"
+            );
+            Ok(true)
+        })
+    };
+
+    expect(
+        &commands[0],
+        &format!("sink sms openPage failed duty=primary contact={officer} status=503"),
+    )?;
+    gateway.respond_with(|_| 200);
+    expect(
+        &commands[0],
+        &format!("sink sms openPage done duty=primary contact={officer} status=200"),
+    )?;
+    expect(&commands[1], "sink siem deliver rejected status=403")?;
+    expect(&commands[2], "sink sms sinkFailure ended")?;
+
+    let lines = lab.json(UA, "audit list --actor sms")?.to_string();
+    for content in [MARKER, "Olena", "+1555"] {
+        assert!(!lines.contains(content), "{lines}");
+    }
+    Ok(())
 }

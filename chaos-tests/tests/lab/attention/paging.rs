@@ -158,7 +158,7 @@ impl Gateway {
     }
 }
 
-pub(super) fn now() -> WallMs {
+pub(crate) fn now() -> WallMs {
     let elapsed = UNIX_EPOCH.elapsed().unwrap_or_default();
     WallMs(elapsed.as_millis().try_into().unwrap_or_default())
 }

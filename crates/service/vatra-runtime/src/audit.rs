@@ -42,7 +42,7 @@ const FILES_MAX: usize = 32;
 /// Minimum time for which a line is kept, however large the log grows: 180 days.
 const RETENTION_MS: u64 = 180 * 24 * 3_600_000;
 /// Maximum number of subjects per line. An event with more subjects is split across several lines.
-const SUBJECTS_MAX: usize = 64;
+pub const SUBJECTS_MAX: usize = 64;
 
 /// One line of the audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -26,6 +26,7 @@ use crate::accepted::AcceptedMessages;
 use crate::config::{SinkConfig, SinkKind};
 use crate::connect::Endpoint;
 use crate::email::Email;
+use crate::evidence::{Evidence, Recorder, Reply, Subject};
 use crate::message::{Envelope, Message, SendError, SizeLimits};
 use crate::nats::Nats;
 use crate::syslog;
@@ -147,6 +148,7 @@ pub struct Sink {
     is_for_people: bool,
     node: String,
     accepted: AcceptedMessages,
+    pub(crate) recorder: Recorder,
     on_sent: Box<dyn Fn(RecordId, Tlp) + Send + Sync>,
     on_attempt: Box<dyn Fn(Attempt) + Send + Sync>,
     is_permitted: Box<dyn Fn() -> bool + Send + Sync>,
@@ -175,6 +177,7 @@ impl Sink {
                 || config.preset == Some(SinkPreset::Slack),
             node: node.to_owned(),
             accepted: AcceptedMessages::default(),
+            recorder: Recorder::new(drop),
             on_sent: Box::new(|_, _| ()),
             on_attempt: Box::new(|_| ()),
             is_permitted: Box::new(|| true),
@@ -210,6 +213,16 @@ impl Sink {
     pub fn on_sent(self, on_sent: impl Fn(RecordId, Tlp) + Send + Sync + 'static) -> Sink {
         Sink {
             on_sent: Box::new(on_sent),
+            ..self
+        }
+    }
+
+    /// Sets a function to call with the result of each page, each urgent event and each record that is set aside, and at
+    /// the start and end of a failure. A retry with the same result does not call it, nor does a line of the audit log.
+    #[must_use]
+    pub fn on_evidence(self, write: impl Fn(Evidence) + Send + Sync + 'static) -> Sink {
+        Sink {
+            recorder: Recorder::new(write),
             ..self
         }
     }
@@ -258,16 +271,31 @@ impl Sink {
     pub(crate) async fn send_page(
         &mut self,
         page: &Envelope,
+        subject: Subject,
         disclosed: Option<(RecordId, Tlp)>,
     ) -> Result<(), String> {
         if !(self.is_permitted)() {
             return Err("the sink may no longer deliver".to_owned());
         }
-        if let Some((alert, label)) = disclosed {
+        if let Some((alert, label)) = disclosed
+            && !self.recorder.is_retry(&subject)
+        {
             (self.on_sent)(alert, label);
         }
 
-        self.attempt(&[page]).await
+        let result = self.attempt(&[page]).await;
+        let reply = self.reply();
+        self.recorder
+            .record(subject, reply.verdict(result.is_ok()), reply);
+        result
+    }
+
+    pub(crate) fn reply(&self) -> Reply {
+        match &self.transport {
+            Transport::Webhook(webhook) => webhook.reply,
+            Transport::Email(email) => email.reply,
+            Transport::Syslog(_) | Transport::Nats(_) => Reply::default(),
+        }
     }
 
     /// Makes one attempt to send events that are not about a record. Only syslog takes more than the first.
@@ -285,10 +313,9 @@ impl Sink {
         };
 
         // A sibling would meet the same full mailbox, and page the others again.
-        let is_partial = matches!(&self.transport, Transport::Email(it) if it.is_unfinished(first));
         (self.on_attempt)(Attempt {
             started,
-            is_success: result.is_ok() || is_partial,
+            is_success: result.is_ok() || self.reply().is_partial,
         });
 
         result.map_err(|error| error.reason().to_owned())

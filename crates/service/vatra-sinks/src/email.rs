@@ -16,6 +16,7 @@ use crate::config::SinkConfig;
 use crate::connect::Endpoint;
 use crate::defang::defang;
 use crate::delivery::{Failure, Report, failure_of, in_time};
+use crate::evidence::Reply;
 use crate::message::{Message, SendError};
 
 /// Time after which a mailbox that the relay keeps deferring counts as rejected, if others get their mail.
@@ -29,6 +30,7 @@ pub(crate) struct Email {
     relay: Relay,
     from: Mailbox,
     to: Vec<Mailbox>,
+    pub(crate) reply: Reply,
     deferrals: Deferrals,
     /// The mailboxes for which this run has finished a mail, with the reason if it has given the last one up.
     outcomes: BTreeMap<String, Option<Failure>>,
@@ -89,6 +91,7 @@ impl Email {
             relay: Relay::new(config, endpoint)?,
             from,
             to,
+            reply: Reply::default(),
             deferrals: Deferrals::default(),
             outcomes: BTreeMap::new(),
             unfinished_pages: BTreeMap::new(),
@@ -143,11 +146,6 @@ impl Email {
         result
     }
 
-    /// Returns whether only some recipients have `page`.
-    pub(crate) fn is_unfinished(&self, page: &crate::message::Envelope) -> bool {
-        self.unfinished_pages.contains_key(page.attribute("id"))
-    }
-
     /// Sets [`Report::dropped`]. What an earlier run has reported stays until this one has finished a mail.
     pub(crate) fn report_dropped(&self, report: &mut Report) {
         if !self.outcomes.is_empty() {
@@ -177,6 +175,11 @@ impl Email {
         only: Option<&str>,
         served: &mut BTreeSet<String>,
     ) -> Result<(), SendError> {
+        self.reply = Reply {
+            status: None,
+            is_partial: !served.is_empty(),
+        };
+
         let mut session = self.relay.session();
         let mut accepted = Vec::new();
         let mut deferred = Vec::new();
@@ -191,6 +194,7 @@ impl Email {
             let Err(error) = session.send(&envelope, mail).await? else {
                 served.insert(mailbox.clone());
                 self.outcomes.insert(mailbox.clone(), None);
+                self.reply.is_partial = true;
                 accepted.push(mailbox);
                 continue;
             };
@@ -198,6 +202,9 @@ impl Email {
             deferred.push(mailbox.clone());
             failures.push((mailbox, error));
         }
+
+        self.reply.status = session.status;
+        self.reply.is_partial &= !failures.is_empty();
         session.close().await;
         self.deferrals.record(&accepted, &deferred, Instant::now());
 

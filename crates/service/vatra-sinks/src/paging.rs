@@ -19,9 +19,10 @@ use vatra_stream::clock::wall;
 pub use self::closing::{Closing, Outcome, PagedItem};
 use self::content::Composer;
 pub(crate) use self::recipients::check_policy;
-use self::recipients::{BOTH, recipients};
+use self::recipients::{BOTH, Recipient, recipients};
 pub use self::schedule::OpenPages;
 use self::schedule::{Action, Informed, Notice, Page, Schedule};
+use crate::evidence::Subject;
 use crate::{Report, Sink, SinkConfig};
 
 /// Maximum number of pages in a report, which must fit into the site's state. The others are opened again after a
@@ -102,7 +103,7 @@ impl Pager {
     /// Creates the pager of a sink that has [`SinkConfig::attention`], and continues the pages of `saved`.
     #[must_use]
     pub fn new(
-        sink: Sink,
+        mut sink: Sink,
         config: SinkConfig,
         origin: Origin,
         console_url: String,
@@ -114,6 +115,10 @@ impl Pager {
             .map_or(1, |policy| policy.escalate_seconds);
         let mut schedule = Schedule::new(u64::from(seconds) * 1000, saved.pages);
         schedule.informed = saved.informed;
+
+        if saved.failing.is_some() {
+            sink.recorder.inherit_failure();
+        }
 
         // A failure lasts until the page is delivered, whichever node tries.
         let errors = Report {
@@ -205,9 +210,10 @@ impl Pager {
 
         // An earlier failure is over, so a new one must be reported even if that has been cleared.
         if !self.schedule.has_failures() {
-            self.errors.failing = None;
+            self.end_failure();
         }
 
+        let config = &self.composer.config;
         let mut recipients = recipients(config, &desk, notice.duties);
         for earlier in self.schedule.earlier_recipients(&notice, config) {
             if recipients.iter().all(|it| it.address != earlier.address) {
@@ -232,11 +238,9 @@ impl Pager {
                 continue;
             }
 
-            match self
-                .sink
-                .send_page(&event, self.composer.disclosed(&notice))
-                .await
-            {
+            let subject = audit_subject(&id, &notice, &recipient);
+            let disclosed = self.composer.disclosed(&notice);
+            match self.sink.send_page(&event, subject, disclosed).await {
                 Ok(()) => {
                     page.accepted.push(id);
                     if page.paged.iter().all(|it| it.address != recipient.address) {
@@ -245,6 +249,7 @@ impl Pager {
                 }
                 Err(reason) => {
                     is_delivered = false;
+                    self.sink.recorder.start_failure(self.sink.reply());
                     if self.errors.record_failure(&reason) {
                         tracing::error!(reason, "failed to deliver a page");
                     }
@@ -255,7 +260,7 @@ impl Pager {
         self.sink.report_dropped_mail(&mut self.errors);
         self.schedule.finish(&notice, is_delivered, wall());
         if is_delivered && !self.schedule.has_failures() {
-            self.errors.failing = None;
+            self.end_failure();
         }
 
         true
@@ -286,7 +291,8 @@ impl Pager {
         let mut results = Vec::new();
         for recipient in recipients(&self.composer.config, desk, BOTH) {
             let event = self.composer.compose(&notice, &recipient, wall());
-            let error = self.sink.send_page(&event, None).await.err();
+            let subject = audit_subject(event.attribute("id"), &notice, &recipient);
+            let error = self.sink.send_page(&event, subject, None).await.err();
             results.push(TestPage {
                 duty: recipient.officer.duty,
                 person: recipient.person,
@@ -297,7 +303,7 @@ impl Pager {
 
         self.sink.report_dropped_mail(&mut self.errors);
         if !self.schedule.has_failures() && results.iter().all(|it| it.error.is_none()) {
-            self.errors.failing = None;
+            self.end_failure();
         }
         results
     }
@@ -311,6 +317,36 @@ impl Pager {
             pages: self.schedule.saved(SAVED_PAGES_MAX),
             informed: self.schedule.recently_informed(SAVED_ALERTS_MAX),
         }
+    }
+
+    fn end_failure(&mut self) {
+        self.errors.failing = None;
+        self.sink.recorder.end_failure();
+    }
+}
+
+/// Describes the event `id`, which tells `recipient` of `notice`.
+fn audit_subject(id: &str, notice: &Notice, recipient: &Recipient) -> Subject {
+    let action = match notice.action {
+        Action::Opened => "openPage",
+        Action::Escalated => "escalatePage",
+        Action::Closed => "closePage",
+        Action::Test => "testPage",
+    };
+
+    let mut details = vec![format!("duty={}", recipient.officer.duty.as_str())];
+    if let Some(contact) = recipient.officer.contact {
+        details.push(format!("contact={contact}"));
+    }
+    if recipient.is_default {
+        details.push("address=default".to_owned());
+    }
+
+    Subject {
+        key: id.to_owned(),
+        action,
+        details,
+        records: notice.alerts.clone(),
     }
 }
 

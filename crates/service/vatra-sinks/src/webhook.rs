@@ -14,6 +14,7 @@ use vatra_stream::clock::wall;
 use self::client::HttpClient;
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;
+use crate::evidence::Reply;
 use crate::message::{Envelope, SendError};
 use crate::template::Template;
 
@@ -133,6 +134,7 @@ pub(crate) struct Webhook {
     template: Option<Template>,
     keys: Vec<Key>,
     binary: bool,
+    pub(crate) reply: Reply,
 }
 
 impl Webhook {
@@ -168,13 +170,18 @@ impl Webhook {
             template: Template::new(config, node)?,
             keys,
             binary: config.binary,
+            reply: Reply::default(),
         })
     }
 
     pub(crate) async fn send(&mut self, message: &Envelope) -> Result<(), SendError> {
+        self.reply = Reply::default();
         let (body, media_type) = self.body(message)?;
         let headers = self.headers(message, &body, media_type)?;
-        outcome(self.client.post(&headers, &body).await?)
+
+        let status = self.client.post(&headers, &body).await?;
+        self.reply.status = Some(status.as_u16());
+        outcome(status)
     }
 
     fn headers(

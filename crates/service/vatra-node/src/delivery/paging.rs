@@ -73,6 +73,16 @@ impl Subscriptions {
                 unfinished_read = None;
             }
 
+            if read_failure.is_none() {
+                match &result {
+                    Ok(Ok(_)) => {}
+                    Ok(Err(error)) => {
+                        tracing::error!(%error, "pager failed to read the attention list")
+                    }
+                    Err(_) => tracing::error!("pager timed out reading the attention list"),
+                }
+            }
+
             if let Ok(Ok(current)) = result {
                 desk = current;
                 if read_failure.take().is_some() {

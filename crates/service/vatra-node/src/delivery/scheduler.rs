@@ -81,12 +81,13 @@ impl Subscriptions {
                 let turn = job.turn.clone();
                 let spawn = || match source {
                     Some(source) => {
-                        let span = tracing::warn_span!("source", name = source_name(&name));
+                        let span = tracing::warn_span!("source", source = source_name(&name));
                         let task = poll_source(name.clone(), generation, source.clone(), turn);
                         tasks.spawn(task.instrument(span))
                     }
                     None => {
-                        let span = tracing::warn_span!("sink", name);
+                        // In JSON logs, the key `name` holds the name of the span.
+                        let span = tracing::warn_span!("sink", sink = name);
                         let task =
                             self.clone()
                                 .run_sink(name.clone(), entry, inspection.clone(), turn);

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use vatra_protocol::{Position, RecordId};
-use vatra_runtime::audit::{AuditEvent, is_restricted};
+use vatra_runtime::audit::{AuditClass, AuditEvent, SUBJECTS_MAX, is_restricted};
 use vatra_schema::enums::Tlp;
-use vatra_sinks::Sink;
+use vatra_sinks::{Evidence, Sink};
 use vatra_stream::{
     Backlog, Cursor, CursorError, EncodedEvent, Filter, Item, Receipts, Start, StreamError,
     SubscribeError, Subscription,
@@ -136,21 +136,54 @@ impl RecordReader {
             .subscribe_sink(start, filter, self.caller.clearance())
     }
 
-    /// Makes `sink` audit each restricted record when it sends it, which may be long after the record was read.
+    /// Makes `sink` audit its results, and each restricted record when it sends it, which may be long after it was read.
     pub(crate) fn audit_deliveries(&self, sink: Sink) -> Sink {
         let context = self.catalog.context.clone();
         let actor = self.caller.actor();
+        let audit = move |evidence: Evidence| {
+            for subjects in audit_subjects(&evidence) {
+                let event = AuditEvent {
+                    actor: actor.clone(),
+                    action: evidence.action.to_owned(),
+                    outcome: evidence.outcome,
+                    subjects,
+                };
+                context
+                    .audit()
+                    .record_request(event, AuditClass::Essential, None);
+            }
+        };
 
+        let sink = sink.on_evidence(audit.clone());
         sink.on_sent(move |record: RecordId, label: Tlp| {
             if is_restricted(label) {
-                context.audit().record(AuditEvent::done(
-                    actor.clone(),
-                    "deliver",
-                    vec![record.to_string()],
-                ));
+                audit(Evidence {
+                    action: "deliver",
+                    outcome: "attempted",
+                    details: Vec::new(),
+                    records: vec![record],
+                });
             }
         })
     }
+}
+
+/// Returns the subjects of each line for `evidence`. A search finds single lines, so each one repeats the details.
+fn audit_subjects(evidence: &Evidence) -> Vec<Vec<String>> {
+    if evidence.records.is_empty() {
+        return vec![evidence.details.clone()];
+    }
+
+    let mut lines = Vec::new();
+    for records in evidence
+        .records
+        .chunks(SUBJECTS_MAX - evidence.details.len())
+    {
+        let mut subjects = evidence.details.clone();
+        subjects.extend(records.iter().map(RecordId::to_string));
+        lines.push(subjects);
+    }
+    lines
 }
 
 impl Catalog {

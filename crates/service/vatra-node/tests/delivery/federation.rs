@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use prometheus_client::registry::Registry;
@@ -18,6 +19,7 @@ use vatra_founding::{LabPlan, Topology};
 use vatra_node::records::{NewAlert, OnExisting};
 use vatra_node::{Node, NodeHandle};
 use vatra_protocol::RecordId;
+use vatra_runtime::audit::{self, AuditLine};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_runtime::threads::node_runtime::Platform;
@@ -242,6 +244,23 @@ impl Federation {
         advance(4).await;
     }
 
+    /// Stops the site, and returns what the sink `name` has written to the audit logs, in the order of time.
+    pub(crate) async fn evidence(mut self, name: &str) -> Vec<String> {
+        let mut lines = Vec::new();
+        for index in 0..self.site_size() {
+            self.stop(index).await;
+            lines.extend(final_audit_log(&self.machines[index].dir));
+        }
+
+        lines.retain(|line| line.by == format!("sink {name}"));
+        lines.sort_by_key(|line| line.at);
+        let words = |line: AuditLine| [vec![line.act, line.outcome], line.subjects].concat();
+        lines
+            .into_iter()
+            .map(|line| words(line).join(" "))
+            .collect()
+    }
+
     /// Returns the message of a finding of the first node.
     pub(crate) async fn finding(&self, code: FindingCode) -> Option<String> {
         let diagnosis = self.node(0).admin().diagnose(&admin()).await.unwrap();
@@ -290,4 +309,25 @@ pub(crate) async fn edit(node: &NodeHandle, alert: RecordId, fields: Value) -> b
 pub(crate) async fn view(node: &NodeHandle, alert: RecordId) -> Option<Value> {
     let view = node.reader(&admin()).alert(alert).await.unwrap()?;
     Some(serde_json::from_slice(&view.json).unwrap())
+}
+
+/// Returns the audit log of a node that has stopped. Its writer is a thread, for which paused time does not wait.
+fn final_audit_log(dir: &Path) -> Vec<AuditLine> {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let mut lines = Vec::<AuditLine>::new();
+        for file in audit::files(dir).unwrap_or_default() {
+            let text = fs::read_to_string(file).unwrap();
+            lines.extend(text.lines().flat_map(serde_json::from_str));
+        }
+        if lines.iter().any(|line| line.act == "stop") {
+            return lines;
+        }
+
+        assert!(
+            Instant::now() < deadline,
+            "the log is incomplete: {lines:?}"
+        );
+        std::thread::yield_now();
+    }
 }

@@ -14,7 +14,8 @@ pub struct AuditEvent {
     pub actor: String,
     /// Name of the API operation or command.
     pub action: String,
-    /// `done`, `partly`, `failed`, `forbidden`, or `unknown` if the client did not receive a result.
+    /// `done`, `partly`, `failed`, `forbidden`, or `unknown` if the client did not receive a result. A sink also has
+    /// `attempted`, `rejected`, `started` and `ended`.
     pub outcome: &'static str,
     /// Ids, names and arguments. Never includes record contents.
     pub subjects: Vec<String>,

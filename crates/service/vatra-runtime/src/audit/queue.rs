@@ -200,8 +200,11 @@ impl Queue {
         let account = self.accounts.entry(key).or_default();
 
         // These cannot be repeated without effect, and each occurrence can disclose a record to a different reader.
-        let is_unique = event.outcome == "done"
-            && matches!(&*event.action, "changeLabel" | "deliver" | "publishAlert");
+        let is_unique = match &*event.action {
+            "changeLabel" | "publishAlert" => event.outcome == "done",
+            "deliver" | "openPage" | "escalatePage" | "closePage" => true,
+            _ => false,
+        };
         let repeats = if is_unique {
             1
         } else {

@@ -19,6 +19,7 @@ use super::{
     failure_of, in_time,
 };
 use crate::accepted::Key;
+use crate::evidence::{Subject, Verdict};
 use crate::message::{Message, SendError};
 use crate::syslog;
 
@@ -56,10 +57,14 @@ pub(super) struct Run<'a> {
 
 impl<'a> Run<'a> {
     pub(super) fn new(
-        sink: Sink,
+        mut sink: Sink,
         subscription: Subscription,
         progress: &'a watch::Sender<Progress>,
     ) -> Run<'a> {
+        if progress.borrow().report.failing.is_some() {
+            sink.recorder.inherit_failure();
+        }
+
         Run {
             sink,
             subscription: subscription.without_lag_timeout(),
@@ -201,6 +206,9 @@ impl<'a> Run<'a> {
         }
 
         let report = &self.progress.borrow().report;
+        if report.failing.is_none() {
+            self.sink.recorder.end_failure();
+        }
         self.subscription
             .confirm_all(report.dead_letters.keys().copied());
 
@@ -277,6 +285,11 @@ impl<'a> Run<'a> {
                 break;
             }
 
+            // A rejection may concern only this record, and then has its own line.
+            if !matches!(error, SendError::Rejected(_)) {
+                self.sink.recorder.start_failure(self.sink.reply());
+            }
+
             sleep(BACKOFF.delay(retries)).await;
             retries += 1;
         }
@@ -339,8 +352,11 @@ impl<'a> Run<'a> {
     }
 
     /// Records what the receiver may learn from an attempt, even from one that fails.
-    fn disclose(&self, batch: &[Message]) {
+    fn disclose(&mut self, batch: &[Message]) {
         for message in batch {
+            self.sink
+                .recorder
+                .forget(&Subject::of_record(message.record));
             if message.is_retraction() {
                 self.sink.accepted.set_retracted(message.record, true);
             }
@@ -363,6 +379,7 @@ impl<'a> Run<'a> {
         };
 
         for message in &*batch {
+            self.record_attempt(message, result.is_ok());
             match self.key(message) {
                 Some(key) if result.is_ok() && served_before.is_empty() => {
                     self.sink.accepted.insert(key)
@@ -422,6 +439,19 @@ impl<'a> Run<'a> {
         result
     }
 
+    /// Leaves evidence of an attempt, unless it is routine.
+    fn record_attempt(&mut self, message: &Message, is_success: bool) {
+        let reply = self.sink.reply();
+        let is_urgent = message.encoded.class().is_some_and(Class::is_urgent);
+        let ends_letter = is_success && self.letters.get(message.record).is_some();
+        if is_urgent || ends_letter {
+            let subject = Subject::of_record(message.record);
+            self.sink
+                .recorder
+                .record(subject, reply.verdict(is_success), reply);
+        }
+    }
+
     /// Returns whether a failure may concern only this node. A needless handover would repeat part of the backlog.
     fn may_sibling_help(&self, message: &Message, error: &SendError) -> bool {
         match (error, self.letters.get(message.record)) {
@@ -446,6 +476,15 @@ impl<'a> Run<'a> {
     }
 
     fn set_aside(&mut self, message: &Message, error: &SendError) {
+        let reply = self.sink.reply();
+        let verdict = match error {
+            SendError::Rejected(_) if !reply.is_partial => Verdict::Rejected,
+            _ => reply.verdict(false),
+        };
+        self.sink
+            .recorder
+            .record(Subject::of_record(message.record), verdict, reply);
+
         if self
             .letters
             .insert(message, failure_of(error.reason()))
@@ -482,7 +521,10 @@ impl<'a> Run<'a> {
 
         let started = Instant::now();
         let mut batch = [message];
-        self.disclose(&batch);
+        if !self.sink.recorder.is_retry(&Subject::of_record(record)) {
+            self.disclose(&batch);
+        }
+
         match self.attempt(&mut batch).await {
             Ok(()) => {}
             Err(SendError::Gone) => return Err(SinkStopReason::Gone),

@@ -34,6 +34,8 @@ pub(super) struct Relay {
 pub(super) struct Session<'a> {
     relay: &'a Relay,
     connection: Option<AsyncSmtpConnection>,
+    /// The code of the last refused envelope or, without any, of the first accepted one.
+    pub(super) status: Option<u16>,
 }
 
 impl Relay {
@@ -73,6 +75,7 @@ impl Relay {
         Session {
             relay: self,
             connection: None,
+            status: None,
         }
     }
 
@@ -114,10 +117,15 @@ impl Session<'_> {
             Some(connection) => connection,
             None => self.relay.connect().await?,
         };
-        if let Err(error) = connection.send(envelope, mail).await {
-            return Ok(Err(classify(error)));
-        }
+        let response = match connection.send(envelope, mail).await {
+            Ok(response) => response,
+            Err(error) => {
+                self.status = error.status().map(u16::from);
+                return Ok(Err(classify(error)));
+            }
+        };
 
+        self.status.get_or_insert(response.code().into());
         self.relay.endpoint.confirm();
         self.connection = Some(connection);
         Ok(Ok(()))

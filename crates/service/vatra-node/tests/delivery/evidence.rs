@@ -1,0 +1,94 @@
+//! What deliveries leave in the audit log.
+
+use serde_json::json;
+
+use crate::federation::Federation;
+use crate::receivers::{ABSENT, Behaviour, FILTERED, Kind, Receiver};
+use crate::{advance, in_paused_time};
+
+#[test]
+fn webhook_records_urgent_events_rejections_and_failures_once() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let webhook = federation
+            .add_sink(Kind::Webhook, Behaviour::default())
+            .await;
+        federation.publish(5, json!({"severity": "minor"})).await;
+        advance(1).await;
+
+        webhook.state().behaviour.is_down = true;
+        let urgent = federation.publish(1, json!({})).await[0];
+        advance(6).await;
+
+        webhook.state().behaviour.is_down = false;
+        webhook.state().behaviour.is_selective = true;
+        let rejected = federation
+            .publish(1, json!({"severity": "minor", "body": FILTERED}))
+            .await[0];
+        advance(15).await;
+
+        webhook.state().behaviour.is_selective = false;
+        advance(5).await;
+
+        let expected = [
+            format!("deliver failed status=502 {urgent}"),
+            "sinkFailure started status=502".to_owned(),
+            format!("deliver done status=200 {urgent}"),
+            "sinkFailure ended".to_owned(),
+            format!("deliver rejected status=403 {rejected}"),
+            format!("deliver done status=200 {rejected}"),
+        ];
+        assert_eq!(federation.evidence("webhook").await, expected);
+    });
+}
+
+#[test]
+fn successor_records_the_end_of_a_failure() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(3).await;
+        let webhook = federation
+            .add_sink(Kind::Webhook, Behaviour::default())
+            .await;
+        webhook.state().behaviour.is_down = true;
+        federation.publish(1, json!({"severity": "minor"})).await;
+        advance(15).await;
+
+        webhook.state().behaviour.is_down = false;
+        advance(10).await;
+        assert_eq!(
+            federation.evidence("webhook").await,
+            ["sinkFailure started status=502", "sinkFailure ended"]
+        );
+    });
+}
+
+#[test]
+fn page_that_some_or_all_mailboxes_lack_is_no_success() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let mail = Receiver::start(Kind::Mail, Behaviour::default()).await;
+        let mut config = mail.config();
+        config["attention"] = json!({"escalate_seconds": 600});
+        config["tlp"] = "amber".into();
+        federation.subscribe("pager", json!({"sink": config})).await;
+
+        mail.state().behaviour.is_down = true;
+        let alert = federation
+            .publish(1, json!({"tlp": "amber", "audience": ["UA"]}))
+            .await[0];
+        advance(8).await;
+
+        mail.state().behaviour.is_down = false;
+        mail.state().unknown_mailboxes = vec![ABSENT];
+        advance(20).await;
+
+        let expected = [
+            format!("deliver attempted {alert}"),
+            format!("openPage failed duty=primary address=default {alert}"),
+            "sinkFailure started".to_owned(),
+            format!("openPage partly duty=primary address=default status=550 {alert}"),
+            "sinkFailure ended".to_owned(),
+        ];
+        assert_eq!(federation.evidence("pager").await, expected);
+    });
+}

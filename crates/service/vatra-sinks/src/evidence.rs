@@ -1,0 +1,166 @@
+//! Evidence of deliveries for the audit log, without the repetitions that retries would cause.
+//!
+//! The audit log cannot be erased, so evidence has no text of a record or a receiver, no name and no address.
+
+use std::collections::BTreeMap;
+
+use vatra_protocol::RecordId;
+
+/// Number of failed messages whose retries are recognised. At this limit, each of them is recorded once more.
+const FAILED_MAX: usize = 16_384;
+
+/// What a sink has done, in the terms of the audit log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Evidence {
+    /// `deliver`, `openPage`, `escalatePage`, `closePage`, `testPage` or `sinkFailure`.
+    pub action: &'static str,
+    /// `done`, `partly`, `failed` or `rejected`. A failure of the sink has `started` or `ended`.
+    pub outcome: &'static str,
+    /// The addressee and the receiver's status code, as far as they are known, in the form `name=value`.
+    pub details: Vec<String>,
+    /// The records that the message was about.
+    pub records: Vec<RecordId>,
+}
+
+/// What has become of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Accepted,
+    /// Only some mailboxes have it.
+    Partial,
+    /// It will be retried.
+    Failed,
+    /// It is set aside.
+    Rejected,
+}
+
+/// A message as the audit log describes it.
+pub(crate) struct Subject {
+    /// Identifies the message across its retries. It is not recorded.
+    pub(crate) key: String,
+    pub(crate) action: &'static str,
+    pub(crate) details: Vec<String>,
+    pub(crate) records: Vec<RecordId>,
+}
+
+/// The receiver's reply to the last attempt.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reply {
+    /// The HTTP or SMTP status code, if there was one.
+    pub(crate) status: Option<u16>,
+    /// Whether only some mailboxes have the message.
+    pub(crate) is_partial: bool,
+}
+
+pub(crate) struct Recorder {
+    write: Box<dyn Fn(Evidence) + Send + Sync>,
+    /// The verdicts that were recorded for each message that has not been accepted, by its key.
+    failed: BTreeMap<String, Vec<Verdict>>,
+    is_failing: bool,
+}
+
+impl Subject {
+    pub(crate) fn of_record(record: RecordId) -> Subject {
+        Subject {
+            key: record.to_string(),
+            action: "deliver",
+            details: Vec::new(),
+            records: vec![record],
+        }
+    }
+}
+
+impl Reply {
+    pub(crate) fn verdict(self, is_success: bool) -> Verdict {
+        if self.is_partial {
+            Verdict::Partial
+        } else if is_success {
+            Verdict::Accepted
+        } else {
+            Verdict::Failed
+        }
+    }
+
+    fn detail(self) -> Option<String> {
+        self.status.map(|status| format!("status={status}"))
+    }
+}
+
+impl Recorder {
+    pub(crate) fn new(write: impl Fn(Evidence) + Send + Sync + 'static) -> Recorder {
+        Recorder {
+            write: Box::new(write),
+            failed: BTreeMap::new(),
+            is_failing: false,
+        }
+    }
+
+    /// Returns whether an earlier attempt for `subject` was recorded.
+    pub(crate) fn is_retry(&self, subject: &Subject) -> bool {
+        self.failed.contains_key(&subject.key)
+    }
+
+    /// Makes the next attempt for `subject` count as a new message.
+    pub(crate) fn forget(&mut self, subject: &Subject) {
+        self.failed.remove(&subject.key);
+    }
+
+    /// Records `verdict`, unless an earlier attempt for the same message has had it.
+    pub(crate) fn record(&mut self, mut subject: Subject, verdict: Verdict, reply: Reply) {
+        if self.failed.len() >= FAILED_MAX {
+            self.failed.clear();
+        }
+
+        if verdict == Verdict::Accepted {
+            self.forget(&subject);
+        } else {
+            let recorded = self.failed.entry(subject.key).or_default();
+            if recorded.contains(&verdict) {
+                return;
+            }
+            recorded.push(verdict);
+        }
+
+        let outcome = match verdict {
+            Verdict::Accepted => "done",
+            Verdict::Partial => "partly",
+            Verdict::Failed => "failed",
+            Verdict::Rejected => "rejected",
+        };
+        subject.details.extend(reply.detail());
+        (self.write)(Evidence {
+            action: subject.action,
+            outcome,
+            details: subject.details,
+            records: subject.records,
+        });
+    }
+
+    /// Continues a failure whose start an earlier run, possibly on another node, has recorded.
+    pub(crate) fn inherit_failure(&mut self) {
+        self.is_failing = true;
+    }
+
+    pub(crate) fn start_failure(&mut self, reply: Reply) {
+        if !self.is_failing {
+            self.is_failing = true;
+            self.write_failure("started", reply);
+        }
+    }
+
+    pub(crate) fn end_failure(&mut self) {
+        if self.is_failing {
+            self.is_failing = false;
+            self.write_failure("ended", Reply::default());
+        }
+    }
+
+    fn write_failure(&self, outcome: &'static str, reply: Reply) {
+        (self.write)(Evidence {
+            action: "sinkFailure",
+            outcome,
+            details: Vec::from_iter(reply.detail()),
+            records: Vec::new(),
+        });
+    }
+}
