@@ -147,6 +147,12 @@ impl Message {
         (!self.encoded.is_notice()).then(|| Key::of(&identity))
     }
 
+    /// Replaces the state tag in the ID of a creation with one that the receiver has not seen before `now`.
+    pub(crate) fn renew_id(&mut self, now: WallMs) {
+        let tag = Key::of(&format!("{} {now}", self.attribute("id")));
+        self.envelope.event["id"] = format!("{}.{tag}", self.change_id()).into();
+    }
+
     /// Returns the local part of the Message-ID. Mail systems discard a message whose ID they have seen.
     pub(crate) fn mail_id(&self) -> String {
         // Every change of node repeats the recent retractions, so they must keep their IDs.

@@ -43,6 +43,15 @@ impl PortableCursors {
         points.insert(reader.to_owned(), now)
     }
 
+    /// Lowers the recorded point of `reader` to the heights that the stream has `now`.
+    pub(crate) fn cap(&self, reader: &str, now: &StreamPoint) {
+        if let Some(pending) = self.0.lock().get_mut(reader) {
+            for (log, height) in &mut pending.heights {
+                *height = now.heights.get(log).map_or(0, |it| *it.min(height));
+            }
+        }
+    }
+
     /// Drops the point of `reader`, because another node has served it since. The point would move its cursor back.
     pub(crate) fn forget(&self, reader: &str) {
         self.0.lock().remove(reader);

@@ -749,6 +749,18 @@ impl Subscriptions {
                 None => self.cursors.forget(name),
             }
 
+            // The consumer loses what a quarantine withholds. A sibling that is away until the release has no restorations,
+            // so no cursor may cover those entries any more, even in the middle of a backlog.
+            if self
+                .context
+                .site()
+                .read(|state| !state.quarantined().is_empty())
+            {
+                self.cursors.cap(name, &end);
+                let capped = place.portable.as_deref().and_then(|it| end.cap(it));
+                place.portable = capped.or(place.portable);
+            }
+
             end.carry_over(place.portable.as_deref());
             if let Some(reached) = self.cursors.advance(name, done.prefix_end(), end) {
                 portable = reached.portable();

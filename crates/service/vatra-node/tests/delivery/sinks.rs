@@ -12,8 +12,8 @@ use vatra_protocol::RecordId;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::ResponseDraft;
 
-use crate::checks::check_nothing_is_reported;
-use crate::federation::{Federation, admin, edit, publish};
+use crate::checks::{Alert, Alerts, check_complete, check_nothing_is_reported};
+use crate::federation::{Federation, admin, edit, publish, view};
 use crate::receivers::{ABSENT, Behaviour, DESK, FILTERED, Kind, RateLimit, Receiver};
 use crate::{advance, in_paused_time, within};
 
@@ -275,6 +275,7 @@ fn retraction_names_the_kind_of_record_and_a_release_has_its_own_mail() {
     in_paused_time(async {
         let federation = Federation::with_site_of(1).await;
         let mail = federation.add_sink(Kind::Mail, PROMPT).await;
+        let webhook = federation.add_sink(Kind::Webhook, PROMPT).await;
         let since = Some(wall());
         let alerts = federation.publish(1, json!({})).await;
         mail.expect(5, &alerts, "SEVERE").await;
@@ -290,6 +291,12 @@ fn retraction_names_the_kind_of_record_and_a_release_has_its_own_mail() {
 
         let inbox = mail.inbox();
         assert_eq!(inbox, [&inbox[0], "RETRACTED alert", &inbox[0]]);
+
+        // A node that has missed the quarantine would send nothing after this creation.
+        assert_eq!(
+            webhook.inbox()[1..3],
+            ["vatra.alert.retracted", "vatra.alert.created"]
+        );
     });
 }
 
@@ -589,5 +596,48 @@ fn resume_does_not_repeat_a_long_backlog_to_the_mailboxes_that_have_it() {
         within(30, || check_nothing_is_reported(&federation)).await;
         advance(2).await;
         assert_eq!((mail.count(DESK), mail.count(ABSENT)), (260, 260));
+    });
+}
+
+#[test]
+fn successor_that_has_missed_a_whole_quarantine_restores_the_retracted_alerts() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let webhook = federation.add_sink(Kind::Webhook, PROMPT).await;
+        let since = Some(wall());
+        let alerts = federation.publish(30, json!({})).await;
+        advance(5).await;
+
+        let first = federation.deliverer(Kind::Webhook).unwrap();
+        for sibling in (0..3).filter(|it| *it != first) {
+            federation.stop(sibling).await;
+        }
+
+        webhook.state().behaviour = SLOW;
+        let node = federation.node(first);
+        node.admin()
+            .quarantine(&admin(), "LT", None, since)
+            .await
+            .unwrap();
+        advance(3).await;
+        webhook.state().behaviour.is_down = true;
+        node.admin().release_origin(&admin(), "LT").await.unwrap();
+        federation.heal().await;
+        advance(5).await;
+
+        federation.crash(first).await;
+        webhook.state().behaviour = PROMPT;
+        let mut expected = Alerts::new();
+        for alert in alerts {
+            let view = view(&federation.author(), alert).await.unwrap();
+            expected.insert(
+                alert,
+                Alert {
+                    view,
+                    event_count: 1,
+                },
+            );
+        }
+        within(30, || check_complete(&webhook, &expected)).await;
     });
 }

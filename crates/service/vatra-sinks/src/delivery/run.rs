@@ -175,6 +175,11 @@ impl<'a> Run<'a> {
         let accepted = &self.sink.accepted;
         if accepted.reversal_count(message.record) > 0 {
             message.was_retracted = true;
+
+            // Nor has it a restoration, and a machine would discard the creation as a duplicate.
+            if !self.sink.is_for_people && message.key_for_machines().is_some() {
+                message.renew_id(wall());
+            }
         } else if self.sink.is_for_people
             || self.key(message).is_some_and(|it| accepted.contains(it))
         {
