@@ -37,7 +37,7 @@ function attention() {
   const first = items.at(0);
   if (!first) return null;
 
-  return item(
+  const link = item(
     first.severity,
     pageOf(first),
     rich('statusBar.attention', {
@@ -46,6 +46,10 @@ function attention() {
     }),
     items.length > 1 && t('statusBar.moreAlerts', { count: items.length - 1 }),
   );
+
+  // A new alert must not take the focus from this link or from those after it.
+  link.dataset.key = 'attention';
+  return link;
 }
 
 function unverifiedContacts() {

@@ -36,7 +36,7 @@ export function mergedNotice(members, version, confirm) {
       t('merged.hint'),
     ),
     confirm &&
-      // `patch` keeps the listener of an equal button, so the attributes must identify the version.
+      // A new version replaces the button, so that a click in progress cannot apply to it.
       h(
         'button',
         { 'data-version': version.join(), onclick: confirm },

@@ -72,8 +72,9 @@ export function indicatorTable(currentAlert) {
   let isLoading = false;
   let problem = '';
   let loadedAt = 0;
-  /** The ETag to send with a correction, or null if the user may not edit the alert. */
-  let editableVersion = /** @type {string | null} */ (null);
+  let canCorrect = false;
+  /** The ETag of the rows, which lags behind the alert's while they load. A correction applies only to that version. */
+  let shownEtag = /** @type {string | null} */ (null);
 
   const count = h('small');
   const status = h('p', { class: 'notice', role: 'status' });
@@ -210,9 +211,10 @@ export function indicatorTable(currentAlert) {
           button(t('sighting.report'), () =>
             openSightingDialog(currentAlert(), item),
           ),
-        editableVersion !== null &&
+        canCorrect &&
+          shownEtag !== null &&
           button(t('indicators.correct'), () =>
-            openIndicatorDialog(currentAlert(), editableVersion, item),
+            openIndicatorDialog(currentAlert(), shownEtag, item),
           ),
       ),
     ];
@@ -281,7 +283,7 @@ export function indicatorTable(currentAlert) {
    * @param {boolean} isWriter
    */
   async function update(etag, isWriter) {
-    editableVersion = isWriter ? etag : null;
+    canCorrect = isWriter;
 
     const {
       id,
@@ -300,7 +302,10 @@ export function indicatorTable(currentAlert) {
     problem = '';
     loadedAt = now();
     isLoading = total > 0;
-    if (!isLoading || !all.length) all = indicators;
+    if (!isLoading || !all.length) {
+      all = indicators;
+      shownEtag = etag;
+    }
     render();
 
     if (!isLoading || !etag) return;
@@ -312,6 +317,7 @@ export function indicatorTable(currentAlert) {
       problem = t('indicators.loadFailed', { reason: result });
     } else {
       all = result;
+      shownEtag = etag;
     }
 
     isLoading = false;

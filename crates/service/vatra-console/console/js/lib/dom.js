@@ -3,6 +3,32 @@
 const SVG_NAMESPACE = 'http://www.w3.org/2000/svg';
 
 /**
+ * The event handlers of each element, by event type. Unlike listeners, they can be passed to another element.
+ * @type {WeakMap<EventTarget, Record<string, EventListener>>}
+ */
+const handlers = new WeakMap();
+
+/** @param {Event} event */
+const dispatch = event =>
+  handlers.get(required(event.currentTarget))?.[event.type]?.(event);
+
+/**
+ * @param {Node} node
+ * @param {Record<string, EventListener> | undefined} byType
+ */
+function setHandlers(node, byType) {
+  if (!byType) {
+    handlers.delete(node);
+    return;
+  }
+
+  handlers.set(node, byType);
+  for (const type of Object.keys(byType)) {
+    node.addEventListener(type, dispatch);
+  }
+}
+
+/**
  * Returns `value`, which the structure of the page or the order of calls guarantees to exist.
  * @template T
  * @param {T | null | undefined} value
@@ -47,10 +73,10 @@ function build(element, first, rest) {
     if (value === undefined || value === null || value === false) continue;
 
     if (name.startsWith('on')) {
-      element.addEventListener(
-        name.slice(2),
-        /** @type {EventListener} */ (value),
-      );
+      setHandlers(element, {
+        ...handlers.get(element),
+        [name.slice(2)]: /** @type {EventListener} */ (value),
+      });
     } else if (
       name in element &&
       typeof value !== 'string' &&
@@ -101,66 +127,120 @@ export const setChildren = (element, ...children) =>
 export const separated = (separator, ...items) =>
   items.filter(Boolean).map((item, index) => [index > 0 && separator, item]);
 
-// Elements with listeners or internal state. `patch` keeps or replaces them as a whole.
+// Controls and elements with internal state. Unless they have a key, `patch` keeps or replaces them as a whole.
 const STATEFUL = 'a, button, input, select, textarea, form, details, svg';
 
 /**
- * @param {Node} old
- * @param {Node} next
+ * @param {Element} old
+ * @param {Element} next
  */
 const isSameContainer = (old, next) =>
-  old instanceof Element &&
-  next instanceof Element &&
   !old.matches(STATEFUL) &&
   old.cloneNode(false).isEqualNode(next.cloneNode(false));
 
+/** @param {Node} node */
+const keyOf = node =>
+  node instanceof Element ? node.getAttribute('data-key') : null;
+
 /**
  * Updates the children of `element` by diffing. Unchanged nodes are kept, which preserves focus, open sections and
- * clicks in progress. Kept nodes retain their old listeners, so listeners must read the state when they run. An
- * element that the caller reuses must stay at the same index.
+ * clicks in progress. A child with a `data-key` is matched by that key wherever it moves, and the others by position.
+ *
+ * A kept node takes the handlers of its successor, so that it acts on the data that was rendered last. A handler must
+ * therefore reach its element through the event. An element that the caller reuses must stay at the same position.
  * @param {Element} element
  * @param {...Child} children
  */
 export function patch(element, ...children) {
-  const next = flatten(children).map(child =>
-    child instanceof Node ? child : new Text(child),
-  );
+  const current = [...element.childNodes];
+  const keyed = new Map(current.filter(keyOf).map(node => [keyOf(node), node]));
+  const unkeyed = current.filter(node => !keyOf(node));
 
-  for (const [index, child] of next.entries()) {
-    const old = element.childNodes[index];
-    if (!old) {
-      element.append(child);
-      continue;
-    }
-    if (old === child || old.isEqualNode(child)) continue;
+  const nodes = [];
+  for (const child of flatten(children)) {
+    const next = child instanceof Node ? child : new Text(child);
+    const key = keyOf(next);
+    const old = key ? keyed.get(key) : unkeyed.shift();
 
-    if (isSameContainer(old, child)) {
-      patch(/** @type {Element} */ (old), ...child.childNodes);
-    } else {
-      old.replaceWith(child);
-    }
+    // A duplicate key must not hide a child.
+    keyed.delete(key);
+    nodes.push(old ? reconcile(old, next) : next);
   }
 
-  while (element.childNodes.length > next.length) {
-    element.lastChild?.remove();
+  reorder(element, nodes);
+}
+
+/**
+ * Updates `old` to match `next` and returns it, or returns `next` if it must be replaced.
+ * @param {Node} old
+ * @param {Node} next
+ */
+function reconcile(old, next) {
+  if (old === next) return old;
+
+  if (old.isEqualNode(next)) {
+    adoptHandlers(old, next);
+    return old;
+  }
+
+  if (!(old instanceof Element && next instanceof Element)) return next;
+
+  if (keyOf(old)) {
+    copyAttributes(old, next);
+  } else if (!isSameContainer(old, next)) {
+    return next;
+  }
+
+  setHandlers(old, handlers.get(next));
+  patch(old, ...next.childNodes);
+  return old;
+}
+
+/**
+ * Gives the tree `old` the handlers of the equal tree `next`.
+ * @param {Node} old
+ * @param {Node} next
+ */
+function adoptHandlers(old, next) {
+  setHandlers(old, handlers.get(next));
+  for (const [index, child] of old.childNodes.entries()) {
+    adoptHandlers(child, next.childNodes[index]);
   }
 }
 
 /**
- * Sets the child elements and their order, without detaching the ones that stay.
+ * @param {Element} old
+ * @param {Element} next
+ */
+function copyAttributes(old, next) {
+  for (const name of old.getAttributeNames()) {
+    if (!next.hasAttribute(name)) old.removeAttribute(name);
+  }
+
+  for (const { name, value } of next.attributes) {
+    old.setAttribute(name, value);
+  }
+}
+
+/**
+ * Sets the children and their order. A child that stays keeps the focus.
  * @param {Element} element
- * @param {Element[]} children
+ * @param {Node[]} children
  */
 export function reorder(element, children) {
   const wanted = new Set(children);
-  for (const child of [...element.children]) {
+  for (const child of [...element.childNodes]) {
     if (!wanted.has(child)) child.remove();
   }
 
-  let cursor = element.firstElementChild;
+  let cursor = element.firstChild;
   for (const child of children) {
-    if (child === cursor) {
-      cursor = child.nextElementSibling;
+    // Moving a node takes the focus from it, so the others move around that one.
+    const hasFocus =
+      child.parentNode === element && child.contains(document.activeElement);
+
+    if (child === cursor || hasFocus) {
+      cursor = child.nextSibling;
     } else {
       element.insertBefore(child, cursor);
     }

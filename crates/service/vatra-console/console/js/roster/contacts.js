@@ -121,7 +121,7 @@ function actions(contact) {
    * @param {() => void} onclick
    */
   const button = (text, onclick) =>
-    // `patch` keeps the listener of an equal button, so the attributes must identify the version.
+    // A new version replaces the button, so that a click in progress cannot apply to it.
     h(
       'button',
       {
