@@ -51,7 +51,10 @@ function requestLeadership(signal) {
           });
         }),
     )
-    .catch(() => null);
+    .catch(() => {
+      // A browser that blocks storage also refuses locks. Without an election, every tab must watch for alarms.
+      if (!signal.aborted) isLeader = true;
+    });
 }
 
 /**
