@@ -62,6 +62,63 @@ def new_alerts_are_deferred_while_a_row_is_selected(ua, lt):
     ua.find(f'tr[data-id="{new}"]')
 
 
+def patched_controls_act_on_the_latest_data(ua):
+    calls = ua.run("""return import('/js/lib/dom.js').then(({ h, patch }) => {
+        const calls = [];
+        const root = h('div');
+        for (const [text, value] of [['same', 1], ['same', 2], ['other', 3]]) {
+            const onclick = () => calls.push(value);
+            patch(root, h('p', { onclick }, text, h('button', { onclick })));
+            root.querySelector('button').click();
+        }
+        return calls;
+    })""")
+    assert calls == [1, 1, 2, 2, 3, 3], calls
+
+
+def moved_button_keeps_the_focus_and_ignores_a_click(ua, lt):
+    alert = lt.publish("Pump stopped", severity="moderate")
+    css = f'.attention [data-alert="{alert}"] button'
+    ua.run("arguments[0].focus()", ua.find(f"{css}:not([aria-disabled])"))
+
+    # Click from within the page, because a loaded host could delay the driver until the button works again.
+    ua.run(
+        """const panel = document.querySelector('.attention');
+        new MutationObserver((_, observer) => {
+            if (!panel.textContent.includes('Dam breached')) return;
+            observer.disconnect();
+
+            const button = document.querySelector(arguments[0]);
+            window.moved = { focused: button === document.activeElement, disabled: button.ariaDisabled };
+            button.dispatchEvent(new MouseEvent('click', { detail: 1 }));
+        }).observe(panel, { childList: true, subtree: true });""",
+        css,
+    )
+    lt.publish("Dam breached", severity="extreme")
+    moved = ua.until("the new item", lambda: ua.run("return window.moved"))
+    assert moved == {"focused": True, "disabled": "true"}, moved
+    ua.find("#toast", "Click ignored")
+
+    ua.click(f"{css}:not([aria-disabled])")
+    ua.gone(css)
+
+
+def escape_closes_only_the_menu(ua, alert):
+    ua.go(f"#/alert/{alert}")
+    ua.click("[popovertarget]")
+    ua.press(Keys.ESCAPE)
+    ua.gone(":popover-open")
+    assert ua.run("return location.hash") == f"#/alert/{alert}"
+
+
+def drawing_failure_is_reported(ua, lt):
+    ua.go("#/board")
+    ua.find(".attention.panel")
+    ua.run("document.querySelector('.attention').setAttribute = null")
+    lt.publish("Never drawn")
+    ua.find("#failure", "This page is out of date")
+
+
 def drill_and_conflict(ua, lt):
     shared = ua.publish(
         "Signals halt trains", severity="moderate", writers=["UA", "LT"]
@@ -741,8 +798,11 @@ try:
     lt.sign_in()
     publish_and_acknowledge(ua, lt)
     new_alerts_are_deferred_while_a_row_is_selected(ua, lt)
+    patched_controls_act_on_the_latest_data(ua)
+    moved_button_keeps_the_focus_and_ignores_a_click(ua, lt)
 
     shared = drill_and_conflict(ua, lt)
+    escape_closes_only_the_menu(ua, shared)
     concurrent_edit_keeps_the_draft(ua, lt, shared)
     quiet_hours_never_suppress_urgent_items(ua, lt)
     many_tabs_do_not_exhaust_connections(ua, lt)
@@ -760,6 +820,7 @@ try:
     for desk in (ua, lt):
         desk.check_log()
 
+    drawing_failure_is_reported(ua, lt)
     cross_origin_page_cannot_read_or_write(ua)
 finally:
     ua.browser.quit()

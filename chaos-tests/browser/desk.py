@@ -115,6 +115,13 @@ class Desk(Node):
             lambda: self.find(css, text).click() or True,
         )
 
+    def activate(self, css, text=""):
+        """Presses Enter on a button. Unlike a click, that also works just after a live update has moved the button."""
+        self.until(
+            f"a key press on {css} with {text!r}",
+            lambda: self.find(css, text).send_keys(Keys.ENTER) or True,
+        )
+
     def choose_action(self, text):
         """Chooses an entry in the menu of the alert page."""
         self.until(f"the action {text!r}", lambda: text in self.actions())

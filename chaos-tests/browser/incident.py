@@ -108,6 +108,11 @@ def maintain_roster():
     ua.go("#/roster")
     ua.find("[data-member=LT] .phone", "0110")
     ua.find("[data-member=LT] .channels", "0100")
+    ua.run("navigator.clipboard.writeText = async text => { window.copied = text; }")
+    ua.click("[data-member=LT] th")
+    ua.press("c")
+    assert ua.run("return window.copied") == "+3705550110"
+
     ua.find("[type=search]").send_keys("press")
     ua.find(".contacts li", "Press office")
     lt.click('[aria-label="Remove: Press office"]')
@@ -198,8 +203,8 @@ def feeds_do_not_bury_the_incident(alert):
     lt.find(".pager", "51–60")
     check_view(lt, "the feeds")
 
-    lt.click(".attention button", "Acknowledge")
-    lt.click("[data-kind=uncovered] button", "Clear")
+    lt.activate(".attention button", "Acknowledge")
+    lt.activate("[data-kind=uncovered] button", "Clear")
     lt.find(".attention", "Nothing needs attention")
     lt.go(f"#/alert/{alert}")
     lt.find(".indicators tr", "203[.]0[.]113[.]7")
@@ -283,7 +288,7 @@ def question_and_reply(alert):
     ua.go("#/board")
     expect_notification(ua, "LT requests assistance")
     ua.find("[data-kind=question]", "Which firmware")
-    ua.click("[data-kind=question] button", "Reply")
+    ua.activate("[data-kind=question] button", "Reply")
     ua.until(
         "a reply to LT",
         lambda: (
@@ -301,7 +306,7 @@ def question_and_reply(alert):
     ua.click(".thread button", "Comment")
     lt.find(".thread li", "Version 4.2 only.")
     lt.find(".thread li", "14 logins")
-    lt.click("[data-kind=answer] button", "Clear")
+    lt.activate("[data-kind=answer] button", "Clear")
     ua.gone(".attention li")
     ua.find(".history li", "LT cleared attention items")
     ua.find(".history li", "UA attached capture.pcap")
@@ -324,6 +329,12 @@ def correction_across_the_partition(alert):
         desk.find(".thread li", text)
 
     lt.find(".todo", "open")
+    lt.click("#own-response summary")
+    lt.find("#own-response textarea").send_keys("Two substations are down.")
+    lt.activate("#own-response button", "Send")
+    lt.find("#toast", "Response saved on this node")
+    lt.click("#own-response summary")
+    lt.find("#own-response textarea").send_keys("It is open, as instructed.")
 
     ua.call("POST", "/links/heal")
     lt.find("[data-kind=changed] del", "open")
@@ -338,7 +349,15 @@ def correction_across_the_partition(alert):
 
     check_view(lt, "an alert with a diff, comments and a file")
     assert not lt.find(".attention").find_elements("css selector", "button")
+
+    # The details were typed before the instruction changed, so they must not acknowledge it.
+    lt.find(".todo", "closed")
+    lt.activate("#own-response button", "Send")
+    lt.gone("#own-response details[open]")
+    assert lt.call("GET", f"/alerts/{alert}")["responses"]["LT"].get("outdated")
+
     lt.click(".actions button.primary", "Acknowledge")
+    lt.find("dialog[open]", "Keep the interconnector closed.")
     lt.press(Keys.ENTER)
     lt.gone(".attention li")
 
@@ -395,7 +414,7 @@ def actions_apply_only_to_selected_rows():
     ua.go("#/board?kind=threat&owner=UA")
     ua.find(f'tr[data-id="{resolved}"]')
     choose(ua, "thead .pick input")
-    ua.click(".selection button", "Resolve 2")
+    ua.activate(".selection button", "Resolve 2")
     ua.find("dialog[open]", "Outage 0")
     ua.call("PATCH", f"/alerts/{changed}", {"title": "Outage spreads"})
     ua.click("dialog button.primary")
@@ -417,7 +436,7 @@ def actions_apply_only_to_selected_rows():
     lt.click("select[name=kind] [value=threat]")
     lt.find("tr[data-id]", "Outage spreads")
     choose(lt, f'tr[data-id="{changed}"] .pick input')
-    lt.click(".selection button", "Acknowledge 1")
+    lt.activate(".selection button", "Acknowledge 1")
     lt.find("#toast", "done for 1 of 1 alert")
 
 

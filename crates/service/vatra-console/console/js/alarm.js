@@ -12,7 +12,7 @@ import {
   waitingDrafts,
 } from './lib/attention.js';
 import { errorLine, openDialog } from './lib/dialog.js';
-import { rich, t } from './lib/i18n.js';
+import { label, rich, t } from './lib/i18n.js';
 import { tlpText } from './lib/icons.js';
 import { externalTitle } from './lib/marking.js';
 import { getPreference, setPreference } from './lib/preferences.js';
@@ -27,30 +27,60 @@ const NOTIFICATIONS_MAX = 3;
 /** @type {AudioContext | null} */
 let audio = null;
 
+/**
+ * The alarms whose latest attempt failed.
+ * @type {Set<'tone' | 'notify'>}
+ */
+const failed = new Set();
+
 /** @param {string} name */
 const isOn = name => getPreference(name) === 'on';
 
 const canNotify = () =>
   'Notification' in window && Notification.permission === 'granted';
 
-/** Returns `off`, `on` or `suspended`. Browsers suspend audio until the user interacts with the page. */
+/** Returns true if the sound waits for the user to interact with the page, as browsers require. */
+const isSuspended = () => isOn('tone') && audio?.state !== 'running';
+
+/** Returns `off`, `on`, `suspended`, `no-sound` or `no-notifications`. */
 export function alarmState() {
-  if (!isOn('tone')) return isOn('notify') && canNotify() ? 'on' : 'off';
-  return audio?.state === 'running' ? 'on' : 'suspended';
+  if (isOn('tone') && failed.has('tone')) return 'no-sound';
+  if (isSuspended()) return 'suspended';
+  if (isOn('notify') && failed.has('notify')) return 'no-notifications';
+
+  return isOn('tone') || (isOn('notify') && canNotify()) ? 'on' : 'off';
 }
 
-async function resumeAudio() {
-  if (!isOn('tone')) return;
-  audio ??= new AudioContext();
-  await audio.resume();
+/**
+ * Runs `raise`, and records a failure instead of throwing it, so that the other alarm and the page keep working.
+ * Chrome on Android, for example, grants the permission for notifications, but cannot create one.
+ * @param {'tone' | 'notify'} alarm
+ * @param {() => unknown} raise
+ */
+async function attempt(alarm, raise) {
+  failed.delete(alarm);
+  try {
+    await raise();
+  } catch {
+    failed.add(alarm);
+  }
 }
+
+const resumeAudio = () =>
+  attempt('tone', () => {
+    audio ??= new AudioContext();
+    return audio.resume();
+  });
 
 function playTone() {
-  if (audio?.state !== 'running') return;
+  const context = audio;
+  if (context?.state !== 'running') return;
 
-  for (let index = 0; index < TONES; index += 1) {
-    beep(audio, audio.currentTime + 1.5 * TONE_S * index);
-  }
+  attempt('tone', () => {
+    for (let index = 0; index < TONES; index += 1) {
+      beep(context, context.currentTime + 1.5 * TONE_S * index);
+    }
+  });
 }
 
 /**
@@ -81,12 +111,14 @@ function beep(audio, start) {
 function notify(title, hash, options) {
   if (!isOn('notify') || !canNotify()) return;
 
-  const notification = new Notification(title, options);
-  notification.onclick = () => {
-    window.focus();
-    location.hash = hash;
-    notification.close();
-  };
+  attempt('notify', () => {
+    const notification = new Notification(title, options);
+    notification.onclick = () => {
+      window.focus();
+      location.hash = hash;
+      notification.close();
+    };
+  });
 }
 
 /** @param {number} count */
@@ -197,7 +229,7 @@ export function remind() {
  */
 export function resumeAudioOnInput(onChange) {
   const resume = async () => {
-    if (alarmState() === 'suspended') {
+    if (isSuspended()) {
       await resumeAudio();
       onChange();
     }
@@ -258,17 +290,22 @@ export function openAlarmSettings(onChange) {
   /** @param {HTMLInputElement} box */
   const requestPermission = async box => {
     setChildren(problem);
-    if (!box.checked || canNotify()) return;
-    if (
-      'Notification' in window &&
-      (await Notification.requestPermission()) === 'granted'
-    ) {
-      return;
+    if (!box.checked) return;
+
+    if (!canNotify()) {
+      await attempt('notify', () => Notification.requestPermission());
     }
+
+    // Only an attempt reveals whether the browser can show a notification.
+    notify(label('alarmState', 'on'), location.hash, { tag: 'preview' });
+    if (canNotify() && !failed.has('notify')) return;
 
     box.checked = false;
     setPreference('notify', 'off');
-    setChildren(problem, t('alarms.blocked'));
+    setChildren(
+      problem,
+      failed.has('notify') ? t('alarms.unsupported') : t('alarms.blocked'),
+    );
   };
 
   openDialog({ class: 'alarms', 'aria-labelledby': 'alarms-title' }, [

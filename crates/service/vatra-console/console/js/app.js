@@ -2,7 +2,7 @@
 
 import { refreshAttention, refreshOnCall } from './lib/live-updates.js';
 import state, { currentUser, hasRole, subscribe } from './lib/state.js';
-import { h, kbd, required, setChildren, svg } from './lib/dom.js';
+import { h, kbd, patch, required, setChildren, svg } from './lib/dom.js';
 import {
   alarmState,
   openAlarmSettings,
@@ -12,8 +12,15 @@ import {
   resumeAudioOnInput,
 } from './alarm.js';
 import { openAlert } from './alert/alert.js';
-import { COOKIE, NetworkError, messageOf, request } from './lib/api.js';
+import {
+  ApiError,
+  COOKIE,
+  NetworkError,
+  messageOf,
+  request,
+} from './lib/api.js';
 import { attentionItems } from './lib/attention.js';
+import { guardClicks } from './lib/click-guard.js';
 import { shortcutOf } from './lib/keyboard.js';
 import { openBoard } from './board/board.js';
 import { boardHash, clearFilters, searchBoard } from './board/filters.js';
@@ -145,7 +152,7 @@ function nextTheme() {
 
 function renderAlarmButton() {
   alarmButton.className = `quiet ${alarmState()}`;
-  setChildren(alarmButton, label('alarmState', alarmState()));
+  patch(alarmButton, label('alarmState', alarmState()));
 }
 
 const languageButton = () =>
@@ -472,6 +479,9 @@ document.addEventListener('keydown', event => {
     return;
   }
 
+  // The browser closes the menu.
+  if (event.key === 'Escape' && document.querySelector(':popover-open')) return;
+
   const { target } = event;
   if (
     target instanceof HTMLElement &&
@@ -495,15 +505,43 @@ document.addEventListener('keydown', event => {
   handler();
 });
 
-subscribe(changes => {
-  raiseAlarms(changes);
-  renderStatusBar();
+/**
+ * Runs the steps of an update that the user has not asked for. A step that fails does not stop the others.
+ * @param {...() => void} steps
+ */
+function refresh(...steps) {
+  guardClicks(() => {
+    for (const step of steps) {
+      try {
+        step();
+      } catch (error) {
+        reportError(error);
+      }
+    }
+  });
+}
 
-  if (changes.isCharter) return route();
+/** Warns that the page is out of date. The warning stays until a reload, because a failed update is not repeated. */
+function showFailure() {
+  const banner = required(document.getElementById('failure'));
+  if (banner.hasChildNodes()) return;
 
-  view?.update?.(changes);
-  updateTitle();
-});
+  setChildren(
+    banner,
+    t('app.outOfDate'),
+    h('button', { onclick: () => location.reload() }, t('app.reload')),
+  );
+}
+
+subscribe(changes =>
+  refresh(
+    () => raiseAlarms(changes),
+    renderAlarmButton,
+    renderStatusBar,
+    () => (changes.isCharter ? route() : view?.update?.(changes)),
+    updateTitle,
+  ),
+);
 
 resumeAudioOnInput(renderAlarmButton);
 markPrintedPages(main);
@@ -524,21 +562,26 @@ window.addEventListener('hashchange', () => {
 window.addEventListener('beforeunload', event => {
   if (hasUnsentFiles()) event.preventDefault();
 });
+
 // Report unexpected errors. Otherwise a broken page would appear to be working.
-window.addEventListener('unhandledrejection', event =>
-  toast(event.reason?.message ?? t('app.unexpectedError')),
-);
+window.addEventListener('error', showFailure);
+window.addEventListener('unhandledrejection', ({ reason }) => {
+  if (reason instanceof ApiError || reason instanceof NetworkError) {
+    toast(messageOf(reason));
+  } else {
+    showFailure();
+  }
+});
+
 setInterval(() => {
   if (state.me) tick();
 }, 1000);
 
 setInterval(() => {
   if (state.me) {
-    renderStatusBar();
-    remind();
     refreshAttention();
     refreshOnCall();
-    view?.tick?.();
+    refresh(remind, renderAlarmButton, renderStatusBar, () => view?.tick?.());
   }
 }, 30000);
 

@@ -10,6 +10,7 @@ import state, {
   withDefaults,
 } from '../lib/state.js';
 import { h, kbd, patch, required, setChildren } from '../lib/dom.js';
+import { guardClicks } from '../lib/click-guard.js';
 import { markdown } from '../lib/markdown.js';
 import { openEndDialog, openResponseDialog } from './dialogs.js';
 import { alertHeader } from './header.js';
@@ -255,6 +256,10 @@ export function openAlert(main, { id = '', parameters }) {
   }
 
   function render() {
+    guardClicks(renderSections);
+  }
+
+  function renderSections() {
     article.classList.toggle('loading', !alert);
     if (!alert) {
       return patch(top, h('p', { class: 'hint' }, t('alert.loading')));

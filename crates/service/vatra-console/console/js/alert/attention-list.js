@@ -20,6 +20,7 @@ import {
   itemsOf,
   waitingDrafts,
 } from '../lib/attention.js';
+import { guardClicks, guardedButton } from '../lib/click-guard.js';
 import { formatNumber, t } from '../lib/i18n.js';
 import { outdatedTag, restriction, severityIcon } from '../lib/icons.js';
 import { refreshAttention } from '../lib/live-updates.js';
@@ -73,16 +74,11 @@ function itemList(items, container, onReply, isOnAlertPage) {
    * @param {() => void} action
    */
   const button = (text, targets, action) =>
-    // `patch` keeps the listener of an equal button, so the attributes must identify the items.
-    h(
-      'button',
+    guardedButton(
       {
         'aria-label': `${text}: ${[targets[0].member, targets[0].code].join(' ').trim()}`,
-        'data-items': [...new Set(targets.map(identityOf))].join(),
-        // The second click of a double click may hit the button of the next item.
-        onclick: event => {
-          if (event.detail < 2) action();
-        },
+        subject: [text, ...new Set(targets.map(identityOf))].join(),
+        action,
       },
       text,
     );
@@ -100,7 +96,7 @@ function itemList(items, container, onReply, isOnAlertPage) {
 
   /** @param {AttentionItem} item */
   const acknowledge = item => {
-    const shown = new Set(itemsOf(required(item.alert)).map(identityOf));
+    const shown = new Set(items.map(identityOf));
 
     const isAsShown = async () => {
       const { data } = await request('GET', '/attention');
@@ -151,7 +147,7 @@ function itemList(items, container, onReply, isOnAlertPage) {
       case 'acknowledge':
         return (
           !isOnAlertPage &&
-          button(t('alert.acknowledge'), [item], () => acknowledge(item))
+          button(t('alert.acknowledge'), items, () => acknowledge(item))
         );
       case 'reply':
         return button(t('comments.reply'), [item], () =>
@@ -174,7 +170,11 @@ function itemList(items, container, onReply, isOnAlertPage) {
   const callRow = (item, calls) =>
     h(
       'div',
-      { class: 'call-row', 'data-member': calls[0].member },
+      {
+        class: 'call-row',
+        'data-key': calls[0].member,
+        'data-member': calls[0].member,
+      },
       h('p', callDetail(calls)),
       canRespond() && h('p', { class: 'buttons' }, callButtons(item, calls)),
     );
@@ -187,7 +187,7 @@ function itemList(items, container, onReply, isOnAlertPage) {
 
     return h(
       'li',
-      { 'data-kind': item.kind },
+      { 'data-key': item.key, 'data-kind': item.kind },
       h(
         'p',
         { class: 'reason-line' },
@@ -283,7 +283,7 @@ export function attentionPanel() {
 
     return h(
       'article',
-      { class: severity, 'data-alert': id },
+      { class: severity, 'data-key': groupOf(items[0]), 'data-alert': id },
       h(
         'h3',
         id && severityIcon(severity),
@@ -368,13 +368,13 @@ export function attentionPanel() {
       order.length > limit &&
         h(
           'button',
-          { onclick: showMore },
+          { 'data-key': 'more', onclick: showMore },
           t('attention.more', { count: order.length - limit }),
         ),
       waitingDrafts().length > 0 &&
         h(
           'article',
-          { class: 'waiting' },
+          { class: 'waiting', 'data-key': 'waiting' },
           h('h3', t('inbox.title')),
           h('ul', waitingDrafts().map(submitter)),
         ),
@@ -386,7 +386,9 @@ export function attentionPanel() {
   });
   element.addEventListener('pointerleave', () => {
     isPointerInside = false;
-    render();
+
+    // A finger leaves the list before its tap becomes a click.
+    guardClicks(render);
   });
   render();
 

@@ -17,6 +17,7 @@ import { formatAuthor, label, rich, t } from '../lib/i18n.js';
 import { statusIcon, statusLabel } from '../lib/icons.js';
 import { currentSightings, defangedValue, sightingKind } from './indicators.js';
 import { textOf } from '../lib/language.js';
+import { markdown } from '../lib/markdown.js';
 import { formatTime, now } from '../lib/time.js';
 import { awaitsAcknowledgement } from '../lib/attention.js';
 import { toast } from '../lib/toast.js';
@@ -81,7 +82,7 @@ export function openResponseDialog(alert, onClose) {
   const reason = readOnlyReason(alert);
   if (reason) return toast(reason);
 
-  const { title } = textOf(alert);
+  const { title, instruction } = textOf(alert);
   const previous = alert.responses[ownMember()];
   const needsAck =
     awaitsAcknowledgement(alert) ||
@@ -139,6 +140,18 @@ export function openResponseDialog(alert, onClose) {
         ' ',
         h('bdi', title),
       ),
+      // Every choice acknowledges this version, whose instruction may not be on the screen.
+      needsAck &&
+        instruction &&
+        h(
+          'section',
+          {
+            class: 'instruction markdown',
+            tabindex: 0,
+            'aria-label': t('field.instruction'),
+          },
+          markdown(instruction),
+        ),
       h(
         'div',
         { class: 'choices' },
@@ -263,7 +276,7 @@ export function openSightingDialog(alert, indicator) {
 
     submit(dialog, problem, async () => {
       await sendResponse(alert, { sightings: [sighting] });
-      toast(t('response.sent'));
+      toast(t('response.saved'));
     });
   };
 

@@ -1,8 +1,9 @@
 // The "Add details" form of a response: impact, assistance and a comment. Empty fields keep their current values.
+// It never acknowledges, because the alert can change out of sight while the user types.
 
-import { isUnacknowledged, ownMember } from '../lib/state.js';
+import { ownMember } from '../lib/state.js';
 import { h, kbd, setChildren } from '../lib/dom.js';
-import { acknowledgement, sendResponse } from './dialogs.js';
+import { sendResponse } from './dialogs.js';
 import { messageOf } from '../lib/api.js';
 import { errorLine } from '../lib/dialog.js';
 import { ASSISTANCE, OUTLOOKS } from '../lib/enums.js';
@@ -120,7 +121,6 @@ export function responseForm(id, currentAlert) {
     setChildren(problem);
     try {
       await sendResponse(alert, {
-        ...(isUnacknowledged(alert) && acknowledgement()),
         ...rest,
         ...((outlook || text) && { impact }),
       });
@@ -131,7 +131,7 @@ export function responseForm(id, currentAlert) {
     removeItem(draftKey);
     form.reset();
     details.open = false;
-    toast(t('response.sent'));
+    toast(t('response.saved'));
   }
 
   return details;

@@ -11,6 +11,7 @@ import { acknowledgement, sendResponse } from '../alert/dialogs.js';
 import { NetworkError, isStaleWrite, messageOf, request } from '../lib/api.js';
 import { awaitsAcknowledgement, itemsOf } from '../lib/attention.js';
 import { clearItems } from '../alert/attention-list.js';
+import { guardedButton } from '../lib/click-guard.js';
 import { confirmAction } from '../lib/dialog.js';
 import { formatNumber, t } from '../lib/i18n.js';
 import { statusLabel } from '../lib/icons.js';
@@ -185,13 +186,16 @@ export function selectionBar(selectedAlerts, select) {
 
     /** @param {Action} action */
     const button = action => {
-      const { length } = targetsOf(action);
-      const props = { disabled: isBusy, onclick: () => run(action) };
+      const targets = targetsOf(action);
+      if (!targets.length) return null;
 
-      return (
-        length > 0 &&
-        h('button', props, action.name, ' ', h('i', formatNumber(length)))
-      );
+      const props = {
+        disabled: isBusy,
+        subject: [action.name, ...targets.map(alert => alert.version)].join(),
+        action: () => run(action),
+      };
+      const count = h('i', formatNumber(targets.length));
+      return guardedButton(props, action.name, ' ', count);
     };
 
     patch(

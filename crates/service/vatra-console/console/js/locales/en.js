@@ -38,7 +38,11 @@ export const MESSAGES = {
   'app.clearanceHint': 'Alerts with a stricter label are not shown.',
   'app.themeTooltip': 'Theme: automatic, dark or light',
   'app.signOut': 'Sign out',
-  'app.unexpectedError': 'An unexpected error occurred. Reload the page.',
+  'app.outOfDate':
+    'This page is out of date because of an error. It may not show new alerts.',
+  'app.reload': 'Reload',
+  'app.clickIgnored':
+    'Click ignored: the list has just changed. Check it and try again.',
   'app.otherLanguage': 'Українська',
   'app.unreviewed': 'This translation is awaiting review by a native speaker.',
 
@@ -159,6 +163,8 @@ export const MESSAGES = {
     'The node decides what is urgent. The alarm repeats until someone reacts. Keep this page open, or set up paging.',
   'alarms.blocked':
     'Notifications are blocked. Allow them for this site in your browser settings.',
+  'alarms.unsupported':
+    'This browser cannot show notifications. Use the sound, or set up paging.',
   'alarms.notify': 'Show a notification for items that need attention',
   'notification.offlineTitle': 'Connection to {node} lost',
   'notification.offlineBody': 'This console is not receiving alerts.',
@@ -296,14 +302,14 @@ export const MESSAGES = {
   'response.previouslyAcknowledged': 'Acknowledged at {time} by {name}.',
   'response.outdated': 'The alert has changed since your last response.',
   'response.hint':
-    'Your response is signed and sent to all recipients. Press {key} to close.',
+    'Your response is signed, and sent to each recipient when it is reachable. Press {key} to close.',
   'response.changed':
     'Not acknowledged: the alert has just changed. Read it again.',
   'response.acknowledged': 'Alert acknowledged: {title}',
   'response.statusSet': 'Status set to “{status}”: {title}',
   'response.addDetails': 'Add details',
   'response.send': 'Send',
-  'response.sent': 'Response sent to all recipients',
+  'response.saved': 'Response saved on this node.',
   'responses.title': 'Responses',
   'responses.status': 'Status',
   'responses.acknowledged': 'Acknowledged',
@@ -346,7 +352,7 @@ export const MESSAGES = {
     'Another user has changed this alert. Review the changes and choose again.',
 
   // Alert sidebar
-  'delivery.title': 'Delivery',
+  'delivery.title': 'Delivery of the alert',
   'delivery.meter': 'Delivery progress',
   'delivery.summary': {
     one: 'Delivered to <b>{delivered} of {count}</b> recipient.',
@@ -530,8 +536,8 @@ export const MESSAGES = {
     other: 'Send update to {count} members',
   },
   'form.sending': 'Sending…',
-  'form.published': 'Alert published. Delivery has started.',
-  'form.updated': 'Alert updated. Delivery has started.',
+  'form.published': 'Alert published on this node.',
+  'form.updated': 'Alert updated on this node.',
   'form.noResponse':
     'The node is not responding, and the alert may not have been saved. Send it again: this does not create a duplicate.',
   'form.editForbidden':
@@ -580,7 +586,7 @@ export const MESSAGES = {
   'readdress.stillReadable':
     'Saved, but the text of another version of this alert stays readable under a lower label. To remove it, ask an operator to run:',
   'readdress.submit': 'Replace alert',
-  'readdress.done': 'Alert replaced. Delivery has started.',
+  'readdress.done': 'Alert replaced on this node.',
 
   // Mesh
   'mesh.title': 'Mesh',
@@ -642,7 +648,7 @@ export const MESSAGES = {
   'drill.statusAll':
     'Disconnected from all members until {time}. Started by {name}: {reason}',
   'drill.end': 'End drill',
-  'drill.ended': 'Drill ended. Syncing has started.',
+  'drill.ended': 'Drill ended.',
 
   // Roster and printed contact sheet
   'roster.title': 'Roster',
@@ -663,6 +669,7 @@ export const MESSAGES = {
   'roster.copy': 'Copy',
   'roster.copyLabel': 'Copy the phone number of {member}',
   'roster.copied': 'Copied {number}',
+  'roster.nothingToCopy': 'Nothing was copied. Select a row that has a number.',
   'roster.copyFailed':
     'Could not copy to the clipboard. The number is {number}',
   'roster.ownSite': 'Your site',
@@ -1260,6 +1267,8 @@ export const MESSAGES = {
 
   'alarmState.off': 'Alarms off',
   'alarmState.on': 'Alarms on',
+  'alarmState.no-sound': 'Sound failed',
+  'alarmState.no-notifications': 'Notifications failed',
   'alarmState.suspended': 'Press any key to enable sound',
 
   'responseFilter.unacknowledged': 'Unacknowledged',

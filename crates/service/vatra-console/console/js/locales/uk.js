@@ -32,8 +32,11 @@ export const MESSAGES = {
   'app.clearanceHint': 'Оповіщення із суворішою позначкою не показано.',
   'app.themeTooltip': 'Тема: автоматична, темна або світла',
   'app.signOut': 'Вийти',
-  'app.unexpectedError':
-    'Сталася неочікувана помилка. Перезавантажте сторінку.',
+  'app.outOfDate':
+    'Через помилку дані на сторінці застаріли. Нові оповіщення можуть не з’являтися.',
+  'app.reload': 'Перезавантажити',
+  'app.clickIgnored':
+    'Натискання не враховано: список щойно змінився. Перевірте його й повторіть.',
   'app.otherLanguage': 'English',
   'app.unreviewed': 'Переклад очікує на перевірку носієм мови.',
 
@@ -175,6 +178,8 @@ export const MESSAGES = {
     'Терміновість визначає вузол. Сигнал повторюється, доки хтось не відреагує. Тримайте цю сторінку відкритою або налаштуйте виклики черговому.',
   'alarms.blocked':
     'Сповіщення заблоковано. Дозвольте їх для цього сайту в налаштуваннях браузера.',
+  'alarms.unsupported':
+    'Цей браузер не може показувати сповіщення. Увімкніть звук або налаштуйте виклики черговому.',
   'alarms.notify': 'Сповіщати про все, що потребує уваги',
   'notification.offlineTitle': 'З’єднання з {node} втрачено',
   'notification.offlineBody': 'Ця консоль не отримує оповіщень.',
@@ -325,14 +330,14 @@ export const MESSAGES = {
   'response.previouslyAcknowledged': 'Підтверджено: {time}, {name}.',
   'response.outdated': 'Після вашої останньої відповіді оповіщення змінилося.',
   'response.hint':
-    'Вашу відповідь буде підписано й надіслано всім отримувачам. Щоб закрити, натисніть {key}.',
+    'Вашу відповідь буде підписано й надіслано кожному отримувачу, щойно з ним буде зв’язок. Щоб закрити, натисніть {key}.',
   'response.changed':
     'Не підтверджено: оповіщення щойно змінилося. Прочитайте його ще раз.',
   'response.acknowledged': 'Оповіщення підтверджено: {title}',
   'response.statusSet': 'Встановлено стан «{status}»: {title}',
   'response.addDetails': 'Додати подробиці',
   'response.send': 'Надіслати',
-  'response.sent': 'Відповідь надіслано всім отримувачам',
+  'response.saved': 'Відповідь збережено на цьому вузлі.',
   'responses.title': 'Відповіді',
   'responses.status': 'Стан',
   'responses.acknowledged': 'Підтверджено',
@@ -379,7 +384,7 @@ export const MESSAGES = {
     'Інший користувач змінив це оповіщення. Перегляньте зміни та виберіть знову.',
 
   // Alert sidebar
-  'delivery.title': 'Доставка',
+  'delivery.title': 'Доставка оповіщення',
   'delivery.meter': 'Перебіг доставки',
   'delivery.summary': {
     one: 'Доставлено <b>{delivered} з {count}</b> отримувача.',
@@ -589,8 +594,8 @@ export const MESSAGES = {
     other: 'Надіслати оновлення {count} учасникам',
   },
   'form.sending': 'Надсилання…',
-  'form.published': 'Оповіщення опубліковано. Доставку розпочато.',
-  'form.updated': 'Оповіщення оновлено. Доставку розпочато.',
+  'form.published': 'Оповіщення опубліковано на цьому вузлі.',
+  'form.updated': 'Оповіщення оновлено на цьому вузлі.',
   'form.noResponse':
     'Вузол не відповідає, і оповіщення могло не зберегтися. Надішліть його ще раз: дубліката не буде.',
   'form.editForbidden':
@@ -643,7 +648,7 @@ export const MESSAGES = {
   'readdress.stillReadable':
     'Збережено, але текст іншої версії цього оповіщення й далі доступний із нижчою міткою. Щоб видалити його, попросіть оператора виконати:',
   'readdress.submit': 'Замінити оповіщення',
-  'readdress.done': 'Оповіщення замінено. Доставку розпочато.',
+  'readdress.done': 'Оповіщення замінено на цьому вузлі.',
 
   // Mesh
   'mesh.title': 'Мережа',
@@ -718,7 +723,7 @@ export const MESSAGES = {
   'drill.statusAll':
     'Від’єднано від усіх учасників до {time}. Ініціатор {name}: {reason}',
   'drill.end': 'Завершити тренування',
-  'drill.ended': 'Тренування завершено. Синхронізацію розпочато.',
+  'drill.ended': 'Тренування завершено.',
 
   // Roster and printed contact sheet
   'roster.title': 'Чергові',
@@ -739,6 +744,7 @@ export const MESSAGES = {
   'roster.copy': 'Копіювати',
   'roster.copyLabel': 'Копіювати номер телефону: {member}',
   'roster.copied': 'Скопійовано {number}',
+  'roster.nothingToCopy': 'Нічого не скопійовано. Виберіть рядок із номером.',
   'roster.copyFailed': 'Не вдалося скопіювати в буфер обміну. Номер: {number}',
   'roster.ownSite': 'Ваш майданчик',
   'roster.reachable': 'Доступний',
@@ -1367,6 +1373,8 @@ export const MESSAGES = {
 
   'alarmState.off': 'Сигнали вимкнено',
   'alarmState.on': 'Сигнали ввімкнено',
+  'alarmState.no-sound': 'Збій звуку',
+  'alarmState.no-notifications': 'Збій сповіщень',
   'alarmState.suspended': 'Натисніть клавішу, щоб увімкнути звук',
 
   'responseFilter.unacknowledged': 'Не підтверджено',

@@ -38,10 +38,8 @@ const COLUMNS = [
 
 const PRINT_COLUMNS = [t('sheet.callLog'), t('sheet.undelivered')];
 
-/** @param {string | null} number */
+/** @param {string} number */
 async function copyNumber(number) {
-  if (!number) return;
-
   try {
     await navigator.clipboard.writeText(dialString(number));
     toast(t('roster.copied', { number }));
@@ -191,6 +189,7 @@ function row(member) {
   return h(
     'tr',
     {
+      'data-key': member,
       'data-member': member,
       'data-label': duty.tlp,
       class: isUnreachable(member) && 'off',
@@ -321,7 +320,6 @@ function sheetHeader() {
  */
 export function openRoster(main) {
   let query = '';
-  let selected = 0;
   const page = h('div', { class: 'roster', 'data-label': 'green' });
   setChildren(main, page);
 
@@ -386,14 +384,23 @@ export function openRoster(main) {
   const rows = () =>
     [...page.querySelectorAll('tr')].filter(item => item.dataset.member);
 
+  const focusedRow = () =>
+    rows().find(item => item.contains(document.activeElement));
+
   /** @param {number} offset */
   function move(offset) {
-    const hasFocus = document.activeElement?.matches('tr');
-    selected = Math.max(
-      0,
-      Math.min(rows().length - 1, selected + (hasFocus ? offset : 0)),
-    );
-    rows()[selected]?.focus();
+    const from = focusedRow();
+    const index = from ? rows().indexOf(from) + offset : 0;
+    rows()[index]?.focus();
+  }
+
+  function copyFocusedNumber() {
+    const button = focusedRow()?.querySelector('.phone button');
+    if (button instanceof HTMLElement) {
+      button.click();
+    } else {
+      toast(t('roster.nothingToCopy'));
+    }
   }
 
   render();
@@ -402,14 +409,12 @@ export function openRoster(main) {
     tab: '#/roster',
     search: value => {
       query = value.trim().toLowerCase();
-      selected = 0;
       render();
     },
     keys: {
       j: () => move(1),
       k: () => move(-1),
-      c: () =>
-        copyNumber(onDuty(rows()[selected]?.dataset.member ?? '').number),
+      c: copyFocusedNumber,
     },
     update: changes => {
       if (changes.isContacts || changes.isStatus || changes.attention) render();
