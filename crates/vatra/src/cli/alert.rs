@@ -170,6 +170,8 @@ fn print_warnings(written: &WriteResult) {
 }
 
 /// Prints the result of a successful write: the response with `--json`, otherwise `summary` and the stream position.
+///
+/// The response proves only that this node has stored the change, so the line must not suggest a delivery.
 fn print_write_result(
     written: &WriteResult,
     summary: &str,
@@ -178,7 +180,7 @@ fn print_write_result(
     print_warnings(written);
     out.json_or_line(
         written,
-        &format!("{summary} at position {}", written.position),
+        &format!("{summary} on this node at position {}", written.position),
     )?;
     Ok(Exit::Success)
 }

@@ -95,7 +95,7 @@ pub(crate) fn run(args: EraseArgs, target: &Target, out: &mut Printer) -> anyhow
         ..
     } = erasure;
     out.line(&format!(
-        "{id} is erased; {confirmed} of {} members have confirmed",
+        "{id} is erased on this node; {confirmed} of {} members have confirmed",
         members.len()
     ))?;
 

@@ -263,7 +263,7 @@ pub(super) fn revoke(
     if out.is_json() {
         out.json(&summary)?;
     } else {
-        out.line("the key is revoked")?;
+        out.line("the key is revoked on this node; the others accept it until the revocation reaches them")?;
         print::hint(&format!(
             "earlier entries signed with this key remain valid, including any written by an attacker: review \
                  them with `vatra alert list --owner {code}`, find the log and sequence number of a forged change \

@@ -101,7 +101,7 @@ fn publish_sends_fields_idempotency_key_and_token() {
     assert_eq!(output.status.code(), Some(0));
     assert_eq!(
         stdout(&output),
-        format!("published {id} (reference NENT-QAXB) at position 7\n")
+        format!("published {id} (reference NENT-QAXB) on this node at position 7\n")
     );
 
     let request = node.requests().remove(0);

@@ -226,7 +226,7 @@ pub(crate) fn readdress(
     out.json_or_line(
         &result,
         &format!(
-            "{} (reference {}) replaces {id} at position {}",
+            "{} (reference {}) replaces {id} on this node at position {}",
             result.written.id,
             result.written.id.code(),
             result.written.position

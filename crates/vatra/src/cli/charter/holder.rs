@@ -178,7 +178,7 @@ impl Installed {
         let holds = if self.is_changed { "now" } else { "already" };
         let state = format!("{place} {holds} holds epoch {epoch} with {revoked} revoked keys");
         let line = if self.is_running {
-            format!("{state}, and replicates it to the federation")
+            format!("{state}, and passes it to each other node when that is reachable")
         } else {
             format!("{state}; this takes effect only when a node starts from that directory")
         };
