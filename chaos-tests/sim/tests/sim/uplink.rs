@@ -414,6 +414,57 @@ fn backlog_crosses_uplink_at_most_three_times() {
 }
 
 #[test]
+fn charter_crosses_uplink_on_the_listed_links() {
+    let mut mesh = Mesh::new(6, &[3]);
+    for is_outage in [false, true] {
+        let mut bytes_with = |author: Option<usize>| {
+            let bytes = mesh.traffic(240_000, |mesh| {
+                if is_outage {
+                    mesh.world.isolate(&mesh.site);
+                    mesh.world.run_for(10_000);
+                }
+                if let Some(author) = author {
+                    mesh.world.amend_charter(author, |_| {});
+                }
+                mesh.world.run_for(1_000);
+                mesh.world.heal_all();
+
+                let is_shared = mesh.world.run_until(30_000, |world| {
+                    (0..9).all(|node| charter_of(world, node) == charter_of(world, 0))
+                });
+                assert!(is_shared.is_some(), "the charter is late");
+            });
+            bytes.sent + bytes.received
+        };
+
+        let idle = bytes_with(None);
+        let worst = bytes_with(Some(0)).max(bytes_with(Some(6)));
+        let size = mesh.world.replica(0).trust().charter().encode().len() as u64;
+
+        // There are 18 links. Each listed one may carry a copy in each direction, and every node sends a beacon.
+        let copies = worst.saturating_sub(idle) / size;
+        assert!(copies <= 6, "{copies} copies of {size} bytes");
+    }
+}
+
+#[test]
+fn charter_arrives_when_chosen_peers_never_get_it() {
+    let mut mesh = Mesh::new(4, &[1]);
+    let chosen = mesh.observe_chosen_peers();
+    cut_off(&mut mesh, chosen);
+
+    let author = (0..4).find(|node| !chosen.contains(node)).unwrap();
+    mesh.world.amend_charter(author, |_| {});
+    mesh.world.run_for(1_000);
+    let has_arrived = |world: &World| charter_of(world, mesh.site[0]) == charter_of(world, author);
+    assert!(mesh.world.run_until(140_000, has_arrived).is_some());
+}
+
+fn charter_of(world: &World, node: usize) -> [u8; 32] {
+    world.replica(node).trust().charter().state_hash()
+}
+
+#[test]
 fn links_share_one_capacity_in_each_direction() {
     let mut mesh = Mesh::new(2, &[2]);
     let before = mesh.world.uplinks.total_bytes();

@@ -153,6 +153,8 @@ pub(crate) struct Peers {
     pub(crate) unlinked: BTreeMap<NodeKey, MonoMs>,
     /// Nodes that sent a charter which diverges from ours.
     pub(crate) with_other_charter: BTreeSet<NodeKey>,
+    /// The peers on spare links that may lack our charter, each with the time at which they get it anyway.
+    pub(crate) deferred_charters: BTreeMap<NodeKey, MonoMs>,
     /// The latest unreadable part of a charter that nothing authenticates. It is kept only while its sender is linked.
     pub(crate) unread_charter: Option<crate::UnreadCharter>,
     /// The next request ID. IDs are shared by all links, so that a late response from a closed link cannot match a

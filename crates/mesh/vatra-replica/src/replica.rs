@@ -316,6 +316,7 @@ impl Replica {
     /// Runs all expired timers.
     fn run_timers(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.review_uplinks(now, effects);
+        self.send_deferred_charters(now, effects);
         self.gossiper().run_schedule(now, effects);
         if self.peers.deadline().is_some_and(|due| due <= now.mono) {
             let due_peers = self.peers.due_now(now);
@@ -390,6 +391,7 @@ impl Replica {
         ];
         let others = [
             self.peers.deadline(),
+            self.peers.deferred_charters.values().min().copied(),
             self.stranded.due(),
             self.forks.strays.deadline(&self.peers),
         ];

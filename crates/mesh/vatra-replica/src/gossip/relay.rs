@@ -300,7 +300,7 @@ impl Replica {
         }
 
         if node == peer {
-            self.compare_charter(peer, &checked.beacon, effects);
+            self.compare_charter(now, peer, &checked.beacon, effects);
         }
 
         let clock = checked.beacon.clock;

@@ -1,4 +1,4 @@
-//! Transfer of a charter that does not fit in one frame.
+//! Transfer of a charter that does not fit in one frame, or would cross a shared uplink once for each link.
 //!
 //! The sender sends the first part and keeps no state. The receiver requests each further part, so that a large charter
 //! cannot overflow the control lane.
@@ -10,6 +10,11 @@ use vatra_protocol::wire::{CHARTER_PART_BYTES_MAX, CharterPart, Message};
 use crate::input::{Effect, Now, Reject};
 use crate::replica::Replica;
 
+/// Time in which a peer on a spare link should report that it has our charter, in milliseconds. Its beacon waits for a batch.
+const SPARE_WAIT_MS: u64 = 90_000;
+/// Maximum random addition to that time for each link of this node, so that one copy can make the others unnecessary.
+const SPARE_SPREAD_MS: u64 = 10_000;
+
 /// The parts of a charter received so far on one link. At most [`CHARTER_BYTES_MAX`] bytes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PartialCharter {
@@ -18,6 +23,54 @@ pub(super) struct PartialCharter {
 }
 
 impl Replica {
+    /// Sends our charter to a peer that may lack it, but gives the listed links a head start over a spare one.
+    pub(super) fn offer_charter(&mut self, now: Now, peer: NodeKey, effects: &mut Vec<Effect>) {
+        let is_spare = self.peers.get(&peer).is_some_and(|it| it.is_spare());
+        let may_wait = is_spare || self.peers.deferred_charters.contains_key(&peer);
+
+        // The link to a node that is no longer admitted is about to close.
+        if may_wait && self.trust.node(&peer).is_some() {
+            self.defer_charter(now, peer);
+        } else {
+            self.send_charter(peer, effects);
+        }
+    }
+
+    /// Starts the wait for `peer`. A further charter does not prolong it, because any member can make one.
+    pub(super) fn defer_charter(&mut self, now: Now, peer: NodeKey) {
+        let spread_ms = SPARE_SPREAD_MS * self.peers.links.len() as u64;
+        let due = now
+            .mono
+            .plus(SPARE_WAIT_MS + self.identity.random_below(spread_ms));
+        self.peers.deferred_charters.entry(peer).or_insert(due);
+    }
+
+    /// Sends our charter to the peers that still lack it, if their wait is over or their link is listed.
+    pub(crate) fn send_deferred_charters(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let mut lacking = Vec::new();
+        self.peers.deferred_charters.retain(|key, due| {
+            let Some(peer) = self.peers.links.get(key) else {
+                return false;
+            };
+
+            // Without the peer's beacon, every link looks listed.
+            let beacon = self.gossip.beacons().get(key).map(|it| &it.beacon);
+            if now.mono < *due && (peer.is_spare() || beacon.is_none()) {
+                return true;
+            }
+
+            let state = self.trust.charter().short_state_hash();
+            if beacon.is_none_or(|it| it.charter_state != state) {
+                lacking.push(*key);
+            }
+            false
+        });
+
+        for peer in lacking {
+            self.send_charter(peer, effects);
+        }
+    }
+
     /// Returns our whole charter if it fits in one message, and otherwise its part that starts at `offset`.
     pub(super) fn charter_message(&self, offset: u64) -> Message {
         let charter = self.trust.charter();

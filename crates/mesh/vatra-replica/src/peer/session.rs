@@ -288,7 +288,7 @@ impl Replica {
 
         self.classify_link(now, &certificate, hello.uplink);
         self.greet(now, peer, &hello, effects);
-        self.reconcile_charters(peer, &hello, effects);
+        self.reconcile_charters(now, peer, &hello, effects);
 
         self.record_clock(now, peer, peer, hello.clock);
         let ahead_ms = self.clocks.ahead_ms(&peer, now);
@@ -390,16 +390,30 @@ impl Replica {
     }
 
     /// Requests the peer's charter if its `hello` names a newer epoch, or sends ours if they differ within one epoch.
-    fn reconcile_charters(&mut self, peer: NodeKey, hello: &Hello, effects: &mut Vec<Effect>) {
+    fn reconcile_charters(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        hello: &Hello,
+        effects: &mut Vec<Effect>,
+    ) {
         let epoch = self.trust.charter().current().epoch;
-        if hello.charter_epoch > epoch {
+        let differs = hello.charter_hash != self.trust.charter().state_hash();
+        if self
+            .peers
+            .get(&peer)
+            .is_some_and(|it| it.optional.is_some())
+        {
+            // After an outage, all links of a site start at once, and most of them become spare. The peer does the same.
+            if hello.charter_epoch <= epoch && differs {
+                self.defer_charter(now, peer);
+            }
+        } else if hello.charter_epoch > epoch {
             effects.push(Effect::Send {
                 peer,
                 message: Message::WantCharter { after: epoch },
             });
-        } else if hello.charter_epoch == epoch
-            && hello.charter_hash != self.trust.charter().state_hash()
-        {
+        } else if hello.charter_epoch == epoch && differs {
             // Either one side is missing a revocation that a member issued on its own, or the charters have diverged.
             self.send_charter(peer, effects);
         }
@@ -464,6 +478,7 @@ impl Replica {
     /// Compares the charter state in a peer's beacon with ours, and sends our charter unless the peer's epoch is newer.
     pub(crate) fn compare_charter(
         &mut self,
+        now: Now,
         peer: NodeKey,
         beacon: &Beacon,
         effects: &mut Vec<Effect>,
@@ -478,7 +493,7 @@ impl Replica {
         if beacon.charter_epoch <= epoch
             && beacon.charter_state != self.trust.charter().short_state_hash()
         {
-            self.send_charter(peer, effects);
+            self.offer_charter(now, peer, effects);
         }
     }
 
@@ -589,7 +604,7 @@ impl Replica {
         let linked = self.peers.links.keys().copied();
         let others: Vec<NodeKey> = linked.filter(needs_charter).collect();
         for other in others {
-            self.send_charter(other, effects);
+            self.offer_charter(now, other, effects);
         }
 
         effects.push(Effect::TrustChanged);
@@ -625,5 +640,10 @@ impl Replica {
         self.writes.stage_charter(bytes);
         self.gossip.schedule.charter_changed();
         self.gossip.links_changed();
+
+        // Only the beacon keeps the peers on spare links from sending their copies.
+        if self.link_roles().any(|(_, role)| role.is_spare) {
+            self.gossip.schedule.beacon_changed(now.mono);
+        }
     }
 }
