@@ -13,10 +13,11 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use vatra_protocol::{NodeKey, WallMs};
 use vatra_runtime::clock::wall;
-use vatra_site::Standby;
+use vatra_site::{Standby, Version};
 use vatra_stream::{ResumePoint, Start};
 
 use super::Subscriptions;
+use super::connectors::successor;
 use crate::sink_trust::Kind;
 
 /// Time after which a repair begins although a sibling may still be delivering. It doubles with each such repair.
@@ -95,6 +96,31 @@ impl RepairSchedule {
 }
 
 impl Subscriptions {
+    /// Makes the site continue each sink from this node's progress once its nodes meet.
+    ///
+    /// The siblings may never learn of a quarantine that has begun and ended here. They would then not send what this node
+    /// has retracted and not yet restored.
+    pub(crate) fn overrule_progress_of_siblings(&self) {
+        let site = self.context.site();
+        for (name, known) in site.read(|state| state.subscriptions.clone()) {
+            let inspection = self.connectors.inspect(&name, &known);
+            let is_running = inspection.hold.is_none() && known.paused.is_none();
+            if inspection.kind == Kind::RecordSink
+                && is_running
+                && let Some(opened) = inspection.trusted()
+            {
+                // Any change by an operator has a later generation, and still wins.
+                let based_on = known.version.generation;
+                let version = Version::after(based_on, WallMs(0));
+                let mut new = successor(Some(&known), version, &known.place);
+                self.connectors
+                    .authority()
+                    .authenticate(&name, &mut new, opened);
+                site.put_locally(&name, based_on, Box::new(new));
+            }
+        }
+    }
+
     /// Puts the start of a replay into `due` whenever the sink `name`, which people read, needs a repair.
     ///
     /// Repetitions annoy people, so there is one repair for each disturbance, once every sibling is back.

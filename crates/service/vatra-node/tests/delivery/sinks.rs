@@ -608,9 +608,12 @@ fn successor_that_has_missed_a_whole_quarantine_restores_the_retracted_alerts() 
         let alerts = federation.publish(30, json!({})).await;
         advance(5).await;
 
+        // The siblings save more progress than the node that is cut off.
         let first = federation.deliverer(Kind::Webhook).unwrap();
-        for sibling in (0..3).filter(|it| *it != first) {
-            federation.stop(sibling).await;
+        federation.isolate(first);
+        for _ in 0..12 {
+            federation.publish(1, json!({})).await;
+            advance(1).await;
         }
 
         webhook.state().behaviour = SLOW;
@@ -622,10 +625,13 @@ fn successor_that_has_missed_a_whole_quarantine_restores_the_retracted_alerts() 
         advance(3).await;
         webhook.state().behaviour.is_down = true;
         node.admin().release_origin(&admin(), "LT").await.unwrap();
-        federation.heal().await;
-        advance(5).await;
 
+        // Its failures send the node to the back of the queue.
+        advance(12).await;
+        federation.heal().await;
+        advance(2).await;
         federation.crash(first).await;
+
         webhook.state().behaviour = PROMPT;
         let mut expected = Alerts::new();
         for alert in alerts {
