@@ -8,6 +8,7 @@ use vatra_core::local::LocalResult;
 use vatra_core::serve::{ResponseFrame, estimated_size};
 use vatra_core::{CoreInput, NodeCore, Output, SealingConfig};
 use vatra_formats::Formats;
+use vatra_projection::listing::Listing;
 use vatra_projection::rows::{STATE, StateRow, stored_state};
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::quarantine::QuarantineRules;
@@ -41,6 +42,8 @@ pub struct Node {
     pub disk: Disk,
     /// The core, or `None` while the process is down.
     pub core: Option<NodeCore>,
+    /// The listing that the daemon would have kept up to date since its start. `None` unless views are checked.
+    pub(crate) listing: Option<Listing>,
     /// Inputs received since the last round.
     pub(crate) inputs: Vec<CoreInput>,
     /// Outputs withheld until the batch in progress is durable. `None` if no sync is in progress.
@@ -105,6 +108,7 @@ impl Node {
             site,
             disk: Disk::default(),
             core: None,
+            listing: None,
             inputs: Vec::new(),
             outputs: None,
             hello_round: HelloRound::default(),
@@ -192,6 +196,9 @@ impl Node {
 
         self.disk.apply_charter(core.replica().trust().charter());
         self.disk.adopt_removals(&core, setup);
+        if setup.views {
+            self.listing = Listing::load(core.views()).ok();
+        }
         self.core = Some(core);
         self.store = Some(store);
         Ok(())

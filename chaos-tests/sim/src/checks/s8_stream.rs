@@ -1,6 +1,7 @@
 //! S8: a subscriber learns of every visible change stored after its cursor, in position order, across any restarts.
 //! One that filters and deduplicates ends with exactly the matching records.
 
+mod listing;
 mod mirror;
 mod prefilter;
 
@@ -243,6 +244,15 @@ pub fn check(world: &World) -> Vec<String> {
         {
             violations.push(format!(
                 "a filtered replay of node {index} skips the event at position {position} (S8)"
+            ));
+        }
+
+        if node.applies_quarantine()
+            && let Some(live) = &node.listing
+            && let Some(difference) = listing::change_by_restart(live, core.views())
+        {
+            violations.push(format!(
+                "a restart of node {index} would list {difference} (S8)"
             ));
         }
 

@@ -250,6 +250,11 @@ impl World {
             match output {
                 Output::Stored(_) | Output::Imported { .. } => {}
                 Output::Readers(mut update) => {
+                    let at = self.nodes[index].now(self.now_us()).wall;
+                    if let Some(listing) = &mut self.nodes[index].listing {
+                        update.apply_to(listing, at);
+                    }
+
                     if self.has_bug(Bug::RetractionNotEmitted) {
                         update
                             .events

@@ -509,3 +509,21 @@ fn all_readers_suppress_invalid_sealed_changes_identically() {
         );
     }
 }
+
+#[test]
+fn restart_keeps_a_raised_label_after_a_rekey_and_a_retraction() {
+    let mut world = line(1, 3);
+    let record = publish(&mut world, &[0, 1, 2], 0);
+    settle(&mut world);
+    world.publish_op(2, respond(record, 1));
+    settle(&mut world);
+    world.publish_op(0, patch_op(record, &json!({"tlp": "red"})));
+    settle(&mut world);
+
+    // The invariants compare each listing with the one that a restart would load.
+    world.rekey(1);
+    world.install_charter(1);
+    settle(&mut world);
+    world.quarantine(1, 2, Some(world.now_ms()));
+    settle(&mut world);
+}

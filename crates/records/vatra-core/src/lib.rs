@@ -86,6 +86,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_projection::lineage::Lineage;
+use vatra_projection::listing::Listing;
 use vatra_projection::projector::Projector;
 use vatra_projection::rows::{IncarnationRow, StateRow};
 use vatra_projection::suppression::Suppressions;
@@ -98,7 +99,7 @@ use vatra_protocol::{
 use vatra_replica::{Batch, CheckedLog, Effect, Event, Input, Now, Reject, Replica, Workers};
 use vatra_schema::view::Summary;
 use vatra_store::{Commit, CommitError, Health, ReadError};
-use vatra_stream::{KeyTag, StoredEvent};
+use vatra_stream::{EventType, KeyTag, StoredEvent};
 
 pub use self::admission::NotAdmitted;
 use self::backlog::Backlog;
@@ -213,6 +214,49 @@ pub struct ReaderUpdate {
     pub stale_to: Option<Position>,
     /// The state digest, HLC timestamp and record counts after the commit.
     pub state: StateRow,
+}
+
+impl ReaderUpdate {
+    /// Updates `listing` at the time `at`. Returns whether any record has a new row.
+    pub fn apply_to(&self, listing: &mut Listing, at: WallMs) -> bool {
+        // Use the same time that a restart would load from the stream rows.
+        let at = self.events.first().map_or(at, |event| event.received_at);
+        let mut summaries = self.summaries.clone();
+        let hiding = self.events.iter().filter(|event| event.summary.is_none());
+        for event in hiding {
+            if let Some(row) = listing.get(event.record) {
+                summaries.push((event.record, event.position, row.summary));
+            }
+        }
+        summaries.sort_by_key(|(_, position, _)| *position);
+
+        let has_changes = !summaries.is_empty();
+
+        let responses = self
+            .events
+            .iter()
+            .filter(|event| event.event_type == EventType::AlertResponded);
+        let responses = BTreeSet::from_iter(responses.map(|event| event.position));
+        for (record, position, summary) in summaries {
+            listing.apply(record, position, at, summary, responses.contains(&position));
+        }
+
+        for event in &self.events {
+            if let Some(class) = event.urgent_class {
+                listing.add_urgent(event.position, event.record, class, event.origin.member);
+            }
+        }
+
+        for record in self.hidden.iter() {
+            listing.hide(record);
+        }
+
+        for record in self.pruned.iter() {
+            listing.remove(record);
+        }
+
+        has_changes
+    }
 }
 
 /// The deterministic core of a node: its replica, projector and store.

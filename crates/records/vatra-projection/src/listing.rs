@@ -188,7 +188,15 @@ impl Listing {
         }
 
         for record in retracted {
-            listing.load_retracted(views, &snapshot, record, watermark)?;
+            if let Err(error) = listing.load_retracted(views, &snapshot, record, watermark) {
+                if error.is_io() {
+                    return Err(error);
+                }
+
+                // The latest event may be the retraction of a change from before the label was raised.
+                tracing::warn!(%error, "unreadable record is listed with the strictest label that it has had");
+                listing.apply_strictest_label(&record);
+            }
         }
 
         Ok(listing)
@@ -224,21 +232,38 @@ impl Listing {
         record: RecordId,
         watermark: Expiry,
     ) -> Result<()> {
-        // If the document is unreadable, keep the summary of the record's latest event.
-        let Ok(Some(document)) = DocumentRow::read(&views.origins, snapshot, record) else {
+        // A record that was never edited has no document.
+        let document = match snapshot.document(record)? {
+            Some(_) => DocumentRow::read(&views.origins, snapshot, record)?,
+            None => None,
+        };
+        let Some(document) = document else {
+            self.apply_strictest_label(&record);
             return Ok(());
         };
-
-        let saved = views.saved_record(snapshot, record, &document);
-        let view = saved.ok().and_then(|record| record.view());
         if document.digest_item.is_none() {
             self.hide(&record);
-        } else if let Some(view) = view {
-            let view = views.with_tombstone(snapshot, view)?;
-            let view = views.with_charter(snapshot, view);
-            self.set_summary(&record, expiry::summary(&view, watermark));
+            return Ok(());
+        }
+
+        // After a rekey, the document omits the record, which is then rebuilt from its changes.
+        match views.view(snapshot, record)? {
+            Some(view) => self.set_summary(&record, expiry::summary(&view, watermark)),
+            None => self.hide(&record),
         }
         Ok(())
+    }
+
+    fn apply_strictest_label(&mut self, record: &RecordId) {
+        let Some(slot) = self.slot(record) else {
+            return;
+        };
+
+        let mut summary = self.rows[slot].summary;
+        for revision in self.revisions.get(record).into_iter().flatten() {
+            summary.tlp = summary.tlp.max(revision.summary.tlp);
+        }
+        self.set_summary(record, summary);
     }
 
     fn empty(bounds: ClockBounds) -> Listing {

@@ -114,7 +114,7 @@ impl Origins {
     }
 
     /// Returns the lowest withheld sequence number of each log whose writer is in quarantine.
-    pub(crate) fn withheld_from(&self) -> BTreeMap<LogId, u64> {
+    pub fn withheld_from(&self) -> BTreeMap<LogId, u64> {
         let Some(rules) = self.quarantine() else {
             return BTreeMap::new();
         };

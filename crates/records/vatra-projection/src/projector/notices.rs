@@ -13,7 +13,7 @@ use vatra_stream::{EventType, StoredEvent};
 use super::Projector;
 use crate::Result;
 use crate::expiry::{self, Expiry};
-use crate::views::event_kind;
+use crate::views::{event_kind, event_type};
 
 /// Maximum number of records that one commit emits notices for.
 const RECORDS_MAX: usize = if cfg!(test) { 4 } else { 256 };
@@ -189,6 +189,8 @@ impl Projector {
         let summary = match self.views.view(snapshot, expiry.record) {
             Ok(view) => view.map(|view| view.summary()),
             Err(error) if error.is_io() => return Err(error),
+            // A retraction has the summary of the retracted change, whose label may have been raised since.
+            Err(_) if event_type(latest.kind).is_some_and(EventType::is_retraction) => None,
             Err(_) => Summary::from_bytes(&self.views.origins.unmasked(latest).summary),
         };
 

@@ -23,7 +23,7 @@ use vatra_protocol::{CheckedEntry, NodeKey, Position, WallMs};
 use vatra_replica::{AnnouncedFrontier, CheckedLog, Cost, Input, Now};
 use vatra_site::{RowChange, Site};
 use vatra_store::Commit;
-use vatra_stream::{EventType, NodeChangeCounts};
+use vatra_stream::NodeChangeCounts;
 use vatra_transport::{LinkId, Mesh};
 
 pub use self::core_status::CoreStatus;
@@ -201,44 +201,8 @@ impl DriverHandle {
         }
 
         let mut listing = self.listing.write();
-
-        // Use the same time that a restart would load from the stream rows.
-        let at = update.events.first().map_or(at, |event| event.received_at);
-        let mut summaries = update.summaries;
-        let hiding = update.events.iter().filter(|event| event.summary.is_none());
-        for event in hiding {
-            if let Some(row) = listing.get(event.record) {
-                summaries.push((event.record, event.position, row.summary));
-            }
-        }
-        summaries.sort_by_key(|(_, position, _)| *position);
-
         let has_removals = update.stale_to.is_some() || !update.pruned.is_empty();
-        let has_changes = has_removals || !summaries.is_empty();
-
-        let responses = update
-            .events
-            .iter()
-            .filter(|event| event.event_type == EventType::AlertResponded);
-        let responses = BTreeSet::from_iter(responses.map(|event| event.position));
-        for (record, position, summary) in summaries {
-            listing.apply(record, position, at, summary, responses.contains(&position));
-        }
-
-        for event in &update.events {
-            if let Some(class) = event.urgent_class {
-                listing.add_urgent(event.position, event.record, class, event.origin.member);
-            }
-        }
-
-        for record in update.hidden.iter() {
-            listing.hide(record);
-        }
-
-        for record in update.pruned.iter() {
-            listing.remove(record);
-        }
-
+        let has_changes = update.apply_to(&mut listing, at) || has_removals;
         self.listing_changes
             .fetch_add(has_changes.into(), Ordering::Release);
         drop(listing);
