@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
@@ -221,6 +222,48 @@ impl Shared {
         decoded
     }
 
+    /// See [`SiteState::screen_rules`].
+    fn screen_rules(&self, from: NodeKey, received: &mut SiteState) -> bool {
+        self.ledger.read(|known| known.screen_rules(from, received))
+    }
+
+    /// Decodes a message, without the quarantine rules that its sender may not set. Returns `None` if it only proposes those.
+    fn decode_packet(&self, from: NodeKey, bytes: &[u8]) -> Result<Option<Packet>, FormatError> {
+        let mut packet = self.note_unreadable(from, format::decode(bytes, "a site message"))?;
+        match &mut packet {
+            Packet::Policy(state)
+            | Packet::Response {
+                response: Response::Done(_, state),
+                ..
+            } => {
+                self.screen_rules(from, state);
+            }
+            Packet::Request {
+                request: Request::Propose(Command::Merge(state)),
+                ..
+            } => {
+                let is_refused = self.screen_rules(from, state);
+                if is_refused {
+                    return Ok(None);
+                }
+            }
+            // Refusing the entries would cost the site its quorum. The logs then differ, which is harmless here: no outcome
+            // depends on a rule, and rules also spread without the log.
+            Packet::Request {
+                request: Request::Append { request, .. },
+                ..
+            } => {
+                for entry in &mut request.entries {
+                    if let EntryPayload::Normal(Command::Merge(state)) = &mut entry.payload {
+                        self.screen_rules(from, state);
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(Some(packet))
+    }
+
     pub(crate) fn member(&self) -> Option<Member> {
         self.member.lock().clone()
     }
@@ -390,10 +433,13 @@ impl Shared {
                 let received = self.incoming_snapshot.lock().receive(chunk);
                 match received {
                     Received::Partial => Response::Chunk,
-                    Received::Complete(vote, snapshot) => {
+                    Received::Complete(vote, mut snapshot) => {
                         // Raft would discard its log for the snapshot, and stop when it then fails to install it.
                         let state = format::decode(&snapshot.snapshot, "a Raft snapshot");
-                        self.note_unreadable::<SiteState>(from, state).ok()?;
+                        let mut state = self.note_unreadable(from, state).ok()?;
+                        if self.screen_rules(from, &mut state) {
+                            snapshot.snapshot = format::encode(&state);
+                        }
 
                         Response::Install(raft.install_full_snapshot(vote, snapshot).await.ok()?)
                     }
@@ -500,10 +546,11 @@ impl Site {
     ///
     /// Returns an error if `bytes` is not a valid message of this version.
     pub fn receive(&self, from: NodeKey, bytes: &[u8]) -> Result<(), FormatError> {
-        match self
-            .shared
-            .note_unreadable(from, format::decode(bytes, "a site message"))?
-        {
+        let Some(packet) = self.shared.decode_packet(from, bytes)? else {
+            return Ok(());
+        };
+
+        match packet {
             Packet::Response { number, response } => {
                 self.shared.rpc.handle_response(from, number, response)
             }
@@ -541,12 +588,13 @@ impl Site {
     ///
     /// Returns an error if `bytes` is not a valid policy of this version.
     pub fn receive_policy(&self, from: NodeKey, bytes: &[u8]) -> Result<(), FormatError> {
-        // A relay must not store claims or sinks, whatever the sender has included.
-        match self
-            .shared
-            .note_unreadable(from, format::decode(bytes, "a site message"))?
-        {
+        let Some(packet) = self.shared.decode_packet(from, bytes)? else {
+            return Ok(());
+        };
+
+        match packet {
             Packet::Policy(state) => {
+                // A relay must not store claims or sinks, whatever the sender has included.
                 self.shared.ledger.merge(&state.policy());
             }
             Packet::Revocations(revoked) => confirmations::receive(&self.shared, from, &revoked),

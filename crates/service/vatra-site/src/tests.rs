@@ -12,9 +12,9 @@ use vatra_protocol::{Incarnation, NodeKey, RecordId, WallMs};
 
 use crate::log_store::PersistentState;
 use crate::{
-    Command, Confirmation, Deliverer, Host, NoMajority, Outcome, REVOKED_PEOPLE_MAX,
-    REVOKED_TOKENS_MAX, Revocations, Row, RowChange, SavedLedger, Sibling, Site, StoreHistory,
-    Subscription, TimeBounds, Version,
+    Command, Confirmation, Deliverer, Host, NoMajority, Outcome, QuarantineRule, QuarantinedOrigin,
+    REVOKED_PEOPLE_MAX, REVOKED_TOKENS_MAX, Revocations, Row, RowChange, SavedLedger, Sibling,
+    Site, StoreHistory, Subscription, TimeBounds, Version,
 };
 
 const NOW: WallMs = WallMs(1_800_000_000_000);
@@ -1155,5 +1155,46 @@ async fn flood_from_one_node_neither_displaces_nor_blocks_the_revocations_of_oth
     for site in [one, two] {
         assert!(site.is_token_revoked("earlier") && site.is_token_revoked("later"));
         assert!(site.revocations().covers(&person));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quarantined_node_changes_no_rule_as_follower_or_as_leader() {
+    let active = QuarantineRule {
+        is_active: true,
+        ..QuarantineRule::default()
+    };
+    let origins = |site: &Site| Vec::from_iter(site.read(|state| state.quarantined()).into_keys());
+
+    for is_leader in [false, true] {
+        let world = Arc::<World>::default();
+        let mut sites = Vec::from_iter((1..).map(key).zip(start_three(&world).await));
+        sites.sort_by_key(|(key, site)| (site.status().leader == Some(*key)) == is_leader);
+        let (stolen_key, stolen) = sites.pop().unwrap();
+        let (honest_key, honest) = &sites[0];
+
+        let origin = QuarantinedOrigin::Node(stolen_key);
+        honest.set_quarantine_rule(origin, active.clone()).await;
+        sleep(Duration::from_secs(2)).await;
+
+        stolen
+            .set_quarantine_rule(origin, QuarantineRule::default())
+            .await;
+        stolen
+            .set_quarantine_rule(QuarantinedOrigin::Node(*honest_key), active.clone())
+            .await;
+        sleep(Duration::from_secs(30)).await;
+
+        // The group still works, and so does a release by the operator.
+        commit(honest, &claim(1, "olena")).await;
+        for (_, site) in &sites {
+            assert_eq!(origins(site), [origin]);
+        }
+
+        stolen.stop().await;
+        honest
+            .set_quarantine_rule(origin, QuarantineRule::default())
+            .await;
+        wait_until("the release has spread", || origins(&sites[1].1).is_empty()).await;
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use vatra_protocol::NodeKey;
 use vatra_protocol::quarantine::{QuarantineRule, QuarantinedOrigin};
 
 use super::SiteState;
@@ -20,6 +21,23 @@ impl SiteState {
             .filter(|(_, rule)| rule.is_active)
             .map(|(origin, rule)| (*origin, rule.clone()))
             .collect()
+    }
+
+    /// Removes the rules from `received` that would change this state, if its `sender` is in quarantine. Returns whether
+    /// there were any.
+    ///
+    /// A stolen node could otherwise release itself, or quarantine the others.
+    pub(crate) fn screen_rules(&self, sender: NodeKey, received: &mut SiteState) -> bool {
+        let own_rule = self.quarantine.get(&QuarantinedOrigin::Node(sender));
+        if !own_rule.is_some_and(|rule| rule.is_active) {
+            return false;
+        }
+
+        let count = received.quarantine.len();
+        received
+            .quarantine
+            .retain(|origin, rule| self.quarantine.get(origin) >= Some(rule));
+        received.quarantine.len() < count
     }
 
     /// Returns whether merging `rule` has changed the state.
