@@ -36,7 +36,7 @@ const TAKE_EVENTS: usize = 64;
 /// Maximum number of positions that a subscriber reads from the store in one batch.
 const READ_POSITIONS: usize = 128;
 /// Maximum size of a subscriber's buffered events, in bytes. A single larger event is still buffered.
-const BUFFER_BYTES_MAX: usize = 1024 * 1024;
+pub const BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The starting point of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,6 +172,10 @@ pub struct Subscription {
     passed: PositionSet,
     /// Events to deliver next: one that overtakes, if any, and then the start of the backlog.
     buffer: VecDeque<Buffered>,
+    /// See [`Subscription::limit_buffer`].
+    buffer_bytes_max: usize,
+    /// Number of positions in the next read from the store. It shrinks while the buffer cannot hold their events.
+    read_positions: usize,
     /// Position up to which the backlog has been read into `buffer`.
     scanned_to: Position,
     /// Position below which the ring must not be used, because it may have older views than the subscriber has received
@@ -241,6 +245,8 @@ impl Subscription {
             scanned_to: done.prefix_end(),
             passed: done,
             buffer: VecDeque::new(),
+            buffer_bytes_max: BUFFER_BYTES_MAX,
+            read_positions: READ_POSITIONS,
             yielded_at: None,
             // Make the first checkpoint due immediately, so that the subscriber has a cursor before any event occurs.
             checkpoint_at: Instant::now(),
@@ -308,6 +314,17 @@ impl Subscription {
     pub fn without_lag_timeout(mut self) -> Subscription {
         self.lag_after = Duration::MAX;
         self
+    }
+
+    /// Reads at most `bytes_max` bytes, or one event, ahead from now on. The default is [`BUFFER_BYTES_MAX`].
+    pub fn limit_buffer(&mut self, bytes_max: usize) {
+        self.buffer_bytes_max = bytes_max;
+    }
+
+    /// Returns whether stored events remain to be delivered or filtered out.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        !self.buffer.is_empty() || self.scanned_to.max(self.position()) < self.stream_end()
     }
 
     /// Brings the next checkpoint forward to `deadline`, so that [`Subscription::next`] returns by then.
@@ -669,13 +686,12 @@ impl Subscription {
         let at = self.position();
         let shared = Arc::clone(&self.shared);
         let selection = self.selection();
+        let positions = self.read_positions;
 
         // The semaphore is never closed. If it were, reading without a permit would only reduce fairness.
         let permit = self.shared.catch_up.acquire().await.ok();
         let task = tokio::task::spawn_blocking(move || {
-            let batch = shared
-                .provider
-                .selected_after(at, READ_POSITIONS, &selection)?;
+            let batch = shared.provider.selected_after(at, positions, &selection)?;
             let follows = batch.follows(at);
             let events: Vec<_> = batch
                 .events
@@ -729,11 +745,12 @@ impl Subscription {
             }
 
             bytes += event.bytes();
-            if bytes > BUFFER_BYTES_MAX
+            if bytes > self.buffer_bytes_max
                 && let Some(last) = self.buffer.back()
             {
                 // The buffer is full. The rest of the batch is read again once it has been drained.
                 self.scanned_to = last.event.position();
+                self.read_positions = self.read_positions.div_ceil(4);
                 return;
             }
 
@@ -743,6 +760,8 @@ impl Subscription {
                 queue: QueueId::Backlog,
             });
         }
+
+        self.read_positions = READ_POSITIONS.min(2 * self.read_positions);
     }
 
     /// Returns whether `event` is not suppressed as a duplicate, and if so counts it as delivered.

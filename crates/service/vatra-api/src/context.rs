@@ -172,6 +172,7 @@ impl Api {
             subscribers: Pool::new("stream subscribers", node.subscribers_max()),
             requests: Pool::new("concurrent requests", config.requests_max),
             searches: Pool::new("concurrent searches", config.searches_max),
+            lists: Pool::new("concurrent reads of lists", config.searches_max),
             bulk: Pool::new("concurrent bulk requests", config.bulk_max),
             bundles: Pool::new("concurrent bundle transfers", config.bundles_max),
             memory: Pool::new(
@@ -285,6 +286,8 @@ pub(crate) struct Pools {
     pub(crate) subscribers: Arc<Pool>,
     pub(crate) requests: Arc<Pool>,
     pub(crate) searches: Arc<Pool>,
+    /// Unlike a search slot, these are never held while a client is slow to read, so a request can wait for one.
+    pub(crate) lists: Arc<Pool>,
     pub(crate) bulk: Arc<Pool>,
     pub(crate) bundles: Arc<Pool>,
     pub(crate) memory: Arc<Pool>,

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
 use vatra_api_types::Problem;
 use vatra_runtime::caller::Caller;
 
@@ -20,6 +21,7 @@ pub(crate) struct Pool {
     resource: &'static str,
     max: AtomicUsize,
     usage: Mutex<Usage>,
+    released: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -32,6 +34,7 @@ impl Pool {
     pub(crate) fn new(resource: &'static str, max: usize) -> Arc<Pool> {
         Arc::new(Pool {
             resource,
+            released: Notify::new(),
             max: AtomicUsize::new(max),
             usage: Mutex::default(),
         })
@@ -55,6 +58,38 @@ impl Pool {
         };
         share.grow(amount)?;
         Ok(share)
+    }
+
+    /// Like [`Pool::acquire`] for one unit, but waits until the client's share has room.
+    pub(crate) async fn acquire_in_turn(self: &Arc<Pool>, caller: &Caller) -> Reservation {
+        loop {
+            let released = self.released.notified();
+            if let Ok(reservation) = self.acquire(caller, 1) {
+                return reservation;
+            }
+            released.await;
+        }
+    }
+
+    /// Reserves `amount` units for an optimisation, if that leaves most of the client's share for its requests.
+    pub(crate) fn acquire_spare(
+        self: &Arc<Pool>,
+        caller: &Caller,
+        amount: usize,
+    ) -> Option<Reservation> {
+        let usage = self.usage();
+        let free = self.max.load(Ordering::Relaxed).saturating_sub(usage.total);
+        let reserved = usage
+            .by_caller
+            .get(caller.name())
+            .copied()
+            .unwrap_or_default();
+        drop(usage);
+
+        if reserved + amount > free / 8 {
+            return None;
+        }
+        self.acquire(caller, amount).ok()
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
@@ -141,11 +176,18 @@ impl Drop for Reservation {
                 usage.by_caller.remove(&self.caller);
             }
         }
+        drop(usage);
+
+        // A refused reservation is empty, and must not wake the client that waits for it.
+        if self.amount > 0 {
+            self.pool.released.notify_waiters();
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use vatra_api_types::Role;
     use vatra_schema::enums::Tlp;
 
@@ -204,5 +246,34 @@ mod tests {
         assert!(take_all(&pool, "b").is_empty());
         drop(shares);
         assert!(!take_all(&pool, "b").is_empty());
+    }
+
+    #[test]
+    fn spare_reservations_leave_room_for_requests_and_other_clients() {
+        let pool = Pool::new("bytes", 90);
+        let caller = Caller::unrestricted("a");
+        let spare = Vec::from_iter(std::iter::from_fn(|| pool.acquire_spare(&caller, 1)));
+
+        assert_eq!(spare.len(), 10);
+        assert!(pool.acquire_spare(&Caller::unrestricted("b"), 10).is_some());
+        assert_eq!(take_all(&pool, "a").len(), 35);
+    }
+
+    #[test]
+    fn client_waits_only_for_its_own_share() {
+        let pool = Pool::new("places", 4);
+        let busy = Caller::unrestricted("a");
+        let share = take_all(&pool, "a");
+
+        let mut waiting = std::pin::pin!(pool.acquire_in_turn(&busy));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert!(
+            pool.acquire_in_turn(&Caller::unrestricted("b"))
+                .now_or_never()
+                .is_some()
+        );
+
+        drop(share);
+        assert!(waiting.now_or_never().is_some());
     }
 }

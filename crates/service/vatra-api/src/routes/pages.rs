@@ -222,9 +222,9 @@ async fn read_records(
 ) -> Result<Chunk, Problem> {
     let is_search = query.filter.needs_view() || query.indicator.is_some();
     let _slot = if is_search {
-        Some(api.shared.pools.searches.acquire(caller, 1)?)
+        api.shared.pools.searches.acquire(caller, 1)?
     } else {
-        None
+        api.shared.pools.lists.acquire_in_turn(caller).await
     };
 
     let node = &api.shared.node;

@@ -1,6 +1,7 @@
 //! Event stream handlers, which serve a subscription as server-sent events or NDJSON.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::HeaderName;
@@ -10,9 +11,11 @@ use vatra_api_types::limits::STREAM_CHUNK_BYTES;
 use vatra_api_types::routes::{FollowStream, FollowStreamLines};
 use vatra_api_types::{Event, Lines, NDJSON, Problem, Raw, StreamParameters, StreamStart};
 use vatra_node::read::{EventStream, StreamOptions};
-use vatra_stream::{EncodedEvent, Start};
+use vatra_runtime::caller::Caller;
+use vatra_stream::{BUFFER_BYTES_MAX, EncodedEvent, Start};
 
 use crate::context::Call;
+use crate::middleware::pool::{Pool, Reservation};
 use crate::response::{Handled, Reply, cursor_problem, filter_problem, subscribe_problem};
 use crate::routes::pages::parse_filters;
 
@@ -88,6 +91,9 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
     let writer = EventWriter {
         events,
         framing,
+        caller: call.caller.clone(),
+        memory: call.api.shared.pools.memory.clone(),
+        read_ahead: None,
         needs_retry_field: framing == Framing::Sse,
     };
     let chunks = stream::unfold(writer, async |mut writer| {
@@ -136,6 +142,10 @@ fn ack_pending_max(query: &StreamParameters) -> Result<usize, Problem> {
 struct EventWriter {
     events: EventStream,
     framing: Framing,
+    caller: Caller,
+    memory: Arc<Pool>,
+    /// The memory for the subscription's buffer. Without it, that holds only one chunk.
+    read_ahead: Option<Reservation>,
     needs_retry_field: bool,
 }
 
@@ -147,6 +157,8 @@ impl EventWriter {
             Framing::Sse => EncodedEvent::sse,
             Framing::Ndjson => EncodedEvent::line,
         };
+
+        self.reserve_read_ahead();
         let mut frames = self.events.next_frames(STREAM_CHUNK_BYTES, frame).await?;
 
         if self.needs_retry_field {
@@ -155,9 +167,41 @@ impl EventWriter {
         }
 
         // A single frame is shared between all subscribers, so do not copy it.
-        if frames.len() == 1 {
-            return frames.pop();
+        let chunk = match &frames[..] {
+            [frame] => frame.clone(),
+            _ => frames.concat().into(),
+        };
+        self.charge(chunk)
+    }
+
+    /// Lets a stream that is behind read ahead, as far as its token has memory to spare.
+    fn reserve_read_ahead(&mut self) {
+        if !self.events.is_behind() {
+            self.read_ahead = None;
+        } else if self.read_ahead.is_none() {
+            self.read_ahead = self.memory.acquire_spare(&self.caller, BUFFER_BYTES_MAX);
         }
-        Some(frames.concat().into())
+
+        let bytes_max = match self.read_ahead {
+            Some(_) => BUFFER_BYTES_MAX,
+            None => STREAM_CHUNK_BYTES,
+        };
+        self.events.limit_buffer(bytes_max);
+    }
+
+    /// Charges a chunk with a large event to the token until it has been sent. Returns `None` if the token has no memory
+    /// left. The client then resumes from its cursor.
+    fn charge(&self, chunk: Bytes) -> Option<Bytes> {
+        if chunk.len() <= 2 * STREAM_CHUNK_BYTES {
+            return Some(chunk);
+        }
+
+        match self.memory.acquire(&self.caller, chunk.len()) {
+            Ok(reservation) => Some(reservation.attach(chunk)),
+            Err(problem) => {
+                tracing::warn!(%problem, "closing event stream");
+                None
+            }
+        }
     }
 }

@@ -39,6 +39,17 @@ pub struct EventStream {
 }
 
 impl EventStream {
+    /// See [`Subscription::limit_buffer`].
+    pub fn limit_buffer(&mut self, bytes_max: usize) {
+        self.subscription.limit_buffer(bytes_max);
+    }
+
+    /// See [`Subscription::is_behind`].
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.subscription.is_behind()
+    }
+
     /// Waits for the next event, and returns it together with those that are already queued, each encoded by `frame`.
     ///
     /// The event that reaches `bytes_max` bytes is the last. Returns `None` at the end of the stream, which includes a
