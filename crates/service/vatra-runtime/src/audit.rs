@@ -29,6 +29,7 @@ pub use self::queue::{Disclosure, Reads};
 pub(crate) use self::restore::restore;
 pub use self::verifier::{Verdict, Verifier};
 pub use self::writer::{AuditHealth, AuditWriter};
+use crate::redaction::redact;
 
 /// Action of the lines that count the events of an actor that were not logged individually.
 pub const OMIT_EVENTS: &str = "omitEvents";
@@ -174,10 +175,10 @@ impl Entry {
             *last = AuditLine {
                 n: last.n.saturating_add(1),
                 at: self.at,
-                by: self.event.actor.clone(),
+                by: redact(&self.event.actor),
                 act: self.event.action.clone(),
                 outcome: self.event.outcome.to_owned(),
-                subjects: subjects.to_vec(),
+                subjects: subjects.iter().map(|subject| redact(subject)).collect(),
                 from: self.address,
                 prev: std::mem::take(&mut last.hash),
                 hash: String::new(),

@@ -15,6 +15,7 @@ pub mod clock;
 pub mod disk;
 pub mod errors;
 pub mod metrics;
+pub mod redaction;
 
 pub mod audit;
 pub mod crash_marker;

@@ -125,7 +125,6 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
         return;
     }
 
-    let subjects = subjects(&words, matches);
     let outcome = if code == ExitCode::SUCCESS {
         "done"
     } else if code == Exit::Partial.into() {
@@ -133,6 +132,13 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
     } else {
         "failed"
     };
+
+    let mut subjects = subjects(&words, matches);
+    if words == ["token", "remove"] && outcome == "failed" {
+        // The name may be the token itself, and the log recognises only those that Vatra has generated.
+        subjects.retain(|subject| raw_values(matches, "name").all(|name| name != subject.as_str()));
+    }
+
     let events = [AuditEvent {
         actor: operator(),
         action: words.join(" "),

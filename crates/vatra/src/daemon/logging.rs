@@ -9,6 +9,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
 use vatra_config::LogLevel;
+use vatra_runtime::redaction::redact;
 
 use self::writer::LogWriter;
 
@@ -80,7 +81,9 @@ impl<'a> fmt::MakeWriter<'a> for Stderr {
 impl Write for Line<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let prefix = std::mem::take(&mut self.prefix);
-        self.writer.write([prefix.as_bytes(), bytes].concat());
+        let line = redact(&String::from_utf8_lossy(bytes));
+        self.writer
+            .write([prefix.as_bytes(), line.as_bytes()].concat());
         Ok(bytes.len())
     }
 
