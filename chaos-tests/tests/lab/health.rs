@@ -240,10 +240,7 @@ fn removed_token_lists_what_it_pauses_unless_that_is_kept() -> Result<()> {
         Ok(site.run(0, "source list")?.contains("weather"))
     })?;
     let output = site.lab.run(0, "token remove stolen")?;
-    for command in [
-        "vatra sink resume pager",
-        "vatra source run weather --approve",
-    ] {
+    for command in ["vatra sink add --replace", "vatra source add --replace"] {
         assert!(output.stderr.contains(command), "{}", output.stderr);
     }
     wait_for_site_items(&site, &["feed_failed", "page_failed"])?;

@@ -2,11 +2,13 @@
 //!
 //! The thief's node has no links, so it does not learn of the recovery and keeps writing. Bundles carry its entries.
 
+mod checklists;
+
 use anyhow::{Result, ensure};
-use chaos_tests::lab::{Lab, LabConfig, text};
+use chaos_tests::lab::{Lab, LabConfig};
 
 use crate::cutoffs::{sign, vatra};
-use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
+use crate::site_lab::{SECONDS_MAX, alert};
 
 fn isolate(lab: &Lab, node: usize) -> Result<()> {
     let cut = "link cut all --for 10m --reason theft".split(' ');
@@ -23,30 +25,6 @@ fn is_accepted(lab: &Lab, from: usize, to: usize, tlp: &str) -> Result<bool> {
 
     lab.cli(to).run(["bundle", "import", &bundle])?;
     lab.client(to).has_alert(&id)
-}
-
-#[test]
-fn stolen_reading_node_neither_writes_nor_reads_after_the_recovery() -> Result<()> {
-    let site = SiteLab::start(2)?;
-    let lab = &site.lab;
-    let [honest, thief, lt] = [0, 1, 2];
-    let token = &site.token_on(&[honest, thief], "soar", "admin", "red")?[0];
-
-    isolate(lab, thief)?;
-    ensure!(is_accepted(lab, thief, honest, "green")? && is_accepted(lab, lt, thief, "red")?);
-
-    site.run(honest, "node revoke ua-2 --member KEYS")?;
-    let rekeyed = serde_json::from_str(&site.run(honest, "member rekey --json --member KEYS")?)?;
-    site.run(honest, "token remove soar")?;
-    site.wait("the new sealing key at LT", || {
-        let charter = site.client(lt).get("/api/v1/charter")?.text;
-        Ok(charter.contains(&text(&rekeyed, "sealing")))
-    })?;
-
-    token.get("/api/v1/me")?.expect_status(401)?;
-    ensure!(!is_accepted(lab, thief, honest, "green")?);
-    ensure!(!is_accepted(lab, lt, thief, "red")?);
-    Ok(())
 }
 
 #[test]

@@ -434,6 +434,12 @@ fn finish_removal(
     for connector in &revocation.created {
         report_connector(connector);
     }
+    print::hint(&format!(
+        "if it was stolen, alerts may be missing: add your audit sinks and subscriptions again with --replace, run \
+         `vatra subscription replay NAME --since TIME` for each sink and subscription, and undo what \
+         `vatra audit list --actor {}` shows on each node; see \"If a token is stolen\" in the manual",
+        print::sanitize(name)
+    ));
 
     let mut exit = Exit::Success;
     if !revocation.namesakes.is_empty() {
@@ -489,11 +495,7 @@ fn finish_removal(
 fn report_connector(connector: &CreatedConnector) {
     let name = print::sanitize(&connector.name);
     let address = print::sanitize(&connector.address);
-    let (kind, resume) = if connector.source {
-        ("source", format!("vatra source run {name} --approve"))
-    } else {
-        ("sink", format!("vatra sink resume {name}"))
-    };
+    let kind = if connector.source { "source" } else { "sink" };
 
     if connector.kept {
         print::note(&format!(
@@ -503,7 +505,10 @@ fn report_connector(connector: &CreatedConnector) {
         print::warning(&format!(
             "{kind} {name} ({address}) is paused, because the token created it"
         ));
-        print::hint(&format!("if you recognise it, resume it with `{resume}`"));
+        print::hint(&format!(
+            "add it again from your own records with `vatra {kind} add --replace`, or remove it; a thief can change its path or \
+             recipients without changing this address"
+        ));
     }
 }
 
@@ -554,7 +559,7 @@ fn remove_in_files(
         );
     }
     print::note(
-        "the sinks and sources that the token has created will be paused; `vatra doctor` lists them and how to resume them",
+        "the sinks and sources that the token has created will be paused; `vatra doctor` lists them",
     );
     print::hint(
         "to revoke it there now, and to find other tokens of that name, run this command on a running reading node",

@@ -139,7 +139,8 @@ impl Subscriptions {
                 format!("sink {name} needs approval: {reason}"),
             )
             .with_remedy(format!(
-                "run `vatra sink resume {name}` or `vatra sink remove {name}`"
+                "after a theft, add it again with `vatra sink add --replace`; otherwise run `vatra sink resume {name}` or \
+                 `vatra sink remove {name}`"
             ))),
         }
     }

@@ -146,7 +146,8 @@ fn paused_finding(subscription: &NamedSubscription, reason: &str) -> Finding {
                 sink.receiver
             );
             let remedy = format!(
-                "if you do not recognise it, run `vatra sink remove {name}`; otherwise approve it as an administrator with"
+                "after a theft, add it again with `vatra sink add --replace`, because its path may have changed; if you do not \
+                 recognise it, run `vatra sink remove {name}`; otherwise approve it as an administrator with"
             );
             resumable_warning(name, Code::SinkNeedsApproval, message, &remedy)
         }

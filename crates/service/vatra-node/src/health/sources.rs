@@ -44,7 +44,8 @@ pub(super) fn check(sources: &[SourceStatus], now: WallMs, findings: &mut Findin
                 Code::SourcePaused,
                 format!("source {name}, which imports from {origin}, is paused: {reason}"),
                 format!(
-                    "run `vatra source remove {name}`, or approve it with `vatra source run {name} --approve`"
+                    "after a theft, add it again with `vatra source add --replace`; otherwise run \
+                     `vatra source remove {name}`, or approve it with `vatra source run {name} --approve`"
                 ),
                 None,
             ),
