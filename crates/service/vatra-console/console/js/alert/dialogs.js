@@ -22,6 +22,9 @@ import { formatTime, now } from '../lib/time.js';
 import { awaitsAcknowledgement } from '../lib/attention.js';
 import { toast } from '../lib/toast.js';
 
+/** The node has another version of the alert than the user has seen. */
+class AlertChangedError extends Error {}
+
 /**
  * Updates this member's response, provided that `isAsShown` accepts the alert that the node has now.
  * @param {string} id
@@ -45,7 +48,7 @@ export async function respondIfUnchanged(id, fields, isAsShown) {
     }
   }
 
-  throw new Error(t('response.changed'));
+  throw new AlertChangedError(t('response.changed'));
 }
 
 /**
@@ -91,13 +94,22 @@ export function openResponseDialog(alert, onClose) {
       : needsAcknowledgement(alert));
   const problem = errorLine();
 
+  /** @param {unknown} error */
+  const onFailure = error => {
+    // The message asks the user to read the alert again, so the old instruction must not stay beside it.
+    if (error instanceof AlertChangedError) {
+      dialog.querySelector('.instruction')?.remove();
+    }
+    throw error;
+  };
+
   /** @param {Api<'Assessment'> | null} assessment */
   const respond = assessment =>
     submit(dialog, problem, async () => {
       await sendResponse(alert, {
         ...(needsAck && acknowledgement()),
         ...(assessment && { assessment }),
-      });
+      }).catch(onFailure);
       toast(
         assessment
           ? t('response.statusSet', { status: statusLabel(assessment), title })
@@ -167,6 +179,13 @@ export function openResponseDialog(alert, onClose) {
           needsAck ? t('alert.acknowledge') : t('response.keep'),
         ),
         ASSESSMENTS.map(choice),
+        // A phone has no Escape key, and every other button would acknowledge.
+        needsAck &&
+          h(
+            'button',
+            { type: 'button', onclick: () => dialog.close() },
+            t('common.back'),
+          ),
       ),
       problem,
       h(

@@ -1,6 +1,6 @@
 // Modal dialogs, and the error line used in dialogs and forms.
 
-import { h, setChildren } from './dom.js';
+import { closestTo, h, setChildren } from './dom.js';
 import { isStaleWrite, messageOf } from './api.js';
 import { t } from './i18n.js';
 
@@ -17,10 +17,31 @@ export function openDialog(props, children, onClose) {
   };
 
   const dialog = h('dialog', { ...props, onclose: close }, children);
+  ignoreOpeningGesture(dialog);
   document.body.append(dialog);
   dialog.showModal();
 
   return dialog;
+}
+
+/**
+ * Keeps the double click or the held key that has opened `dialog` from also answering it.
+ * @param {HTMLDialogElement} dialog
+ */
+function ignoreOpeningGesture(dialog) {
+  /** @param {MouseEvent} event */
+  const onFirstClick = event => {
+    if (event.detail < 2) return;
+
+    event.preventDefault();
+    event.stopPropagation();
+  };
+  dialog.addEventListener('click', onFirstClick, { capture: true, once: true });
+
+  dialog.addEventListener('keydown', event => {
+    const isHeldEnter = event.repeat && event.key === 'Enter';
+    if (isHeldEnter && !closestTo(event, 'textarea')) event.preventDefault();
+  });
 }
 
 /** Creates an empty live region. Screen readers announce an error as soon as it is inserted. */
