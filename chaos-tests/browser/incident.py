@@ -436,6 +436,11 @@ def actions_apply_only_to_selected_rows():
     lt.click("select[name=kind] [value=threat]")
     lt.find("tr[data-id]", "Outage spreads")
     choose(lt, f'tr[data-id="{changed}"] .pick input')
+    ua.call("PATCH", f"/alerts/{changed}", {"title": "Outage reversed"})
+    lt.find("tr[data-id]", "Outage reversed")
+    lt.activate(".selection button", "Acknowledge 1")
+    lt.find("#toast", "done for 0 of 1 alert")
+
     lt.activate(".selection button", "Acknowledge 1")
     lt.find("#toast", "done for 1 of 1 alert")
 

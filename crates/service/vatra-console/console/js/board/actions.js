@@ -117,6 +117,15 @@ export function selectionBar(selectedAlerts, select) {
   let failures = [];
   let isBusy = false;
 
+  /**
+   * Each alert as it was when the user selected it. A row does not show that its instruction has changed since.
+   * @type {Map<string, Alert>}
+   */
+  let asSelected = new Map();
+
+  /** @param {Alert} alert */
+  const seenVersion = alert => asSelected.get(alert.id) ?? alert;
+
   /** @param {Action} action */
   const targetsOf = action =>
     selectedAlerts().filter(
@@ -127,7 +136,7 @@ export function selectionBar(selectedAlerts, select) {
   async function run(action) {
     const targets = targetsOf(action).map(alert => ({
       alert,
-      write: action.prepare(alert),
+      write: action.prepare(action.question ? alert : seenVersion(alert)),
     }));
     const reason = h('input', { maxlength: 256, autocomplete: 'off' });
 
@@ -176,11 +185,17 @@ export function selectionBar(selectedAlerts, select) {
       }),
     );
 
+    // The user has now been told of the changes.
+    asSelected.clear();
     select(failures.map(({ alert }) => alert.id));
   }
 
   function render() {
-    const count = selectedAlerts().length;
+    asSelected = new Map(
+      selectedAlerts().map(alert => [alert.id, seenVersion(alert)]),
+    );
+
+    const count = asSelected.size;
     element.hidden = count === 0;
     if (!count && !isBusy) failures = [];
 

@@ -305,7 +305,7 @@ export const MESSAGES = {
     'Your response is signed, and sent to each recipient when it is reachable. Press {key} to close.',
   'response.changed':
     'Not acknowledged: the alert has just changed. Read it again.',
-  'response.acknowledged': 'Alert acknowledged: {title}',
+  'response.acknowledged': 'Acknowledged on this node: {title}',
   'response.statusSet': 'Status set to “{status}”: {title}',
   'response.addDetails': 'Add details',
   'response.send': 'Send',

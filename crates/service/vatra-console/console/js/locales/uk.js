@@ -333,7 +333,7 @@ export const MESSAGES = {
     'Вашу відповідь буде підписано й надіслано кожному отримувачу, щойно з ним буде зв’язок. Щоб закрити, натисніть {key}.',
   'response.changed':
     'Не підтверджено: оповіщення щойно змінилося. Прочитайте його ще раз.',
-  'response.acknowledged': 'Оповіщення підтверджено: {title}',
+  'response.acknowledged': 'Підтверджено на цьому вузлі: {title}',
   'response.statusSet': 'Встановлено стан «{status}»: {title}',
   'response.addDetails': 'Додати подробиці',
   'response.send': 'Надіслати',
