@@ -226,7 +226,10 @@ fn recipe_in_the_manual_shows_who_was_paged() -> Result<()> {
         &commands[0],
         &format!("sink sms openPage done duty=primary contact={officer} status=200"),
     )?;
-    expect(&commands[1], "sink siem deliver rejected status=403")?;
+    expect(
+        &commands[1],
+        "sink siem deliver rejected event=created status=403",
+    )?;
     expect(&commands[2], "sink sms sinkFailure ended")?;
 
     let lines = lab.json(UA, "audit list --actor sms")?.to_string();

@@ -26,7 +26,7 @@ use crate::accepted::AcceptedMessages;
 use crate::config::{SinkConfig, SinkKind};
 use crate::connect::Endpoint;
 use crate::email::Email;
-use crate::evidence::{Evidence, Recorder, Reply, Subject};
+use crate::evidence::{Evidence, FailedMessages, Recorder, Reply, Subject};
 use crate::message::{Envelope, Message, SendError, SizeLimits};
 use crate::nats::Nats;
 use crate::syslog;
@@ -177,7 +177,7 @@ impl Sink {
                 || config.preset == Some(SinkPreset::Slack),
             node: node.to_owned(),
             accepted: AcceptedMessages::default(),
-            recorder: Recorder::new(drop),
+            recorder: Recorder::new(FailedMessages::default(), drop),
             on_sent: Box::new(|_, _| ()),
             on_attempt: Box::new(|_| ()),
             is_permitted: Box::new(|| true),
@@ -220,9 +220,13 @@ impl Sink {
     /// Sets a function to call with the result of each page, each urgent event and each record that is set aside, and at
     /// the start and end of a failure. A retry with the same result does not call it, nor does a line of the audit log.
     #[must_use]
-    pub fn on_evidence(self, write: impl Fn(Evidence) + Send + Sync + 'static) -> Sink {
+    pub fn on_evidence(
+        self,
+        failed: FailedMessages,
+        write: impl Fn(Evidence) + Send + Sync + 'static,
+    ) -> Sink {
         Sink {
-            recorder: Recorder::new(write),
+            recorder: Recorder::new(failed, write),
             ..self
         }
     }

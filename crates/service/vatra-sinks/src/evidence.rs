@@ -3,8 +3,12 @@
 //! The audit log cannot be erased, so evidence has no text of a record or a receiver, no name and no address.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use vatra_protocol::RecordId;
+
+use crate::message::Message;
 
 /// Number of failed messages whose retries are recognised. At this limit, each of them is recorded once more.
 const FAILED_MAX: usize = 16_384;
@@ -16,11 +20,16 @@ pub struct Evidence {
     pub action: &'static str,
     /// `done`, `partly`, `failed` or `rejected`. A failure of the sink has `started` or `ended`.
     pub outcome: &'static str,
-    /// The addressee and the receiver's status code, as far as they are known, in the form `name=value`.
+    /// The kind of event or the addressee, and the receiver's status code, as far as they are known, in the form `name=value`.
     pub details: Vec<String>,
     /// The records that the message was about.
     pub records: Vec<RecordId>,
 }
+
+/// The results that were recorded for the messages that the receiver has not accepted. Clones share their state, so that a
+/// node does not record them again whenever the sink returns to it.
+#[derive(Clone, Debug, Default)]
+pub struct FailedMessages(Arc<Mutex<BTreeMap<String, Vec<Verdict>>>>);
 
 /// What has become of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,18 +63,27 @@ pub(crate) struct Reply {
 
 pub(crate) struct Recorder {
     write: Box<dyn Fn(Evidence) + Send + Sync>,
-    /// The verdicts that were recorded for each message that has not been accepted, by its key.
-    failed: BTreeMap<String, Vec<Verdict>>,
+    failed: FailedMessages,
     is_failing: bool,
 }
 
 impl Subject {
-    pub(crate) fn of_record(record: RecordId) -> Subject {
+    pub(crate) fn of(message: &Message) -> Subject {
+        // The exact type would reveal the state of a sealed record.
+        let event = if message.change().is_none() || message.is_retraction() {
+            "withdrawn"
+        } else if message.key_for_machines().is_some() {
+            "created"
+        } else {
+            "changed"
+        };
+
+        let label = message.field("tlp").unwrap_or_default();
         Subject {
-            key: record.to_string(),
+            key: format!("{} {} {label}", message.change_id(), message.kind()),
             action: "deliver",
-            details: Vec::new(),
-            records: vec![record],
+            details: vec![format!("event={event}")],
+            records: vec![message.record],
         }
     }
 }
@@ -87,39 +105,39 @@ impl Reply {
 }
 
 impl Recorder {
-    pub(crate) fn new(write: impl Fn(Evidence) + Send + Sync + 'static) -> Recorder {
+    pub(crate) fn new(
+        failed: FailedMessages,
+        write: impl Fn(Evidence) + Send + Sync + 'static,
+    ) -> Recorder {
         Recorder {
             write: Box::new(write),
-            failed: BTreeMap::new(),
+            failed,
             is_failing: false,
         }
     }
 
     /// Returns whether an earlier attempt for `subject` was recorded.
     pub(crate) fn is_retry(&self, subject: &Subject) -> bool {
-        self.failed.contains_key(&subject.key)
-    }
-
-    /// Makes the next attempt for `subject` count as a new message.
-    pub(crate) fn forget(&mut self, subject: &Subject) {
-        self.failed.remove(&subject.key);
+        self.failed.0.lock().contains_key(&subject.key)
     }
 
     /// Records `verdict`, unless an earlier attempt for the same message has had it.
     pub(crate) fn record(&mut self, mut subject: Subject, verdict: Verdict, reply: Reply) {
-        if self.failed.len() >= FAILED_MAX {
-            self.failed.clear();
+        let mut failed = self.failed.0.lock();
+        if failed.len() >= FAILED_MAX {
+            failed.clear();
         }
 
         if verdict == Verdict::Accepted {
-            self.forget(&subject);
+            failed.remove(&subject.key);
         } else {
-            let recorded = self.failed.entry(subject.key).or_default();
+            let recorded = failed.entry(subject.key).or_default();
             if recorded.contains(&verdict) {
                 return;
             }
             recorded.push(verdict);
         }
+        drop(failed);
 
         let outcome = match verdict {
             Verdict::Accepted => "done",

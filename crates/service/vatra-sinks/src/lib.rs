@@ -60,5 +60,5 @@ pub use accepted::AcceptedMessages;
 pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
 pub use delivery::{Attempt, DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};
-pub use evidence::Evidence;
+pub use evidence::{Evidence, FailedMessages};
 pub use paging::{Closing, DeskState, OpenPages, Outcome, PagedItem, Pager, PagerReport};

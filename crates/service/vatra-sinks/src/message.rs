@@ -184,7 +184,7 @@ impl Message {
     }
 
     /// Returns the event's ID without its state tag, which differs between nodes.
-    fn change_id(&self) -> String {
+    pub(crate) fn change_id(&self) -> String {
         let mut parts = Vec::from_iter(self.attribute("id").split('.'));
         if parts.len() > 1 {
             parts.remove(1);
@@ -315,7 +315,8 @@ impl Envelope {
             .is_some_and(DeliveredType::is_withdrawal)
     }
 
-    fn change(&self) -> Option<EventType> {
+    /// Returns what has happened to the record, or `None` if it has only left the filter.
+    pub(crate) fn change(&self) -> Option<EventType> {
         self.delivered_type?.change
     }
 

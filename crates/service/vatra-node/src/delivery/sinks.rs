@@ -357,7 +357,10 @@ impl SinkTask<'_> {
         };
 
         let turn = self.turn.clone();
-        let sink = self.reader.audit_deliveries(sink).only_while(is_permitted);
+        let sink = self
+            .reader
+            .audit_deliveries(sink, turn.failed.clone())
+            .only_while(is_permitted);
         Ok(sink.on_attempt(move |attempt| turn.record(attempt)))
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use vatra_sinks::{AcceptedMessages, Attempt, PagerReport};
+use vatra_sinks::{AcceptedMessages, Attempt, FailedMessages, PagerReport};
 use vatra_site::Subscription;
 
 use super::handover::Handover;
@@ -29,6 +29,7 @@ pub(crate) struct Turn {
     pub(super) open_pages: Mutex<PagerReport>,
     /// The messages that the receiver has accepted from any node.
     pub(super) accepted: AcceptedMessages,
+    pub(super) failed: FailedMessages,
     learned: Mutex<LearnedReport>,
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use vatra_protocol::{Position, RecordId};
 use vatra_runtime::audit::{AuditClass, AuditEvent, SUBJECTS_MAX, is_restricted};
 use vatra_schema::enums::Tlp;
-use vatra_sinks::{Evidence, Sink};
+use vatra_sinks::{Evidence, FailedMessages, Sink};
 use vatra_stream::{
     Backlog, Cursor, CursorError, EncodedEvent, Filter, Item, Receipts, Start, StreamError,
     SubscribeError, Subscription,
@@ -148,7 +148,7 @@ impl RecordReader {
     }
 
     /// Makes `sink` audit its results, and each restricted record when it sends it, which may be long after it was read.
-    pub(crate) fn audit_deliveries(&self, sink: Sink) -> Sink {
+    pub(crate) fn audit_deliveries(&self, sink: Sink, failed: FailedMessages) -> Sink {
         let context = self.catalog.context.clone();
         let actor = self.caller.actor();
         let audit = move |evidence: Evidence| {
@@ -165,7 +165,7 @@ impl RecordReader {
             }
         };
 
-        let sink = sink.on_evidence(audit.clone());
+        let sink = sink.on_evidence(failed, audit.clone());
         sink.on_sent(move |record: RecordId, label: Tlp| {
             if is_restricted(label) {
                 audit(Evidence {

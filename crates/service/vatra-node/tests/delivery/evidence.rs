@@ -31,33 +31,38 @@ fn webhook_records_urgent_events_rejections_and_failures_once() {
         advance(5).await;
 
         let expected = [
-            format!("deliver failed status=502 {urgent}"),
+            format!("deliver failed event=created status=502 {urgent}"),
             "sinkFailure started status=502".to_owned(),
-            format!("deliver done status=200 {urgent}"),
+            format!("deliver done event=created status=200 {urgent}"),
             "sinkFailure ended".to_owned(),
-            format!("deliver rejected status=403 {rejected}"),
-            format!("deliver done status=200 {rejected}"),
+            format!("deliver rejected event=created status=403 {rejected}"),
+            format!("deliver done event=created status=200 {rejected}"),
         ];
         assert_eq!(federation.evidence("webhook").await, expected);
     });
 }
 
 #[test]
-fn successor_records_the_end_of_a_failure() {
+fn site_records_one_failure_and_each_node_one_attempt() {
     in_paused_time(async {
         let federation = Federation::with_site_of(3).await;
         let webhook = federation
             .add_sink(Kind::Webhook, Behaviour::default())
             .await;
         webhook.state().behaviour.is_down = true;
-        federation.publish(1, json!({"severity": "minor"})).await;
+        federation.publish(1, json!({})).await;
+
+        // The sink returns to the first node.
+        advance(40).await;
+        webhook.state().behaviour.is_down = false;
         advance(15).await;
 
-        webhook.state().behaviour.is_down = false;
-        advance(10).await;
+        let lines = federation.evidence("webhook").await;
+        let count = |text| lines.iter().filter(|line| line.contains(text)).count();
         assert_eq!(
-            federation.evidence("webhook").await,
-            ["sinkFailure started status=502", "sinkFailure ended"]
+            ["started", "failed", "done", "ended"].map(count),
+            [1, 3, 1, 1],
+            "{lines:?}"
         );
     });
 }

@@ -357,15 +357,14 @@ impl<'a> Run<'a> {
     }
 
     /// Records what the receiver may learn from an attempt, even from one that fails.
-    fn disclose(&mut self, batch: &[Message]) {
+    fn disclose(&self, batch: &[Message]) {
         for message in batch {
-            self.sink
-                .recorder
-                .forget(&Subject::of_record(message.record));
             if message.is_retraction() {
                 self.sink.accepted.set_retracted(message.record, true);
             }
-            if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok()) {
+            if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok())
+                && !self.sink.recorder.is_retry(&Subject::of(message))
+            {
                 (self.sink.on_sent)(message.record, tlp);
             }
         }
@@ -450,7 +449,7 @@ impl<'a> Run<'a> {
         let is_urgent = message.encoded.class().is_some_and(Class::is_urgent);
         let ends_letter = is_success && self.letters.get(message.record).is_some();
         if is_urgent || ends_letter {
-            let subject = Subject::of_record(message.record);
+            let subject = Subject::of(message);
             self.sink
                 .recorder
                 .record(subject, reply.verdict(is_success), reply);
@@ -488,7 +487,7 @@ impl<'a> Run<'a> {
         };
         self.sink
             .recorder
-            .record(Subject::of_record(message.record), verdict, reply);
+            .record(Subject::of(message), verdict, reply);
 
         if self
             .letters
@@ -526,10 +525,7 @@ impl<'a> Run<'a> {
 
         let started = Instant::now();
         let mut batch = [message];
-        if !self.sink.recorder.is_retry(&Subject::of_record(record)) {
-            self.disclose(&batch);
-        }
-
+        self.disclose(&batch);
         match self.attempt(&mut batch).await {
             Ok(()) => {}
             Err(SendError::Gone) => return Err(SinkStopReason::Gone),

@@ -145,21 +145,20 @@ fn names(subject: &str, record: RecordPrefix) -> bool {
 
 /// Formats a table row. Records are shown by their reference codes. In a list of IDs, the selected `record` is the only one shown.
 fn row(line: AuditLine, record: Option<RecordPrefix>) -> Vec<String> {
-    let is_list = line
-        .subjects
-        .iter()
-        .all(|subject| subject.parse::<RecordId>().is_ok());
+    let is_id = |subject: &String| subject.parse::<RecordId>().is_ok();
+
+    // The list of a page follows its details.
+    let has_list = line.by.starts_with("sink ") || line.subjects.iter().all(is_id);
 
     let mut subjects = Vec::new();
+    let mut listed_count = 0;
     for subject in &line.subjects {
-        if is_list && subjects.len() == ROW_SUBJECTS_MAX {
-            break;
-        }
-        if is_list
-            && let Some(record) = record
-            && !names(subject, record)
-        {
-            continue;
+        if has_list && is_id(subject) {
+            let is_other = record.is_some_and(|record| !names(subject, record));
+            if is_other || listed_count == ROW_SUBJECTS_MAX {
+                continue;
+            }
+            listed_count += 1;
         }
 
         subjects.push(match subject.parse::<RecordId>() {
