@@ -78,7 +78,6 @@ impl Admin {
             }
         }
 
-        let quarantine = self.rules_in_force();
         let store = self.logs.clone();
         read_store(move || {
             let ledger = store.origins.erasure_ledger();
@@ -91,6 +90,7 @@ impl Admin {
                     .flat_map(|member| ledger.inactive_statements(*member)),
             );
 
+            let withheld_from = store.origins.withheld_from();
             let mut heads = Vec::new();
             for status in &requested {
                 let Some(mut head) = head(&store, status, query)? else {
@@ -98,11 +98,7 @@ impl Admin {
                 };
                 head.statements = valid.remove(&status.log).unwrap_or_default();
                 head.void_statements = void.remove(&status.log).unwrap_or_default();
-                head.withheld_from = quarantine
-                    .iter()
-                    .filter(|(origin, _)| origin.includes(status.member, status.origin))
-                    .map(|(_, rule)| Seq(rule.kept.first_withheld(status.log)))
-                    .min();
+                head.withheld_from = withheld_from.get(&status.log).copied().map(Seq);
                 heads.push(head);
             }
 
