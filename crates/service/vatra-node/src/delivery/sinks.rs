@@ -108,6 +108,7 @@ impl Subscriptions {
                 ..Progress::default()
             }),
             receipts: Mutex::default(),
+            own_state: Mutex::new(subscription),
             sibling_stores: Arc::default(),
         };
 
@@ -158,6 +159,8 @@ struct SinkTask<'a> {
     progress: watch::Sender<Progress>,
     /// The receipts of the latest stream.
     receipts: Mutex<Receipts>,
+    /// The sink as this run has found or last saved it.
+    own_state: Mutex<Subscription>,
     /// The portable cursors of what the siblings store, while changes may be [settled](Decision::Settle).
     sibling_stores: Arc<Mutex<Option<Vec<Arc<str>>>>>,
 }
@@ -440,6 +443,8 @@ impl SinkTask<'_> {
     async fn save_progress(&self) -> Result<(), ServiceError> {
         let end = self.subscriptions.context.stream_point().await?;
 
+        self.drop_progress_with_unknown_letters();
+
         // These are read together, so that no event is done whose dead letter the report lacks.
         let mut report = self.progress.borrow().report.clone();
         let done = self.done();
@@ -465,7 +470,38 @@ impl SinkTask<'_> {
                 encode(&report)
             };
         self.subscriptions
-            .record_progress(self.name, self.generation, done, end, encode_report)
+            .record_progress(self.name, self.generation, done, end, encode_report)?;
+
+        if let Some(saved) = self.saved_state() {
+            *self.own_state.lock() = saved;
+        }
+        Ok(())
+    }
+
+    /// Returns to this run's own progress if that of a sibling, with other dead letters, has replaced it after a split.
+    ///
+    /// In mid-backlog, a checkpoint keeps the portable cursor and replaces the report. The cursor would then cover records
+    /// that nobody has delivered or remembers.
+    fn drop_progress_with_unknown_letters(&self) {
+        let Some(known) = self.saved_state() else {
+            return;
+        };
+
+        let own = self.own_state.lock();
+        let own_letters = report(&own).dead_letters;
+        if report(&known)
+            .dead_letters
+            .keys()
+            .any(|record| !own_letters.contains_key(record))
+        {
+            let site = self.subscriptions.context.site();
+            site.acknowledge(
+                self.name,
+                self.generation,
+                own.place.clone(),
+                own.report.clone(),
+            );
+        }
     }
 
     /// Returns the new value of [`Report::settled`], in at most `bytes_max` bytes. `portable` is the cursor that this run

@@ -130,10 +130,14 @@ fn site_delivers_no_worse_than_one_node() {
     }
 }
 
-fn seeds() -> Range<usize> {
-    let text = std::env::var("DELIVERY_SEEDS").unwrap_or("0..4".to_owned());
+fn seeds() -> Vec<usize> {
+    let Ok(text) = std::env::var("DELIVERY_SEEDS") else {
+        // In the last one, two parts of a site have different dead letters when they meet.
+        return vec![0, 1, 2, 3, 6039];
+    };
+
     let (first, end) = text.split_once("..").unwrap();
-    first.parse().unwrap()..end.parse().unwrap()
+    (first.parse().unwrap()..end.parse().unwrap()).collect()
 }
 
 impl Scenario {

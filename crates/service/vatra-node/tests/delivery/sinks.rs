@@ -647,3 +647,27 @@ fn successor_that_has_missed_a_whole_quarantine_restores_the_retracted_alerts() 
         within(30, || check_complete(&webhook, &expected)).await;
     });
 }
+
+#[test]
+fn successor_does_not_mail_an_old_expiry_as_another_cancellation() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+
+        // The deferred mailbox makes the successor read every event again.
+        let mail = federation.add_sink(Kind::Mail, SELECTIVE).await;
+        let alerts = federation
+            .publish(1, json!({"expires": wall().plus(2_000)}))
+            .await;
+        mail.expect(10, &alerts, "EXPIRED").await;
+        edit(
+            &federation.author(),
+            alerts[0],
+            json!({"status": "cancelled"}),
+        )
+        .await;
+        mail.expect(5, &alerts, "CANCELLED").await;
+
+        federation.restart_deliverer(Kind::Mail).await;
+        assert_eq!(mail.count(DESK), 3);
+    });
+}

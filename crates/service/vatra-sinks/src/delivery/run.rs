@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use vatra_protocol::{Class, Position, RecordId};
 use vatra_schema::change::RecordKind;
-use vatra_schema::event::DeliveredType;
+use vatra_schema::event::{DeliveredType, EventType};
 use vatra_stream::clock::wall;
 use vatra_stream::{Item, StreamError, Subscription};
 
@@ -165,8 +165,15 @@ impl<'a> Run<'a> {
             }
         }
 
+        // A successor can read an expiry again after the record was cancelled or extended, which has its own event.
+        let is_expiry = matches!(
+            message.change(),
+            Some(EventType::AlertExpired | EventType::ContactExpired)
+        );
+        let is_notable = message.is_notable && (!is_expiry || message.is_expired());
+
         // Of a restoration, a successor gets only the notice, which changes nothing in the record.
-        Ok(message.is_notable || self.sink.accepted.is_retracted(message.record))
+        Ok(is_notable || self.sink.accepted.is_retracted(message.record))
     }
 
     /// Sets [`Message::was_retracted`], unless nothing depends on it.

@@ -303,6 +303,7 @@ fn dead_letters(numbers: impl Iterator<Item = u64>) -> Report {
     Report {
         settled: None,
         parked: None,
+        dropped: None,
         failing: None,
         dead_letters: numbers
             .map(|number| (record(number), failure.clone()))
