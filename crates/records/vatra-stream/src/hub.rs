@@ -127,6 +127,8 @@ pub(crate) struct HubState {
     pub(crate) node: Origin,
     pub(crate) config: HubConfig,
     pub(crate) catch_up: Semaphore,
+    /// The queue before `catch_up` for subscribers with a reduced buffer, so that thousands of them delay no others.
+    pub(crate) limited_catch_up: Semaphore,
     window: Mutex<Window>,
     /// Wakes the feeder when a subscriber joins or the hub closes.
     wake_feeder: Notify,
@@ -155,6 +157,7 @@ impl Hub {
             node,
             config,
             catch_up: Semaphore::new(CATCH_UP_READERS_MAX),
+            limited_catch_up: Semaphore::new(CATCH_UP_READERS_MAX / 2),
             window: Mutex::new(Window {
                 ring: Ring::new(last, config.ring_events_max, config.ring_bytes_max),
                 idle: IdleSubscribers::default(),

@@ -688,7 +688,11 @@ impl Subscription {
         let selection = self.selection();
         let positions = self.read_positions;
 
-        // The semaphore is never closed. If it were, reading without a permit would only reduce fairness.
+        // The semaphores are never closed. If they were, reading without a permit would only reduce fairness.
+        let mut turn = None;
+        if self.buffer_bytes_max < BUFFER_BYTES_MAX && at < self.opened_at {
+            turn = self.shared.limited_catch_up.acquire().await.ok();
+        }
         let permit = self.shared.catch_up.acquire().await.ok();
         let task = tokio::task::spawn_blocking(move || {
             let batch = shared.provider.selected_after(at, positions, &selection)?;
@@ -703,7 +707,7 @@ impl Subscription {
         });
         let read = task.await;
         self.ring_from = self.shared.provider.views_ahead_to();
-        drop(permit);
+        drop((permit, turn));
 
         match read {
             Ok(Ok(Some((events, end)))) => {

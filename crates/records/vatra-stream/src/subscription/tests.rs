@@ -197,6 +197,23 @@ async fn replay_larger_than_ring_delivers_every_event() {
 }
 
 #[tokio::test]
+async fn replay_within_a_small_buffer_delivers_every_event() {
+    let (hub, provider) = hub(MemoryProvider::new());
+    provider.push(&[Severity::Minor; 300]);
+    let mut subscription = open(&hub, Start::Beginning);
+    subscription.limit_buffer(2_000);
+
+    let mut seen = Vec::new();
+    for last in 1..=300 {
+        seen.extend(events_to(&mut subscription, last).await);
+        let bytes: usize = subscription.buffer.iter().map(|it| it.event.bytes()).sum();
+        assert!(bytes <= 2_000, "{bytes} bytes");
+    }
+    assert_eq!(seen, expected(1, 300));
+    assert!(!subscription.is_behind());
+}
+
+#[tokio::test]
 async fn start_now_begins_after_last_durable_position() {
     let (hub, provider) = hub(MemoryProvider::new());
     provider.push(&[Severity::Minor; 500]);

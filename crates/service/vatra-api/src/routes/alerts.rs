@@ -208,6 +208,13 @@ pub(crate) async fn history(
         after: page_position(&call, cursor)?,
         bytes_max: PAGE_CHUNK_BYTES,
     };
+    let _slot = call
+        .api
+        .shared
+        .pools
+        .lists
+        .acquire_in_turn(&call.caller)
+        .await;
     require_alert(call.reader(), id).await?;
 
     let reader = call.reader();
