@@ -561,6 +561,38 @@ fn retraction_updates_digest_when_document_is_corrupt() {
     assert_eq!(other.visible_state().1, 0);
 }
 
+#[test]
+fn unreadable_record_is_not_listed_with_the_label_of_a_retracted_change() {
+    let mut fixture = ProjectorFixture::new();
+    let mut alert = create(1);
+    alert.ops.truncate(3);
+    alert.ops.push(text("tlp", "clear"));
+    let record = record_id(member(UA), &alert);
+    let created = fixture.entry(UA, &[Change::Create(alert)]);
+    fixture.ingest(vec![created.clone()]);
+
+    fixture.publish(LT, response_edit(record, "a lie"));
+    fixture.publish(
+        UA,
+        edit(
+            record,
+            SectionId::Core,
+            vec![id_of(&created)],
+            text("tlp", "green"),
+        ),
+    );
+    fixture.ingest_charter(&revoking_charter(LT, None));
+
+    let damage = Commit {
+        documents: vec![(record, b"short".to_vec())],
+        ..Commit::default()
+    };
+    fixture.store.commit(&damage).unwrap();
+
+    let listing = Listing::load(&fixture.projector.views).unwrap();
+    assert_eq!(listing.get(record).unwrap().summary.tlp.as_str(), "green");
+}
+
 fn response_from_ua(record: RecordId) -> Change {
     edit(
         record,
