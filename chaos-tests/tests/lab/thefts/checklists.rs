@@ -16,7 +16,8 @@ const ATTACKED: usize = 1;
 const LT: usize = 2;
 
 /// The sinks in the operator's records, and their options.
-const SINKS: [(&str, &str); 4] = [
+const SINKS: [(&str, &str); 5] = [
+    ("pager", "--tlp red --whole --attention urgent"),
     ("chat", "--tlp red --whole"),
     ("soar", "--tlp red --whole"),
     ("tickets", "--tlp red --whole"),
@@ -24,7 +25,12 @@ const SINKS: [(&str, &str); 4] = [
 ];
 
 /// The thief's commands, each with the action and a subject by which the audit log must name it.
-const WRITES: [(&str, &str, &str); 24] = [
+const WRITES: [(&str, &str, &str); 25] = [
+    (
+        "sink add webhook pager --url $THIEF --allow-private --tlp red --whole --attention urgent --replace",
+        "configureSink",
+        "pager",
+    ),
     (
         "sink add webhook chat --url $THIEF --allow-private --tlp red --whole --replace",
         "configureSink",
@@ -226,6 +232,7 @@ impl Theft {
             }
         }
 
+        self.retry(HONEST, "sink remove pager")?;
         self.add_consumers()?;
         for name in known {
             self.retry(HONEST, &format!("subscription resume {name}"))?;

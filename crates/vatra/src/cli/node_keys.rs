@@ -269,6 +269,9 @@ pub(super) fn revoke(
                  them with `vatra alert list --owner {code}`, find the log and sequence number of a forged change \
                  with `vatra alert show ID --history --json`, then run this command again with --keep LOG:SEQ"
         ));
+        print::hint(
+            "after a theft, audit sinks may still deliver to the thief: follow \"If a node is stolen\" in the manual",
+        );
     }
 
     Ok(exit)

@@ -435,9 +435,9 @@ fn finish_removal(
         report_connector(connector);
     }
     print::hint(&format!(
-        "if it was stolen, alerts may be missing: add your audit sinks and subscriptions again with --replace, run \
-         `vatra subscription replay NAME --since TIME` for each sink and subscription, and undo what \
-         `vatra audit list --actor {}` shows on each node; see \"If a token is stolen\" in the manual",
+        "if it was stolen, audit sinks may still deliver to the thief, and alerts and pages may be missing: follow \
+         \"If a token is stolen\" in the manual, which replaces every sink and subscription, runs \
+         `vatra subscription replay NAME --since TIME` for each, and reviews `vatra audit list --actor {}` on each node",
         print::sanitize(name)
     ));
 

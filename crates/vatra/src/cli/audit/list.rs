@@ -23,7 +23,7 @@ pub(crate) struct ListArgs {
     /// Backups and clones of the whole store are included.
     #[arg(long, value_name = "ID")]
     record: Option<RecordPrefix>,
-    /// List only events of this token or sink, or of an actor such as anonymous or "member LT".
+    /// List only events of this token, sink or source, or of an actor such as anonymous or "member LT".
     #[arg(long, value_name = "NAME")]
     actor: Option<String>,
     /// List only events since a duration ago (8h) or a time (2026-12-17T22:00).
@@ -44,7 +44,7 @@ impl ListArgs {
     fn matches(&self, line: &AuditLine) -> bool {
         let is_actor = |name: &String| {
             *name == line.by
-                || ["token ", "sink "]
+                || ["token ", "sink ", "source "]
                     .iter()
                     .any(|kind| line.by.strip_prefix(kind) == Some(name))
         };
