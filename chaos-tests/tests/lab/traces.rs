@@ -197,7 +197,7 @@ fn recipe_in_the_manual_shows_who_was_paged() -> Result<()> {
     let alert = lab.client(LT).publish(&draft)?.id;
 
     let manual =
-        include_str!("../../../docs/operations/troubleshooting.md").replace("\"$ALERT\"", &alert);
+        include_str!("../../../docs/operations/troubleshooting.md").replace("76afbfab", &alert);
     let commands = Vec::from_iter(manual.lines().filter_map(|line| {
         let (options, _) = line
             .strip_prefix("vatra audit list")?
