@@ -327,8 +327,10 @@ impl Sink {
 
     /// Updates [`Report::dropped`] after an attempt.
     pub(crate) fn report_dropped_mail(&self, report: &mut Report) {
-        if let Transport::Email(email) = &self.transport {
-            email.report_dropped(report);
+        match &self.transport {
+            Transport::Email(email) => email.report_dropped(report),
+            // The report may come from an e-mail sink that this one has replaced.
+            _ => report.dropped = None,
         }
     }
 

@@ -86,6 +86,7 @@ impl Pool {
             .unwrap_or_default();
         drop(usage);
 
+        // A client with many stalled streams must still be able to publish and to acknowledge.
         if reserved + amount > free / 8 {
             return None;
         }

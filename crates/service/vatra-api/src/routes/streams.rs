@@ -192,6 +192,7 @@ impl EventWriter {
     /// Charges a chunk with a large event to the token until it has been sent. Returns `None` if the token has no memory
     /// left. The client then resumes from its cursor.
     fn charge(&self, chunk: Bytes) -> Option<Bytes> {
+        // The last event of a chunk exceeds the limit, so ordinary chunks have up to twice that size.
         if chunk.len() <= 2 * STREAM_CHUNK_BYTES {
             return Some(chunk);
         }

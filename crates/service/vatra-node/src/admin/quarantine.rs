@@ -164,7 +164,7 @@ impl Admin {
             .collect()
     }
 
-    pub(super) fn rules_in_force(&self) -> BTreeMap<QuarantinedOrigin, QuarantineRule> {
+    fn rules_in_force(&self) -> BTreeMap<QuarantinedOrigin, QuarantineRule> {
         self.context.site().read(|state| state.quarantined())
     }
 

@@ -184,7 +184,7 @@ impl Subscriptions {
         let failing = if summary.audit {
             self.context.audit().sink_failures().get(name).cloned()
         } else {
-            failing.or(dropped).or(parked)
+            failing.or(parked).or(dropped)
         };
 
         let undeliverable = obstacle.is_some();

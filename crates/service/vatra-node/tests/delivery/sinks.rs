@@ -671,3 +671,27 @@ fn successor_does_not_mail_an_old_expiry_as_another_cancellation() {
         assert_eq!(mail.count(DESK), 3);
     });
 }
+
+#[test]
+fn report_of_dropped_mail_hides_no_parked_record_and_ends_with_the_mail_sink() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let mail = federation.add_sink(Kind::Mail, PROMPT).await;
+        mail.state().unknown_mailboxes = vec![ABSENT];
+        federation.publish(1, json!({})).await;
+        advance(2).await;
+
+        mail.state().behaviour = SELECTIVE;
+        federation.publish(1, json!({})).await;
+        advance(3).await;
+        let finding = federation.finding(FindingCode::SinkFailing).await.unwrap();
+        assert!(finding.contains("1 record is parked"), "{finding}");
+
+        let webhook = Receiver::start(Kind::Webhook, PROMPT).await;
+        federation
+            .subscribe("mail", json!({"sink": webhook.config(), "replace": true}))
+            .await;
+        federation.publish(1, json!({})).await;
+        within(10, || check_nothing_is_reported(&federation)).await;
+    });
+}

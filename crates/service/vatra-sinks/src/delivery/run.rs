@@ -183,7 +183,7 @@ impl<'a> Run<'a> {
         if accepted.reversal_count(message.record) > 0 {
             message.was_retracted = true;
 
-            // Nor has it a restoration, and a machine would discard the creation as a duplicate.
+            // Such a node sends only the creation, which a machine would discard under its old ID.
             if !self.sink.is_for_people && message.key_for_machines().is_some() {
                 message.renew_id(wall());
             }
