@@ -1,7 +1,7 @@
 //! A site of three nodes behind a real HAProxy, with the configuration that is shipped.
 
 use std::fs::{self, File};
-use std::io::{Write, read_to_string};
+use std::io::{ErrorKind, Write, read_to_string};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -426,6 +426,28 @@ fn balancer_hides_readiness_and_queries_and_requires_tls_1_3() -> Result<()> {
     Ok(())
 }
 
+/// Connects to `address` until `count` connections are open.
+///
+/// The balancer closes idle connections after ten seconds. At its limit, it also rejects one for each finished request
+/// that it still counts.
+fn fill_connections(
+    connections: &mut Vec<TcpStream>,
+    count: usize,
+    address: SocketAddr,
+) -> Result<()> {
+    connections.retain(|connection| {
+        let read = connection.peek(&mut [0]);
+        read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    });
+
+    while connections.len() < count {
+        let connection = TcpStream::connect(address)?;
+        connection.set_nonblocking(true)?;
+        connections.push(connection);
+    }
+    Ok(())
+}
+
 #[test]
 fn limits_stop_one_address_and_pass_a_storm_and_a_desk() -> Result<()> {
     let mut files = getrlimit(Resource::Nofile);
@@ -450,11 +472,9 @@ fn limits_stop_one_address_and_pass_a_storm_and_a_desk() -> Result<()> {
         (CONNECTIONS_MAX, 429),
         (CONNECTIONS_ACCEPTED_MAX, 0),
     ] {
-        while connections.len() < count {
-            connections.push(TcpStream::connect(site.address)?);
-        }
         site.lab
             .wait_until(SECONDS_MAX, &format!("status {status}"), || {
+                fill_connections(&mut connections, count, site.address)?;
                 Ok(site.statuses(&live, &[])? == [status])
             })?;
     }
