@@ -162,15 +162,23 @@ impl Theft {
         theft.site.wait("the thief's quarantine", || {
             Ok(theft.site.run(HONEST, "quarantine list")?.contains("LT"))
         })?;
-        theft.site.client(LT).publish(&alert("Withheld", "red"))?;
+        theft.publish_extreme("Withheld")?;
         Ok(theft)
+    }
+
+    /// Publishes an alert at LT that gets its own page. Severe ones may share a page, which shows only one title.
+    fn publish_extreme(&self, title: &str) -> Result<String> {
+        let mut alert = alert(title, "red");
+        alert["severity"] = json!("extreme");
+        Ok(self.site.client(LT).publish(&alert)?.id)
     }
 
     /// Publishes an alert that only the thief gets, and that the SIEM's cursor passes.
     fn swallow_alert(&self) -> Result<()> {
-        let id = self.site.deliver(&self.thief, "Swallowed", "red")?;
-        self.site
-            .wait("the alert", || self.site.client(HONEST).has_alert(&id))?;
+        let id = self.publish_extreme("Swallowed")?;
+        self.site.wait("the alert", || {
+            Ok(has_seen(&self.thief, "Swallowed") && self.site.client(HONEST).has_alert(&id)?)
+        })?;
         ensure!(!self.consume()?.contains("Swallowed"));
         Ok(())
     }
@@ -244,17 +252,13 @@ impl Theft {
     /// Checks that every receiver has every alert, and that the thief gets nothing more.
     fn check_has_ended(&self) -> Result<()> {
         self.token.get("/api/v1/me")?.expect_status(401)?;
-        let last = self
-            .site
-            .client(LT)
-            .publish(&alert("Afterwards", "red"))?
-            .id;
+        let last = self.publish_extreme("Afterwards")?;
         let titles = ["Swallowed", "Withheld", "Afterwards"].map(str::to_owned);
 
         let (trail, others) = self.receivers.split_last().context("no receivers")?;
-        for receiver in others {
-            self.site
-                .wait("every alert", || Ok(receiver.has(&titles)))?;
+        for ((name, _), receiver) in SINKS.iter().zip(others) {
+            let description = format!("every alert at the sink {name}");
+            self.site.wait(&description, || Ok(receiver.has(&titles)))?;
         }
         self.site
             .wait("the audit log", || Ok(has_seen(trail, &last)))?;
