@@ -371,7 +371,15 @@ impl Subscriptions {
         let is_discarded = |cursor: &Cursor| self.catalog.has_discarded(cursor);
         let saved = place.cursor.parse::<SavedProgress>().ok();
 
+        // The replay after a reset has no portable cursor, so a change of node resets the consumer again. That voids the
+        // progress on the first node too, and no node resumes from a cursor without a history.
+        let has_moved_during_replay = place.portable.is_none() && self.is_foreign(presented);
+
         let cursor = match (saved, presented) {
+            (Some(saved), _) if has_moved_during_replay => Cursor {
+                history: None,
+                ..saved.cursor
+            },
             (Some(saved), _) if is_discarded(&saved.cursor) => {
                 // Without a portable cursor, the place has already been replaced.
                 place.portable.as_ref()?;
