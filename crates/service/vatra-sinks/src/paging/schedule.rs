@@ -248,10 +248,11 @@ impl Schedule {
                 .map(|(id, _)| id),
         );
 
-        // A failed attempt may have arrived. The closing also shows when the gateway works again.
+        // A failed attempt may have arrived, and after a split the successor does not know of it. The closing also shows
+        // when the gateway works again.
         self.pages.retain(|id, page| {
-            (self.may_open && (by_page.contains_key(id) || page.was_attempted()))
-                || page.sent.is_some()
+            (self.may_open && by_page.contains_key(id))
+                || page.was_attempted()
                 || !page.paged.is_empty()
         });
 
@@ -1017,6 +1018,18 @@ mod tests {
             ["Closed LT+0 [Primary]"]
         );
         assert!(!schedule.has_pages());
+    }
+
+    #[test]
+    fn displaced_pager_closes_a_page_whose_attempt_may_have_arrived() {
+        let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+        events(&mut schedule, &[item(1, "UA", "a")], 1, false);
+
+        schedule.may_open = false;
+        assert_eq!(
+            events(&mut schedule, &[], 60, true),
+            ["Closed UA+0 [Primary]"]
+        );
     }
 
     #[test]

@@ -142,6 +142,13 @@ impl HttpClient {
             .dns_resolver(RacingResolver(self.next_hop.clone()))
             .pool_max_idle_per_host(1);
 
+        // The kernel retransmits a request even after its connection is dropped. It could then arrive after a newer
+        // one, and undo a cancellation or reopen a page.
+        #[cfg(target_os = "linux")]
+        {
+            builder = builder.tcp_user_timeout(crate::delivery::SEND_TIMEOUT);
+        }
+
         if self.proxy.is_some() && !self.allow_private {
             let receiver = self.receiver.clone();
             let check = layer_fn(move |connector| with_address_check(connector, receiver.clone()));
