@@ -31,7 +31,7 @@ run() {
 # Runs tests. The arguments select targets and, after `--`, the tests in them.
 run_tests() {
   if "${cargo[@]}" nextest --version >/dev/null 2>&1; then
-    run nextest run "${build[@]}" --test-threads $((2 * $(nproc))) ${CI:+--profile ci} "$@"
+    run nextest run "${build[@]}" --test-threads $((2 * $(nproc))) "$@"
   else
     run test "${build[@]}" --no-fail-fast "$@"
   fi

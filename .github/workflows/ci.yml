@@ -6,12 +6,17 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+    inputs:
+      test-profile:
+        description: The profile in .config/nextest.toml. Unlike `ci`, the default runs every test.
+        type: string
+        default: default
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -56,6 +61,8 @@ jobs:
         with:
           tool: nextest
       - run: make test-all
+        env:
+          NEXTEST_PROFILE: ${{ inputs.test-profile || 'ci' }}
 
   msrv:
     name: Minimum Rust version

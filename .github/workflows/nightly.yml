@@ -9,6 +9,10 @@ permissions:
   contents: read
 
 jobs:
+  tests:
+    name: All tests
+    uses: ./.github/workflows/ci.yml
+
   seeds:
     name: Simulator with new seeds
     runs-on: ubuntu-24.04
