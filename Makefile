@@ -103,9 +103,13 @@ sim-builds: ## Check that an optimised build produces identical histories, then 
 	@$(SCRIPTS)/sim-builds.sh 500 2500
 
 chaos: $(if $(BASE),build-base) ## Run the scenario library on real processes, into chaos-out/. BASE=COMMIT or PREVIOUS=BINARY mixes versions.
-	@$(SCRIPTS)/install-tools.sh chaos
+	@$(SCRIPTS)/install-tools.sh $(if $(PREVIOUS),tests,chaos)
 	$(BUILD_RELEASE)
 	@$(SCRIPTS)/chaos.sh $(PREVIOUS:%=--previous %)
+ifneq ($(PREVIOUS),)
+	$(ENVIRONMENT) CI=1 VATRA_BIN=$(abspath $(OUT))/release/vatra VATRA_PREVIOUS_BIN=$(abspath $(PREVIOUS)) \
+	  $(CARGO) test --locked --test lab previous_release -- --nocapture
+endif
 
 watch-check: build ## Test the alerting rules and dashboard queries in deploy/ against a real Prometheus.
 	@$(SCRIPTS)/setup.sh prometheus

@@ -1,5 +1,9 @@
 //! A rolling upgrade to a version with a larger schema. A debug build stands in for the older version.
 
+mod load;
+mod previous_release;
+mod receivers;
+
 use std::process::Command;
 
 use anyhow::{Result, ensure};
