@@ -48,6 +48,8 @@ const BATCH_ALERTS: usize = 128;
 const ROWS_PER_LOCK: usize = 16_384;
 /// Rate of new stream rows per second above which the node is importing or catching up.
 const BUSY_ROWS_PER_SECOND: f64 = 500.0;
+/// Time after a response to a catch-up request for which the node counts as busy. The peer applies it, and asks for more.
+const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 /// Pause after a batch while the node is busy, and after a purge, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 40;
 /// Maximum time for which indexing does not start while changes keep arriving.
@@ -65,6 +67,10 @@ pub(crate) struct Indexer {
     path: Option<PathBuf>,
     /// The time and the end of the stream at the last check of the node's load.
     load_sample: (Instant, Position),
+    /// The number of entries that had been served to peers at that check.
+    served: u64,
+    /// The time until which a peer is assumed to be catching up.
+    serving_until: Instant,
 }
 
 /// The open indexes and their progress.
@@ -93,6 +99,8 @@ impl Indexer {
             shared,
             path,
             load_sample,
+            served: 0,
+            serving_until: Instant::now(),
         }
     }
 
@@ -455,7 +463,7 @@ impl Indexer {
             }
 
             drop(snapshot);
-            if batch.len() == BATCH_ALERTS && !self.yield_to_ingestion(started.elapsed()) {
+            if batch.len() == BATCH_ALERTS && !self.yield_while_busy(started.elapsed()) {
                 break;
             }
         }
@@ -463,8 +471,9 @@ impl Indexer {
         Ok(())
     }
 
-    /// Throttles indexing during an import or catch-up, unless urgent work is pending. Returns `false` once closed.
-    fn yield_to_ingestion(&mut self, worked: Duration) -> bool {
+    /// Throttles indexing during an import, or while this node or a peer catches up, unless urgent work is pending.
+    /// Returns `false` once closed.
+    fn yield_while_busy(&mut self, worked: Duration) -> bool {
         let search = &self.shared.search;
         let now = Instant::now();
         let end = *self.shared.durable.borrow();
@@ -476,8 +485,18 @@ impl Indexer {
             self.load_sample = (now, end);
         }
 
+        let is_ingesting = (end.0 - from.0) as f64 > BUSY_ROWS_PER_SECOND * seconds;
+
+        let served = self.shared.metrics.served.get();
+        if served > self.served {
+            self.served = served;
+            self.serving_until = now + CATCH_UP_TIME;
+        }
+
+        // A peer on a slow link can catch up for hours, which must not hold up the building of an index.
         let mut state = search.state.lock();
-        if (end.0 - from.0) as f64 > BUSY_ROWS_PER_SECOND * seconds {
+        let is_serving = now < self.serving_until && state.indexed_to.is_some();
+        if is_ingesting || is_serving {
             search.changed.wait_while_for(
                 &mut state,
                 |state| !state.is_urgent(),
