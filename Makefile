@@ -19,8 +19,10 @@ SCRIPTS := .ci
 ENVIRONMENT := source $(SCRIPTS)/environment.sh;
 # Cargo's target directory.
 OUT := $(or $(CARGO_TARGET_DIR),target)
-# Selecting both packages gives every optimised build the same features, so that no dependency is compiled twice.
-BUILD_RELEASE := $(CARGO) build --release --locked -p vatra -p chaos-tests
+# Messages in dependencies embed the paths of their source files, which must not depend on the host.
+RELEASE_FLAGS := --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)/registry/src=/crates
+# Every optimised build has the same flags and, by selecting both packages, the same features. Nothing is compiled twice.
+BUILD_RELEASE := RUSTFLAGS="$${RUSTFLAGS:-} $(RELEASE_FLAGS)" $(CARGO) build --release --locked -p vatra -p chaos-tests
 # The earlier version that `build-base` builds, and its binary. The benchmarks recognise an optimised one by its directory.
 BASE_COMMIT = $(shell git rev-parse --verify --quiet "$(BASE)^{commit}")
 BASE_BINARY = $(OUT)/base/$(BASE_COMMIT)/release/vatra
@@ -149,7 +151,7 @@ install-chaos: ## Install vatra-chaos, which runs chaos scenarios, the simulator
 	$(BUILD_RELEASE) --bin vatra-chaos
 	install -D -m 755 -t "$(DESTDIR)$(PREFIX)/bin" $(OUT)/release/vatra-chaos
 
-dist: ## Build a Debian package, a tarball, the Python client's wheel, the SBOM and checksums in dist/.
+dist: ## Build a Debian package, a tarball, the symbols, the Python client's wheel, the SBOM and checksums in dist/.
 	@deploy/package.sh
 
 image: dist ## Build the package and a container image for Docker and Podman.

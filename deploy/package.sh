@@ -3,6 +3,7 @@
 #
 #   vatra_VERSION_ARCH.deb   vatra and vatra-chaos, manual, manual pages, completions, systemd units and their service user
 #   vatra_VERSION_ARCH.tar.gz  the same files, for /usr/local on other distributions
+#   vatra-symbols_VERSION_ARCH.tar.gz  the symbols of both programs, for backtraces and profiles
 #   vatra_VERSION.cdx.json   CycloneDX SBOM of the binaries
 #   vatra-VERSION-*.whl      the Python client
 #   SHA256SUMS               checksums of these files
@@ -18,10 +19,16 @@ if [ -z "${SOURCE_DATE_EPOCH:-}" ]; then
   SOURCE_DATE_EPOCH=$(if [ -e .git ]; then git log -1 --format=%ct; else stat -c %Y Cargo.lock; fi)
 fi
 export SOURCE_DATE_EPOCH
-# Messages in dependencies embed the paths of their source files.
-export RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}/registry/src=/crates"
+# The caller's compiler flags would change the binaries.
+unset RUSTFLAGS
 # Multi-threaded compression output depends on the number of threads.
 export DPKG_DEB_THREADS_MAX=1
+
+# Writes a reproducible, compressed archive of a directory in $tree to standard output. The arguments are those of tar.
+archive() {
+  tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" --directory "$tree" "$@" |
+    gzip -9n
+}
 
 tree=$(mktemp -d)
 trap 'rm -rf "$tree"' EXIT
@@ -48,10 +55,23 @@ cp -r --no-preserve=mode deploy/chart deploy/compose.node.yaml "$share/doc/vatra
 
 rm -rf dist
 mkdir dist
+
+# Rust's backtraces, gdb and perf look for the symbols of a program under its build ID, in /usr/lib/debug.
+for program in "$tree"/usr/bin/*; do
+  id=$(readelf --notes "$program" | sed -n 's/.*Build ID: //p')
+  symbols=$tree/debug/.build-id/${id:0:2}/${id:2}.debug
+
+  mkdir -p "$(dirname "$symbols")"
+  objcopy --only-keep-debug "$program" "$symbols"
+  chmod 644 "$symbols"
+  strip "$program"
+done
+archive debug > "dist/vatra-symbols_${version}_$architecture.tar.gz"
+rm -r "$tree/debug"
+
 cp -a "$tree/usr" "$tree/local"
 sed -i 's|\([=:]\)/usr/|\1/usr/local/|' "$tree"/local/lib/systemd/system/*
-tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" --directory "$tree" \
-  --transform "s|^local|vatra-$version|" local | gzip -9n > "dist/vatra_${version}_$architecture.tar.gz"
+archive --transform "s|^local|vatra-$version|" local > "dist/vatra_${version}_$architecture.tar.gz"
 rm -r "$tree/local"
 
 # Adapt file locations and formats to Debian conventions.
