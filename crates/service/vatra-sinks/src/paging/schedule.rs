@@ -301,11 +301,9 @@ impl Schedule {
             return;
         };
 
-        if self
-            .pages
-            .get(&item_id(&paging))
-            .is_some_and(|page| page.sent.is_some())
-        {
+        // The successor of a displaced pager delivers the pages that have failed here.
+        let is_sent = |page: &Page| page.sent.is_some() || !self.may_open;
+        if self.pages.get(&item_id(&paging)).is_some_and(is_sent) {
             *item = paging;
         }
     }
@@ -1023,9 +1021,16 @@ mod tests {
     #[test]
     fn displaced_pager_closes_a_page_whose_attempt_may_have_arrived() {
         let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
-        events(&mut schedule, &[item(1, "UA", "a")], 1, false);
-
+        let mut item = item(1, "UA", "a");
+        events(&mut schedule, &[item.clone()], 1, false);
         schedule.may_open = false;
+
+        // The successor keeps escalating until somebody has seen the cancellation.
+        item.status = AlertStatus::Cancelled;
+        item.urgent = false;
+        schedule.continue_after_cancellation(&mut item);
+        assert_eq!(events(&mut schedule, &[item], 30, true), [""; 0]);
+
         assert_eq!(
             events(&mut schedule, &[], 60, true),
             ["Closed UA+0 [Primary]"]
