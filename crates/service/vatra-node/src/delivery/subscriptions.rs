@@ -373,7 +373,14 @@ impl Subscriptions {
 
         // The replay after a reset has no portable cursor, so a change of node resets the consumer again. That voids the
         // progress on the first node too, and no node resumes from a cursor without a history.
-        let has_moved_during_replay = place.portable.is_none() && self.is_foreign(presented);
+        let has_moved = match presented {
+            Start::After(ResumePoint::Cursor(_)) => self.is_foreign(presented),
+            _ => {
+                let is_resumable = saved.as_ref().is_some_and(|it| it.cursor.history.is_some());
+                is_resumable && !self.is_local(place)
+            }
+        };
+        let has_moved_during_replay = has_moved && place.portable.is_none();
 
         let cursor = match (saved, presented) {
             (Some(saved), _) if has_moved_during_replay => Cursor {

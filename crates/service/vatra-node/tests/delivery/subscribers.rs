@@ -394,31 +394,40 @@ fn identity(item: &Item) -> String {
 
 #[test]
 fn visit_to_a_sibling_during_the_replay_after_a_reset_loses_no_record() {
-    in_paused_time(async {
-        let mut federation = Federation::with_site_of(3).await;
-        subscribe(&federation, &[]).await;
-        let snapshot = federation.snapshot(0);
-        let alerts = federation.publish(10, json!({})).await;
+    for presents_cursor in [true, false] {
+        in_paused_time(visit_sibling_during_replay(presents_cursor));
+    }
+}
+
+async fn visit_sibling_during_replay(presents_cursor: bool) {
+    let mut federation = Federation::with_site_of(3).await;
+    subscribe(&federation, &[]).await;
+    let snapshot = federation.snapshot(0);
+    let alerts = federation.publish(10, json!({})).await;
+    advance(3).await;
+
+    let mut replica = Replica::default();
+    consume(&federation.node(0), &mut replica, usize::MAX).await;
+    federation.revert(0, &snapshot).await;
+    federation.start(0).await;
+    advance(20).await;
+
+    let read = consume(&federation.node(0), &mut replica, 5).await;
+    assert!(read[0].is_reset());
+    assert!(read[4].acknowledge(&federation.node(0)).await);
+    advance(3).await;
+
+    // The second reset voids the events that the first node has sent.
+    replica.cursor = replica.cursor.filter(|_| presents_cursor);
+    let read = consume(&federation.node(1), &mut replica, 1).await;
+    assert!(read[0].is_reset());
+
+    if !presents_cursor {
+        replica.cursor = None;
         advance(3).await;
-
-        let mut replica = Replica::default();
-        consume(&federation.node(0), &mut replica, usize::MAX).await;
-        federation.revert(0, &snapshot).await;
-        federation.start(0).await;
-        advance(20).await;
-
-        let read = consume(&federation.node(0), &mut replica, 5).await;
-        assert!(read[0].is_reset());
-        assert!(read[4].acknowledge(&federation.node(0)).await);
-        advance(3).await;
-
-        // The second reset voids the events that the first node has sent.
-        let read = consume(&federation.node(1), &mut replica, 1).await;
-        assert!(read[0].is_reset());
-
-        consume(&federation.node(0), &mut replica, usize::MAX).await;
-        assert_eq!(replica.records.len(), alerts.len());
-    });
+    }
+    consume(&federation.node(0), &mut replica, usize::MAX).await;
+    assert_eq!(replica.records.len(), alerts.len());
 }
 
 /// Applies up to `count` items of a new connection, until it has caught up, and returns them.
