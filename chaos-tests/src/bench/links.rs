@@ -65,13 +65,14 @@ const SATELLITE: Link = Link {
 type Figures = Vec<(String, f64)>;
 type Workload = fn(&mut Trial) -> anyhow::Result<Figures>;
 
-const CASES: [(Link, Workload); 6] = [
+const CASES: [(Link, Workload); 7] = [
     (SATELLITE, Trial::backlog),
     (BORDER, Trial::heal),
     (JAMMED, Trial::heal),
     (SATELLITE, Trial::heal),
     (JAMMED, Trial::steady),
     (BORDER, Trial::steady),
+    (JAMMED, Trial::backlog),
 ];
 
 /// A system with one site that publishes and one that subscribes.
