@@ -52,6 +52,8 @@ const BUSY_ROWS_PER_SECOND: f64 = 500.0;
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 /// Pause after a batch while the node is busy, and after a purge, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 40;
+/// The same while the node is not busy. It lets the writer's thread keep up, because its queue cannot be made to yield.
+const IDLE_PAUSE_FACTOR: u32 = 4;
 /// Maximum time for which indexing does not start while changes keep arriving.
 const DEFERRAL_MAX: Duration = Duration::from_secs(60);
 /// Maximum duration of one pause.
@@ -493,16 +495,22 @@ impl Indexer {
             self.serving_until = now + CATCH_UP_TIME;
         }
 
-        // A peer on a slow link can catch up for hours, which must not hold up the building of an index.
         let mut state = search.state.lock();
-        let is_serving = now < self.serving_until && state.indexed_to.is_some();
-        if is_ingesting || is_serving {
-            search.changed.wait_while_for(
-                &mut state,
-                |state| !state.is_urgent(),
-                PAUSE_MAX.min(worked * PAUSE_FACTOR),
-            );
-        }
+        let factor = if is_ingesting {
+            PAUSE_FACTOR
+        } else if state.indexed_to.is_none() {
+            // A peer on a slow link can catch up for hours, which must not hold up the building of an index.
+            0
+        } else if now < self.serving_until {
+            PAUSE_FACTOR
+        } else {
+            IDLE_PAUSE_FACTOR
+        };
+
+        let pause = PAUSE_MAX.min(worked * factor);
+        search
+            .changed
+            .wait_while_for(&mut state, |state| !state.is_urgent(), pause);
 
         !state.is_closed
     }
