@@ -21,8 +21,10 @@ ENVIRONMENT := source $(SCRIPTS)/environment.sh;
 OUT := $(or $(CARGO_TARGET_DIR),target)
 # Messages in dependencies embed the paths of their source files, which must not depend on the host.
 RELEASE_FLAGS := --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)/registry/src=/crates
-# Every optimised build has the same flags and, by selecting both packages, the same features. Nothing is compiled twice.
-BUILD_RELEASE := RUSTFLAGS="$${RUSTFLAGS:-} $(RELEASE_FLAGS)" $(CARGO) build --release --locked -p vatra -p chaos-tests
+# The date of the build is fixed, because Cargo compiles the C libraries and their dependants again when it changes.
+RELEASE_VARIABLES := SOURCE_DATE_EPOCH=0 RUSTFLAGS="$${RUSTFLAGS:-} $(RELEASE_FLAGS)"
+# Every optimised build has the same variables and, by selecting both packages, the same features. Nothing is compiled twice.
+BUILD_RELEASE := $(RELEASE_VARIABLES) $(CARGO) build --release --locked -p vatra -p chaos-tests
 # The earlier version that `build-base` builds, and its binary. The benchmarks recognise an optimised one by its directory.
 BASE_COMMIT = $(shell git rev-parse --verify --quiet "$(BASE)^{commit}")
 BASE_BINARY = $(OUT)/base/$(BASE_COMMIT)/release/vatra
