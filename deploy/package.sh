@@ -58,6 +58,11 @@ mkdir dist
 
 # Rust's backtraces, gdb and perf look for the symbols of a program under its build ID, in /usr/lib/debug.
 for program in "$tree"/usr/bin/*; do
+  if [[ $(readelf --sections "$program") != *.symtab* ]]; then
+    echo "${program##*/} has no symbols; check \`strip\` in Cargo's release profile" >&2
+    exit 1
+  fi
+
   id=$(readelf --notes "$program" | sed -n 's/.*Build ID: //p')
   symbols=$tree/debug/.build-id/${id:0:2}/${id:2}.debug
 
