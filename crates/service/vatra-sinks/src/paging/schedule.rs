@@ -899,7 +899,7 @@ mod tests {
     }
 
     #[test]
-    fn page_that_may_have_arrived_is_closed_by_the_node_that_has_the_job() {
+    fn page_that_may_have_arrived_is_closed_after_a_restart_with_or_without_the_job() {
         for has_job in [true, false] {
             let mut schedule = Schedule::new(10 * MINUTE, BTreeMap::new());
             events(&mut schedule, &[item(1, "UA", "a")], 1, false);
@@ -907,7 +907,7 @@ mod tests {
             let mut schedule = after_failover(&schedule);
             schedule.may_open = has_job;
             let closings = events(&mut schedule, &[], 2, true);
-            assert_eq!(closings.len(), usize::from(has_job), "{closings:?}");
+            assert_eq!(closings.len(), 1, "{closings:?}");
             assert!(!schedule.has_pages());
         }
     }
