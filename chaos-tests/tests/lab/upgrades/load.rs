@@ -64,6 +64,8 @@ impl Load {
                 {
                     return;
                 }
+
+                // This only sets the rate of the load. `collect` waits for the writes themselves, with a deadline.
                 thread::sleep(WRITE_INTERVAL);
             }
         });

@@ -376,6 +376,7 @@ impl Subscriptions {
         let has_moved = match presented {
             Start::After(ResumePoint::Cursor(_)) => self.is_foreign(presented),
             _ => {
+                // Only the saved place shows where this consumer was. One that is already void need not change again.
                 let is_resumable = saved.as_ref().is_some_and(|it| it.cursor.history.is_some());
                 is_resumable && !self.is_local(place)
             }

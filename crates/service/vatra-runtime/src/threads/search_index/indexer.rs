@@ -473,8 +473,8 @@ impl Indexer {
         Ok(())
     }
 
-    /// Throttles indexing during an import, or while this node or a peer catches up, unless urgent work is pending.
-    /// Returns `false` once closed.
+    /// Pauses after a batch unless urgent work is pending, and for longer during an import or while this node or a peer
+    /// catches up. Returns `false` once closed.
     fn yield_while_busy(&mut self, worked: Duration) -> bool {
         let search = &self.shared.search;
         let now = Instant::now();
