@@ -88,7 +88,14 @@ pub(super) fn name_options(
     }
 
     if let Some(Error::Rejected(problem)) = error.downcast_mut() {
-        rename_field(problem, command, matches);
+        // Every command inherits options such as `--token`, which select the node and set no field.
+        let is_inherited = root
+            .get_arguments()
+            .any(|argument| problem.field.as_deref() == Some(argument.get_id().as_str()));
+        if !is_inherited {
+            rename_field(problem, command, matches);
+        }
+
         if command
             .get_arguments()
             .any(|argument| argument.get_long() == Some("idempotency-key"))
@@ -167,6 +174,14 @@ mod tests {
                 format!("{expected} is invalid (HTTP 422)")
             );
         }
+    }
+
+    #[test]
+    fn global_options_are_not_blamed_for_a_field_of_the_same_name() {
+        assert_eq!(
+            message("vatra subscription add siem --for nobody", "token"),
+            "token is invalid (HTTP 422)"
+        );
     }
 
     #[test]
