@@ -1,4 +1,5 @@
-//! The health check of a running node. It runs every second, and for each request for the status.
+//! The health check of a running node. It runs every second, at the end of an isolation, and for each request for the
+//! status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +51,12 @@ impl Admin {
     /// Keeps the published findings up to date. Never returns.
     pub(crate) async fn monitor(self: Arc<Self>) {
         loop {
-            sleep(CHECK_INTERVAL).await;
+            // Clients avoid a node that reports isolation, even if it is the only one that has a new alert.
+            tokio::select! {
+                () = sleep(CHECK_INTERVAL) => {}
+                () = self.driver.isolation_ended.notified() => {}
+            }
+
             self.publish_findings().await;
         }
     }

@@ -527,3 +527,31 @@ async fn consume_at_random(random: &mut StdRng) {
     }
     within(3, || check_nothing_is_reported(&federation)).await;
 }
+
+/// A client leaves an isolated node only for a sibling that says that it is connected.
+#[test]
+fn node_reports_the_end_of_its_isolation_with_the_first_foreign_alert() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(1).await;
+
+        for is_restart in [false, true] {
+            federation.isolate(0);
+            if is_restart {
+                federation.stop(0).await;
+                federation.start(0).await;
+            } else {
+                advance(5).await;
+            }
+
+            let node = federation.node(0);
+            let alert = federation.publish(1, json!({"severity": "extreme"})).await[0];
+            assert!(node.admin().readiness().is_isolated);
+
+            federation.heal().await;
+            sleep(4 * TICK).await;
+
+            assert!(view(&node, alert).await.is_some());
+            assert!(!node.admin().readiness().is_isolated);
+        }
+    });
+}

@@ -137,6 +137,8 @@ pub struct DriverHandle {
     pub drills: Arc<Drills>,
     /// Signalled when the current charter changes.
     pub charter_changed: Notify,
+    /// Signalled when the node reaches another member after a start or an isolation. It wakes one waiter.
+    pub isolation_ended: Notify,
     /// The writers of all stored logs.
     pub origins: Arc<Origins>,
 

@@ -236,6 +236,7 @@ impl NodeRuntime {
             drills: Arc::new(Drills::new(mesh.clone(), trust.clone())),
             trust,
             charter_changed: Notify::new(),
+            isolation_ended: Notify::new(),
             listing: Arc::new(RwLock::new(Listing::load_with(core.views(), bounds)?)),
             listing_changes: Arc::default(),
 

@@ -28,8 +28,12 @@ pub(super) struct Neighbours {
     pub(super) address_book: AddressBook,
     /// The refusals that were last written, and the time before which a failed write is not repeated.
     saved_refusals: (Refusals, Instant),
-    /// Time of the last reachability check, and the nodes that were reachable when peers were last selected.
-    reachable: (Instant, BTreeSet<NodeKey>),
+    /// Time of the last reachability check, by the clock that also advances in paused time.
+    checked_at: tokio::time::Instant,
+    /// The nodes that were reachable when peers were last selected.
+    reachable: BTreeSet<NodeKey>,
+    /// Whether the node reached no other member at the last check.
+    is_isolated: bool,
     /// Start time of the process.
     started_at: Instant,
     /// Whether peers were last selected during the startup period.
@@ -39,7 +43,6 @@ pub(super) struct Neighbours {
 impl Neighbours {
     pub(super) fn new(policy: PeerPolicy, address_book: AddressBook) -> Neighbours {
         let started_at = Instant::now();
-        let reachable = (Instant::now(), BTreeSet::new());
         let links = BTreeMap::new();
         let bans = Bans::default();
         Neighbours {
@@ -48,7 +51,9 @@ impl Neighbours {
             bans,
             address_book,
             saved_refusals: (Refusals::default(), started_at),
-            reachable,
+            checked_at: tokio::time::Instant::now(),
+            reachable: BTreeSet::new(),
+            is_isolated: true,
             started_at,
             selected_during_startup: true,
         }
@@ -64,11 +69,17 @@ impl Driver {
         if self.neighbours.bans.update(now) {
             self.trust_changed();
         }
-        if now.duration_since(self.neighbours.reachable.0) < HOUSEKEEPING_INTERVAL {
+
+        // The check walks the topology, so only an isolated node, which has little to do, runs it in every round.
+        let is_due = self.neighbours.checked_at.elapsed() >= HOUSEKEEPING_INTERVAL;
+        if is_due || self.neighbours.is_isolated {
+            self.update_isolation();
+        }
+        if !is_due {
             return;
         }
 
-        self.neighbours.reachable.0 = now;
+        self.neighbours.checked_at = tokio::time::Instant::now();
         self.save_address_book(now);
         self.announce_node_changes();
 
@@ -79,10 +90,19 @@ impl Driver {
 
         let has_settled = self.neighbours.selected_during_startup
             && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
-        if has_settled || self.core.replica().reachable() != self.neighbours.reachable.1 {
+        if has_settled || self.core.replica().reachable() != self.neighbours.reachable {
             let trust = self.shared.trust.read().clone();
             self.choose_peers(&trust);
         }
+    }
+
+    fn update_isolation(&mut self) {
+        let is_isolated = self.core.replica().is_isolated();
+        if self.neighbours.is_isolated && !is_isolated {
+            self.shared.isolation_ended.notify_one();
+        }
+
+        self.neighbours.is_isolated = is_isolated;
     }
 
     /// Tells the transport which metered links are spare, so that it probes and redials them less eagerly.
@@ -142,7 +162,8 @@ impl Driver {
             &reachable,
             is_starting,
         ));
-        neighbours.reachable = (Instant::now(), reachable);
+        neighbours.checked_at = tokio::time::Instant::now();
+        neighbours.reachable = reachable;
     }
 
     /// Writes what the replica has refused as being of a later version, if that has changed.
