@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use vatra_api_types::{FindingCode, IfMatch};
 use vatra_node::delivery::SubscriptionAction;
 use vatra_protocol::RecordId;
@@ -408,7 +408,7 @@ fn webhook_is_repaired_after_a_lagging_node_has_overwritten_it() {
 }
 
 #[test]
-fn long_series_of_rejections_lets_a_sibling_try() {
+fn long_series_of_rejections_lets_every_sibling_try() {
     in_paused_time(async {
         let federation = Federation::with_site_of(3).await;
         federation.add_sink(Kind::Webhook, SELECTIVE).await;
@@ -421,7 +421,45 @@ fn long_series_of_rejections_lets_a_sibling_try() {
             Ok(())
         })
         .await;
+
+        let mut deliverers = BTreeSet::from_iter(first);
+        within(20, || {
+            deliverers.extend(federation.deliverer(Kind::Webhook));
+            ensure!(deliverers.len() == 3, "only {deliverers:?} have tried");
+            Ok(())
+        })
+        .await;
     });
+}
+
+#[test]
+fn handovers_do_not_keep_restarting_a_series_of_rejections() {
+    async fn time_behind_series(site_size: usize) -> Duration {
+        let federation = Federation::with_site_of(site_size).await;
+        let behaviour = Behaviour {
+            is_selective: true,
+            ..SLOW
+        };
+        let chat = federation.add_sink(Kind::Chat, behaviour).await;
+
+        // Each expiry is a second rejected event of its record.
+        let expires = wall().plus(11_000);
+        let rejected = json!({"severity": "minor", "body": FILTERED, "expires": expires});
+        federation.publish(40, rejected).await;
+        advance(15).await;
+
+        let start = Instant::now();
+        let next = federation.publish(1, json!({"severity": "minor"})).await;
+        chat.expect(300, &next, "MINOR").await;
+        start.elapsed()
+    }
+
+    let one = in_paused_time(time_behind_series(1));
+    let three = in_paused_time(time_behind_series(3));
+    assert!(
+        three <= one + Duration::from_secs(30),
+        "three nodes: {three:?}, one: {one:?}"
+    );
 }
 
 #[test]

@@ -41,8 +41,8 @@ pub(super) struct Run<'a> {
     subscription: Subscription,
     progress: &'a watch::Sender<Progress>,
     letters: Letters,
-    /// Whether the previous run has left parked records.
-    has_inherited_parked: bool,
+    /// Whether the previous run has left records aside, and this one has not reached the end of the stream yet.
+    is_in_rejected_backlog: bool,
     repair: Option<Repair>,
     /// The time at which the receiver last accepted a message of the current backlog.
     accepted_at: Option<Instant>,
@@ -61,7 +61,8 @@ impl<'a> Run<'a> {
         subscription: Subscription,
         progress: &'a watch::Sender<Progress>,
     ) -> Run<'a> {
-        if progress.borrow().report.failing.is_some() {
+        let report = progress.borrow().report.clone();
+        if report.failing.is_some() {
             sink.recorder.inherit_failure();
         }
 
@@ -69,8 +70,8 @@ impl<'a> Run<'a> {
             sink,
             subscription: subscription.without_lag_timeout(),
             progress,
-            letters: Letters::inherit(&progress.borrow().report),
-            has_inherited_parked: progress.borrow().report.parked.is_some(),
+            letters: Letters::inherit(&report),
+            is_in_rejected_backlog: report.parked.is_some() || !report.dead_letters.is_empty(),
             repair: None,
             accepted_at: None,
             set_aside_at: None,
@@ -208,6 +209,10 @@ impl<'a> Run<'a> {
                 progress.report.failing = None;
             }
         });
+
+        if position >= self.subscription.stream_end() {
+            self.is_in_rejected_backlog = false;
+        }
 
         if position >= self.replacements_end {
             for record in std::mem::take(&mut self.obsolete) {
@@ -468,8 +473,8 @@ impl<'a> Run<'a> {
         match (error, self.letters.get(message.record)) {
             (SendError::Unavailable(_) | SendError::Gone, _) => true,
             (SendError::Throttled(_), _) => self.accepted_at.is_none() && message.served.is_empty(),
-            // Each run finds the parked records anew, so they would move the sink forever.
-            (SendError::Rejected(_), None) if self.is_rereading_parked() => false,
+            // Each successor reads parked records and expiries again, so none would get to the events behind them.
+            (SendError::Rejected(_), _) if self.is_in_rejected_backlog => false,
             (SendError::Rejected(_), None) => self
                 .accepted_at
                 .is_none_or(|at| at.elapsed() > REJECTION_DOUBT),
@@ -479,11 +484,6 @@ impl<'a> Run<'a> {
                 self.accepted_at.is_none() && !letter.is_parked && age < REJECTION_DOUBT
             }
         }
-    }
-
-    /// Returns whether the last event may be one that an earlier run has parked.
-    fn is_rereading_parked(&self) -> bool {
-        self.has_inherited_parked && self.subscription.position() <= self.subscription.opened_at()
     }
 
     fn set_aside(&mut self, message: &Message, error: &SendError) {
