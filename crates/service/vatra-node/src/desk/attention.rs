@@ -311,6 +311,11 @@ impl Desk {
             .isolation(situation, &cleared, now)
             .filter(|item| records.shows(item.tlp));
         calls::combine(&mut attention.items, isolation, now);
+        if let Some(open_pages) = sink.and_then(|sink| sink.open_pages.as_ref()) {
+            attention
+                .items
+                .retain(|item| !self.may_be_in_transit(item, now) || open_pages.contains(item));
+        }
 
         // A sink also gets the items that are not due yet, so that a restart does not look like the end of their cause.
         attention

@@ -26,6 +26,7 @@ const LIMITATIONS: [Code; 3] = [Code::SealingKey, Code::RelayOnly, Code::Recover
 pub(crate) struct NodeHealth {
     findings: RwLock<Arc<[Finding]>>,
     appearances: Mutex<Vec<Appearance>>,
+    reconnected_at: Mutex<Option<WallMs>>,
 }
 
 /// The time at which a finding appeared, by the monotonic clock.
@@ -56,6 +57,12 @@ impl NodeHealth {
         });
         let appearances = Vec::from_iter(appearances);
         *self.appearances.lock() = appearances;
+
+        if findings.iter().any(|it| it.code == Code::Isolated) {
+            *self.reconnected_at.lock() = None;
+        } else if self.is_isolated() {
+            *self.reconnected_at.lock() = Some(now);
+        }
 
         let has_changed = !issues(&findings).eq(issues(&previous));
         *self.findings.write() = findings.into();
@@ -120,6 +127,11 @@ impl NodeHealth {
             .read()
             .iter()
             .any(|finding| finding.code == Code::Isolated)
+    }
+
+    /// Returns the time at which the last isolation ended, unless the node is isolated.
+    pub(crate) fn reconnected_at(&self) -> Option<WallMs> {
+        *self.reconnected_at.lock()
     }
 }
 

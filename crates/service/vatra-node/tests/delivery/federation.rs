@@ -60,12 +60,17 @@ pub(crate) fn admin() -> Caller {
 
 impl Federation {
     pub(crate) async fn with_site_of(size: usize) -> Federation {
+        Federation::with_members(&["UA", "LT"], size).await
+    }
+
+    /// The first member has the site, and the second the author. The nodes of any others never run.
+    pub(crate) async fn with_members(members: &[&str], size: usize) -> Federation {
         // Each node synchronises a file every simulated second.
         let home = TempDir::new_in("/dev/shm")
             .or_else(|_| TempDir::new())
             .unwrap();
         let plan = LabPlan {
-            members: vec!["UA".parse().unwrap(), "LT".parse().unwrap()],
+            members: members.iter().map(|code| code.parse().unwrap()).collect(),
             nodes_per_site: size,
             base_port: 4100,
             host: "127.0.0.1".to_owned(),

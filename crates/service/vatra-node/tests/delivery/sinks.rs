@@ -619,6 +619,36 @@ fn page_for_a_full_mailbox_is_reported_and_not_repeated_to_others() {
 }
 
 #[test]
+fn members_have_time_to_receive_an_alert_after_an_isolation() {
+    in_paused_time(async {
+        let mut federation = Federation::with_members(&["UA", "LT", "PL"], 1).await;
+        let mail = Receiver::start(Kind::Mail, PROMPT).await;
+        let mut config = mail.config();
+        config["attention"] = json!({"escalate_seconds": 600});
+        federation.subscribe("pager", json!({"sink": config})).await;
+        let opened = || {
+            mail.inbox()
+                .iter()
+                .filter(|it| !it.contains("CLOSED"))
+                .count()
+        };
+
+        federation.isolate(0);
+        advance(15).await;
+        publish(&federation.node(0), 1, json!({"severity": "extreme"})).await;
+        advance(5).await;
+        assert_eq!(opened(), 1, "one page covers the isolation");
+
+        federation.heal().await;
+        advance(8).await;
+        assert_eq!(opened(), 1, "PL may be about to link");
+
+        advance(4).await;
+        assert_eq!(opened(), 2, "PL still lacks the alert");
+    });
+}
+
+#[test]
 fn resume_does_not_repeat_a_long_backlog_to_the_mailboxes_that_have_it() {
     in_paused_time(async {
         let federation = Federation::with_site_of(1).await;

@@ -17,7 +17,24 @@ use super::Seen;
 use super::rules::ATTEMPT_PREFIX;
 use crate::desk::Desk;
 
+/// Time after an isolation in which the other members are expected to confirm what they have missed.
+const RECONNECTION_GRACE_MS: u64 = 10_000;
+
 impl Desk {
+    /// Returns whether `item` asks for a call only about changes that predate the recent end of an isolation.
+    ///
+    /// The first link ends an isolation before anything has arrived, which must not open a page for each member.
+    pub(super) fn may_be_in_transit(&self, item: &AttentionItem, now: WallMs) -> bool {
+        let Some(reconnected_at) = self.context.health().reconnected_at() else {
+            return false;
+        };
+
+        let grace_period = reconnected_at..reconnected_at.plus(RECONNECTION_GRACE_MS);
+        item.kind == AttentionKind::Undelivered
+            && grace_period.contains(&now)
+            && item.calls.iter().all(|call| call.at < reconnected_at)
+    }
+
     /// Closes the items that ask for a call to a member, either about one `alert` or about all, as far as the caller
     /// has `seen` them. If nobody answered, they stay listed but stop paging.
     pub(in crate::desk) async fn record_call(
