@@ -96,7 +96,7 @@ impl RepairSchedule {
 }
 
 impl Subscriptions {
-    /// Makes the site continue each sink from this node's progress once its nodes meet.
+    /// Makes the site continue each sink and subscription from this node's progress once its nodes meet.
     ///
     /// The siblings may never learn of a quarantine that has begun and ended here. They would then not send what this node
     /// has retracted and not yet restored.
@@ -104,20 +104,26 @@ impl Subscriptions {
         let site = self.context.site();
         for (name, known) in site.read(|state| state.subscriptions.clone()) {
             let inspection = self.connectors.inspect(&name, &known);
-            let is_running = inspection.hold.is_none() && known.paused.is_none();
-            if inspection.kind == Kind::RecordSink
-                && is_running
-                && let Some(opened) = inspection.trusted()
-            {
-                // Any change by an operator has a later generation, and still wins.
-                let based_on = known.version.generation;
-                let version = Version::after(based_on, WallMs(0));
-                let mut new = successor(Some(&known), version, &known.place);
-                self.connectors
-                    .authority()
-                    .authenticate(&name, &mut new, opened);
-                site.put_locally(&name, based_on, Box::new(new));
+            if known.paused.is_some() {
+                continue;
             }
+
+            // Any change by an operator has a later generation, and still wins.
+            let based_on = known.version.generation;
+            let version = Version::after(based_on, WallMs(0));
+            let mut new = successor(Some(&known), version, &known.place);
+
+            match (inspection.kind, inspection.trusted()) {
+                (Kind::RecordSink, Some(opened)) if inspection.hold.is_none() => {
+                    let authority = self.connectors.authority();
+                    authority.authenticate(&name, &mut new, opened);
+                }
+                // A client that follows a sibling has received no retractions from this node.
+                (Kind::Subscription, _) if self.is_local(&known.place) => {}
+                _ => continue,
+            }
+
+            site.put_locally(&name, based_on, Box::new(new));
         }
     }
 

@@ -430,6 +430,38 @@ async fn visit_sibling_during_replay(presents_cursor: bool) {
     assert_eq!(replica.records.len(), alerts.len());
 }
 
+#[test]
+fn sibling_that_has_missed_a_whole_quarantine_restores_the_copy() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let mirror = Mirror::start(&federation).await;
+        let since = Some(wall());
+        federation.publish(10, json!({})).await;
+        advance(30).await;
+
+        federation.isolate(0);
+        advance(5).await;
+        let node = federation.node(0);
+        node.admin()
+            .quarantine(&admin(), "LT", None, since)
+            .await
+            .unwrap();
+        advance(3).await;
+        assert!(mirror.0.lock().records.is_empty());
+
+        node.admin().release_origin(&admin(), "LT").await.unwrap();
+        drop(node);
+        federation.stop(0).await;
+
+        // The consumer makes more progress at a sibling than it has made during the quarantine.
+        federation.publish(20, json!({})).await;
+        advance(5).await;
+        federation.heal().await;
+        advance(20).await;
+        assert_eq!(mirror.0.lock().records.len(), 30);
+    });
+}
+
 /// Applies up to `count` items of a new connection, until it has caught up, and returns them.
 async fn consume(node: &NodeHandle, replica: &mut Replica, count: usize) -> Vec<Item> {
     let mut connection = Connection::open(node, replica.cursor, 100).await.unwrap();
