@@ -917,6 +917,19 @@ fn siblings_agree_on_an_alert_that_was_erased_before_its_acknowledgement_arrived
 
 #[test]
 fn item_that_was_cleared_by_a_fast_clock_hides_no_later_one() -> Result<()> {
+    isolate_after_clock_correction(|_| Ok(()))
+}
+
+#[test]
+fn item_that_was_cleared_by_a_fast_clock_hides_none_after_a_restart() -> Result<()> {
+    isolate_after_clock_correction(|lab| {
+        lab.node_mut(UA).stop()?;
+        lab.start(UA)?;
+        Ok(())
+    })
+}
+
+fn isolate_after_clock_correction(after_correction: fn(&mut Lab) -> Result<()>) -> Result<()> {
     let Some(faketime) = chaos_tests::prerequisites::libfaketime() else {
         return Ok(());
     };
@@ -928,6 +941,7 @@ fn item_that_was_cleared_by_a_fast_clock_hides_no_later_one() -> Result<()> {
         ("LD_PRELOAD", faketime.display().to_string()),
         ("FAKETIME_TIMESTAMP_FILE", clock.display().to_string()),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+        ("FAKETIME_NO_CACHE", "1".to_owned()),
     ] {
         lab.node_mut(UA).set_environment(name, &value);
     }
@@ -936,14 +950,17 @@ fn item_that_was_cleared_by_a_fast_clock_hides_no_later_one() -> Result<()> {
         .post("/api/v1/attention/clear", &json!({"keys": ["isolated="]}))?
         .expect_status(200)?;
 
-    lab.node_mut(UA).stop()?;
-    fs::write(&clock, "+0\n")?;
-    lab.start(UA)?;
+    // The node must never read an empty file.
+    let corrected = clock.with_extension("new");
+    fs::write(&corrected, "+0\n")?;
+    fs::rename(&corrected, &clock)?;
+    after_correction(&mut lab)?;
+
     lab.start(LT)?;
     lab.wait_until(SECONDS_MAX, "the link", || {
         Ok(!lab.client(UA).links_up()?.is_empty())
     })?;
-    lab.node_mut(LT).kill()?;
+    lab.node_mut(LT).stop()?;
 
     lab.wait_until(3 * SECONDS_MAX, "the isolation", || {
         Ok(items(lab.client(UA), "attention")?

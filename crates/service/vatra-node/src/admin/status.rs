@@ -68,6 +68,10 @@ impl Admin {
 
     /// Evaluates the node's health. Blocks on the disk.
     pub(super) fn evaluate(&self, replica: &ReplicaStatus, health: Health) -> Report {
+        // A clearing by a fast clock is dated to the moment at which the correction is noticed. If that were after a new
+        // finding, it would clear the item about that finding.
+        self.catalog.observe_clock();
+
         let state = *self.driver.state.borrow();
 
         // The store's own findings report a failure to read.

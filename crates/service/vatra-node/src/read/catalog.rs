@@ -24,6 +24,7 @@ use super::event_provider::NodeEvents;
 use super::imported_alerts::ImportIndex;
 use super::reader::RecordReader;
 use super::request::Request;
+use super::visible_records::VisibleRecords;
 use crate::context::Context;
 
 /// The records of this node. Only `read` can reach them through its fields.
@@ -81,6 +82,13 @@ impl Catalog {
     /// What it reads must not be returned to a client.
     pub(crate) fn fully_cleared_reader(self: &Arc<Self>) -> RecordReader {
         self.reader(&Caller::unrestricted("node"))
+    }
+
+    /// Records a correction of the clock that no commit or read has revealed yet.
+    pub(crate) fn observe_clock(&self) {
+        let node = Caller::unrestricted("node");
+        let records = VisibleRecords::new(&self.unscoped, &node);
+        drop(records.current_listing());
     }
 
     /// Returns the summary of a record regardless of clearance, to authorise a write or audit a refusal.
