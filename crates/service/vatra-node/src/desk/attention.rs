@@ -311,6 +311,8 @@ impl Desk {
             .isolation(situation, &cleared, now)
             .filter(|item| records.shows(item.tlp));
         calls::combine(&mut attention.items, isolation, now);
+
+        // Only new pages wait. Omitting the item of an open page would close that page.
         if let Some(open_pages) = sink.and_then(|sink| sink.open_pages.as_ref()) {
             attention
                 .items

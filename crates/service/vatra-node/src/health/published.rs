@@ -58,6 +58,7 @@ impl NodeHealth {
         let appearances = Vec::from_iter(appearances);
         *self.appearances.lock() = appearances;
 
+        // `is_isolated` still reads the previous findings here.
         if findings.iter().any(|it| it.code == Code::Isolated) {
             *self.reconnected_at.lock() = None;
         } else if self.is_isolated() {

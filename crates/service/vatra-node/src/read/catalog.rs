@@ -88,6 +88,8 @@ impl Catalog {
     pub(crate) fn observe_clock(&self) {
         let node = Caller::unrestricted("node");
         let records = VisibleRecords::new(&self.unscoped, &node);
+
+        // Taking the lock applies the correction. No record is read.
         drop(records.current_listing());
     }
 
