@@ -16,6 +16,7 @@ pub mod s4_authority;
 pub mod s5_forks;
 pub mod s6_session;
 pub mod s7_causality;
+pub mod s7_labels;
 pub mod s8_stream;
 pub mod s9_sealed;
 
@@ -61,6 +62,7 @@ pub fn all(world: &World) -> Vec<String> {
     violations.extend(s4_authority::check(world));
     violations.extend(s5_forks::check(world));
     violations.extend(s7_causality::check(world));
+    violations.extend(s7_labels::check(world));
     violations.extend(s8_stream::check(world));
     violations.extend(s9_sealed::check(world));
     violations.extend(s11_revocation::check(world));

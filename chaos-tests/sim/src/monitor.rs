@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::checks::s1_acknowledged::EntryKey;
 use crate::checks::{
     l1_local_writes, l3_no_storm, l4_recovery, o1_corruption, p9_priority, r1_memory, r2_disk,
-    r3_queues, s6_session, s8_stream, s11_revocation, s13_deletion,
+    r3_queues, s6_session, s7_labels, s8_stream, s11_revocation, s13_deletion,
 };
 use crate::world::World;
 
@@ -27,6 +27,8 @@ pub struct Monitor {
     pub overtaking: p9_priority::Overtaking,
     /// S6: the alerts that were visible before the last stop.
     pub sessions: Vec<s6_session::Session>,
+    /// S7: what clients wrote, and under which labels.
+    pub labels: s7_labels::LabelledWrites,
     /// S11: entries past the end of a revoked log, which must be kept as evidence.
     pub evidence: Vec<BTreeSet<EntryKey>>,
     /// S11: the cutoffs that removals and root key replacements were meant to make.

@@ -1,4 +1,4 @@
-//! Workload generator: new alerts of all classes, edits of visible alerts, and responses to other members' alerts.
+//! Workload generator: new alerts of all classes, and edits, raised labels and responses for visible ones.
 
 use vatra_core::local::LocalOp;
 use vatra_protocol::{Class, MemberCode, RecordId};
@@ -25,7 +25,7 @@ pub fn alert(rng: &mut SimRng, member: MemberCode, class: Class, number: u64) ->
         title,
         severity,
         vec![Sector::Energy],
-        Tlp::Green,
+        unsealed_label(number),
     );
     draft.class = Some(class);
     draft.body =
@@ -38,6 +38,38 @@ pub fn alert(rng: &mut SimRng, member: MemberCode, class: Class, number: u64) ->
         create: Box::new(create),
         parts: Vec::new(),
         class,
+    }
+}
+
+/// Returns the label of the unsealed alert `number`. Some are TLP:CLEAR, because no other label of theirs can rise.
+#[must_use]
+pub fn unsealed_label(number: u64) -> Tlp {
+    if number.is_multiple_of(3) {
+        Tlp::Clear
+    } else {
+        Tlp::Green
+    }
+}
+
+/// Returns an edit that raises the label of `record` to `label`.
+#[must_use]
+pub fn raise(record: RecordId, label: Tlp) -> LocalOp {
+    let json = format!(r#"{{"tlp":"{label}"}}"#);
+    let patch = AlertPatch::from_json(json.as_bytes()).expect("the patch is valid");
+    LocalOp::PatchAlert {
+        record,
+        patch: Box::new(patch),
+    }
+}
+
+/// Returns a response with a note that contains `number`.
+#[must_use]
+pub fn respond(record: RecordId, member: MemberCode, number: u64) -> LocalOp {
+    let json = format!(r#"{{"note":"Note {number} of {member}"}}"#);
+    let draft = ResponseDraft::from_json(json.as_bytes()).expect("the draft is valid");
+    LocalOp::Respond {
+        record,
+        draft: Box::new(draft),
     }
 }
 
@@ -132,17 +164,13 @@ pub fn edit(
     };
 
     if !view.writers.contains(&member) {
-        let json = format!(r#"{{"note":"Note {number} of {member}"}}"#);
-        let draft = ResponseDraft::from_json(json.as_bytes()).ok()?;
-        return Some(LocalOp::Respond {
-            record,
-            draft: Box::new(draft),
-        });
+        return Some(respond(record, member, number));
     }
 
     let kinds = if cancels == Some(false) { 3 } else { 4 };
     let json = match rng.below(kinds) {
         _ if cancels == Some(true) => r#"{"status":"cancelled"}"#.to_owned(),
+        1 | 2 if view.tlp == Tlp::Clear => return Some(raise(record, Tlp::Green)),
         0 => format!(r#"{{"title":"Title {number}"}}"#),
         1 => r#"{"severity":"severe"}"#.to_owned(),
         2 => r#"{"sectors":{"add":["water"],"remove":["energy"]}}"#.to_owned(),

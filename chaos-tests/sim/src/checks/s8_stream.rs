@@ -12,7 +12,7 @@ use vatra_core::NodeCore;
 use vatra_projection::views::Views;
 use vatra_protocol::{ChangeId, Position, RecordId};
 use vatra_schema::RecordKind;
-use vatra_schema::enums::AlertStatus;
+use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::view::Summary;
 use vatra_store::{Snapshot, StreamRow};
 use vatra_stream::{EncodedEvent, StoreId, StoredEvent};
@@ -69,6 +69,18 @@ impl Subscriber {
                 self.active.remove(&event.record);
             }
         }
+    }
+
+    /// Returns the label in the latest event of `record`, if it is an active alert.
+    #[must_use]
+    pub fn label(&self, record: &RecordId) -> Option<Tlp> {
+        self.active.get(record).map(|summary| summary.tlp)
+    }
+
+    /// Returns the alerts that were active according to their latest event, including sealed ones.
+    #[must_use]
+    pub fn active(&self) -> &BTreeMap<RecordId, Summary> {
+        &self.active
     }
 
     /// Resumes from the saved cursor after the node has started. Starts again from the beginning if the store was

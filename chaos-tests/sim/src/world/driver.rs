@@ -13,7 +13,7 @@ use vatra_replica::{Batch, Input, Now};
 use vatra_store::ReadOnlyReason;
 
 use crate::checks::p9_priority::Rank;
-use crate::checks::{o4_no_panic, p2_durability, s5_forks};
+use crate::checks::{o4_no_panic, p2_durability, s5_forks, s7_labels};
 use crate::disk::Keep;
 use crate::injected_bugs::Bug;
 use crate::network::Frame;
@@ -266,6 +266,10 @@ impl World {
                         }
                     }
                     self.monitor.subscribers[index].receive(&update.events);
+
+                    for message in s7_labels::check_events(self, index, &update.events) {
+                        self.violation(message);
+                    }
                 }
                 Output::Send { peer, message } => {
                     let Some(to) = self.index_of(index, &peer) else {
@@ -362,6 +366,11 @@ impl World {
         }
 
         self.monitor.intents.on_response(index, call, &outcomes);
+
+        let author = &self.monitor.subscribers[index];
+        self.monitor
+            .labels
+            .on_response(index, call, &results, author);
         self.nodes[index].last_response = Some((call, results));
     }
 

@@ -80,6 +80,9 @@ impl World {
             .intents
             .on_call(index, call, node.site.member, &ops);
 
+        let author = &self.monitor.subscribers[index];
+        self.monitor.labels.on_call(index, call, &ops, author);
+
         let ops = self.misdirect_erasures(index, ops);
         let node = &mut self.nodes[index];
         node.inputs.push(CoreInput::Call { call, ops, options });

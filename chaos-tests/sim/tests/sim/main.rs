@@ -11,6 +11,7 @@ mod fuzz;
 mod hostile;
 mod injected_bugs;
 mod key_announcements;
+mod labels;
 mod library;
 mod lifecycle;
 mod merging;

@@ -1,4 +1,4 @@
-//! The simulated workload (new alerts, edits and cancellations) and the measurement of write latency.
+//! The simulated workload (new alerts, edits, raised labels and cancellations) and the measurement of write latency.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,14 @@ use crate::scenario::timings::Sample;
 use crate::scenario::trace;
 use crate::workload;
 
+/// Number of sealed alerts that a node discusses at a time.
+const DISCUSSED_ALERTS: usize = 2;
+
 /// State of the workload, including the writes that await a response.
 pub struct WorkloadState {
     rng: SimRng,
+    /// Decides the discussions of sealed alerts, so that they do not shift the other choices of a kept seed.
+    discussion_rng: SimRng,
     number: u64,
     pending: Vec<Pending>,
     is_over: bool,
@@ -42,6 +47,7 @@ impl WorkloadState {
     pub fn new(seed: u64) -> WorkloadState {
         WorkloadState {
             rng: SimRng::new(seed, "people"),
+            discussion_rng: SimRng::new(seed, "discussions"),
             number: 0,
             pending: Vec::new(),
             is_over: false,
@@ -121,8 +127,35 @@ impl Simulation {
             .collect();
         if let Some(node) = self.work.rng.pick(&writable).copied() {
             self.write(node);
+            self.discuss_sealed_alert(node);
         }
         self.schedule_write();
+    }
+
+    /// Sometimes responds to a sealed alert at `node` or, as its owner, raises its label by one step.
+    fn discuss_sealed_alert(&mut self, node: usize) {
+        let rng = &mut self.work.discussion_rng;
+        if !rng.hits(self.scenario.workload.sealed) {
+            return;
+        }
+
+        // A response can overtake a raise only if both concern the same alert, so all nodes choose among a few.
+        let active = self.world.monitor.subscribers[node].active().iter();
+        let sealed = active.filter(|(_, summary)| summary.is_sealed);
+        let discussed = Vec::from_iter(sealed.take(DISCUSSED_ALERTS));
+        let Some(&(&record, summary)) = rng.pick(&discussed) else {
+            return;
+        };
+
+        let member = self.world.nodes[node].site.member;
+        let stricter = Tlp::ALL.iter().find(|label| **label > summary.tlp);
+        let op = match stricter {
+            Some(label) if summary.owner == member && rng.permille(600) => {
+                workload::raise(record, *label)
+            }
+            _ => workload::respond(record, member, self.work.number),
+        };
+        self.submit(node, op);
     }
 
     /// Returns whether `node` is a running, honest member that may write.
@@ -224,7 +257,8 @@ impl Simulation {
         }
     }
 
-    /// Builds a new alert for the node's member, sealed for `reader` if one is given.
+    /// Builds a new alert for the node's member, sealed for `reader` if one is given. Every second sealed alert is also
+    /// for the node after that one.
     fn create(
         &self,
         node: usize,
@@ -245,18 +279,21 @@ impl Simulation {
             title,
             severity,
             vec![Sector::Energy],
-            Tlp::Green,
+            workload::unsealed_label(self.work.number),
         );
         draft.class = Some(class);
         draft.body = Some(body);
 
         if let Some(reader) = reader {
+            let mut readers = vec![node, reader];
+            let third = (reader + 1) % self.names.len();
+            if self.work.number.is_multiple_of(2) && self.members[third] {
+                readers.push(third);
+            }
+
+            let member_of = |node: usize| self.world.nodes[node].site.member.to_string();
             draft.tlp = Tlp::Amber;
-            draft.audience = Some(
-                [node, reader]
-                    .map(|node| self.world.nodes[node].site.member.to_string())
-                    .into(),
-            );
+            draft.audience = Some(readers.into_iter().map(member_of).collect());
         }
 
         draft
