@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use vatra_protocol::{ChangeId, CheckedEntry, Class, Hlc, MemberCode, NodeKey, RecordId};
-use vatra_record::{AuthoredChange, view_of_create};
+use vatra_record::{AuthoredChange, Record, view_of_create};
 use vatra_schema::Change;
-use vatra_schema::change::record_id;
+use vatra_schema::change::{Op, TLP, record_id};
 use vatra_schema::view::{Digest, View};
 
 /// A record change in a format that this version understands.
@@ -40,6 +40,17 @@ impl DecodedChange {
             class,
             change,
         }
+    }
+
+    /// Gives `record` the label of this withheld edit, on which it depends which responses are shown.
+    pub(crate) fn restrict_label(&self, record: &mut Record) {
+        let Change::Edit(mut edit) = self.change.clone() else {
+            return;
+        };
+
+        edit.ops
+            .retain(|op| matches!(op, Op::Set { field, .. } if field == TLP));
+        record.restrict(self.authored(&Change::Edit(edit)));
     }
 }
 

@@ -335,18 +335,23 @@ impl Node {
 
     /// Applies a durable entry to the oracle, unless it lies past the end of a revoked log. Skips hidden changes.
     fn apply_to_oracle(oracle: &mut ViewOracle, disk: &Image, entry: &CheckedEntry) {
-        let header = entry.header();
-        if let Some((member, origin)) = disk.origin(&header.log)
-            && disk.covers(&header.log, header.seq.0, entry.hash())
-        {
-            let changes = changes::decode(entry, member, origin);
-            let visible = changes
-                .iter()
-                .filter(|decoded| !disk.hidden_changes().contains(&decoded.id));
-            for decoded in visible {
-                oracle.apply(decoded);
-            }
+        for decoded in Node::valid_changes(disk, entry) {
+            oracle.apply(&decoded);
         }
+    }
+
+    fn valid_changes(disk: &Image, entry: &CheckedEntry) -> Vec<Arc<changes::DecodedChange>> {
+        let header = entry.header();
+        let Some((member, origin)) = disk.origin(&header.log) else {
+            return Vec::new();
+        };
+        if !disk.covers(&header.log, header.seq.0, entry.hash()) {
+            return Vec::new();
+        }
+
+        let mut changes = changes::decode(entry, member, origin);
+        changes.retain(|decoded| !disk.hidden_changes().contains(&decoded.id));
+        changes
     }
 
     /// Returns the views that follow from the entries which the quarantine keeps, or `None` if there is no quarantine.
@@ -357,10 +362,17 @@ impl Node {
 
         let disk = self.disk.durable();
         let mut oracle = ViewOracle::default();
+        let mut withheld = Vec::new();
         for entry in disk.all() {
-            if !self.withholds(&entry) {
+            if self.withholds(&entry) {
+                withheld.extend(Node::valid_changes(disk, &entry));
+            } else {
                 Node::apply_to_oracle(&mut oracle, disk, &entry);
             }
+        }
+
+        for decoded in withheld {
+            oracle.restrict_label(&decoded);
         }
         Some(oracle)
     }

@@ -129,6 +129,14 @@ impl ViewOracle {
         }
     }
 
+    /// Applies only the label of a change that a quarantine withholds.
+    pub(crate) fn restrict_label(&mut self, decoded: &DecodedChange) {
+        // An unedited record has no response that could wait for it.
+        if let Some(RecordState::Edited(record)) = self.records.get_mut(&decoded.record) {
+            decoded.restrict_label(record);
+        }
+    }
+
     /// Alters the dependencies of `edit` according to the injected bug.
     fn inject_bug(&self, edit: &mut Edit) {
         match self.bug {

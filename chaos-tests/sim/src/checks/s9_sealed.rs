@@ -197,6 +197,7 @@ fn expected(node: &Node, is_quarantine_applied: bool) -> BTreeMap<RecordId, View
     entries.sort_by_key(|entry| entry.header().seq);
     let mut unwrapped = BTreeMap::new();
     let mut records: BTreeMap<RecordId, Vec<DecodedChange>> = BTreeMap::new();
+    let mut withheld: BTreeMap<RecordId, Vec<DecodedChange>> = BTreeMap::new();
     for entry in &entries {
         let header = entry.header();
         let (Some(reference), Some((author, origin))) = (header.key, disk.origin(&header.log))
@@ -214,10 +215,7 @@ fn expected(node: &Node, is_quarantine_applied: bool) -> BTreeMap<RecordId, View
         }
 
         let is_withheld = is_quarantine_applied && node.withholds(entry);
-        if is_withheld
-            || header.is_announcement()
-            || !disk.covers(&header.log, header.seq.0, entry.hash())
-        {
+        if header.is_announcement() || !disk.covers(&header.log, header.seq.0, entry.hash()) {
             continue;
         }
 
@@ -247,7 +245,12 @@ fn expected(node: &Node, is_quarantine_applied: bool) -> BTreeMap<RecordId, View
                 | Change::Withdrawal(_)
                 | Change::Unknown { .. } => continue,
             };
-            records.entry(record).or_default().push(DecodedChange {
+            let changes = if is_withheld {
+                &mut withheld
+            } else {
+                &mut records
+            };
+            changes.entry(record).or_default().push(DecodedChange {
                 id,
                 record,
                 author,
@@ -261,16 +264,13 @@ fn expected(node: &Node, is_quarantine_applied: bool) -> BTreeMap<RecordId, View
     }
 
     let view = |(id, changes): (&RecordId, &Vec<DecodedChange>)| {
-        Some((
-            *id,
-            Record::from_changes(
-                *id,
-                changes
-                    .iter()
-                    .map(|decoded| decoded.authored(&decoded.change)),
-            )
-            .view()?,
-        ))
+        let authored = changes.iter().map(|it| it.authored(&it.change));
+        let mut record = Record::from_changes(*id, authored);
+        for decoded in withheld.get(id).into_iter().flatten() {
+            decoded.restrict_label(&mut record);
+        }
+
+        Some((*id, record.view()?))
     };
     records.iter().filter_map(view).collect()
 }

@@ -175,6 +175,7 @@ pub(super) fn changes() -> Vec<Change> {
             ops,
             initiator: Initiator::Person,
             seen: Seen::default(),
+            stamp: None,
             audience: None,
         })
     };

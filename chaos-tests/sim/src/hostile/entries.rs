@@ -207,6 +207,7 @@ impl World {
             ops: Vec::new(),
             initiator: Initiator::Person,
             seen: Seen::default(),
+            stamp: None,
             audience: None,
         };
         self.append(node, hostile, vec![Change::Edit(edit).encode()], None);
@@ -227,6 +228,7 @@ impl World {
                 ops: Vec::new(),
                 initiator: Initiator::Person,
                 seen: Seen::default(),
+                stamp: None,
                 audience: None,
             };
             self.append(node, hostile, vec![Change::Edit(edit).encode()], None);

@@ -434,6 +434,7 @@ fn all_readers_suppress_invalid_sealed_changes_identically() {
         ops,
         initiator: Initiator::Person,
         seen: Seen::default(),
+        stamp: None,
         audience: None,
     });
 

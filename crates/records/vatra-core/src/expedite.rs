@@ -112,6 +112,12 @@ impl NodeCore {
     ) -> Result<Vec<(LogId, u64)>, CoreError> {
         let positions = all_positions(snapshot, edit.record)?;
         let mut unvisited = BTreeSet::from_iter(edit.deps.iter().copied());
+        if let Some(stamp) = edit.stamp
+            && let Some(record) = self.views().record(snapshot, edit.record)?
+        {
+            unvisited.extend(record.raise_to(stamp));
+        }
+
         let mut needed = Vec::new();
         let mut equal_count = 0;
 

@@ -1,7 +1,9 @@
 //! Index of pending changes, which have no stream position yet.
 //!
-//! A change is pending if one of its causal dependencies is missing, or if its record is not visible yet. Each pending
-//! change has a small index row, keyed by the single dependency that it waits for. When that dependency arrives, the
+//! A change is pending if one of its causal dependencies is missing, if its record is not visible yet, or if the label of
+//! that record is below its stamp.
+//!
+//! Each pending change has a small index row, keyed by the single dependency that it waits for. When that arrives, the
 //! row locates the change, which is then either applied or indexed under its next missing dependency. A pending change
 //! therefore costs nothing until then, and one member's pending changes never block another member's.
 
@@ -11,9 +13,11 @@ use std::sync::Arc;
 use vatra_protocol::{ChangeId, LogId, RecordId, Seq};
 use vatra_record::MissingDependency;
 use vatra_schema::SectionId;
+use vatra_schema::enums::Tlp;
 use vatra_store::{ReadError, Snapshot, StreamRow};
 
 use crate::Result;
+use crate::index_pages::index_pages;
 use crate::views::{DecodedEntry, Views};
 
 /// Key prefix of pending-change rows.
@@ -22,6 +26,8 @@ const PREFIX: &[u8] = b"waits/";
 pub(crate) const PENDING_READ_MAX: usize = 4096;
 /// Placeholder dependency in a key: the change waits for the record's create, or for the record to be repaired.
 const RECORD_DEPENDENCY: ChangeId = ChangeId([0; 16]);
+/// Placeholder dependency in a key: the change names another placeholder as a dependency, so it waits forever.
+const IMPOSSIBLE_DEPENDENCY: ChangeId = ChangeId([u8::MAX; 16]);
 
 /// A change that has no stream position yet.
 #[derive(Clone)]
@@ -85,9 +91,32 @@ pub fn key(record: RecordId, dependency: MissingDependency, location: ChangeLoca
 pub fn prefix(record: RecordId, dependency: MissingDependency) -> Vec<u8> {
     let dep = match dependency {
         MissingDependency::Create => RECORD_DEPENDENCY,
+        MissingDependency::Label(label) => label_placeholder(label),
+        // Under the key that it names, such a change would be retried after every other one.
+        MissingDependency::Change(dep) if dependency_of(dep) != dependency => IMPOSSIBLE_DEPENDENCY,
         MissingDependency::Change(dep) => dep,
     };
     [PREFIX, &record.0, &dep.0].concat()
+}
+
+/// Returns the placeholder dependency of the responses that wait for `label`. It sorts before the IDs of real changes.
+fn label_placeholder(label: Tlp) -> ChangeId {
+    ChangeId((1 + label as u128).to_be_bytes())
+}
+
+/// Returns the dependency for which `id` stands in a key.
+fn dependency_of(id: ChangeId) -> MissingDependency {
+    if id == RECORD_DEPENDENCY {
+        return MissingDependency::Create;
+    }
+
+    match Tlp::ALL
+        .iter()
+        .find(|label| label_placeholder(**label) == id)
+    {
+        Some(label) => MissingDependency::Label(*label),
+        None => MissingDependency::Change(id),
+    }
 }
 
 /// Index keys and locations of pending changes, and whether more exist.
@@ -119,6 +148,44 @@ pub(crate) fn all(
         Some((record, dependency, location))
     });
     Ok(changes.collect())
+}
+
+/// Returns the alerts with responses that only a stricter label would show, each with that label.
+///
+/// Returns at most `max` such pairs, of those that `is_wanted` accepts. Scans the whole index.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub fn awaited_labels(
+    views: &Views,
+    snapshot: &Snapshot,
+    max: usize,
+    is_wanted: impl Fn(RecordId, Tlp) -> bool,
+) -> Result<BTreeSet<(RecordId, Tlp)>, ReadError> {
+    // The row of a response outlives its revocation or quarantine, but no label would show it then.
+    let is_valid = |location: ChangeLocation| {
+        let entry = views.entry(snapshot, location.log, location.seq);
+        entry.is_ok_and(|entry| !views.is_excluded(&entry))
+    };
+
+    let mut awaited = BTreeSet::new();
+    for page in index_pages(snapshot, PREFIX) {
+        for (key, _) in page?.rows {
+            if awaited.len() == max {
+                return Ok(awaited);
+            }
+
+            if let Some((record, MissingDependency::Label(label))) = parse_dependency(&key, PREFIX)
+                && !awaited.contains(&(record, label))
+                && is_wanted(record, label)
+                && parse(&key).is_some_and(is_valid)
+            {
+                awaited.insert((record, label));
+            }
+        }
+    }
+
+    Ok(awaited)
 }
 
 /// Returns the index keys of the pending changes of `record`: at most `max`.
@@ -191,10 +258,7 @@ fn dependencies(
 /// Parses the record and the dependency that follow `prefix` in an index key.
 fn parse_dependency(key: &[u8], prefix: &[u8]) -> Option<(RecordId, MissingDependency)> {
     let (record, rest) = key.strip_prefix(prefix)?.split_first_chunk()?;
-    let dependency = match ChangeId(*rest.first_chunk()?) {
-        RECORD_DEPENDENCY => MissingDependency::Create,
-        id => MissingDependency::Change(id),
-    };
+    let dependency = dependency_of(ChangeId(*rest.first_chunk()?));
     Some((RecordId(*record), dependency))
 }
 
@@ -256,12 +320,23 @@ mod tests {
         for dependency in [
             MissingDependency::Create,
             MissingDependency::Change(ChangeId([5; 16])),
+            MissingDependency::Label(Tlp::Clear),
+            MissingDependency::Label(Tlp::Red),
         ] {
             let key = key(record, dependency, location);
             assert!(key.starts_with(&prefix(record, dependency)));
             assert_eq!(parse(&key), Some(location));
+            assert_eq!(parse_dependency(&key, PREFIX), Some((record, dependency)));
         }
 
         assert_eq!(parse(b"short"), None);
+    }
+
+    #[test]
+    fn dependency_cannot_pose_as_a_label() {
+        let record = RecordId([7; 16]);
+        let posing = MissingDependency::Change(label_placeholder(Tlp::Green));
+        let label = MissingDependency::Label(Tlp::Green);
+        assert_ne!(prefix(record, posing), prefix(record, label));
     }
 }

@@ -418,6 +418,7 @@ pub fn edit(record: RecordId, section: SectionId, deps: Vec<ChangeId>, op: Op) -
         ops: vec![op],
         initiator: Initiator::Person,
         seen: Seen::default(),
+        stamp: None,
         audience: None,
     })
 }

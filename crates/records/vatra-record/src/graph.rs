@@ -388,16 +388,20 @@ impl Graph {
                 .any(|node| node.is_newer || node.has_unknown_label())
     }
 
-    /// Returns the label, if it would fall when other members removed their changes and only those of `member` and one
-    /// create remained.
-    pub(crate) fn label_set_by_others(&self, member: MemberCode) -> Option<Tlp> {
+    /// Returns the label, if it would fall when other members removed their changes and only those of `member` and a
+    /// create with the `guaranteed` label remained.
+    pub(crate) fn label_set_by_others(
+        &self,
+        member: MemberCode,
+        guaranteed: Option<Tlp>,
+    ) -> Option<Tlp> {
         let own = self
             .applied()
             .filter(|node| node.author == member)
             .filter_map(|node| node.label)
             .max();
         self.label()
-            .filter(|label| Some(*label) > own.max(self.first_label()))
+            .filter(|label| Some(*label) > own.max(guaranteed))
     }
 
     /// Returns the lowest label that a create assigns.

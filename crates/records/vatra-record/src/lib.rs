@@ -58,7 +58,7 @@
 //!     let deps = vec![ChangeId([0; 16])];
 //!     let seen = Seen::default();
 //!     let initiator = Initiator::Person;
-//!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, seen, ops, initiator, audience: None })
+//!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, seen, stamp: None, ops, initiator, audience: None })
 //! };
 //! let changes = [Change::Create(create), set_severity("extreme"), set_severity("minor")];
 //!
@@ -86,6 +86,7 @@ mod snapshot;
 
 mod budget;
 mod graph;
+mod labels;
 mod local_edits;
 mod restriction;
 mod section;

@@ -7,7 +7,7 @@ use thiserror::Error;
 use vatra_protocol::limits::SECTION_WARNING_PERCENT;
 use vatra_protocol::{Audience, ChangeId, Class, Hlc, Incarnation, MemberCode, NodeKey, RecordId};
 use vatra_schema::SectionId;
-use vatra_schema::change::{Change, Create, Edit, Initiator, Op, Seen, TLP};
+use vatra_schema::change::{Change, Create, Edit, IdSeed, Initiator, Op, Seen, TLP};
 use vatra_schema::draft::StoredPart;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::fields::SectionSchema;
@@ -62,11 +62,11 @@ pub enum ApplyOutcome {
     Applied,
     /// The record already has the change.
     Duplicate,
-    /// The change is buffered until the record's create and all its dependencies have arrived.
+    /// The change is buffered until the record's create, all its dependencies and the label in its stamp have arrived.
     Waiting,
     /// The change was not buffered, because the buffer is full or because it is sealed and the create is missing.
     ///
-    /// Apply it again after [`Record::missing`] has changed.
+    /// Apply it again after [`Record::missing`] or [`Record::label`] has changed.
     Overflow,
     /// The change is invalid or unauthorised, and will never have an effect.
     Rejected(RejectReason),
@@ -81,6 +81,8 @@ pub enum MissingDependency {
     Create,
     /// A change that it causally depends on.
     Change(ChangeId),
+    /// Any change that gives the alert at least this label, under which a response was written.
+    Label(Tlp),
 }
 
 /// Reason why an authorised change has no effect.
@@ -121,28 +123,32 @@ impl Record {
         changes: impl IntoIterator<Item = AuthoredChange<'a>>,
     ) -> Record {
         let mut record = Record::new(id);
+        record.apply_all(changes);
+        record
+    }
+
+    /// Applies changes in any order, and buffers as many of those with missing dependencies as fit.
+    pub fn apply_all<'a>(&mut self, changes: impl IntoIterator<Item = AuthoredChange<'a>>) {
         let mut rest: Vec<AuthoredChange<'a>> = changes.into_iter().collect();
 
         // HLC order mostly follows causality, so sorting minimises buffering.
         rest.sort_by_key(|change| (change.hlc, change.id));
         loop {
             let before = rest.len();
-            rest.retain(|change| record.apply(*change) == ApplyOutcome::Overflow);
+            rest.retain(|change| self.apply(*change) == ApplyOutcome::Overflow);
             if rest.is_empty() || rest.len() == before {
-                return record;
+                return;
             }
         }
     }
 
-    /// Builds a record from the changes whose dependencies are satisfied.
+    /// Applies those of `changes` whose dependencies are satisfied.
     ///
-    /// Also returns the remaining changes, each with its first missing dependency.
-    #[must_use]
-    pub fn from_applicable<'a>(
-        id: RecordId,
+    /// Returns the remaining changes, each with its first missing dependency.
+    pub fn apply_applicable<'a>(
+        &mut self,
         changes: impl IntoIterator<Item = AuthoredChange<'a>>,
-    ) -> (Record, Vec<(AuthoredChange<'a>, MissingDependency)>) {
-        let mut record = Record::new(id);
+    ) -> Vec<(AuthoredChange<'a>, MissingDependency)> {
         let mut rest: Vec<AuthoredChange<'a>> = changes.into_iter().collect();
 
         // HLC order mostly follows causality, so one pass is usually enough.
@@ -150,19 +156,18 @@ impl Record {
         loop {
             let before = rest.len();
             rest.retain(|change| {
-                let is_blocked = record.missing_dependency(*change).is_some();
+                let is_blocked = self.missing_dependency(*change).is_some();
                 if !is_blocked {
-                    record.apply(*change);
+                    self.apply(*change);
                 }
                 is_blocked
             });
 
             if rest.len() == before {
-                let blocked = rest
+                return rest
                     .iter()
-                    .filter_map(|change| Some((*change, record.missing_dependency(*change)?)))
+                    .filter_map(|change| Some((*change, self.missing_dependency(*change)?)))
                     .collect();
-                return (record, blocked);
             }
         }
     }
@@ -208,8 +213,7 @@ impl Record {
         }
 
         let schema = SectionSchema::of(identity.kind, SectionId::Core);
-        let is_first = self.identity.is_none();
-        if is_first {
+        if self.identity.is_none() {
             self.drop_unauthorised_waiting(&identity);
             self.identity = Some(identity.clone());
         }
@@ -220,6 +224,7 @@ impl Record {
             hlc: authored.hlc,
             deps: Vec::new(),
             seen: Seen::default(),
+            stamp: None,
             ops: create.ops.clone(),
             kind: ChangeKind::Create,
             initiator: create.initiator,
@@ -227,10 +232,8 @@ impl Record {
         };
         let verdict = self
             .section(SectionId::Core)
-            .add(&identity, schema, authored.id, body);
-        if is_first {
-            self.apply_waiting();
-        }
+            .add(&identity, schema, None, authored.id, body);
+        self.apply_waiting();
 
         Ok(verdict)
     }
@@ -257,13 +260,19 @@ impl Record {
             is_flash: authored.class == Class::Flash,
             ..SectionChange::of_edit(authored.author, authored.origin, authored.hlc, edit.clone())
         };
+        let label = self.label();
         let section = Arc::make_mut(self.sections.entry(edit.section).or_default());
         let Some(identity) = &self.identity else {
             return Ok(section.buffer(authored.id, body));
         };
 
         let schema = SectionSchema::of(identity.kind, edit.section);
-        Ok(section.add(identity, schema, authored.id, body))
+        let verdict = section.add(identity, schema, label, authored.id, body);
+        if self.waiting_count() > 0 && self.label() > label {
+            self.apply_waiting();
+        }
+
+        Ok(verdict)
     }
 
     fn has_or_buffers(&self, section: SectionId, id: &ChangeId) -> bool {
@@ -287,13 +296,18 @@ impl Record {
             .retain(|_, section| !section.waiting.is_empty());
     }
 
-    /// Applies the buffered changes that were waiting only for the create.
-    fn apply_waiting(&mut self) {
+    /// Applies the buffered changes that were waiting only for the create or for a label.
+    pub(crate) fn apply_waiting(&mut self) {
         let Some(identity) = &self.identity else {
             return;
         };
+
+        let label = self.label();
         for (id, section) in &mut self.sections {
-            Arc::make_mut(section).apply_ready(identity, SectionSchema::of(identity.kind, *id));
+            if !section.waiting.is_empty() {
+                let schema = SectionSchema::of(identity.kind, *id);
+                Arc::make_mut(section).apply_ready(identity, schema, label);
+            }
         }
     }
 
@@ -314,6 +328,12 @@ impl Record {
         identity.allows_edit(authored.author, edit).ok()?;
         if self.contains(edit.section, &authored.id) {
             return None;
+        }
+
+        if let Some(stamp) = edit.stamp
+            && Some(stamp) > self.label()
+        {
+            return Some(MissingDependency::Label(stamp));
         }
 
         let missing = edit
@@ -337,8 +357,8 @@ impl Record {
     /// Builds a person's edit of `section` that follows all changes of this record.
     ///
     /// The edit depends only on changes of the editor's own member, so it stays valid if another member removes its
-    /// changes. It repeats a label that another member has raised, so that its content keeps that label too. It
-    /// preserves what this version cannot read.
+    /// changes. So that its content keeps the current label, an edit of the core repeats one that another member has
+    /// assigned, and a response is stamped with it. The edit preserves what this version cannot read.
     ///
     /// # Errors
     /// Returns the reason why the edit would be suppressed, so that the caller can avoid writing it.
@@ -356,6 +376,7 @@ impl Record {
             section,
             deps: Vec::new(),
             seen: Seen::default(),
+            stamp: self.stamp_for(section, &ops),
             ops,
             initiator,
             audience,
@@ -375,11 +396,17 @@ impl Record {
             edit.ops = preservation::preserve(identity, schema, state, edit.ops);
         }
 
+        // Two nodes can import one item with different labels, so only a create with a nonce is known to be the only one.
+        let guaranteed = match identity.id_seed {
+            IdSeed::Nonce(_) => state.graph.first_label(),
+            IdSeed::External(_) => Some(Tlp::Clear),
+        };
         let restricted = self
             .restrictions
             .iter()
             .filter_map(|restriction| restriction.label);
-        let by_others = restricted.chain(state.graph.label_set_by_others(editor.member));
+        let by_others =
+            restricted.chain(state.graph.label_set_by_others(editor.member, guaranteed));
         if let Some(label) = by_others.max()
             && section == SectionId::Core
             && assigned_label(schema, ChangeKind::Edit, &edit.ops) < Some(label)

@@ -5,6 +5,7 @@
 //! causal graph, so they need no dependencies, and local edits do not claim to have seen the withheld change.
 
 use vatra_protocol::ChangeId;
+use vatra_schema::change::{Op, TLP, Value};
 use vatra_schema::enums::{AlertStatus, ContactStatus, Tlp};
 use vatra_schema::fields::SectionSchema;
 use vatra_schema::view::View;
@@ -19,6 +20,8 @@ use crate::record::{AuthoredChange, Record};
 pub(crate) struct Restriction {
     pub(crate) change: ChangeId,
     pub(crate) label: Option<Tlp>,
+    /// Whether `label` stands for one that this version does not know.
+    pub(crate) has_unknown_label: bool,
     /// The terminal status. For a contact, any value means that it has left.
     pub(crate) ending: Option<AlertStatus>,
 }
@@ -47,9 +50,16 @@ impl Restriction {
             _ => assigned_status(schema, ops).filter(|status| status.is_terminal()),
         };
 
+        let label = assigned_label(schema, kind, ops);
+        let assigns_red = ops.contains(&Op::Set {
+            field: TLP.to_owned(),
+            value: Value::Text(Tlp::Red.to_string()),
+        });
+
         Some(Restriction {
             change: authored.id,
-            label: assigned_label(schema, kind, ops),
+            label,
+            has_unknown_label: label == Some(Tlp::Red) && !assigns_red,
             ending,
         })
     }
@@ -98,6 +108,7 @@ impl Record {
         }
 
         self.restrictions.push(restriction);
+        self.apply_waiting();
         true
     }
 

@@ -7,6 +7,7 @@ use vatra_protocol::limits::{CHANGE_DEPS_MAX, CHANGE_SEEN_MAX, PENDING_CHANGES_M
 use vatra_protocol::{ChangeId, Hlc, MemberCode, NodeKey};
 use vatra_schema::alert_elements::SourceState;
 use vatra_schema::change::{ActorId, Edit, Initiator, Op, Seen, Value};
+use vatra_schema::enums::Tlp;
 use vatra_schema::fields::SectionSchema;
 
 use crate::authority::Identity;
@@ -28,6 +29,7 @@ pub(crate) struct SectionChange {
     pub(crate) hlc: Hlc,
     pub(crate) deps: Vec<ChangeId>,
     pub(crate) seen: Seen,
+    pub(crate) stamp: Option<Tlp>,
     pub(crate) ops: Vec<Op>,
     pub(crate) kind: ChangeKind,
     pub(crate) initiator: Initiator,
@@ -45,6 +47,7 @@ impl SectionChange {
         let Edit {
             deps,
             seen,
+            stamp,
             ops,
             initiator,
             ..
@@ -55,6 +58,7 @@ impl SectionChange {
             hlc,
             deps,
             seen,
+            stamp,
             ops,
             kind: ChangeKind::Edit,
             initiator,
@@ -89,29 +93,35 @@ impl Section {
         ApplyOutcome::Waiting
     }
 
-    /// Applies a change, or buffers it until its dependencies have arrived.
+    /// Applies a change, or buffers it until its dependencies have arrived and the record's `label` has reached its stamp.
     pub(crate) fn add(
         &mut self,
         identity: &Identity,
         schema: Option<SectionSchema>,
+        label: Option<Tlp>,
         id: ChangeId,
         change: SectionChange,
     ) -> ApplyOutcome {
-        if !self.is_ready(&change) {
+        if !self.is_ready(&change, label) {
             return self.buffer(id, change);
         }
         let verdict = self.insert(identity, schema, id, &change);
-        self.apply_ready(identity, schema);
+        self.apply_ready(identity, schema, label);
         verdict
     }
 
-    /// Applies buffered changes until none has all its dependencies.
-    pub(crate) fn apply_ready(&mut self, identity: &Identity, schema: Option<SectionSchema>) {
+    /// Applies buffered changes until none is ready under the record's `label`.
+    pub(crate) fn apply_ready(
+        &mut self,
+        identity: &Identity,
+        schema: Option<SectionSchema>,
+        label: Option<Tlp>,
+    ) {
         loop {
             let ready: Vec<ChangeId> = self
                 .waiting
                 .iter()
-                .filter(|(_, change)| self.is_ready(change))
+                .filter(|(_, change)| self.is_ready(change, label))
                 .map(|(id, _)| *id)
                 .collect();
             if ready.is_empty() {
@@ -126,8 +136,8 @@ impl Section {
         }
     }
 
-    fn is_ready(&self, change: &SectionChange) -> bool {
-        change.deps.iter().all(|dep| self.graph.contains(dep))
+    fn is_ready(&self, change: &SectionChange, label: Option<Tlp>) -> bool {
+        change.stamp <= label && change.deps.iter().all(|dep| self.graph.contains(dep))
     }
 
     fn insert(

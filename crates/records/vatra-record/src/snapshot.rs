@@ -29,7 +29,7 @@ use crate::snapshot::bytes::{Reader, Writer};
 use crate::text::{Fingerprint, ParagraphKind};
 
 /// Snapshot version. Increment it when the layout or the schema changes.
-const VERSION: u8 = 7;
+const VERSION: u8 = 8;
 
 /// Number of changes in a full segment.
 const SEGMENT_CHANGES: usize = 8;
@@ -246,15 +246,18 @@ fn segment_key(section: SectionId, number: u32) -> Vec<u8> {
 }
 
 fn write_restriction(w: &mut Writer, restriction: &Restriction) {
+    w.flags([restriction.has_unknown_label]);
     w.raw(&restriction.change.0);
     w.text(restriction.label.map_or("", |label| label.as_str()));
     w.text(restriction.ending.map_or("", |status| status.as_str()));
 }
 
 fn read_restriction(r: &mut Reader<'_>) -> Result<Restriction, LoadError> {
+    let [has_unknown_label] = r.flags()?;
     Ok(Restriction {
         change: ChangeId(r.array()?),
         label: Tlp::find(r.text()?),
+        has_unknown_label,
         ending: AlertStatus::find(r.text()?),
     })
 }
@@ -562,6 +565,7 @@ fn write_waiting(
     let SectionChange {
         deps,
         seen,
+        stamp,
         mut ops,
         initiator,
         ..
@@ -578,6 +582,7 @@ fn write_waiting(
             section,
             deps,
             seen,
+            stamp,
             ops,
             initiator,
             audience: None,

@@ -23,6 +23,7 @@ use vatra_protocol::limits::CHANGE_BYTES_MAX;
 use vatra_protocol::time::{Hlc, WALL_MS_MAX, WallMs};
 
 use crate::check;
+use crate::enums::Tlp;
 use decode::{RawChange, find_token_name};
 use encode::{encode_create, encode_edit};
 pub use tombstone::Tombstone;
@@ -191,6 +192,9 @@ pub struct Edit {
     pub deps: Vec<ChangeId>,
     /// The changes of other members that the author had seen. The edit does not wait for them.
     pub seen: Seen,
+    /// The label of the alert under which a response was written (ADR 0126). The edit waits until the alert has at least
+    /// this label. It is never TLP:CLEAR, and is `None` in any other section.
+    pub stamp: Option<Tlp>,
     /// Operations, applied in order.
     pub ops: Vec<Op>,
     /// What caused the change.
@@ -501,6 +505,7 @@ mod tests {
             ops,
             initiator: Initiator::Person,
             seen: Seen::default(),
+            stamp: None,
             audience: None,
         });
 

@@ -10,7 +10,7 @@ use crate::fields::{Rules, SectionSchema};
 /// Version of the projection. Increase it with every change to views or derived rows, other than to the tables of
 /// fields and to the vocabularies. That includes the order of JSON fields, the paging policy and the text merge, and
 /// any new type of statement or form of sealing: only the rebuild evaluates those that are already stored.
-const PROJECTION_VERSION: u32 = 7;
+const PROJECTION_VERSION: u32 = 8;
 
 static OMITTED: OnceLock<Vec<String>> = OnceLock::new();
 

@@ -179,8 +179,7 @@ impl Projector {
                 }
 
                 state.add_pending(record_id, dependency, pending());
-                self.restrict_and_emit(round, &mut state, record_id, pending(), change);
-                Ok(())
+                self.restrict_and_emit(round, &mut state, record_id, pending(), change)
             }
             None => match record.apply(authored) {
                 ApplyOutcome::Duplicate => Ok(()),

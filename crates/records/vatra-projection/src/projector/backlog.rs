@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use vatra_protocol::RecordId;
 use vatra_protocol::erasure::DroppedChanges;
 use vatra_record::{ApplyOutcome, MissingDependency, Record};
+use vatra_schema::enums::Tlp;
 use vatra_store::{ReadError, Snapshot};
 
 use super::record_state::{RecordState, UnblockedChange};
@@ -19,7 +20,7 @@ impl Projector {
     ///
     /// This omits those whose dependency a statement or a cutoff may have removed, because they can wait forever. If such
     /// a dependency is only late, the cursor does not cover it, and another node delivers its record from there on. If it
-    /// is restored, a notice follows.
+    /// is restored, a notice follows. The same applies to a response that waits for a label, whose stamp may be false.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -40,13 +41,23 @@ impl Projector {
         // A cutoff can void a log of which this node has never stored an entry, so it counts for every member.
         let has_cutoffs = origins.has_revocations();
 
+        let mut below_stamp = BTreeSet::new();
+        for (record, dependency, _) in &pending {
+            if matches!(dependency, MissingDependency::Label(_)) {
+                below_stamp.insert(*record);
+            }
+        }
+
         let mut awaited = Vec::new();
         for (record, dependency, location) in pending {
-            let may_be_removed = match dependency {
+            let may_wait_forever = match dependency {
                 // The ID of a record does not reveal its owner. One that exists has a change that waits for its repair.
                 MissingDependency::Create => {
                     (has_cutoffs || !removers.is_empty()) && self.is_absent(snapshot, record)?
                 }
+                MissingDependency::Label(_) => true,
+                // The change may follow the response that waits for the label.
+                MissingDependency::Change(_) if below_stamp.contains(&record) => true,
                 // A change depends only on those of the same member.
                 MissingDependency::Change(_) => {
                     let author = origins.get(&location.log);
@@ -54,7 +65,7 @@ impl Projector {
                 }
             };
 
-            if !may_be_removed || self.backlog.contains(&(record, dependency)) {
+            if !may_wait_forever || self.backlog.contains(&(record, dependency)) {
                 awaited.push(location);
             }
         }
@@ -70,7 +81,8 @@ impl Projector {
         Ok(matches!(self.views.is_visible(snapshot, record), Ok(false)))
     }
 
-    /// Applies the changes that wait for `dependencies` and, transitively, the changes that wait for those.
+    /// Applies the changes that wait for the `arrived` dependencies or for a label that the record has and, transitively,
+    /// the changes that wait for those.
     ///
     /// Returns the changes merged into the record, oldest first. Changes that do not fit in this commit stay in the
     /// backlog.
@@ -79,12 +91,22 @@ impl Projector {
         round: &mut Round<'_>,
         state: &mut RecordState,
         record: RecordId,
-        mut dependencies: Vec<MissingDependency>,
+        arrived: Vec<MissingDependency>,
     ) -> Result<Vec<UnblockedChange>> {
+        // The labels are at the bottom of the stack, because an unblocked change can raise the record's.
+        let labels = Tlp::ALL.iter().rev().copied().map(MissingDependency::Label);
+        let mut dependencies = Vec::from_iter(labels.chain(arrived));
+
         let at = self.current_change;
         let current_entry = round.out.hashes.last().copied();
         let mut unblocked = Vec::new();
         while let Some(dependency) = dependencies.pop() {
+            if let MissingDependency::Label(label) = dependency
+                && Some(label) > state.record.as_ref().and_then(Record::label)
+            {
+                continue;
+            }
+
             let capacity = CHUNK_UNBLOCKED_MAX.saturating_sub(round.unblocked);
             let (rows, mut has_more) = state.waiting_for(round, record, dependency, capacity)?;
             let before = round.unblocked;
@@ -244,7 +266,7 @@ impl Projector {
         let mut state = self.take_record_state(round, record)?;
         let has_dependency = |record: &&Record| match dependency {
             MissingDependency::Change(id) => record.has_change(&id),
-            MissingDependency::Create => true,
+            MissingDependency::Create | MissingDependency::Label(_) => true,
         };
         let loaded = state.record.as_ref().filter(has_dependency);
         let result = match loaded.and_then(Record::view) {
@@ -257,7 +279,7 @@ impl Projector {
         result
     }
 
-    /// Applies the pending changes that wait for `dependencies`, and emits their events.
+    /// Applies the pending changes that wait for `dependencies` or for a label that the record has, and emits their events.
     pub(super) fn unblock_and_emit(
         &mut self,
         round: &mut Round<'_>,

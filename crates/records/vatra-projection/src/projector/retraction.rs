@@ -674,6 +674,14 @@ impl Projector {
             None => round.out.hidden.push(record),
         }
 
+        // A raise returns in this rebuild if its cutoff was lifted while the record was queued.
+        if let Some(now) = payload.now
+            && state.has_pending_rows
+        {
+            let label = MissingDependency::Label(now.tlp);
+            round.out.backlog.insert((record, label), true);
+        }
+
         tracing::debug!(%record, shown = view.is_some(), "rebuilt record without the changes of a revoked key");
         round.records.insert(record, state);
         Ok(outcome)
@@ -802,20 +810,24 @@ impl Projector {
             .iter()
             .filter(|(entry, _, _)| !self.views.origins.is_withheld(entry))
             .map(|(entry, index, change)| entry.authored(*index, change));
-        let (mut rebuilt, unapplied) = Record::from_applicable(record, merged);
+        let mut rebuilt = Record::new(record);
+        let blocked = rebuilt.apply_applicable(merged);
 
         let mut missing = BTreeMap::new();
-        for (change, dependency) in unapplied {
-            missing.insert(change.id, dependency);
-        }
-
-        for (entry, index, change) in valid {
+        for &(entry, index, change) in &valid {
             if rebuilt.change_count() > 0 {
                 self.views.restrict(&mut rebuilt, entry, index, change);
             } else if may_restrict(change) {
                 missing.insert(entry.change_id(index), MissingDependency::Create);
             }
         }
+
+        // A restriction may have supplied the label that responses wait for.
+        let blocked = blocked.into_iter().map(|(change, _)| change);
+        for (change, dependency) in rebuilt.apply_applicable(blocked) {
+            missing.insert(change.id, dependency);
+        }
+
         (rebuilt, missing)
     }
 

@@ -11,6 +11,7 @@ use crate::views::DocumentRow;
 mod departures;
 mod evidence;
 mod hostile;
+mod labels;
 mod newer;
 mod notices;
 mod parts;

@@ -16,7 +16,7 @@ use crate::views::{DecodedEntry, has_position};
 impl Projector {
     /// Projects `change`, which is change `index` of a withheld entry.
     pub(super) fn withhold(
-        &self,
+        &mut self,
         round: &mut Round<'_>,
         entry: &Arc<DecodedEntry>,
         index: u16,
@@ -41,35 +41,39 @@ impl Projector {
             id: entry.change_id(index),
         };
         let mut state = self.take_record_state(round, record)?;
+        let mut result = Ok(());
         if state.is_visible() {
-            self.restrict_and_emit(round, &mut state, record, pending, change);
+            result = self.restrict_and_emit(round, &mut state, record, pending, change);
         } else if !is_create {
             state.add_pending(record, MissingDependency::Create, pending);
         }
 
         round.records.insert(record, state);
-        Ok(())
+        result
     }
 
     /// Applies a change that cannot be merged as a restriction, and emits its event if the view has changed.
     pub(super) fn restrict_and_emit(
-        &self,
+        &mut self,
         round: &mut Round<'_>,
         state: &mut RecordState,
         record: RecordId,
         pending: PendingChange,
         change: &Change,
-    ) {
+    ) -> Result<()> {
         let Some(restriction) = self.restrict(state, pending, change) else {
-            return;
+            return Ok(());
         };
         let Some(view) = state.record.as_ref().and_then(|loaded| loaded.view()) else {
-            return;
+            return Ok(());
         };
 
         let kind = view.kind();
         let payload = state.set_view(round, view);
         state.emit_unblocked(round, record, kind, payload, vec![restriction]);
+
+        // Responses of other members may have waited for this label.
+        self.unblock_and_emit(round, state, record, Vec::new())
     }
 
     /// Applies a change that cannot be merged as a restriction. Returns it if it needs an event.

@@ -317,9 +317,12 @@ impl Views {
         let authored = changes
             .iter()
             .map(|(decoded, index, change)| decoded.authored(*index, change));
-        let mut rebuilt = Record::from_changes(record, authored);
+        let mut rebuilt = Record::from_changes(record, authored.clone());
         for (decoded, index, change) in withheld.iter().chain(&changes) {
-            self.restrict(&mut rebuilt, decoded, *index, change);
+            // More responses may have waited for the label of a restriction than the record can buffer.
+            if self.restrict(&mut rebuilt, decoded, *index, change) {
+                rebuilt.apply_all(authored.clone());
+            }
         }
         Ok(rebuilt)
     }

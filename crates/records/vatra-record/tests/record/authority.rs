@@ -170,6 +170,7 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
                 ops: vec![set("title", "x")],
                 initiator: Initiator::Person,
                 seen: Seen::default(),
+                stamp: None,
                 audience: None,
             };
 

@@ -158,6 +158,7 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
             section,
             deps,
             seen,
+            stamp: None,
             ops,
             initiator,
             audience: None,

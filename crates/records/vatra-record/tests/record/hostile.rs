@@ -21,6 +21,7 @@ fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> TestChange {
         ops,
         initiator: Initiator::Person,
         seen: Seen::default(),
+        stamp: None,
         audience: None,
     });
     TestChange {

@@ -9,6 +9,7 @@ mod co_writers;
 mod convergence;
 mod golden;
 mod hostile;
+mod labels;
 mod long_lived;
 mod merge_rules;
 mod newer;

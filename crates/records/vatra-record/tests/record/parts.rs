@@ -86,6 +86,7 @@ impl TestNode {
                 ops,
                 initiator: Initiator::Person,
                 seen: Seen::default(),
+                stamp: None,
                 audience: None,
             })
         };

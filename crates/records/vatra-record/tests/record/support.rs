@@ -193,6 +193,7 @@ pub(crate) fn edit_in(
         ops,
         initiator: Initiator::Person,
         seen: Seen::default(),
+        stamp: None,
         audience: None,
     };
 

@@ -18,7 +18,7 @@ use super::{
     ActorId, Change, Create, Edit, HANDLING, IdSeed, Initiator, Op, RecordKind, SectionId, Seen,
     TLP, Tombstone, Value,
 };
-use crate::enums::AlertStatus;
+use crate::enums::{AlertStatus, Tlp};
 
 /// The recognised fields of a change, collected before its type is known.
 #[derive(Default)]
@@ -33,6 +33,7 @@ pub(super) struct RawChange {
     deps: Option<Vec<ChangeId>>,
     initiator: Initiator,
     seen: Seen,
+    stamp: Option<Tlp>,
     status: Option<AlertStatus>,
     erased: Option<ChangeId>,
     residue: Option<RawResidue>,
@@ -46,6 +47,15 @@ impl RawChange {
     pub(super) fn read(d: &mut Decoder<'_>) -> Result<RawChange, ChangeError> {
         let mut parts = RawChange::default();
         control::read_keys(d, |d, key| parts.read_value(d, key))?;
+
+        // The keys can have any order, so only now is it known what the series means.
+        if let Some(SectionId::Response(_)) = parts.section
+            && let Some((_, label)) = STAMPS.iter().find(|(code, _)| *code == parts.seen.series)
+        {
+            parts.stamp = Some(*label);
+            parts.seen.series = 0;
+        }
+
         Ok(parts)
     }
 
@@ -121,6 +131,7 @@ impl RawChange {
                 section: self.section.unwrap_or(SectionId::Core),
                 deps: self.deps.ok_or(missing("deps"))?,
                 seen: self.seen,
+                stamp: self.stamp,
                 ops: self.ops.ok_or(missing("ops"))?,
                 initiator: self.initiator,
                 audience: None,
@@ -180,6 +191,7 @@ impl RawChange {
             section: self.section.unwrap_or(SectionId::Core),
             deps: self.deps.unwrap_or_default(),
             seen: self.seen,
+            stamp: self.stamp,
             ops,
             initiator,
             audience: None,
@@ -196,6 +208,7 @@ fn edit_of_unknown_section(record: RecordId) -> Edit {
         section: SectionId::Unknown,
         deps: Vec::new(),
         seen: Seen::default(),
+        stamp: None,
         ops: Vec::new(),
         initiator: Initiator::System,
         audience: None,

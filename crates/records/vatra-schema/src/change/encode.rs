@@ -41,7 +41,10 @@ pub(super) fn encode_edit(
         SectionId::Unknown => Some("unknown"),
     };
 
-    let has_series = edit.seen.series != 0;
+    let stamp = STAMPS.iter().find(|(_, label)| Some(*label) == edit.stamp);
+    let series = stamp.map_or(edit.seen.series, |(code, _)| *code);
+
+    let has_series = series != 0;
     let has_seen = !edit.seen.actors.is_empty();
     let optional = count(&[
         section.is_some(),
@@ -65,7 +68,7 @@ pub(super) fn encode_edit(
     encode_token_name(e, token_name)?;
     encode_initiator(e, edit.initiator)?;
     if has_series {
-        e.u64(KEY_SERIES)?.u64(edit.seen.series)?;
+        e.u64(KEY_SERIES)?.u64(series)?;
     }
 
     if has_seen {

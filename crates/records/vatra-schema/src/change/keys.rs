@@ -2,6 +2,8 @@
 //!
 //! They share their number ranges with the keys and types in [`vatra_protocol::control`].
 
+use crate::enums::Tlp;
+
 pub(super) const TYPE_CREATE: u64 = 1;
 pub(super) const TYPE_EDIT: u64 = 2;
 pub(super) const TYPE_TOMBSTONE: u64 = 6;
@@ -24,6 +26,15 @@ pub(super) const KEY_SEEN: u64 = 25;
 pub(super) const KEY_STATUS: u64 = 27;
 pub(super) const KEY_ERASED: u64 = 28;
 pub(super) const KEY_RESIDUE: u64 = 29;
+
+/// The values of [`KEY_SERIES`] that are the stamp of a response. Responses have no other use for that key, and versions
+/// before 0.3.0 would report a new key as content that they cannot read.
+pub(super) const STAMPS: [(u64, Tlp); 4] = [
+    (1, Tlp::Green),
+    (2, Tlp::Amber),
+    (3, Tlp::AmberStrict),
+    (4, Tlp::Red),
+];
 
 pub(super) const OP_SET: u64 = 1;
 pub(super) const OP_ADD: u64 = 2;

@@ -466,6 +466,7 @@ fn edits_of_part(
             ops,
             initiator: Initiator::Person,
             seen: Seen::default(),
+            stamp: None,
             audience: alert.audience.clone(),
         })
     };

@@ -345,6 +345,7 @@ fn largest_edit_fits_in_one_change() {
         ops: vec![title],
         initiator: Initiator::Person,
         seen: Seen::default(),
+        stamp: None,
         audience: None,
     };
     assert!(Change::Edit(edit).encode().len() <= CHANGE_BYTES_MAX);
