@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use vatra_protocol::charter::Revocation;
 use vatra_protocol::{Class, RecordId, Seq};
+use vatra_schema::enums::Tlp;
 use vatra_sim::rng::SimRng;
 use vatra_sim::{Setup, World, seeds, workload};
 
@@ -18,7 +19,7 @@ fn visible_indicators(world: &World, node: usize, alert: RecordId) -> (BTreeSet<
     let parts: Vec<_> = alert
         .active_parts()
         .iter()
-        .map(|part| views.record(&part.id)?.stored_part())
+        .map(|part| views.record(&part.id)?.stored_part(Tlp::Green))
         .collect();
     let missing = parts.iter().filter(|part| part.is_none()).count();
 

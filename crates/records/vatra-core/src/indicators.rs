@@ -26,8 +26,6 @@ const CORE_HISTORY_MAX: usize = SECTION_HISTORY_MAX / 10;
 /// The indicator changes that result from a new source state.
 #[derive(Debug, Default)]
 pub(crate) struct IndicatorChanges {
-    /// Ops for the core section.
-    pub(crate) core: Vec<Op>,
     /// Creates and edits of parts.
     pub(crate) parts: Vec<Change>,
     /// The name of the indicators field, if the source and a user changed the same indicator differently. The user's
@@ -53,7 +51,7 @@ impl NodeCore {
     /// Returns the changes that give `alert` the source's indicators, except for those that people have edited.
     ///
     /// `new_ops` are the create ops of the new source state. If `is_partial` is set, indicators that they omit are not
-    /// removed.
+    /// removed. The ops for the core section are appended to `core`, which has those for the other fields.
     pub(crate) fn merge_indicators<'a>(
         &self,
         snapshot: &Snapshot,
@@ -61,6 +59,7 @@ impl NodeCore {
         alert: &AlertView,
         new_ops: impl IntoIterator<Item = &'a Op>,
         is_partial: bool,
+        core: &mut Vec<Op>,
     ) -> Result<IndicatorChanges, LocalError> {
         let parts = self.views().stored_parts(snapshot, alert)?;
         let is_newer = alert.newer_than_node || parts.iter().any(|part| part.view.newer_than_node);
@@ -119,7 +118,7 @@ impl NodeCore {
             &parts,
             &SetPatch::Change { add, remove },
             placement(record),
-            &mut changes.core,
+            core,
         )
         .map_err(LocalError::Invalid)?;
         Ok(changes)

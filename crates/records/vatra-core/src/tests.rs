@@ -3,6 +3,7 @@
 mod catch_up;
 mod confidentiality;
 mod durability;
+mod labels;
 mod other_members;
 mod priority;
 mod quota;

@@ -262,8 +262,14 @@ impl NodeCore {
 
         let part_ops = parts.iter().flat_map(|part| &part.ops);
         let new_ops = create.ops.iter().chain(part_ops);
-        let indicators = self.merge_indicators(snapshot, record, alert, new_ops, is_partial)?;
-        changes.ops.extend(indicators.core);
+        let indicators = self.merge_indicators(
+            snapshot,
+            record,
+            alert,
+            new_ops,
+            is_partial,
+            &mut changes.ops,
+        )?;
         changes.kept.extend(indicators.kept_field);
         Ok((changes, indicators.parts))
     }

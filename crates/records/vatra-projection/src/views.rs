@@ -244,8 +244,13 @@ impl Views {
 
     /// Returns the parts of `alert` that are stored on this node.
     pub fn stored_parts(&self, snapshot: &Snapshot, alert: &AlertView) -> Result<Vec<StoredPart>> {
+        let core = self.record(snapshot, alert.id)?;
+        let labels = core.map(|core| core.part_labels()).unwrap_or_default();
+
         let mut parts = Vec::new();
         for part in alert.active_parts() {
+            let label = labels.of(&part);
+
             // Most parts are never edited, so their views can be built without a document.
             if snapshot
                 .id(part.id)?
@@ -253,10 +258,10 @@ impl Views {
             {
                 parts.extend(
                     self.record(snapshot, part.id)?
-                        .and_then(|record| record.stored_part()),
+                        .and_then(|record| record.stored_part(label)),
                 );
             } else if let Some(View::Part(view)) = self.view(snapshot, part.id)? {
-                parts.push(StoredPart::unedited(*view));
+                parts.push(StoredPart::unedited(*view, label));
             }
         }
 

@@ -49,6 +49,8 @@ pub(crate) struct Node {
     pub(crate) status: Option<AlertStatus>,
     /// TLP label that the change assigns to the record, if any.
     pub(crate) label: Option<Tlp>,
+    /// Number of parts that the change lists for each member. It outlasts the value, which a later list replaces.
+    pub(crate) listed_parts: Vec<(MemberCode, usize)>,
     /// Why the change has no effect. Such a change has no writes and no version vector.
     pub(crate) suppression: Option<SuppressionReason>,
 }

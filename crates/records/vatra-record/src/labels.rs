@@ -1,12 +1,16 @@
 //! The rules that keep a write from being shown under a lower label than its author saw (ADR 0126).
 //!
 //! Only the core section assigns labels, and neither a response nor a part can depend on its changes. A response
-//! therefore carries a stamp, and waits until the alert has that label.
+//! therefore carries a stamp, and waits until the alert has that label. A part that was listed under a lower label
+//! receives no more indicators.
 
-use vatra_protocol::ChangeId;
+use std::collections::BTreeMap;
+
+use vatra_protocol::{ChangeId, MemberCode};
 use vatra_schema::SectionId;
-use vatra_schema::change::{MODIFIED_AT, Op};
+use vatra_schema::change::{MODIFIED_AT, Op, Value};
 use vatra_schema::enums::Tlp;
+use vatra_schema::part::PartRef;
 
 use crate::record::Record;
 
@@ -18,6 +22,24 @@ const ACKNOWLEDGEMENT_FIELDS: [&str; 5] = [
     "received_at",
     MODIFIED_AT,
 ];
+
+/// The number of each member's parts that the core of an alert has listed under each label.
+#[derive(Debug, Default)]
+pub struct PartLabels(BTreeMap<(Tlp, MemberCode), usize>);
+
+impl PartLabels {
+    /// Returns the lowest label under which a node may show `part`. For an unknown part, it assumes TLP:CLEAR.
+    #[must_use]
+    pub fn of(&self, part: &PartRef) -> Tlp {
+        for ((label, owner), count) in &self.0 {
+            if *owner == part.owner && *count >= usize::from(part.number) {
+                return *label;
+            }
+        }
+
+        Tlp::Clear
+    }
+}
 
 impl Record {
     /// Returns the label that the view shows, or `None` for a part and while the create is missing.
@@ -52,6 +74,32 @@ impl Record {
         needed.map(|node| node.id).collect()
     }
 
+    /// Returns the labels under which the parts of this alert have been listed.
+    #[must_use]
+    pub fn part_labels(&self) -> PartLabels {
+        let Some(core) = self.sections.get(&SectionId::Core) else {
+            return PartLabels::default();
+        };
+        let first_label = core.graph.first_label().unwrap_or(Tlp::Clear);
+
+        // A node that applies a change is certain to have only its dependencies, and not all that its author had seen.
+        let mut labels = Vec::with_capacity(core.graph.nodes.len());
+        let mut listed = BTreeMap::new();
+        for node in core.graph.iter() {
+            let inherited = node.deps.iter().map(|dep| labels[*dep]);
+            let assigned = node.label.filter(|_| node.is_applied());
+            let label = inherited.chain(assigned).fold(first_label, Tlp::max);
+            labels.push(label);
+
+            for &(owner, count) in &node.listed_parts {
+                let most = listed.entry((label, owner)).or_default();
+                *most = count.max(*most);
+            }
+        }
+
+        PartLabels(listed)
+    }
+
     /// Returns the stamp of a new edit of `section` with `ops`.
     ///
     /// A label that was never raised is stamped too, because another node may have a second create with a lower one.
@@ -71,6 +119,27 @@ impl Record {
         let label = merged_label.max(withheld_label)?;
         (label > Tlp::Clear).then_some(label)
     }
+}
+
+/// Returns the number of parts, including retired ones, that `ops` list for each of the `writers`.
+pub(crate) fn listed_parts(writers: &[MemberCode], ops: &[Op]) -> Vec<(MemberCode, usize)> {
+    let mut listed = BTreeMap::new();
+    for op in ops {
+        if let Op::Add {
+            set,
+            key,
+            value: Value::Text(json),
+        } = op
+            && set == "parts"
+            && let Ok(owner) = key.parse()
+            && writers.contains(&owner)
+            && let Ok(counts) = serde_json::from_str::<Vec<Option<u32>>>(json)
+        {
+            listed.insert(owner, counts.len());
+        }
+    }
+
+    Vec::from_iter(listed)
 }
 
 fn only_acknowledges(op: &Op) -> bool {

@@ -102,6 +102,7 @@ mod unedited;
 pub use crate::restriction::may_restrict;
 pub use authority::RejectReason;
 pub use effect::ends;
+pub use labels::PartLabels;
 pub use local_edits::{IndicatorMerge, LocalEdits};
 pub use record::{
     ApplyOutcome, AuthoredChange, Editor, MissingDependency, Record, SuppressionReason,

@@ -645,8 +645,10 @@ impl Record {
     }
 
     /// Returns the view of a part and the highest usage among its writers, or `None` if the record is not a part.
+    ///
+    /// Only its alert knows the label that it is `listed_under`: see [`Record::part_labels`].
     #[must_use]
-    pub fn stored_part(&self) -> Option<StoredPart> {
+    pub fn stored_part(&self, listed_under: Tlp) -> Option<StoredPart> {
         let View::Part(view) = self.view()? else {
             return None;
         };
@@ -659,6 +661,7 @@ impl Record {
             view: *view,
             bytes: current.map(|write| write.bytes as usize).sum(),
             history: self.history_len(),
+            listed_under,
         };
 
         // The exact count sorts the whole history, so it is made only after concurrent changes.

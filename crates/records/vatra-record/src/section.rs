@@ -17,6 +17,7 @@ use crate::effect::{
     may_end,
 };
 use crate::graph::{CurrentValue, Graph, Node, Write, join};
+use crate::labels::listed_parts;
 use crate::project::{self, ProjectedSection, Reading};
 use crate::record::{ApplyOutcome, Editor, SuppressionReason};
 use crate::text;
@@ -155,6 +156,7 @@ impl Section {
             node.suppression = Some(reason);
             node.writes = Vec::new();
             node.seen = Vec::new();
+            node.listed_parts = Vec::new();
             node.usage = self.graph.usage_after_suppressed(&node);
             self.graph.push(node);
             return ApplyOutcome::Suppressed(reason);
@@ -265,6 +267,7 @@ impl Section {
             is_flash: change.is_flash,
             status: assigned_status(schema, &change.ops),
             label: assigned_label(schema, change.kind, &change.ops),
+            listed_parts: listed_parts(&identity.writers, &change.ops),
             suppression: None,
         };
         (node, assignments.into_values().collect())

@@ -403,6 +403,12 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
         w.u32(*depth);
     }
 
+    w.count(node.listed_parts.len());
+    for (owner, count) in &node.listed_parts {
+        w.text(owner.as_str());
+        w.count(*count);
+    }
+
     w.count(node.writes.len());
     for write in &node.writes {
         write_assignment(w, write);
@@ -508,6 +514,7 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
     })?;
 
     let seen = r.list(|r| Ok((ActorId(r.u64()?), r.u32()?)))?;
+    let listed_parts = r.list(|r| Ok((read_member(r)?, r.count()?)))?;
     let writes = r.list(read_assignment)?;
 
     let suppression = is_full.then_some(SuppressionReason::SectionFull);
@@ -530,6 +537,7 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
         is_flash,
         status,
         label,
+        listed_parts,
         suppression,
     })
 }

@@ -134,7 +134,7 @@ fn is_request(op: &Op) -> bool {
 }
 
 /// Returns the text that `ops` assign to the register `name`, if they assign it. Clearing assigns the empty text.
-fn assigned<'a>(ops: &'a [Op], name: &str) -> Option<&'a str> {
+pub(crate) fn assigned<'a>(ops: &'a [Op], name: &str) -> Option<&'a str> {
     ops.iter().rev().find_map(|op| match op {
         Op::Set { field, value } if field == name => match value {
             Value::Text(text) => Some(text.as_str()),

@@ -5,6 +5,7 @@ use vatra_protocol::{ChangeId, RecordId};
 use vatra_record::{ApplyOutcome, Record, RejectReason};
 use vatra_schema::SectionId;
 use vatra_schema::change::{Change, Create, Edit, IdSeed, Initiator, RecordKind, Seen};
+use vatra_schema::enums::Tlp;
 use vatra_schema::part::{PartName, part_id};
 
 use crate::support::*;
@@ -296,7 +297,7 @@ fn part_must_identify_its_alert() {
     );
     let record = built_of(id, &[signed(named)]);
     assert_eq!(
-        record.stored_part().map(|part| part.view.alert),
+        record.stored_part(Tlp::Green).map(|part| part.view.alert),
         Some(joint_record())
     );
 

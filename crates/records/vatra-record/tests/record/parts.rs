@@ -10,6 +10,7 @@ use vatra_schema::SectionId;
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::change::{Change, Edit, Initiator, Seen, record_id};
 use vatra_schema::draft::{AlertDraft, AlertPatch, SetPatch};
+use vatra_schema::enums::Tlp;
 use vatra_schema::fields::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX};
 
 use crate::support::*;
@@ -51,7 +52,7 @@ impl TestNode {
         let parts = alert
             .active_parts()
             .into_iter()
-            .filter_map(|part| self.records.get(&part.id)?.stored_part());
+            .filter_map(|part| self.records.get(&part.id)?.stored_part(Tlp::Green));
         alert.inline_parts(parts.map(|part| part.view).collect());
         assert_eq!(alert.indicators_total, alert.indicators.len() as u64);
 
@@ -69,7 +70,7 @@ impl TestNode {
         let alert = self.alert(id);
         let named = alert.active_parts().into_iter();
         let stored: Vec<_> = named
-            .filter_map(|part| self.records.get(&part.id)?.stored_part())
+            .filter_map(|part| self.records.get(&part.id)?.stored_part(Tlp::Green))
             .collect();
         let patch = AlertPatch {
             indicators: patch,
@@ -182,7 +183,8 @@ fn indicator_with_hidden_content_is_not_moved_out_of_a_full_part() {
 
     let alert = node.alert(id);
     let parts = alert.active_parts().into_iter();
-    let stored = Vec::from_iter(parts.filter_map(|part| node.records[&part.id].stored_part()));
+    let stored =
+        Vec::from_iter(parts.filter_map(|part| node.records[&part.id].stored_part(Tlp::Green)));
     let edit = |history, is_newer| {
         let mut stored = stored.clone();
         stored[0].history = history;
@@ -281,7 +283,7 @@ fn part_with_a_full_history_is_retired() {
     let mut stored: Vec<_> = node
         .records
         .values()
-        .filter_map(Record::stored_part)
+        .filter_map(|record| record.stored_part(Tlp::Green))
         .collect();
     stored[0].history = SECTION_HISTORY_MAX;
 
@@ -379,7 +381,7 @@ fn total_indicator_limit_is_enforced() {
     let stored: Vec<_> = node
         .records
         .values()
-        .filter_map(Record::stored_part)
+        .filter_map(|record| record.stored_part(Tlp::Green))
         .collect();
     assert!(
         patch

@@ -16,7 +16,7 @@ use crate::alert_text::AlertText;
 use crate::area::Area;
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};
-use crate::draft::ops::{OPS_MAX, Ops, check_fit, enum_value, split_batches, time_value};
+use crate::draft::ops::{Ops, check_fit, enum_value, split_edits, time_value};
 use crate::draft::parts::{AlertChanges, Placement, StoredPart, patch_indicators};
 use crate::draft::{Patched, SetPatch, json, rules};
 use crate::enums::{Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
@@ -522,18 +522,16 @@ impl AlertPatch {
         let mut core = ops.into_all();
         check_fit(&core)?;
 
-        let mut indicator_ops = Vec::new();
         let parts = patch_indicators(
             member,
             view,
             parts,
             &indicators,
             Placement::CoreFirst,
-            &mut indicator_ops,
+            &mut core,
         )?;
-        core.extend(indicator_ops);
         Ok(AlertChanges {
-            core: split_batches(core, OPS_MAX),
+            core: split_edits(core),
             parts,
         })
     }

@@ -8,7 +8,7 @@ use vatra_protocol::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX};
 use vatra_protocol::time::WallMs;
 
 use crate::alert_elements::{Keyed, write_element};
-use crate::change::{Op, Value};
+use crate::change::{Op, TLP, Value};
 use crate::check::CheckResult;
 use crate::draft::{Patched, SetPatch, rules};
 
@@ -278,9 +278,24 @@ pub(super) fn split_batches(ops: Vec<Op>, count_max: usize) -> Vec<Vec<Op>> {
 }
 
 /// Splits operations, in order, into edits that leave room for the source state and the wall-clock time.
+///
+/// The edits can arrive in any order, so each of them repeats a label that the operations assign.
 #[must_use]
 pub fn split_edits(ops: Vec<Op>) -> Vec<Vec<Op>> {
-    split_batches(ops, OPS_MAX)
+    let is_label = |op: &&Op| matches!(op, Op::Set { field, .. } if field == TLP);
+    let label = ops.iter().rfind(is_label).cloned();
+    let Some(label) = label.filter(|_| check_fit(&ops).is_err()) else {
+        return split_batches(ops, OPS_MAX);
+    };
+
+    let mut edits = split_batches(ops, OPS_MAX - 1);
+    for edit in &mut edits {
+        if !edit.contains(&label) {
+            edit.push(label.clone());
+        }
+    }
+
+    edits
 }
 
 pub(super) fn enum_value(value: impl ToString) -> Value {

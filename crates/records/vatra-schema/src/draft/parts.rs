@@ -14,13 +14,15 @@ use vatra_protocol::limits::{CHANGE_DEPS_MAX, SECTION_BYTES_MAX, SECTION_HISTORY
 
 use crate::alert_elements::{Indicator, Keyed, write_element};
 use crate::change::{
-    Change, Create, Edit, Initiator, Op, RecordKind, SectionId, Seen, Value, record_id,
+    Change, Create, Edit, Initiator, Op, RecordKind, SectionId, Seen, TLP, Value, record_id,
 };
 use crate::check;
 use crate::draft::SetPatch;
 use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, split_batches};
+use crate::enums::Tlp;
 use crate::fields::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX};
 use crate::part::{PartName, PartRef};
+use crate::urgent::assigned;
 use crate::view::{AlertView, PartView};
 
 /// Name of the indicator set, in both the core of an alert and its parts.
@@ -74,12 +76,14 @@ pub struct StoredPart {
     pub bytes: usize,
     /// Length of the part's history, as counted towards [`SECTION_HISTORY_MAX`].
     pub history: usize,
+    /// The lowest label under which the core has listed the part. A node that is behind may still show it under that label.
+    pub listed_under: Tlp,
 }
 
 impl StoredPart {
     /// Describes a part that has been created but never edited.
     #[must_use]
-    pub fn unedited(view: PartView) -> StoredPart {
+    pub fn unedited(view: PartView, listed_under: Tlp) -> StoredPart {
         let bytes = view
             .indicators
             .iter()
@@ -89,6 +93,7 @@ impl StoredPart {
             history: 1 + view.indicators.len(),
             view,
             bytes,
+            listed_under,
         }
     }
 }
@@ -226,7 +231,7 @@ struct Shard<'a> {
     bytes: usize,
     /// Whether the part is retired, so that its content no longer counts.
     is_retired: bool,
-    /// Whether the patch may store indicators here. A co-writer could erase its part, so others only remove from it.
+    /// Whether the patch may store indicators here. It can always remove them.
     is_writable: bool,
 }
 
@@ -289,7 +294,7 @@ impl<'a> Shard<'a> {
 }
 
 /// Distributes the indicator changes of a patch. Appends the operations for the core to `core` and returns the changes
-/// to parts.
+/// to parts. `core` must already have the other operations of the patch, because they may raise the label.
 ///
 /// # Errors
 /// Fails if the alert would exceed its limit of indicators or of parts, or would lose content of a later version, or if
@@ -306,14 +311,21 @@ pub fn patch_indicators(
         return Ok(Vec::new());
     }
     Ops::default().elements(INDICATORS, patch.added())?;
+
+    let raised = assigned(core, TLP).and_then(Tlp::find);
+    let label = raised.map_or(alert.tlp, |raised| raised.max(alert.tlp));
     let referenced = alert.active_parts();
     let mut shards = vec![Shard::new(None, &alert.indicators)];
     for part in &referenced {
         let Some(found) = stored.iter().find(|stored| stored.view.id == part.id) else {
             continue;
         };
+
+        // A co-writer could erase its part. And an edit of a part can overtake the raise, whereas a new part is shown
+        // only once the core lists it.
+        let is_trusted = part.owner == member || part.owner == alert.owner;
         shards.push(Shard {
-            is_writable: part.owner == member || part.owner == alert.owner,
+            is_writable: is_trusted && found.listed_under >= label,
             ..Shard::new(Some((*part, found)), &found.view.indicators)
         });
     }
@@ -368,6 +380,7 @@ pub fn patch_indicators(
         .sum();
     check::count(INDICATORS, total + rest.len(), INDICATORS_TOTAL_MAX)?;
 
+    let first_op = core.len();
     let mut changes = Vec::new();
     for shard in shards {
         if shard.ops.is_empty() {
@@ -409,7 +422,7 @@ pub fn patch_indicators(
     let names = touched
         .iter()
         .filter_map(|owner| Some(part_counts_op(*owner, counts.get(owner)?)));
-    core.splice(0..0, names);
+    core.splice(first_op..first_op, names);
     Ok(changes)
 }
 
