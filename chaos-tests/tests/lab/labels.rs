@@ -1,6 +1,7 @@
 //! A label belongs to the text and its author: who may lower a label or add readers, and what a wider copy contains.
 
 mod inbox;
+mod overtaking;
 
 use std::fs;
 

@@ -43,6 +43,8 @@ pub use self::events::{EventStream, StreamOptions};
 pub(crate) use self::imported_alerts::{ImportScope, Occurrences};
 pub(crate) use self::large_imports::ListShard;
 pub(crate) use self::lists::PageItem;
+#[cfg(test)]
+pub(crate) use self::lists::tests::with_records;
 pub use self::query::{HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson};
 pub(crate) use self::reader::Disclosed;
 pub use self::reader::RecordReader;

@@ -56,6 +56,7 @@ pub struct ResponseStatus {
 }
 
 /// An entry that contains a change of a record.
+#[derive(Clone)]
 pub struct RecordEntry {
     /// The member that wrote the entry.
     pub member: MemberCode,

@@ -110,6 +110,7 @@ finding_codes! {
     Recovering = "recovering",
     Refusals = "refusals",
     RelayOnly = "relay-only",
+    ResponsesHidden = "responses-hidden",
     RevocationUnconfirmed = "revocation-unconfirmed",
     RevokedEntries = "revoked-entries",
     RevokedTokenListed = "revoked-token-listed",

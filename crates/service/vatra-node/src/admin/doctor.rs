@@ -88,6 +88,7 @@ impl Admin {
 
                 facts.contacts = own_contacts(records, member)?;
                 facts.records_near_limit = records.near_limit(member)?;
+                facts.awaited_labels = records.awaited_labels()?;
                 facts.truncated_imports = records.truncated_imports(member)?;
                 for (name, alert) in admin.sources.oldest_releases() {
                     if records.is_ageing(alert, facts.at)? {
@@ -217,6 +218,7 @@ impl Admin {
             ),
             quota,
             records_near_limit: Vec::new(),
+            awaited_labels: Default::default(),
             has_newer_content: self.has_newer_content(),
             newer_formats: replica
                 .newer_formats

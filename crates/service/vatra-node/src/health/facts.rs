@@ -126,6 +126,8 @@ pub(crate) struct Facts {
     pub contacts: Vec<RosterContact>,
     /// Active records in which this member is close to a section limit. Empty for a stopped node.
     pub records_near_limit: Vec<RecordId>,
+    /// Alerts with responses that wait for a stricter label, within the caller's clearance. Empty for a stopped node.
+    pub awaited_labels: BTreeMap<RecordId, vatra_schema::enums::Tlp>,
     /// Whether the store has content that only a later version can show, whatever its label and audience.
     pub has_newer_content: bool,
     /// The formats in which entries are refused, each with the name of a peer that has sent it. Empty for a stopped node.

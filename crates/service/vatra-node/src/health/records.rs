@@ -1,4 +1,4 @@
-//! Diagnostic rules for records that this version cannot show in full, or that will soon accept no more edits from this
+//! Diagnostic rules for records that this node cannot show in full, or that will soon accept no more edits from this
 //! member.
 
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_newer_statements(facts, findings);
     check_unread_charter(facts, findings);
     check_newer_entries(facts, findings);
+    check_hidden_responses(facts, findings);
     check_limits(facts, findings);
 }
 
@@ -92,6 +93,23 @@ fn check_newer_entries(facts: &Facts, findings: &mut Findings) {
         let remedy = "upgrade this node, which then fetches them from a peer or the next bundle; until then, ask that \
                       member to pass on urgent alerts by telephone";
         findings.add(finding(Warning, Code::NodeOutdated, message, remedy).about(format.member));
+    }
+}
+
+/// Reports responses that wait for a label. This is only a note, because an ordinary catch-up causes it too.
+fn check_hidden_responses(facts: &Facts, findings: &mut Findings) {
+    for (alert, label) in &facts.awaited_labels {
+        let message = format!(
+            "responses to the alert {alert} are hidden because they were written under the label {label}; the change \
+             that raised the label has not arrived, or was revoked or erased"
+        );
+        let remedy = format!(
+            "if this node has caught up, ask a writer of the alert to run `vatra alert update {alert} --tlp {label}`"
+        );
+        findings.add(Finding {
+            records: vec![*alert],
+            ..finding(Note, Code::ResponsesHidden, message, remedy).about(alert)
+        });
     }
 }
 

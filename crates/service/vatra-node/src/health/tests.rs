@@ -130,6 +130,7 @@ fn healthy() -> Facts {
         hlc_time: ago(5),
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
+        awaited_labels: Default::default(),
         has_newer_content: false,
         newer_formats: Vec::new(),
         newer_records: Vec::new(),

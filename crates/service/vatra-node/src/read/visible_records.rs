@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use vatra_projection::listing::{JournalMark, ListRow, Listing};
+use vatra_projection::pending::{self, ChangeLocation};
 use vatra_projection::views::{DecodedEntry, ListItem, RecordEntry, Views};
 use vatra_protocol::erasure::ChangeRef;
-use vatra_protocol::{KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
+use vatra_protocol::{ChangeId, KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_runtime::threads::driver::UnscopedRecords;
@@ -303,12 +304,37 @@ impl<'a> VisibleRecords<'a> {
             return Vec::new();
         };
 
+        // A pending change may have been written under a stricter label than the alert has here.
+        let Ok(pending) = pending::locations(&snapshot, alert.id) else {
+            return Vec::new();
+        };
+        let pending = BTreeSet::from_iter(pending);
+
         let mut changes = self
             .views
             .changes_of(&snapshot, alert.id)
             .unwrap_or_default();
-        changes.retain(|(entry, _)| !self.views.is_excluded(entry));
+        changes.retain(|(entry, index)| {
+            let location = ChangeLocation {
+                log: entry.stored,
+                seq: entry.entry.header.seq,
+                index: *index,
+            };
+            !self.views.is_excluded(entry) && !pending.contains(&location)
+        });
         changes
+    }
+
+    /// Returns the changes of `alert` that another node needs in order to show a response with `stamp`. Returns none if
+    /// they cannot be read.
+    pub(crate) fn raise_to(&self, alert: &AlertView, stamp: Tlp) -> BTreeSet<ChangeId> {
+        if let Ok(snapshot) = self.snapshot()
+            && let Ok(Some(record)) = self.views.record(&snapshot, alert.id)
+        {
+            return BTreeSet::from_iter(record.raise_to(stamp));
+        }
+
+        BTreeSet::new()
     }
 
     /// Returns the owner's changes of a visible record as an erasure names them.

@@ -1,13 +1,14 @@
 //! The writes to an alert that the attention rules need. A view shows neither who wrote a value nor that it was restored.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
-use vatra_projection::views::RecordEntry;
+use vatra_projection::views::{DecodedEntry, RecordEntry};
 use vatra_protocol::{Class, KeyId, LogId, MemberCode, Seq, WallMs};
 use vatra_schema::change::{Initiator, Op, SEVERITY, Value};
-use vatra_schema::enums::{Severity, Urgency};
+use vatra_schema::enums::{Severity, Tlp, Urgency};
 use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS};
-use vatra_schema::{Change, SectionId};
+use vatra_schema::{Change, SectionId, urgent};
 
 use crate::read::VisibleRecords;
 
@@ -42,18 +43,25 @@ pub(super) struct Write {
     log: LogId,
     seq: Seq,
     key: Option<KeyId>,
+    /// The stamp of the change, if that is a request.
+    stamp: Option<Tlp>,
 }
 
-/// Writes in the order of their hybrid logical timestamps, which is the same on every node.
-pub(super) struct History(Vec<Write>);
+/// The writes to one alert.
+pub(super) struct History {
+    /// In the order of their hybrid logical timestamps, which is the same on every node.
+    writes: Vec<Write>,
+    /// For the stamp of each request, the entries that raise the label that far.
+    raises: BTreeMap<Tlp, Vec<RecordEntry>>,
+}
 
 impl History {
-    /// Reads the history of `alert`. Changes that cannot be read or have been revoked are omitted.
+    /// Reads the history of `alert`. Changes that cannot be read, are pending or have been revoked are omitted.
     pub(super) fn read(records: &VisibleRecords<'_>, alert: &AlertView) -> History {
         let mut changes = records.changes_of(alert);
         changes.sort_by_key(|(entry, index)| (entry.entry.header.hlc, entry.hash, *index));
         let mut writes = Vec::new();
-        for (order, (entry, index)) in changes.into_iter().enumerate() {
+        for (order, (entry, index)) in changes.iter().cloned().enumerate() {
             let Ok(change) = entry.change(index) else {
                 continue;
             };
@@ -62,6 +70,10 @@ impl History {
             let at = change.authored_at(entry.entry.header.hlc);
             let is_response =
                 matches!(&change, Change::Edit(edit) if edit.section != SectionId::Core);
+            let stamp = match &change {
+                Change::Edit(edit) if urgent::has_request(edit) => edit.stamp,
+                _ => None,
+            };
             let (initiator, ops) = match change {
                 Change::Create(create) => (create.initiator, create.ops),
                 Change::Edit(edit)
@@ -84,6 +96,7 @@ impl History {
                     log: entry.entry.header.log,
                     seq: entry.entry.header.seq,
                     key: entry.entry.header.key.map(|key| key.id),
+                    stamp,
                 });
             };
             if is_response {
@@ -138,13 +151,19 @@ impl History {
             }
         }
 
-        History(writes)
+        let mut raises = BTreeMap::new();
+        for stamp in writes.iter().filter_map(|write| write.stamp) {
+            let entries = || entries_of_raise(records, alert, &changes, stamp);
+            raises.entry(stamp).or_insert_with(entries);
+        }
+
+        History { writes, raises }
     }
 
     /// Returns the writes of `field`, by `member` if one is given, that differ from the previous one. The newest is last.
     pub(super) fn changes(&self, field: &str, member: Option<MemberCode>) -> Vec<&Write> {
         let writes = self
-            .0
+            .writes
             .iter()
             .filter(|it| it.field == field && member.is_none_or(|member| it.member == member));
         let mut writes = Vec::from_iter(writes);
@@ -186,7 +205,7 @@ impl History {
     /// An edit increments the revision that its author saw, so such edits have the same number.
     pub(super) fn first_concurrent_edit(&self, from: u32) -> Option<usize> {
         let mut first_writes = HashMap::new();
-        let mut revisions = self.0.iter().filter(|write| write.field == "revision");
+        let mut revisions = self.writes.iter().filter(|write| write.field == "revision");
         revisions.find_map(|write| {
             let number = write.text.as_deref()?.parse::<u32>().ok()?;
             let first = first_writes.entry(number).or_insert(write);
@@ -222,7 +241,7 @@ impl History {
     pub(super) fn first_urgent_version(&self, alert: &AlertView) -> Option<usize> {
         let mut severity = Severity::Unknown;
         let mut urgency = None;
-        for change in self.0.chunk_by(|one, next| one.order == next.order) {
+        for change in self.writes.chunk_by(|one, next| one.order == next.order) {
             for write in change {
                 let text = write.text.as_deref().unwrap_or_default();
                 match write.field.as_str() {
@@ -245,22 +264,30 @@ impl History {
         let question = format!("cleared:question:{member}:");
         let request = format!("cleared:assistance:{member}");
 
-        let mut siblings = self.0.iter().filter(|other| other.order == write.order);
+        let mut siblings = self
+            .writes
+            .iter()
+            .filter(|other| other.order == write.order);
         siblings.any(|other| other.field.starts_with(&question) || other.field == request)
     }
 
     /// Returns whether the change that made `write` has also added a comment.
     pub(super) fn has_comment(&self, write: &Write) -> bool {
-        let mut siblings = self.0.iter().filter(|other| other.order == write.order);
+        let mut siblings = self
+            .writes
+            .iter()
+            .filter(|other| other.order == write.order);
         siblings.any(|other| other.field.starts_with("comments:"))
     }
 
-    /// Returns the entry with `request`, and the earlier entries of its log that change the same response.
+    /// Returns the entry with `request`, the earlier entries of its log that change the same response, and those that
+    /// give the alert the label under which it was written.
     ///
     /// A node can store the request beyond a gap, but shows it only together with those.
     pub(super) fn entries_up_to(&self, request: &Write) -> Vec<RecordEntry> {
-        let mut entries = Vec::new();
-        for write in &self.0 {
+        let raise = request.stamp.and_then(|stamp| self.raises.get(&stamp));
+        let mut entries = raise.cloned().unwrap_or_default();
+        for write in &self.writes {
             if write.field == RESPONSE && write.log == request.log && write.seq <= request.seq {
                 entries.push(RecordEntry {
                     member: write.member,
@@ -276,8 +303,81 @@ impl History {
 
     /// Returns the last write by `member` to one of `fields`.
     pub(super) fn last_by(&self, member: MemberCode, fields: &[&str]) -> Option<&Write> {
-        self.0
+        self.writes
             .iter()
             .rfind(|it| it.member == member && fields.contains(&it.field.as_str()))
+    }
+}
+
+/// Returns the entries of those `changes` that raise the label of `alert` to `stamp`.
+fn entries_of_raise(
+    records: &VisibleRecords<'_>,
+    alert: &AlertView,
+    changes: &[(Arc<DecodedEntry>, u16)],
+    stamp: Tlp,
+) -> Vec<RecordEntry> {
+    let needed = records.raise_to(alert, stamp);
+
+    let mut entries = Vec::new();
+    for (entry, index) in changes {
+        let header = &entry.entry.header;
+        if needed.contains(&entry.change_id(*index)) {
+            entries.push(RecordEntry {
+                member: entry.origin.member,
+                log: header.log,
+                seq: header.seq,
+                key: header.key.map(|key| key.id),
+            });
+        }
+    }
+
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_projection::testing::*;
+    use vatra_schema::record_id;
+
+    use super::*;
+    use crate::read::with_records;
+
+    #[test]
+    fn request_is_unread_before_its_raise_and_undelivered_without_it() {
+        let mut alert = create(1);
+        alert.ops.push(text("tlp", "clear"));
+        let record = record_id(member(UA), &alert);
+
+        let section = SectionId::Response(member(LT));
+        let mut request = edit(record, section, Vec::new(), text("assistance", "requested"));
+        if let Change::Edit(edit) = &mut request {
+            edit.stamp = Some(Tlp::Green);
+        }
+
+        let needed_entries = |fixture: &ProjectorFixture| {
+            let history = with_records(fixture, &Default::default(), Tlp::Green, |records| {
+                History::read(records, &fixture.alert(record))
+            });
+            let entries = history.entries_up_to(history.last_by(member(LT), &["assistance"])?);
+            Some(Vec::from_iter(entries.iter().map(|it| (it.log, it.seq.0))))
+        };
+
+        let mut fixture = ProjectorFixture::new();
+        fixture.publish(UA, Change::Create(alert));
+        fixture.publish(LT, request);
+        assert_eq!(needed_entries(&fixture), None);
+
+        let earlier = fixture.entry(UA, &[title_edit(record, Vec::new(), "earlier")]);
+        let raise = edit(
+            record,
+            SectionId::Core,
+            vec![id_of(&earlier)],
+            text("tlp", "green"),
+        );
+        fixture.ingest(vec![earlier]);
+        fixture.publish(UA, raise);
+
+        let expected = vec![(log_of(UA), 1), (log_of(UA), 2), (log_of(LT), 0)];
+        assert_eq!(needed_entries(&fixture), Some(expected));
     }
 }

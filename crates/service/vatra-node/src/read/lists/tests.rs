@@ -18,7 +18,7 @@ use crate::read::request::Request;
 use crate::read::visibility::Scope;
 
 /// Runs `work` on the records of `fixture` that a caller with `clearance` sees.
-pub(in crate::read) fn with_records<T>(
+pub(crate) fn with_records<T>(
     fixture: &ProjectorFixture,
     listing: &RwLock<Listing>,
     clearance: Tlp,
