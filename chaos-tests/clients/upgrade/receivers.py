@@ -52,6 +52,9 @@ async def main():
     logging.getLogger("nats").setLevel(logging.CRITICAL)
     broker = await nats.connect(f"nats://{HOST}:{NATS_PORT}")
     await broker.jetstream().add_stream(name="events", subjects=["cert.>"])
+
+    # A new subscription starts at the beginning of the stream, which would look as if the sink had repeated it.
+    open("nats", "w", encoding="utf-8").close()
     await broker.jetstream().subscribe("cert.>", cb=receive_nats)
 
     await asyncio.to_thread(sys.stdin.read)

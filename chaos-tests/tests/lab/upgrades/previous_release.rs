@@ -75,6 +75,7 @@ fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     let restore = federation.site.back_up(0, "before-upgrade.age")?;
     federation.erase(&erased_by_old)?;
 
+    let delivered_before = federation.deliveries_of(&consumed)?;
     let load = Load::start(&federation.site.lab, &RECIPIENTS);
     for node in [0, 1, 2, PL] {
         federation.install(&new, node, None, &load)?;
@@ -82,6 +83,7 @@ fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     drop(load);
     federation.erase(&erased_by_new)?;
     federation.close_page(&urgent, &page)?;
+    federation.discuss_raised_alert()?;
 
     // The first poll repairs what version 0.1.0 got wrong, although the list has not changed.
     federation.receivers.start()?;
@@ -91,8 +93,12 @@ fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     }
     federation.use_clients(&old, 0)?;
     federation.check().context("after the upgrade")?;
-    let is_repeated = federation.tickets[tickets_before..].contains(&consumed);
-    ensure!(!is_repeated, "the subscription has lost its position");
+    assert_eq!(
+        federation.deliveries_of(&consumed)?,
+        delivered_before,
+        "a sink has repeated an old alert"
+    );
+    federation.check_subscription(tickets_before, &consumed)?;
 
     let load = Load::start(&federation.site.lab, &RECIPIENTS);
     federation.install(&old, 0, None, &load)?;
@@ -272,6 +278,59 @@ impl Federation {
             })?;
         }
         Ok(())
+    }
+
+    /// Checks that the previous release reads, continues and readdresses an alert whose responses have stamps.
+    fn discuss_raised_alert(&self) -> Result<()> {
+        let new = self.site.client(0);
+        let old = self.site.client(LT);
+        let id = self.publish(LT, &routine(SEALED, "amber"))?;
+        let wait_for = |client: &Client, marker: &str| {
+            self.site.wait(marker, || {
+                Ok(client.alert(&id)?.to_string().contains(marker))
+            })
+        };
+
+        old.update(&id, &json!({"tlp": "red"}))?;
+        wait_for(new, r#""tlp":"red""#)?;
+        new.respond(&id, &json!({"note": "with a stamp"}))?;
+        wait_for(old, "with a stamp")?;
+        ensure!(old.alert(&id)?["newer_than_node"] != true);
+
+        old.respond(&id, &json!({"note": "in reply"}))?;
+        wait_for(new, "in reply")?;
+        let path = format!("/api/v1/alerts/{id}/readdress");
+        let copy = old.post(&path, &json!({"audience": ["UA"], "tlp": "amber"}))?;
+        copy.expect_status(201).map(drop)
+    }
+
+    /// Checks that the subscriber's output after the upgrade, which starts at `offset`, omits the alert `consumed`. After a
+    /// change of schema, it must instead have a reset, and then that alert.
+    fn check_subscription(&self, offset: usize, consumed: &str) -> Result<()> {
+        let mut resumed = &self.tickets[offset..];
+        if self.site.client(0).status()?["schema"] != self.site.client(LT).status()?["schema"] {
+            let (before, replay) = resumed.split_once("vatra.reset").context("no reset")?;
+            ensure!(replay.contains(consumed), "the replay is incomplete");
+            resumed = before;
+        }
+
+        ensure!(
+            !resumed.contains(consumed),
+            "the subscription has lost its position"
+        );
+        Ok(())
+    }
+
+    /// Returns how often the receiver of each sink has seen the alert `id`.
+    fn deliveries_of(&self, id: &str) -> Result<Vec<(&'static str, usize)>> {
+        let cleared = json!(self.cleared.events()).to_string();
+        let mut counts = vec![("cleared", cleared.matches(id).count())];
+        for sink in SINKS {
+            let accepted = self.receivers.accepted(&self.site.lab, sink)?;
+            counts.push((sink, accepted.matches(id).count()));
+        }
+
+        Ok(counts)
     }
 
     /// Publishes enough sealed text for the nodes to save its search index, which only the same version can load.
