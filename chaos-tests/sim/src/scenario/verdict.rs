@@ -397,7 +397,7 @@ pub const INVARIANTS: &[Invariant] = &[
     invariant(
         "S7",
         "causal consistency: a change takes effect only after its dependencies",
-        "effective edits and their dependencies",
+        "effective edits and their dependencies, and the labels under which each write is shown",
     ),
     invariant(
         "S8",
