@@ -1,4 +1,4 @@
-//! Backward compatibility of the HTTP API with the OpenAPI document of version 0.1.0.
+//! Backward compatibility of the HTTP API with the OpenAPI document of each release.
 //!
 //! Schemas are compared by structure, so they may be renamed or inlined. Bounds, patterns and formats are not compared.
 //! A test in `vatra-api` keeps `openapi.json` equal to the document that the node serves.
@@ -22,8 +22,19 @@ const CONSOLE_ROUTES: [&str; 4] = [
 
 #[test]
 fn api_is_compatible_with_version_0_1_0() {
-    let mut released = load("golden/openapi-0.1.0.json");
-    let paths = released["paths"].as_object_mut().unwrap();
+    assert_compatible_with("golden/openapi-0.1.0.json");
+}
+
+#[test]
+fn api_is_compatible_with_version_0_2_0() {
+    assert_compatible_with("golden/openapi-0.2.0.json");
+}
+
+fn assert_compatible_with(document: &str) {
+    let mut released = load(document);
+    let paths = released["paths"]
+        .as_object_mut()
+        .expect("the document has paths");
     paths.retain(|path, _| !CONSOLE_ROUTES.contains(&path.as_str()));
 
     let changes = breaking_changes(&released, &load("openapi.json"));
