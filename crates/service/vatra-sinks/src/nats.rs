@@ -110,16 +110,26 @@ impl Nats {
         self.idle = Some(connection.into_idle());
 
         let response: Value = serde_json::from_slice(&response.payload).unwrap_or_default();
-        let error = &response["error"];
-        match error["description"].as_str() {
-            Some(description) if error["err_code"] == TOO_LARGE => {
-                Err(SendError::Rejected(description.to_owned()))
-            }
-            Some(description) => Err(SendError::Unavailable(description.to_owned())),
-            None if response["seq"].as_u64() > Some(0) => Ok(()),
-            None => Err(SendError::Unavailable(
+        if response["error"].is_object() {
+            return Err(classify(&response["error"]));
+        }
+
+        match response["seq"].as_u64() {
+            Some(1..) => Ok(()),
+            _ => Err(SendError::Unavailable(
                 "the responder on this subject is not a JetStream stream".to_owned(),
             )),
         }
+    }
+}
+
+/// Converts a JetStream error. Keeps only its code, because any subscriber can respond, and quote the message.
+fn classify(error: &Value) -> SendError {
+    match error["err_code"].as_u64() {
+        Some(TOO_LARGE) => {
+            SendError::Rejected("the message exceeds the stream's size limit".to_owned())
+        }
+        Some(code) => SendError::Unavailable(format!("JetStream error {code}")),
+        None => SendError::Unavailable("JetStream error without a code".to_owned()),
     }
 }

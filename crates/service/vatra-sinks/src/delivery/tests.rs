@@ -1,5 +1,7 @@
 //! Retries, ordering and dead letters, against a webhook receiver on a local socket.
 
+mod replies;
+
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,5 +1,6 @@
 //! Connections to an SMTP relay. Each carries one message, so none is ever idle.
 
+use std::error::Error as _;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -86,7 +87,9 @@ impl Relay {
             None => self.endpoint.secure(stream).await?,
         };
 
-        self.greet(stream).await.map_err(classify)
+        // The relay has no mail to quote yet, and its text explains problems with TLS and authentication.
+        let greeted = self.greet(stream).await;
+        greeted.map_err(|error| classify(&error, error.to_string()))
     }
 
     async fn greet(&self, stream: Box<dyn Stream>) -> Result<AsyncSmtpConnection, Error> {
@@ -121,7 +124,8 @@ impl Session<'_> {
             Ok(response) => response,
             Err(error) => {
                 self.status = error.status().map(u16::from);
-                return Ok(Err(classify(error)));
+                let reason = describe_without_reply_text(&error);
+                return Ok(Err(classify(&error, reason)));
             }
         };
 
@@ -145,14 +149,42 @@ impl AsyncTokioStream for Box<dyn Stream> {
     }
 }
 
-fn classify(error: Error) -> SendError {
+fn classify(error: &Error, reason: String) -> SendError {
     if error.is_permanent() {
-        SendError::Rejected(error.to_string())
+        SendError::Rejected(reason)
     } else if error.is_transient() {
-        SendError::Throttled(error.to_string())
+        SendError::Throttled(reason)
     } else {
-        error.into()
+        SendError::Unavailable(reason)
     }
+}
+
+/// Describes the failure of a mail. Keeps only the status codes of a reply, because its text can quote the mail.
+fn describe_without_reply_text(error: &Error) -> String {
+    // A parse error quotes its input.
+    if error.is_response() {
+        return "the relay's reply is invalid or incomplete".to_owned();
+    }
+    let Some(status) = error.status() else {
+        return error.to_string();
+    };
+
+    let text = error.source().map(ToString::to_string).unwrap_or_default();
+    match text.split_whitespace().next() {
+        Some(word) if is_enhanced_status(word) => format!("SMTP {status} {word}"),
+        _ => format!("SMTP {status}"),
+    }
+}
+
+/// Returns whether `word` is the enhanced status code of a failure (RFC 3463), such as `5.1.1`.
+fn is_enhanced_status(word: &str) -> bool {
+    let parts = Vec::from_iter(word.split('.'));
+    let ["4" | "5", subject, detail] = parts[..] else {
+        return false;
+    };
+
+    let is_number = |part: &str| part.len() <= 3 && part.parse::<u16>().is_ok();
+    is_number(subject) && is_number(detail)
 }
 
 /// Builds the TLS settings for `STARTTLS`. `lettre` does not accept the `rustls` configuration of `vatra-egress`.

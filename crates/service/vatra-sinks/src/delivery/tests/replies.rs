@@ -1,0 +1,101 @@
+//! What a failure's reason keeps of a reply that quotes the message.
+
+use std::io;
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+
+use crate::Sink;
+use crate::message::Envelope;
+
+/// Returns the reason why the sink with `config` fails to send a message to a server that [serves](serve) it.
+async fn reason_of(
+    mut config: Value,
+    scheme: &str,
+    greeting: &'static str,
+    respond: impl Fn(&str) -> Option<String> + Send + 'static,
+) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(serve(listener, greeting, respond));
+
+    config["url"] = json!(format!("{scheme}://{address}"));
+    config["tlp"] = json!("red");
+    let config = serde_json::from_value(config).unwrap();
+    let mut sink = Sink::new(&config, "ua-1").unwrap();
+
+    let event = json!({"id": "1", "subject": "1", "type": "vatra.attention.opened"});
+    sink.attempt(&[&Envelope::new(event)]).await.unwrap_err()
+}
+
+/// Sends `greeting` on one connection, and then the response to each line that has one.
+async fn serve(
+    listener: TcpListener,
+    greeting: &str,
+    respond: impl Fn(&str) -> Option<String>,
+) -> io::Result<()> {
+    let (stream, _) = listener.accept().await?;
+    let (reader, mut writer) = stream.into_split();
+    writer.write_all(greeting.as_bytes()).await?;
+
+    let mut lines = BufReader::new(reader).lines();
+    while let Some(line) = lines.next_line().await? {
+        let response = respond(&line).unwrap_or_default();
+        writer.write_all(response.as_bytes()).await?;
+    }
+    Ok(())
+}
+
+async fn reason_of_relay(greeting: &'static str, reply: &'static str) -> String {
+    let config =
+        json!({"kind": "email", "from": "vatra@cert.example", "to": ["duty@cert.example"]});
+    let respond = move |line: &str| match line.split(' ').next()? {
+        "EHLO" | "MAIL" | "RCPT" | "QUIT" => Some("250 ok\r\n".to_owned()),
+        "DATA" => Some("354 continue\r\n".to_owned()),
+        "." => Some(format!("{reply}\r\n")),
+        _ => None,
+    };
+    reason_of(config, "smtp", greeting, respond).await
+}
+
+#[tokio::test]
+async fn reply_to_a_mail_keeps_only_its_status_codes() {
+    for (reply, expected) in [
+        ("451 held: Nightingale", "SMTP 451"),
+        ("550 5.7.1 Nightingale", "SMTP 550 5.7.1"),
+        ("550-5.7.1 held\r\n550 5.7.1 Nightingale", "SMTP 550 5.7.1"),
+        ("550 5.7.Nightingale", "SMTP 550"),
+        ("550 5.8.13.21 is listed", "SMTP 550"),
+        ("550 5.1.2027 is a date", "SMTP 550"),
+        ("Nightingale", "the relay's reply is invalid or incomplete"),
+    ] {
+        assert_eq!(reason_of_relay("220 ready\r\n", reply).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn refusal_in_a_greeting_keeps_its_text() {
+    let reason = reason_of_relay("554 unknown client\r\n", "250 ok").await;
+    assert!(reason.contains("unknown client"), "{reason}");
+}
+
+#[tokio::test]
+async fn jetstream_error_keeps_only_its_code() {
+    for (code, expected) in [
+        (json!(10_077), "JetStream error 10077"),
+        (json!(10_054), "the message exceeds the stream's size limit"),
+        (json!("Nightingale"), "JetStream error without a code"),
+    ] {
+        let reply = json!({"error": {"err_code": code, "description": "Nightingale"}}).to_string();
+        let respond = move |line: &str| match Vec::from_iter(line.split(' '))[..] {
+            ["PING"] => Some("PONG\r\n".to_owned()),
+            ["HPUB", _, inbox, ..] => Some(format!("MSG {inbox} 0 {}\r\n{reply}\r\n", reply.len())),
+            _ => None,
+        };
+
+        let greeting = "INFO {\"max_payload\": 65536, \"headers\": true}\r\n";
+        let reason = reason_of(json!({"kind": "nats"}), "nats", greeting, respond).await;
+        assert_eq!(reason, expected);
+    }
+}
