@@ -45,7 +45,7 @@ const BACKOFF: Backoff = Backoff {
 /// Maximum length of a failure reason, in characters.
 const REASON_CHARS_MAX: usize = 100;
 
-/// The error state of a sink.
+/// The error state of a sink. Its reasons are as restricted as the sink, so they must not be logged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {

@@ -155,11 +155,7 @@ impl Email {
     }
 
     fn give_up(&mut self, to: &str, error: &SendError) {
-        tracing::warn!(
-            to,
-            error = error.reason(),
-            "SMTP relay rejected the message"
-        );
+        tracing::warn!("SMTP relay rejected the message");
 
         let failure = failure_of(&format!("dropped mail for {to}: {}", error.reason()));
         self.outcomes

@@ -251,7 +251,7 @@ impl Pager {
                     is_delivered = false;
                     self.sink.recorder.start_failure(self.sink.reply());
                     if self.errors.record_failure(&reason) {
-                        tracing::error!(reason, "failed to deliver a page");
+                        tracing::error!("failed to deliver a page");
                     }
                 }
             }

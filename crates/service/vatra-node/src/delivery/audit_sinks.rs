@@ -94,7 +94,7 @@ impl Subscriptions {
             if let Err(error) = &result {
                 let reason = format!("{error:#}");
                 if report.record_failure(&reason) {
-                    tracing::warn!(reason, "failed to forward audit log");
+                    tracing::warn!("failed to forward audit log");
                 }
                 failures += 1;
             }

@@ -289,7 +289,7 @@ impl<'a> Run<'a> {
             let reason = error.reason();
             self.progress.send_modify(|Progress { report, .. }| {
                 if report.record_failure(reason) {
-                    tracing::warn!(reason, "failed to deliver event to sink receiver");
+                    tracing::warn!("failed to deliver event to sink receiver");
                 }
                 if must_wait_aside {
                     report.failing = None;
