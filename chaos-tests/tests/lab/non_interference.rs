@@ -3,6 +3,8 @@
 //! The two states are those of one node before and after it receives the RED data, so all IDs and keys are equal.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::net::{SocketAddr, TcpListener};
 
 use anyhow::Result;
 use chaos_tests::lab::client::Client;
@@ -158,6 +160,111 @@ fn red_data_changes_no_response_to_a_green_caller() -> Result<()> {
             text(&event.body, "type")
         );
     }
+    Ok(())
+}
+
+/// Starts a mail relay that refuses every connection. A sink stores the text of a greeting, as older versions store that
+/// of any reply.
+fn start_refusing_relay() -> Result<SocketAddr> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?;
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.write_all(b"421 secretword\r\n");
+        }
+    });
+    Ok(address)
+}
+
+/// Adds TLP:RED sinks of every kind that cannot deliver, and returns their names.
+fn add_failing_sinks(site: &SiteLab) -> Result<Vec<&'static str>> {
+    let relay = format!("smtp://{}", start_refusing_relay()?);
+    let mail = json!({"kind": "email", "url": relay, "from": "vatra@cert.example", "to": ["duty@cert.example"]});
+    let mut pager = mail.clone();
+    pager["attention"] = json!({"escalate_seconds": 600});
+
+    let mut names = Vec::new();
+    for (name, mut sink) in [
+        ("mail", mail),
+        ("pager", pager),
+        (
+            "webhook",
+            json!({"kind": "webhook", "url": "https://secretword.invalid"}),
+        ),
+        (
+            "syslog",
+            json!({"kind": "syslog", "url": "tls://secretword.invalid"}),
+        ),
+        (
+            "nats",
+            json!({"kind": "nats", "url": "tls://secretword.invalid"}),
+        ),
+    ] {
+        sink["tlp"] = json!("red");
+        let path = format!("/api/v1/subscriptions/{name}");
+        let response = site
+            .client(0)
+            .json(Method::PUT, &path, &json!({"sink": sink}))?;
+        response.expect_status(200)?;
+        names.push(name);
+    }
+    Ok(names)
+}
+
+#[test]
+fn failing_red_sinks_reveal_only_that_they_fail() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    let admin = site.client(0);
+    let rejecting = Receiver::start()?;
+    rejecting.respond_with(|_| 422);
+    site.add_sink(admin, "rejecting", &rejecting, "red")?;
+    let failing = add_failing_sinks(&site)?;
+
+    let pages = Receiver::start()?;
+    let mut request = json!({"sink": pages.sink()});
+    request["sink"]["attention"] = json!({"escalate_seconds": 600});
+    admin
+        .json(Method::PUT, "/api/v1/subscriptions/spare", &request)?
+        .expect_status(200)?;
+
+    let red = site.client(1).publish(&alert("secretword", "red"))?.id;
+    for name in failing {
+        site.wait(&format!("the failure of {name}"), || {
+            Ok(site.subscription(0, name)?["sink"]["failing"].is_object())
+        })?;
+    }
+    site.wait("the page about the pager", || {
+        Ok(has_seen(&pages, "page_failed"))
+    })?;
+
+    let cancel = format!("/api/v1/alerts/{red}/cancel");
+    site.client(1)
+        .post(&cancel, &json!({"reason": "secretword"}))?
+        .expect_status(200)?;
+    site.wait("the rejected cancellation", || {
+        let listed = site.subscription(0, "rejecting")?;
+        Ok(listed["sink"]["dead_letters"][&red]["withdrawal"].is_string())
+    })?;
+    assert!(admin.doctor()?.contains("(421): secretword"));
+
+    for (role, tlp) in [("admin", "green"), ("subscriber", "clear")] {
+        let outsider = site.token(0, tlp, role, tlp)?;
+        let responses = read_all(&outsider, &red)?;
+        assert!(
+            responses["/api/v1/status"]
+                .to_string()
+                .contains("sink-failing")
+        );
+
+        let listed = outsider.read("/api/v1/subscriptions")?.to_string();
+        for detail in [red.as_str(), "HTTP 422", "cancelled"] {
+            assert!(!listed.contains(detail), "{listed}");
+        }
+    }
+
+    assert!(!has_seen(&pages, "secretword"));
+    assert!(!site.lab.node(0).log()?.contains("secretword"));
+    assert!(!site.run(0, "audit export")?.contains("(421)"));
     Ok(())
 }
 

@@ -52,7 +52,7 @@ pub(crate) use self::quota::QuotaFacts;
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
 pub use self::sinks::DeliveryDelay;
-pub(crate) use self::sinks::conceal_late_consumers;
+pub(crate) use self::sinks::adapt_to_caller;
 pub use self::stopped::diagnose_offline;
 pub(crate) use self::stored::{UnreadableState, unreadable_files};
 pub(crate) use self::tokens::{ListedToken, TokenFacts};

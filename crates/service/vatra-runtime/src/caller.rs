@@ -186,6 +186,20 @@ impl Caller {
         is_within_role && self.is_cleared_for(summary.tlp)
     }
 
+    /// Returns whether neither the client's role nor its clearance hides any record from it.
+    #[must_use]
+    pub fn may_read_every_record(&self) -> bool {
+        !self.role.is_restricted() && self.is_cleared_for(Tlp::Red)
+    }
+
+    /// Returns whether the client may learn where a sink that has `label` delivers, and why it fails.
+    ///
+    /// A reason can name a recipient. One that version 0.2.0 or earlier has recorded can also quote a record.
+    #[must_use]
+    pub fn may_inspect_sink(&self, label: Tlp) -> bool {
+        self.role.includes(Role::Operator) && self.is_cleared_for(label)
+    }
+
     /// Returns the members to which the client may address records, or `None` if unrestricted.
     #[must_use]
     pub fn may_address(&self) -> Option<&[MemberCode]> {

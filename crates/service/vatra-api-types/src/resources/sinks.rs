@@ -200,7 +200,7 @@ pub struct Failure {
 pub struct SinkStatus {
     /// Protocol of the sink.
     pub kind: SinkKind,
-    /// Scheme, host and port of the receiver.
+    /// Scheme, host and port of the receiver. Empty if the client is not cleared for `tlp`.
     pub receiver: String,
     /// Most restrictive TLP label that the sink receives.
     pub tlp: Tlp,

@@ -5,7 +5,8 @@ use vatra_api_types::routes::{
     RemoveSubscription, ReplaySubscription, ResumeSubscription, TestSink,
 };
 use vatra_api_types::{
-    NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName, TestPages,
+    Failure, NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName,
+    TestPages,
 };
 use vatra_node::delivery::SubscriptionAction;
 use vatra_protocol::RecordId;
@@ -170,7 +171,7 @@ async fn control(
     Ok(Reply::json(&redact_for(&call.caller, subscription)))
 }
 
-/// Removes what would reveal a record that the client may not read.
+/// Removes what would reveal a record that the client may not read, or the receiver of such records.
 fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubscription {
     // Lateness shows that an urgent alert has matched the filter, whatever its label is.
     if !caller.is_cleared_for(Tlp::Red) {
@@ -178,14 +179,24 @@ fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubs
     }
 
     if let Some(sink) = &mut subscription.sink
-        && !caller.is_cleared_for(sink.tlp)
+        && !caller.may_inspect_sink(sink.tlp)
     {
+        sink.receiver.clear();
+        sink.failing = sink.failing.as_ref().map(redact_failure);
+
         let placeholders = (0_u128..).map(|number| RecordId(number.to_be_bytes()));
-        sink.dead_letters = placeholders
-            .zip(std::mem::take(&mut sink.dead_letters).into_values())
-            .collect();
+        let failures = sink.dead_letters.values().map(redact_failure);
+        sink.dead_letters = placeholders.zip(failures).collect();
     }
     subscription
+}
+
+fn redact_failure(failure: &Failure) -> Failure {
+    Failure {
+        since: failure.since,
+        reason: "the reason requires a higher clearance".to_owned(),
+        withdrawal: None,
+    }
 }
 
 pub(crate) async fn test(call: Call, TestSink { name }: TestSink) -> Handled<TestPages> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vatra_api_types::{Diagnosis, ServiceError};
+use vatra_api_types::{Diagnosis, NamedSubscription, ServiceError};
 use vatra_config::keys::Purpose;
 use vatra_config::{NodeConfig, NotAdmitted};
 use vatra_projection::entry_codec::unpack_header;
@@ -35,17 +35,25 @@ impl Admin {
         let failure = match self.context.health().check_failure() {
             Some(failure) => failure,
             None => match self.run_all_checks(caller).await {
-                Ok(diagnosis) => return Ok(self.with_budgets(diagnosis, caller)),
+                Ok(diagnosis) => return Ok(diagnosis),
                 Err(error) => health::failed_check(&self.driver.disk, &error.detail),
             },
         };
 
-        let diagnosis = self.outdated_report(failure)?.diagnosis;
-        Ok(self.with_budgets(diagnosis, caller))
+        let report = self.outdated_report(failure)?;
+        Ok(self.diagnosis_for(caller, report.diagnosis, &report.subscriptions))
     }
 
-    /// Adds the findings about the blocklist budgets at the clearance of `caller`. Does not block.
-    pub(super) fn with_budgets(&self, diagnosis: Diagnosis, caller: &Caller) -> Diagnosis {
+    /// Adapts the findings about `subscriptions` to `caller`, and adds those about the blocklist budgets at its
+    /// clearance. Does not block.
+    pub(super) fn diagnosis_for(
+        &self,
+        caller: &Caller,
+        mut diagnosis: Diagnosis,
+        subscriptions: &[NamedSubscription],
+    ) -> Diagnosis {
+        health::adapt_to_caller(&mut diagnosis.findings, subscriptions, caller);
+
         let BudgetReport {
             excess,
             is_outdated,
@@ -59,7 +67,7 @@ impl Admin {
         let reader = self.catalog.reader(caller);
         let is_restricted = caller.role().is_restricted();
 
-        reader
+        let (diagnosis, subscriptions) = reader
             .read_unaudited(move |records| {
                 let member = admin.context.member;
                 let config = admin.context.config();
@@ -111,9 +119,11 @@ impl Admin {
                     Err(error) => facts.unapplied = Err(format!("{error:#}")),
                 }
 
-                Ok(health::diagnose(&facts))
+                let diagnosis = health::diagnose(&facts);
+                Ok((diagnosis, facts.subscriptions))
             })
-            .await
+            .await?;
+        Ok(self.diagnosis_for(caller, diagnosis, &subscriptions))
     }
 
     /// Collects the facts that are available without scanning the store or the disk.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use vatra_api_types::{
-    Diagnosis, Finding, FindingCode, ServiceError, ServiceErrorKind, Status, StoreState,
+    Diagnosis, Finding, FindingCode, NamedSubscription, ServiceError, ServiceErrorKind, Status,
+    StoreState,
 };
 use vatra_runtime::clock::wall;
 
@@ -23,6 +24,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Report {
     pub(super) status: Status,
     pub(super) diagnosis: Diagnosis,
+    /// The consumers as the check saw them. They have the details that the diagnosis omits.
+    pub(super) subscriptions: Vec<NamedSubscription>,
 }
 
 /// Whether a node can serve its clients.

@@ -12,7 +12,6 @@ use vatra_api_types::{
 use vatra_projection::suppression::WHOLE_ENTRY;
 use vatra_replica::ReplicaStatus;
 use vatra_runtime::caller::Caller;
-use vatra_schema::enums::Tlp;
 use vatra_schema::view::Digest;
 use vatra_store::{FORMAT_VERSION, Health};
 
@@ -37,8 +36,9 @@ impl Admin {
         let Report {
             mut status,
             diagnosis,
+            subscriptions,
         } = self.report().await?;
-        let diagnosis = self.with_budgets(diagnosis, caller);
+        let diagnosis = self.diagnosis_for(caller, diagnosis, &subscriptions);
         status.healthy = diagnosis.healthy;
         status.issues = diagnosis.issues();
 
@@ -52,7 +52,7 @@ impl Admin {
             .map(|it| (it.origin, it.withheld))
             .collect();
 
-        if !caller.is_cleared_for(Tlp::Red) || caller.role().is_restricted() {
+        if !caller.may_read_every_record() {
             let counts = self
                 .catalog
                 .reader(caller)
@@ -60,7 +60,6 @@ impl Admin {
                 .await?;
             status.alerts = counts.alerts;
             status.contacts = counts.contacts;
-            health::conceal_late_consumers(&mut status.issues);
         }
 
         Ok(status)
@@ -84,7 +83,8 @@ impl Admin {
             .collect();
 
         self.subscriptions.measure_delays(&self.logs);
-        let diagnosis = health::diagnose(&self.facts(replica, health, incarnations));
+        let facts = self.facts(replica, health, incarnations);
+        let diagnosis = health::diagnose(&facts);
 
         let status = Status {
             node: replica.node,
@@ -121,7 +121,11 @@ impl Admin {
             issues: diagnosis.clone().issues(),
             frontier: frontier_status(replica),
         };
-        Report { status, diagnosis }
+        Report {
+            status,
+            diagnosis,
+            subscriptions: facts.subscriptions,
+        }
     }
 
     fn store_status(&self, health: &Health) -> StoreStatus {

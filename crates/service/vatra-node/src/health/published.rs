@@ -158,7 +158,7 @@ pub(crate) fn failed_check(disk: &DiskWait, error: &str) -> Finding {
     finding(Critical, Code::HealthUnknown, message, remedy)
 }
 
-fn is_same(one: &Finding, other: &Finding) -> bool {
+pub(super) fn is_same(one: &Finding, other: &Finding) -> bool {
     one.code == other.code && one.subject == other.subject
 }
 

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
-use vatra_api_types::{Failure, Finding, Issue, NamedSubscription, SinkKind, SinkStatus};
+use vatra_api_types::{Failure, Finding, NamedSubscription, SinkKind, SinkStatus};
 use vatra_config::layout::SITE_STATE_FILE;
 use vatra_protocol::WallMs;
+use vatra_runtime::caller::Caller;
 
+use super::published::is_same;
 use super::{Code, Facts, FindingExt, Findings, finding};
 use crate::sink_trust::UNREADABLE;
 
@@ -38,6 +40,27 @@ impl DeliveryDelay {
     }
 }
 
+/// How much a finding says about a sink.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    /// Only its name and state.
+    Public,
+    /// Also its receiver, and the reason why it fails.
+    Full,
+}
+
+/// Adapts the `findings` that were derived from `subscriptions` to what `caller` may know about those consumers.
+pub(crate) fn adapt_to_caller(
+    findings: &mut [Finding],
+    subscriptions: &[NamedSubscription],
+    caller: &Caller,
+) {
+    add_sink_details(findings, subscriptions, caller);
+    if !caller.may_read_every_record() {
+        conceal_late_consumers(findings);
+    }
+}
+
 pub(super) fn check_delays(delays: &[DeliveryDelay], findings: &mut Findings) {
     for delay in delays.iter().filter(|it| it.is_late()) {
         let name = &delay.name;
@@ -64,14 +87,17 @@ pub(super) fn check_delays(delays: &[DeliveryDelay], findings: &mut Findings) {
     }
 }
 
-/// Removes the names of late consumers from `issues`, for a caller that may not read every record. A name would reveal
-/// that a restricted alert has matched that consumer's filter.
-pub(crate) fn conceal_late_consumers(issues: &mut [Issue]) {
-    for issue in issues {
-        if issue.code == Code::DeliveryLate {
-            "an urgent event is late for a sink, a pager or a subscription; `vatra doctor` names it"
-                .clone_into(&mut issue.message);
-        }
+/// Removes the names and kinds of late consumers from `findings`. They would reveal that a restricted alert has matched
+/// that consumer's filter.
+fn conceal_late_consumers(findings: &mut [Finding]) {
+    let message = "an urgent event is late for a sink, a pager or a subscription";
+    let remedy = "to see which, run `vatra doctor` as an operator who is cleared for TLP:RED";
+
+    for late in findings
+        .iter_mut()
+        .filter(|it| it.code == Code::DeliveryLate)
+    {
+        *late = finding(late.severity, Code::DeliveryLate, message, remedy);
     }
 }
 
@@ -97,22 +123,11 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
     }
 }
 
+/// Adds findings that anybody may read, because they also become attention items and pages.
 pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings) {
     for subscription in subscriptions {
         let name = &subscription.name;
-        let stopped = match (&subscription.paused, &subscription.sink) {
-            // This has its own finding, and cannot be resumed.
-            (Some(reason), _) if reason == UNREADABLE => None,
-            (Some(reason), _) => Some(paused_finding(subscription, reason)),
-            (None, Some(sink)) => failing_finding(name, sink),
-            (None, None) => None,
-        };
-        if let Some(mut stopped) = stopped {
-            // Nothing else wakes anybody while a pager is stopped.
-            if subscription.sink.as_ref().is_some_and(|sink| sink.pager) {
-                stopped.code = Code::PagerStopped;
-                stopped.severity = Critical;
-            }
+        if let Some(stopped) = stopped_finding(subscription, Detail::Public) {
             findings.add(stopped);
         }
 
@@ -136,15 +151,52 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
     }
 }
 
-fn paused_finding(subscription: &NamedSubscription, reason: &str) -> Finding {
+/// Adds receivers and reasons to the `findings` about those of `subscriptions` that `caller` may inspect.
+fn add_sink_details(
+    findings: &mut [Finding],
+    subscriptions: &[NamedSubscription],
+    caller: &Caller,
+) {
+    for subscription in subscriptions {
+        if let Some(sink) = &subscription.sink
+            && caller.may_inspect_sink(sink.tlp)
+            && let Some(full) = stopped_finding(subscription, Detail::Full)
+            && let Some(public) = findings.iter_mut().find(|it| is_same(it, &full))
+        {
+            *public = full;
+        }
+    }
+}
+
+fn stopped_finding(subscription: &NamedSubscription, detail: Detail) -> Option<Finding> {
+    let mut stopped = match (&subscription.paused, &subscription.sink) {
+        // This has its own finding, and cannot be resumed.
+        (Some(reason), _) if reason == UNREADABLE => return None,
+        (Some(reason), _) => paused_finding(subscription, reason, detail),
+        (None, Some(sink)) => failing_finding(&subscription.name, sink, detail)?,
+        (None, None) => return None,
+    };
+
+    // Nothing else wakes anybody while a pager is stopped.
+    if subscription.sink.as_ref().is_some_and(|sink| sink.pager) {
+        stopped.code = Code::PagerStopped;
+        stopped.severity = Critical;
+    }
+    Some(stopped)
+}
+
+fn paused_finding(subscription: &NamedSubscription, reason: &str, detail: Detail) -> Finding {
     let name = &subscription.name;
     match &subscription.sink {
         Some(sink) if sink.needs_approval => {
-            let message = format!(
-                "sink {name}, which delivers TLP:{} to {}, is paused: {reason}",
-                sink.tlp.as_str().to_uppercase(),
-                sink.receiver
-            );
+            let message = match detail {
+                Detail::Public => format!("sink {name} is paused: {reason}"),
+                Detail::Full => format!(
+                    "sink {name}, which delivers TLP:{} to {}, is paused: {reason}",
+                    sink.tlp.as_str().to_uppercase(),
+                    sink.receiver
+                ),
+            };
             let remedy = format!(
                 "after a theft, add it again with `vatra sink add --replace`, because its path may have changed; if you do not \
                  recognise it, run `vatra sink remove {name}`; otherwise approve it as an administrator with"
@@ -158,10 +210,19 @@ fn paused_finding(subscription: &NamedSubscription, reason: &str) -> Finding {
     }
 }
 
-fn failing_finding(name: &str, sink: &SinkStatus) -> Option<Finding> {
+fn failing_finding(name: &str, sink: &SinkStatus, detail: Detail) -> Option<Finding> {
     let Failure { reason, since, .. } = sink.failing.as_ref()?;
+    let message = if detail == Detail::Public {
+        format!("sink {name} cannot deliver; an operator with its clearance can see the reason")
+    } else if !sink.undeliverable {
+        format!("sink {name} cannot deliver to {}: {reason}", sink.receiver)
+    } else if sink.audit {
+        format!("this node cannot forward its audit log to sink {name}: {reason}")
+    } else {
+        format!("no reachable node can deliver sink {name}; on this node, {reason}")
+    };
+
     if !sink.undeliverable {
-        let message = format!("sink {name} cannot deliver to {}: {reason}", sink.receiver);
         let remedy = if sink.kind == SinkKind::Email {
             "fix the relay or the mailbox; mail waits unless it is reported as dropped. To retry immediately, run"
         } else {
@@ -171,11 +232,6 @@ fn failing_finding(name: &str, sink: &SinkStatus) -> Option<Finding> {
         return Some(warning.since(Some(*since)));
     }
 
-    let message = if sink.audit {
-        format!("this node cannot forward its audit log to sink {name}: {reason}")
-    } else {
-        format!("no reachable node can deliver sink {name}; on this node, {reason}")
-    };
     let remedy = "start a node that can deliver it, correct the cause, or add the sink again with `vatra sink add \
          --replace`; no events are lost";
     Some(finding(Warning, Code::SinkUndeliverable, message, remedy).about(name))

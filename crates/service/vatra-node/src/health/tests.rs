@@ -1232,3 +1232,29 @@ fn sink_that_does_not_deliver_is_reported_and_critical_if_it_pages() {
         check(|facts| facts.subscriptions.push(sink), &[expected]);
     }
 }
+
+#[test]
+fn findings_name_neither_receiver_nor_reason_of_a_stopped_sink() {
+    for (paused, is_undeliverable, is_audit) in [
+        (None, false, false),
+        (None, true, false),
+        (None, true, true),
+        (Some("its token was revoked"), false, false),
+    ] {
+        let json = serde_json::json!({
+            "name": "desk", "filter": [], "cursor": "", "at": ago(0), "paused": paused,
+            "sink": {
+                "kind": "webhook", "receiver": "secret.example", "tlp": "clear", "audit": is_audit, "sealed": false,
+                "created_by": {"node": "ua-1", "token": "admin"},
+                "needs_approval": paused.is_some(), "undeliverable": is_undeliverable,
+                "failing": {"since": ago(0), "reason": "secret"}, "dead_letters": {},
+            },
+        });
+        let sink = serde_json::from_value(json).unwrap();
+
+        let mut findings = Findings::default();
+        sinks::check(&[sink], &mut findings);
+        assert_eq!(findings.0.len(), 1);
+        assert!(!format!("{findings:?}").contains("secret"), "{findings:?}");
+    }
+}

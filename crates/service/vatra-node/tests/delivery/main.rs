@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "this whole crate is a test")]
 
 mod checks;
+mod disclosure;
 mod evidence;
 mod federation;
 mod receivers;
