@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use serde_json::Value;
 use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_core::StreamPoint;
 use vatra_protocol::WallMs;
@@ -19,7 +20,7 @@ use vatra_stream::{
 use super::Subscriptions;
 use super::connectors::{Update, not_found_error, successor};
 use super::handover::{Handover, start_beyond};
-use crate::sink_trust::{Kind, Settings, UNREADABLE, decode_progress, source_name};
+use crate::sink_trust::{Kind, Settings, SinkSummary, UNREADABLE, decode_progress, source_name};
 
 /// Time for which a sibling may have received nothing before its link was found to be down, in milliseconds.
 const LINK_SILENCE_MS: u64 = 10_000;
@@ -148,6 +149,14 @@ impl Subscriptions {
             if !is_report_readable(&new.report) {
                 new.report.clear();
             }
+
+            // The label decides who may read the reasons, so a lower one would disclose those of the old sink.
+            let old_label = known.and_then(SinkSummary::of).map(|sink| sink.tlp);
+            let new_label = request.sink.as_ref().map(|sink| sink.tlp);
+            if new_label < old_label {
+                remove_reasons(&mut new.report);
+            }
+
             if known.is_none() {
                 Handover::starting_at(start.expired_to).save_in(&mut new);
             }
@@ -818,6 +827,27 @@ fn is_report_readable(report: &str) -> bool {
 /// Returns the report of a sink. Only use it to change a sink that [`is_readable`].
 pub(super) fn report(subscription: &Subscription) -> Report {
     decode_progress(&subscription.report).unwrap_or_default()
+}
+
+/// Replaces the reason of each failure in the report of a sink or a pager, and keeps everything else.
+fn remove_reasons(report: &mut String) {
+    let Ok(Value::Object(mut members)) = serde_json::from_str(report) else {
+        return;
+    };
+
+    for (name, member) in &mut members {
+        let failures = match (name.as_str(), member) {
+            ("failing" | "parked" | "dropped", failure) => vec![failure],
+            ("dead_letters", Value::Object(letters)) => letters.values_mut().collect(),
+            _ => continue,
+        };
+        for reason in failures.into_iter().filter_map(|it| it.get_mut("reason")) {
+            // A longer text could take the report beyond its size limit.
+            *reason = "withheld".into();
+        }
+    }
+
+    *report = Value::Object(members).to_string();
 }
 
 fn unreadable_error(name: &str) -> ServiceError {

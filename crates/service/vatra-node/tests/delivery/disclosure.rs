@@ -7,7 +7,7 @@ use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
 
 use crate::federation::{Federation, admin};
-use crate::receivers::{ABSENT, Behaviour, Kind, Receiver};
+use crate::receivers::{ABSENT, Behaviour, DESK, Kind, Receiver};
 use crate::{advance, in_paused_time};
 
 /// Returns the settings of a TLP:AMBER sink whose relay rejects `mailboxes`.
@@ -90,6 +90,42 @@ fn only_readers_of_every_record_learn_which_consumer_is_late() {
             for report in reports(&federation, role, clearance).await {
                 assert!(report.contains("delivery-late"), "{report}");
                 assert_eq!(report.contains("nuclear"), may_know, "{role}: {report}");
+            }
+        }
+    });
+}
+
+#[test]
+fn lowering_the_label_of_a_sink_keeps_its_failures_without_their_reasons() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let sinks = [
+            ("dropping", rejecting_sink(&[ABSENT]).await),
+            ("rejecting", rejecting_sink(&[ABSENT, DESK]).await),
+        ];
+        for (name, config) in &sinks {
+            federation.subscribe(name, json!({"sink": config})).await;
+        }
+        let alerts = federation.publish(1, json!({})).await;
+        advance(10).await;
+
+        for (label, has_reasons) in [("amber", true), ("green", false)] {
+            for (name, mut config) in sinks.clone() {
+                config["tlp"] = json!(label);
+                federation
+                    .subscribe(name, json!({"sink": config, "replace": true}))
+                    .await;
+            }
+            advance(5).await;
+
+            let listed = federation.node(0).subscriptions().list();
+            let dropping = listed[0].sink.clone().unwrap();
+            let rejecting = listed[1].sink.clone().unwrap();
+            for failure in [
+                &dropping.failing.unwrap(),
+                &rejecting.dead_letters[&alerts[0]],
+            ] {
+                assert_eq!(failure.reason.contains("550"), has_reasons, "{failure:?}");
             }
         }
     });
