@@ -21,6 +21,29 @@ fn cancellation_of_a_routine_alert_is_flash() {
 }
 
 #[test]
+fn edit_is_flash_if_the_alert_is_urgent_before_or_after_it() {
+    let mut fixture = Fixture::new();
+    let record = fixture.write(draft("one")).unwrap().record;
+
+    // Each patch asks for a low class, as a source does. It would otherwise be flash because of the severity alone.
+    for (field, value, expected) in [
+        ("title", "two", Class::Routine),
+        ("severity", "severe", Class::Flash),
+        ("title", "three", Class::Flash),
+        ("urgency", "past", Class::Flash),
+        ("title", "four", Class::Routine),
+        ("urgency", "immediate", Class::Flash),
+        ("status", "resolved", Class::Flash),
+    ] {
+        let json = format!(r#"{{"class":"routine","{field}":"{value}"}}"#);
+        let patch = Box::new(AlertPatch::from_json(json.as_bytes()).unwrap());
+
+        let entry = entry_of(&mut fixture, LocalOp::PatchAlert { record, patch });
+        assert_eq!(entry.header().class, expected, "{json}");
+    }
+}
+
+#[test]
 fn escalation_expedites_the_entry_that_it_depends_on() {
     let mut fixture = Fixture::new();
     let created = fixture.write(draft("one")).unwrap();

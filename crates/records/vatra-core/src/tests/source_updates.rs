@@ -52,6 +52,13 @@ fn version(day: u64, values: &Values) -> LocalOp {
     }
 }
 
+fn options_of(version: &mut LocalOp) -> &mut UpsertOptions {
+    let LocalOp::Upsert { options, .. } = version else {
+        unreachable!("a version is an upsert");
+    };
+    options
+}
+
 impl Fixture {
     fn apply(&mut self, op: LocalOp) -> WriteResult {
         self.write(op).expect("write succeeds")
@@ -138,6 +145,31 @@ fn repeated_version_repairs_indicators_but_an_older_one_does_not() {
     assert!(!fixture.apply(version(0, &values(0..400))).changed);
     assert!(fixture.apply(current).changed);
     assert_eq!(fixture.values(record), values(200..600));
+}
+
+#[test]
+fn partial_version_removes_nothing_from_a_large_alert() {
+    let mut fixture = Fixture::new();
+    let record = fixture.apply(version(0, &values(0..400))).record;
+
+    let mut partial = version(1, &values(390..410));
+    options_of(&mut partial).is_partial = true;
+    fixture.apply(partial);
+
+    assert_eq!(fixture.values(record), values(0..410));
+}
+
+#[test]
+fn refresh_does_not_outdate_a_version_that_waits_for_review() {
+    let mut fixture = Fixture::new();
+    let record = fixture.apply(version(0, &values(0..1))).record;
+
+    let mut refresh = version(2, &values(0..1));
+    options_of(&mut refresh).refresh_before = Some(fixture.now().wall.plus(1));
+    assert!(fixture.apply(refresh).changed);
+
+    fixture.apply(version(1, &values(0..2)));
+    assert_eq!(fixture.values(record), values(0..2));
 }
 
 #[test]
