@@ -561,8 +561,8 @@ fn retraction_updates_digest_when_document_is_corrupt() {
     assert_eq!(other.visible_state().1, 0);
 }
 
-#[test]
-fn unreadable_record_is_not_listed_with_the_label_of_a_retracted_change() {
+/// Returns an alert that was raised to TLP:GREEN. Its latest event retracts a response from when it was TLP:CLEAR.
+fn raised_alert_with_retraction() -> (ProjectorFixture, RecordId) {
     let mut fixture = ProjectorFixture::new();
     let mut alert = create(1);
     alert.ops.truncate(3);
@@ -582,6 +582,31 @@ fn unreadable_record_is_not_listed_with_the_label_of_a_retracted_change() {
         ),
     );
     fixture.ingest_charter(&revoking_charter(LT, None));
+
+    (fixture, record)
+}
+
+#[test]
+fn rebuilt_record_is_not_listed_with_the_label_of_a_retracted_change() {
+    let (mut fixture, record) = raised_alert_with_retraction();
+
+    // As after a rekey, the document remains, but the record must be rebuilt from its changes.
+    let views = &fixture.projector.views;
+    let snapshot = views.reader.snapshot().unwrap();
+    let mut commit = Commit::default();
+    views
+        .delete_segments(&snapshot, &mut commit, record)
+        .unwrap();
+    drop(snapshot);
+    fixture.store.commit(&commit).unwrap();
+
+    let listing = Listing::load(&fixture.projector.views).unwrap();
+    assert_eq!(listing.get(record).unwrap().summary.tlp.as_str(), "green");
+}
+
+#[test]
+fn unreadable_record_is_not_listed_with_the_label_of_a_retracted_change() {
+    let (mut fixture, record) = raised_alert_with_retraction();
 
     let damage = Commit {
         documents: vec![(record, b"short".to_vec())],
