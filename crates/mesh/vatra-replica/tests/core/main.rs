@@ -25,4 +25,5 @@ mod revocation;
 mod signed_additions;
 mod status;
 mod trust;
+mod uplinks;
 mod urgency;

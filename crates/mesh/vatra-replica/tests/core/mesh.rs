@@ -9,8 +9,10 @@ use vatra_replica::{Effect, Input};
 use crate::support::*;
 
 /// A set of nodes with lossless, in-order message delivery.
-struct Mesh {
-    nodes: Vec<Node>,
+pub(crate) struct Mesh {
+    pub(crate) nodes: Vec<Node>,
+    /// The nodes that gossip as usual, but pass on neither entries nor charters.
+    pub(crate) withholding: BTreeSet<u8>,
     in_flight: VecDeque<(u8, Input)>,
     copies: BTreeMap<u8, u64>,
     fetched: u64,
@@ -19,8 +21,13 @@ struct Mesh {
 impl Mesh {
     fn new(count: u8, links: &[(u8, u8)]) -> Mesh {
         let nodes = (0..count).map(Node::new).collect();
+        Mesh::with_nodes(nodes, links)
+    }
+
+    pub(crate) fn with_nodes(nodes: Vec<Node>, links: &[(u8, u8)]) -> Mesh {
         let mut mesh = Mesh {
             nodes,
+            withholding: BTreeSet::new(),
             in_flight: VecDeque::new(),
             copies: BTreeMap::new(),
             fetched: 0,
@@ -41,7 +48,7 @@ impl Mesh {
         mesh
     }
 
-    fn feed(&mut self, index: u8, input: Input) {
+    pub(crate) fn feed(&mut self, index: u8, input: Input) {
         let effects = self.nodes[usize::from(index)].act([input]);
         self.perform(index, effects);
     }
@@ -54,6 +61,12 @@ impl Mesh {
         };
         for effect in effects {
             match effect {
+                Effect::Push { .. }
+                | Effect::Serve { .. }
+                | Effect::Send {
+                    message: Message::Charter { .. } | Message::CharterPart(_),
+                    ..
+                } if self.withholding.contains(&index) => {}
                 Effect::Send {
                     peer,
                     message: Message::Beacon(signed),
@@ -92,7 +105,8 @@ impl Mesh {
                     let to = number(peer);
                     let stored = self.nodes[usize::from(index)]
                         .entries
-                        .range((want.log, want.from)..(want.log, want.to));
+                        .range((want.log, want.from)..(want.log, want.to))
+                        .filter(|(_, entry)| want.classes.include(entry.header().class));
                     let ids: Vec<_> = stored.map(|(id, _)| *id).collect();
                     *self.copies.entry(to).or_insert(0) += ids.len() as u64;
                     self.fetched += ids.len() as u64;
@@ -130,7 +144,12 @@ impl Mesh {
 
     /// Delivers all messages and advances time by four seconds, which is enough for the mesh to become idle.
     fn settle(&mut self) {
-        for _ in 0..40 {
+        self.run_for(4_000);
+    }
+
+    /// Delivers all messages while time advances by `ms` milliseconds, in steps of 100.
+    pub(crate) fn run_for(&mut self, ms: u64) {
+        for _ in 0..ms / 100 {
             while let Some((to, input)) = self.in_flight.pop_front() {
                 self.feed(to, input);
             }
