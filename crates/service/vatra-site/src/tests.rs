@@ -11,10 +11,11 @@ use vatra_protocol::wire::SITE_BYTES_MAX;
 use vatra_protocol::{Incarnation, NodeKey, RecordId, WallMs};
 
 use crate::log_store::PersistentState;
+use crate::messages::{Packet, Response};
 use crate::{
     Command, Confirmation, Deliverer, Host, NoMajority, Outcome, QuarantineRule, QuarantinedOrigin,
     REVOKED_PEOPLE_MAX, REVOKED_TOKENS_MAX, Revocations, Row, RowChange, SavedLedger, Sibling,
-    Site, StoreHistory, Subscription, TimeBounds, Version,
+    Site, SiteState, StoreHistory, Subscription, TimeBounds, Version, format,
 };
 
 const NOW: WallMs = WallMs(1_800_000_000_000);
@@ -40,6 +41,8 @@ struct World {
     extra_latency: Mutex<Duration>,
     /// A node that receives the messages which contain [`NEWER`] in the next site format.
     outdated: Mutex<Option<NodeKey>>,
+    /// What the leader adds to its response to each command.
+    forged_excerpt: Mutex<Option<SiteState>>,
 }
 
 struct TestHost {
@@ -145,10 +148,22 @@ impl Host for TestHost {
         self.world.revoked.lock().contains(node)
     }
 
-    fn send(&self, node: NodeKey, bytes: Vec<u8>) -> bool {
+    fn send(&self, node: NodeKey, mut bytes: Vec<u8>) -> bool {
         assert!(bytes.len() <= SITE_BYTES_MAX, "the message is too large");
         if !self.world.is_linked(&self.me, &node) {
             return false;
+        }
+
+        if let Some(forged) = &*self.world.forged_excerpt.lock() {
+            let mut packet = format::decode(&bytes, "a site message").unwrap();
+            if let Packet::Response {
+                response: Response::Done(_, excerpt),
+                ..
+            } = &mut packet
+            {
+                excerpt.merge(forged);
+            }
+            bytes = format::encode(&packet);
         }
 
         let world = self.world.clone();
@@ -1197,4 +1212,80 @@ async fn quarantined_node_changes_no_rule_as_follower_or_as_leader() {
             .await;
         wait_until("the release has spread", || origins(&sites[1].1).is_empty()).await;
     }
+}
+
+/// Starts three nodes, and puts the first, which leads, into quarantine. Also returns a state that would release it.
+async fn start_with_quarantined_leader(world: &Arc<World>) -> ([Arc<Site>; 3], SiteState) {
+    let sites = start_three(world).await;
+    assert_eq!(sites[0].status().leader, Some(key(1)));
+
+    let origin = QuarantinedOrigin::Node(key(1));
+    let active = QuarantineRule {
+        is_active: true,
+        ..QuarantineRule::default()
+    };
+    sites[1].set_quarantine_rule(origin, active).await;
+    wait_until("the rule has spread", || {
+        sites.iter().all(|site| has_quarantine(site))
+    })
+    .await;
+
+    let inactive = QuarantineRule {
+        generation: sites[1].read(|state| state.quarantine[&origin].generation + 1),
+        ..QuarantineRule::default()
+    };
+    let mut release = SiteState::default();
+    release.quarantine.insert(origin, inactive);
+    (sites, release)
+}
+
+fn has_quarantine(site: &Site) -> bool {
+    site.read(|state| !state.quarantined().is_empty())
+}
+
+#[tokio::test(start_paused = true)]
+async fn quarantined_leader_cannot_release_itself_with_a_snapshot() {
+    let world = Arc::<World>::default();
+    let ([leader, _two, three], release) = start_with_quarantined_leader(&world).await;
+    let has_secret = |number| {
+        let rows = world.back_up(number);
+        rows.values()
+            .any(|bytes| bytes.windows(6).any(|window| window == b"MARKER"))
+    };
+
+    set_sink(&leader, "siem", Some("MARKER")).await;
+    wait_until("the follower has the secret", || has_secret(3)).await;
+    world.partitioned.lock().insert(key(3));
+    commit(&leader, &Command::Merge(Box::new(release))).await;
+
+    // The removal of a secret purges the log, so the follower can catch up only from a snapshot.
+    set_sink(&leader, "siem", None).await;
+    wait_until("the leader has purged its log", || !has_secret(1)).await;
+    world.partitioned.lock().clear();
+    wait_until("the snapshot is installed", || !has_secret(3)).await;
+
+    assert!(has_quarantine(&three));
+}
+
+#[tokio::test(start_paused = true)]
+async fn quarantined_leader_cannot_release_itself_with_a_response() {
+    let world = Arc::<World>::default();
+    let ([_leader, two, _three], release) = start_with_quarantined_leader(&world).await;
+
+    *world.forged_excerpt.lock() = Some(release);
+    commit(&two, &claim(1, "olena")).await;
+    assert!(has_quarantine(&two));
+}
+
+#[tokio::test(start_paused = true)]
+async fn quarantined_node_cannot_release_itself_with_a_policy_for_relays() {
+    let world = Arc::<World>::default();
+    let ([_leader, two, _three], release) = start_with_quarantined_leader(&world).await;
+    let policy = format::encode(&Packet::Policy(Box::new(release)));
+
+    two.receive_policy(key(1), &policy).unwrap();
+    assert!(has_quarantine(&two));
+
+    two.receive_policy(key(3), &policy).unwrap();
+    assert!(!has_quarantine(&two));
 }
