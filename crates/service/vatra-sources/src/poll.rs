@@ -466,3 +466,6 @@ fn check_settings(config: &SourceConfig) -> Result<(), FieldError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;
