@@ -309,4 +309,16 @@ mod tests {
             parse("[::1]:1 1.0.0.1:1 [::2]:1 1.0.0.2:1 1.0.0.3:1")
         );
     }
+
+    #[test]
+    fn syslog_does_not_resume_tls_sessions() {
+        let config =
+            serde_json::json!({"kind": "syslog", "url": "tls://a.example", "tlp": "green"});
+        let config = serde_json::from_value(config).unwrap();
+        let tls = Endpoint::new(&config).unwrap().tls.unwrap();
+
+        // rustls offers no other way to read this setting.
+        let disabled = format!("{:?}", Resumption::disabled());
+        assert_eq!(format!("{:?}", tls.resumption), disabled);
+    }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
+use url::Url;
 
 use crate::config::is_encrypted;
 use crate::connect::{Endpoint, Stream};
@@ -43,17 +44,9 @@ pub(crate) async fn send(
     node: &str,
     messages: &[impl Deref<Target = Envelope>],
 ) -> Result<(), SendError> {
-    // TLS requires octet counting. Many receivers understand only line feeds, which JSON escapes.
-    let frame = |line: String| {
-        if is_encrypted(&endpoint.url) {
-            format!("{} {line}\n", line.len() + 1)
-        } else {
-            line + "\n"
-        }
-    };
     let frames: String = messages
         .iter()
-        .map(|message| frame(line(node, message)))
+        .map(|message| frame(&endpoint.url, &line(node, message)))
         .collect();
 
     let started = Instant::now();
@@ -63,6 +56,16 @@ pub(crate) async fn send(
 
     endpoint.confirm();
     Ok(())
+}
+
+/// Frames one message for the receiver at `url`.
+fn frame(url: &Url, line: &str) -> String {
+    // TLS requires octet counting. Many receivers understand only line feeds, which JSON escapes.
+    if is_encrypted(url) {
+        format!("{} {line}\n", line.len() + 1)
+    } else {
+        format!("{line}\n")
+    }
 }
 
 /// Sends `frames` on a new connection, which then stays open for the time `linger`.
@@ -204,6 +207,14 @@ mod tests {
         ] {
             let event = json!({"type": format!("vatra.{kind}"), "data": data});
             assert_eq!(severity(&Envelope::new(event)), expected, "{kind}");
+        }
+    }
+
+    #[test]
+    fn frame_ends_with_a_line_feed_that_its_octet_count_includes() {
+        for (url, expected) in [("tls://a.example", "3 ї\n"), ("tcp://a.example", "ї\n")] {
+            let url = url.parse().unwrap();
+            assert_eq!(frame(&url, "ї"), expected);
         }
     }
 

@@ -22,8 +22,8 @@ use vatra_schema::enums::{AlertKind, AlertStatus, Severity};
 use vatra_schema::view::Summary;
 use vatra_store::ReadError;
 use vatra_stream::{
-    Doubt, EventBatch, EventProvider, EventType, Filter, Hub, HubConfig, Origin, ResumePoint,
-    Start, StoreId, StoredEvent,
+    Doubt, EventBatch, EventProvider, EventType, Filter, Hub, HubConfig, Origin, Receipts,
+    ResumePoint, Start, StoreId, StoredEvent,
 };
 
 use super::letters::redelivery_delay;
@@ -383,6 +383,39 @@ async fn record_that_is_erased_or_relabelled_during_the_backoff_is_not_sent() {
     }
 }
 
+/// A sibling that has missed the withdrawal must still send the event.
+#[tokio::test]
+async fn withdrawn_event_is_not_done_before_the_events_that_follow_it() {
+    let receipts = Receipts::default();
+    let mut delivery = Delivery::with_hub(2, Report::default(), |hub| {
+        let subscription = hub.subscribe_sink(&Start::Beginning, Filter::default(), Tlp::Green);
+        (subscription.with_receipts(receipts.clone()), None)
+    });
+    let is_done = || receipts.done().is_some_and(|it| it.contains(Position(1)));
+
+    delivery.wait_for(|it| it.report.failing.is_some()).await;
+    delivery.alerts.new_labels.lock().insert(record(1), None);
+    delivery.wait_for(|it| it.position == Position(1)).await;
+    assert!(!is_done());
+
+    delivery.listen(&[]);
+    delivery.wait_for(|it| it.position == Position(2)).await;
+    assert!(is_done());
+}
+
+/// An edit may have to correct the state that a lagging node has sent in between.
+#[test]
+fn only_a_creation_counts_as_a_repetition_for_a_machine() {
+    let config = json!({"kind": "webhook", "url": "http://a.example", "tlp": "green"});
+    let sink = Sink::new(&serde_json::from_value(config).unwrap(), "ua-1").unwrap();
+
+    for (number, has_key) in [(1, true), (FIRST_EDIT, false)] {
+        let encoded = Arc::new(EncodedEvent::new(&event(number), StoreId([7; 16])));
+        let message = sink.message(&encoded).unwrap();
+        assert_eq!(message.key_for_machines().is_some(), has_key);
+    }
+}
+
 #[tokio::test]
 async fn sink_that_is_revoked_during_the_backoff_sends_nothing() {
     let mut delivery = Delivery::in_backoff().await;
@@ -402,6 +435,50 @@ async fn outcome_of_every_attempt_is_reported() {
     let mut delivery = Delivery::with_responses(1, &[503, 403]);
     delivery.wait_for(|it| it.delivered == 1).await;
     assert_eq!(*delivery.outcomes.lock(), [false, false, true]);
+}
+
+#[tokio::test]
+async fn only_a_lost_route_counts_towards_a_handover_in_mid_backlog() {
+    for (status, is_counted) in [(HANG_UP, true), (502, true), (429, false), (403, false)] {
+        // The client repeats a request once if a reused connection fails.
+        let mut delivery = Delivery::with_responses(2, &[200, status, status]);
+        delivery
+            .wait_for(|it| it.report.failing.is_some() || it.delivered == 2)
+            .await;
+
+        let has_failure = delivery.outcomes.lock().contains(&false);
+        assert_eq!(has_failure, is_counted, "status {status}");
+    }
+}
+
+#[tokio::test]
+async fn revoked_sink_retries_no_dead_letter() {
+    let mut delivery = Delivery::start(1, &Start::Now, dead_letters(1..=1));
+    delivery.is_revoked.store(true, Ordering::Relaxed);
+    delivery.listen(&[]);
+
+    // The wait also ends when the sink stops.
+    let delivered = delivery.progress.wait_for(|it| it.delivered > 0);
+    let has_stopped = timeout(DEADLINE, delivered)
+        .await
+        .expect("in time")
+        .is_err();
+    assert!(has_stopped);
+    assert!(delivery.numbers().is_empty());
+}
+
+#[tokio::test]
+async fn dead_letter_whose_label_was_raised_is_not_retried() {
+    let mut delivery = Delivery::start(2, &Start::Now, dead_letters(1..=2));
+    delivery
+        .alerts
+        .new_labels
+        .lock()
+        .insert(record(1), Some(Tlp::Amber));
+    delivery.listen(&[]);
+
+    delivery.wait_for(|it| it.delivered > 0).await;
+    assert_eq!(delivery.numbers(), [2]);
 }
 
 #[tokio::test]
