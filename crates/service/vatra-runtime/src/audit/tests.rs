@@ -149,3 +149,21 @@ fn cursor_crosses_files_and_repeats_lines_after_truncation() {
         [WallMs(2); 3]
     );
 }
+
+#[test]
+fn token_in_place_of_a_name_is_not_written() {
+    let token = format!("Ab{}", "7".repeat(41));
+    let entry = Entry {
+        at: WallMs(1),
+        address: None,
+        event: AuditEvent::done(format!("token {token}"), "revokeToken", vec![token.clone()]),
+    };
+
+    let dir = tempfile::tempdir().unwrap();
+    appender(&dir).append(&[entry], WallMs(1), false).unwrap();
+
+    let file = files(dir.path()).unwrap().remove(0);
+    let text = std::fs::read_to_string(file).unwrap();
+    assert!(text.contains("revokeToken"), "{text}");
+    assert!(!text.contains(&token), "{text}");
+}

@@ -283,3 +283,17 @@ fn full_queue_affects_only_its_actor() {
     assert_eq!(lines[lines.len() - 2], "token other healLinks now");
     assert!(lines[lines.len() - 1].ends_with("(queue full)"));
 }
+
+#[test]
+fn repeated_pages_and_deliveries_are_all_logged() {
+    for action in ["deliver", "openPage", "escalatePage", "closePage"] {
+        let mut fixture = Fixture::new();
+        let repeats = 0..=REPEATS_MAX;
+        for _ in repeats.clone() {
+            fixture.push("sink", action, "done", &["alert"], None);
+        }
+
+        let line = format!("sink {action} alert");
+        assert_eq!(fixture.take(), vec![line; repeats.count()]);
+    }
+}
