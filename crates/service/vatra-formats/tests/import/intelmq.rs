@@ -107,3 +107,23 @@ fn own_values_are_skipped() {
         assert_eq!(items.is_empty(), is_own, "{text}");
     }
 }
+
+#[test]
+fn own_record_hides_no_other_record_of_its_event() {
+    let own = record(&FIELDS[..1], "feed.name", "Vatra");
+    let other = record(&FIELDS[1..2], "feed.name", "Other");
+    let event = event(json!({"Attribute": [], "Object": [own, other]}));
+
+    let indicators = draft(&event, &ImportDefaults::default()).indicators;
+    let values = Vec::from_iter(indicators.iter().filter_map(|it| it.value.as_deref()));
+    assert_eq!(values, ["host.example"]);
+}
+
+#[test]
+fn taxonomy_alone_identifies_a_victim() {
+    let record = record(&FIELDS[..1], "classification.taxonomy", "intrusions");
+    let event = event(json!({"Attribute": [], "Object": [record]}));
+
+    let indicators = draft(&event, &ImportDefaults::default()).indicators;
+    assert_eq!(indicators[0].to_ids, Some(false));
+}

@@ -39,6 +39,13 @@ fn report_for_named_organisations_needs_an_audience() {
 }
 
 #[test]
+fn malformed_list_of_readers_restricts_a_report() {
+    for form in forms(OBJECTS, "granted_refs", json!(id("identity", 2))) {
+        assert!(needs_audience(form));
+    }
+}
+
+#[test]
 fn authorised_members_restrict_a_report_unless_they_include_everyone() {
     let members = |list: Value| json!({"extensions": {OBJECTS: {"authorized_members": list}}});
 
