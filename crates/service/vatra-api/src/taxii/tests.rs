@@ -268,3 +268,85 @@ fn cursor_of_other_store_restarts_and_restricted_alerts_are_omitted() {
     );
     assert_eq!(of_type(&ids, "indicator").len(), 2);
 }
+
+/// An archive during one request.
+#[derive(Default)]
+struct ArchiveInUse {
+    alerts: Alerts,
+    /// The date of a revision that each alert gets between its selection and its loading.
+    revised_at: Option<WallMs>,
+    audited: Vec<(RecordId, Tlp)>,
+}
+
+impl ArchiveInUse {
+    /// Reads one page, and returns the `date_added` of its last object.
+    fn read(&mut self, query: &str) -> Option<String> {
+        let query = parse(query, "alerts");
+        let contents = CollectionKind::Alerts(None);
+        let response = page(
+            self,
+            &Publisher::default(),
+            &contents,
+            &query,
+            Resource::Envelope,
+        )
+        .unwrap();
+
+        let last = response.headers().get("x-taxii-date-added-last")?;
+        Some(last.to_str().unwrap().to_owned())
+    }
+}
+
+impl RecordPages for ArchiveInUse {
+    fn audit(&mut self, record: RecordId, label: Tlp) {
+        self.audited.push((record, label));
+    }
+
+    fn load(
+        &mut self,
+        entry: &ArchiveEntry,
+        render: impl FnOnce(&ExportedRecord),
+    ) -> Result<(), Problem> {
+        (&self.alerts).load(entry, |record| {
+            let mut dates = record.dates.clone();
+            dates.extend(self.revised_at);
+            render(&ExportedRecord {
+                view: record.view.clone(),
+                label: record.label,
+                history: record.history.clone(),
+                dates,
+            });
+        })
+    }
+
+    fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
+        (&self.alerts).select(query)
+    }
+}
+
+#[test]
+fn exactly_the_records_on_a_page_are_audited() {
+    let mut archive = ArchiveInUse {
+        alerts: Alerts::with(&[1, 1, 1]),
+        ..ArchiveInUse::default()
+    };
+    archive.read("limit=2&match[type]=indicator");
+
+    let expected = [1, 2].map(|number| (RecordId([number; 16]), Tlp::Green));
+    assert_eq!(archive.audited, expected);
+}
+
+/// Another alert may have been stored after the selection, and before that revision.
+#[test]
+fn revision_during_a_request_does_not_move_the_cursor_past_the_selection() {
+    let alerts = Alerts::with(&[1]);
+    let (added, _) = alerts.0[0];
+    let mut archive = ArchiveInUse {
+        alerts,
+        revised_at: Some(added.plus(2)),
+        ..ArchiveInUse::default()
+    };
+
+    let unseen = WallUs::new(added.plus(1), 0).to_string();
+    assert!(archive.read("") < Some(unseen));
+}

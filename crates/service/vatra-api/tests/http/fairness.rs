@@ -9,6 +9,7 @@ use vatra_api_types::Role;
 use vatra_api_types::limits::PAGE_BYTES_MAX;
 
 use crate::client::{Client, Exchange, alert};
+use crate::federation::Federation;
 use crate::harness::{Server, TestConfig};
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
@@ -72,6 +73,28 @@ fn incomplete_body_holds_no_request_slot() {
         .collect();
     slow.publish("by the same caller");
     server.admin().publish("by another one");
+}
+
+#[test]
+fn stream_holds_a_large_event_only_within_the_share_of_its_token() {
+    for (memory_max, is_delivered) in [(1 << 20, true), (80 << 10, false)] {
+        let federation = Federation::new();
+        let author = Server::start_lt(&federation, "vilnius");
+        let mut config = with_api(|api| api.memory_max = memory_max);
+        config.peers.push(author.as_peer());
+        let server = Server::start_ua(&federation, &config);
+        let mut stream = server.admin().follow("/api/v1/stream", &[]);
+
+        // Escaping doubles the size of the body.
+        let mut large = alert("Large");
+        large["body"] = "\"".repeat(45_000).into();
+        let response = author.admin().json("POST", "/api/v1/alerts", &large);
+        assert_eq!(response.status, 201, "{}", response.text());
+
+        let mut events = std::iter::from_fn(|| stream.next());
+        let has_alert = events.any(|event| event["data"]["title"] == "Large");
+        assert_eq!(has_alert, is_delivered, "{memory_max} bytes");
+    }
 }
 
 #[test]

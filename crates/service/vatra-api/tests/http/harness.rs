@@ -176,7 +176,7 @@ impl Server {
         }
     }
 
-    fn as_peer(&self) -> PeerConfig {
+    pub(crate) fn as_peer(&self) -> PeerConfig {
         PeerConfig {
             certificate: self.node_config.certificate.clone(),
             address: Some(self.node_config.mesh.listen.into()),
