@@ -43,6 +43,28 @@ fn webhook_records_urgent_events_rejections_and_failures_once() {
 }
 
 #[test]
+fn restricted_alert_is_recorded_as_disclosed_even_if_the_attempt_fails() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let webhook = Receiver::start(Kind::Webhook, Behaviour::default()).await;
+        let mut config = webhook.config();
+        config["tlp"] = "amber".into();
+        federation.subscribe("siem", json!({"sink": config})).await;
+
+        webhook.state().behaviour.is_down = true;
+        let fields = json!({"severity": "minor", "tlp": "amber", "audience": ["UA"]});
+        let alert = federation.publish(1, fields).await[0];
+        advance(5).await;
+
+        let expected = [
+            format!("deliver attempted {alert}"),
+            "sinkFailure started status=502".to_owned(),
+        ];
+        assert_eq!(federation.evidence("siem").await, expected);
+    });
+}
+
+#[test]
 fn site_records_one_failure_and_each_node_one_attempt() {
     in_paused_time(async {
         let federation = Federation::with_site_of(3).await;

@@ -38,6 +38,8 @@ pub(crate) struct Federation {
     cuts: BTreeSet<(usize, usize)>,
     /// The running nodes of the site.
     pub(crate) site: watch::Sender<BTreeMap<usize, NodeHandle>>,
+    /// The setting `mesh.metered` of the nodes that start from now on.
+    pub(crate) is_metered: bool,
     _home: TempDir,
 }
 
@@ -88,6 +90,7 @@ impl Federation {
             links: BTreeMap::new(),
             cuts: BTreeSet::new(),
             site: watch::Sender::default(),
+            is_metered: false,
             _home: home,
         };
         federation.heal().await;
@@ -122,7 +125,8 @@ impl Federation {
     pub(crate) async fn start(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         if machine.running.is_none() {
-            let config = NodeConfig::load(&machine.dir).unwrap();
+            let mut config = NodeConfig::load(&machine.dir).unwrap();
+            config.mesh.is_metered = self.is_metered;
             let key = config.certificate.certificate().key;
             let (endpoint, mesh, events) = MemoryEndpoint::start(key, config.mesh.listen);
             let platform = Platform {
@@ -145,6 +149,17 @@ impl Federation {
             node.stop().await;
         }
         self.update_links();
+    }
+
+    /// Lets `days` pass while all nodes are stopped, which costs no real time.
+    pub(crate) async fn skip_days(&mut self, days: u64) {
+        for index in 0..self.machines.len() {
+            self.stop(index).await;
+        }
+        tokio::time::advance(Duration::from_secs(days * 86_400)).await;
+
+        self.heal().await;
+        advance(5).await;
     }
 
     pub(crate) async fn crash(&mut self, index: usize) {

@@ -1,4 +1,4 @@
-//! Delivery by whole nodes in paused time (ADR 0124).
+//! Delivery, polling and exports by whole nodes in paused time (ADR 0124).
 //!
 //! Only the links between the nodes and the disks of their stores are simulated. Sinks reach their receivers through
 //! loopback sockets.
@@ -8,10 +8,13 @@
 mod checks;
 mod disclosure;
 mod evidence;
+mod exports;
 mod federation;
+mod links;
 mod receivers;
 mod scenarios;
 mod sinks;
+mod sources;
 mod subscribers;
 
 use std::time::Duration;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
 
-/// The text that a selective webhook rejects.
+/// The text that a selective webhook rejects by default.
 pub(crate) const FILTERED: &str = "filtered phrase";
 /// The mailbox that always works, and the one that a selective relay defers.
 pub(crate) const DESK: &str = "desk@cert.example";
@@ -74,6 +74,8 @@ pub(crate) struct State {
     pub(crate) messages: Vec<Message>,
     /// The mailboxes that the relay rejects permanently.
     pub(crate) unknown_mailboxes: Vec<&'static str>,
+    /// The text that the webhook rejects while it is selective.
+    pub(crate) filtered: &'static str,
     paused_until: Instant,
 }
 
@@ -108,6 +110,7 @@ impl Receiver {
             behaviour,
             messages: Vec::new(),
             unknown_mailboxes: Vec::new(),
+            filtered: FILTERED,
             paused_until: Instant::now(),
         };
         let receiver = Receiver {
@@ -173,7 +176,7 @@ impl Receiver {
                 502
             } else if self.is_limiting() {
                 429
-            } else if behaviour.is_selective && body.contains(FILTERED) {
+            } else if behaviour.is_selective && body.contains(self.state().filtered) {
                 403
             } else {
                 self.accept(match self.kind {
@@ -310,7 +313,7 @@ impl Message {
     }
 }
 
-async fn read_until(connection: &mut Connection, end: &str) -> io::Result<String> {
+pub(crate) async fn read_until(connection: &mut Connection, end: &str) -> io::Result<String> {
     let mut text = String::new();
     while !text.ends_with(end) {
         if connection.read_line(&mut text).await? == 0 {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use vatra_api_types::{FindingCode, IfMatch};
 use vatra_node::delivery::SubscriptionAction;
@@ -208,6 +208,84 @@ fn rejected_alerts_block_nothing_and_survive_a_crash() {
 }
 
 #[test]
+fn dead_letter_of_a_sibling_survives_the_end_of_a_split_during_a_backlog() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let webhook = federation.add_sink(Kind::Webhook, SELECTIVE).await;
+        let first = federation.deliverer(Kind::Webhook).unwrap();
+        federation.isolate(first);
+        advance(5).await;
+
+        // The node that is cut off saves more progress than its siblings.
+        let rejected = publish(&federation.node(first), 1, json!({"body": FILTERED})).await;
+        for _ in 0..10 {
+            publish(&federation.node(first), 1, json!({})).await;
+            advance(1).await;
+        }
+
+        // A sibling keeps the sink, and saves its progress before it has reached the rejected alert.
+        webhook.state().behaviour.is_down = true;
+        federation.publish(1, json!({})).await;
+        advance(1).await;
+        federation.heal().await;
+        advance(5).await;
+
+        let second = federation.deliverer(Kind::Webhook).unwrap();
+        assert_ne!(second, first);
+        federation.crash(second).await;
+        webhook.state().behaviour = PROMPT;
+        webhook.expect(30, &rejected, "created").await;
+    });
+}
+
+#[test]
+fn rejected_cancellation_is_retried_although_a_later_response_was_accepted() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let webhook = federation.add_sink(Kind::Webhook, SELECTIVE).await;
+        webhook.state().filtered = "vatra.alert.cancelled";
+        let alerts = federation.publish(1, json!({})).await;
+        webhook.expect(5, &alerts, "created").await;
+
+        let node = federation.author();
+        edit(&node, alerts[0], json!({"status": "cancelled"})).await;
+        advance(5).await;
+        let response = ResponseDraft::from_json(br#"{"acknowledged": {"by": "desk"}}"#).unwrap();
+        federation
+            .node(0)
+            .records()
+            .respond(&admin(), alerts[0], response, IfMatch::default())
+            .await
+            .unwrap();
+        webhook.expect(5, &alerts, "responded").await;
+
+        webhook.state().behaviour = PROMPT;
+        webhook.expect(15, &alerts, "cancelled").await;
+    });
+}
+
+#[test]
+fn rejected_erasure_is_retried_until_it_is_accepted() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let webhook = federation.add_sink(Kind::Webhook, SELECTIVE).await;
+        let alerts = federation.publish(1, json!({})).await;
+        webhook.expect(5, &alerts, "created").await;
+
+        webhook.state().filtered = "vatra.alert";
+        let node = federation.author();
+        node.records()
+            .erase(&admin(), alerts[0], "test".to_owned())
+            .await
+            .unwrap();
+        advance(10).await;
+
+        webhook.state().behaviour = PROMPT;
+        webhook.expect(15, &alerts, "retracted").await;
+    });
+}
+
+#[test]
 fn deferred_mailbox_neither_blocks_nor_repeats_the_mail_of_others() {
     in_paused_time(async {
         let mut federation = Federation::with_site_of(3).await;
@@ -242,6 +320,23 @@ fn expiry_has_its_own_mail_and_restarts_do_not_repeat_it() {
             (mail.inbox().len(), mail.count(DESK), webhook.count(DESK)),
             (4, 4, 4)
         );
+    });
+}
+
+#[test]
+fn thin_event_and_mail_say_that_an_alert_has_expired() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let mail = federation.add_sink(Kind::Mail, PROMPT).await;
+        let webhook = federation.add_sink(Kind::Webhook, PROMPT).await;
+        let fields = json!({"audience": ["UA"], "expires": wall().plus(2_000)});
+        let alerts = federation.publish(1, fields).await;
+
+        mail.expect(10, &alerts, "EXPIRED").await;
+        webhook.expect(10, &alerts, "expired").await;
+        let data = webhook.state().messages.pop().unwrap().data;
+        assert_eq!(data["thin"], true);
+        assert_eq!(data["expired"], true);
     });
 }
 
@@ -480,7 +575,7 @@ fn urgent_record_is_retried_before_other_rejected_ones() {
 }
 
 #[test]
-fn people_learn_that_an_expired_alert_is_active_again() {
+fn people_learn_that_an_expired_alert_is_active_again_and_of_its_next_expiry() {
     in_paused_time(async {
         let federation = Federation::with_site_of(1).await;
         let chat = federation.add_sink(Kind::Chat, PROMPT).await;
@@ -492,10 +587,13 @@ fn people_learn_that_an_expired_alert_is_active_again() {
         edit(
             &federation.author(),
             alerts[0],
-            json!({"expires": wall().plus(60_000)}),
+            json!({"expires": wall().plus(6_000)}),
         )
         .await;
         chat.expect(5, &alerts, "NOW SEVERE").await;
+
+        chat.state().messages.clear();
+        chat.expect(15, &alerts, "EXPIRED").await;
     });
 }
 
@@ -645,6 +743,91 @@ fn members_have_time_to_receive_an_alert_after_an_isolation() {
 
         advance(4).await;
         assert_eq!(opened(), 2, "PL still lacks the alert");
+    });
+}
+
+/// Adds a pager that sends mail according to `policy`.
+async fn add_pager(federation: &Federation, mut policy: Value) -> Receiver {
+    let mail = Receiver::start(Kind::Mail, PROMPT).await;
+    let mut config = mail.config();
+    policy["escalate_seconds"] = 600.into();
+    config["attention"] = policy;
+
+    federation.subscribe("pager", json!({"sink": config})).await;
+    advance(2).await;
+    mail
+}
+
+#[test]
+fn page_reaches_a_mailbox_that_was_briefly_full() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let mail = add_pager(&federation, json!({})).await;
+        mail.state().behaviour = SELECTIVE;
+        federation.publish(1, json!({})).await;
+        advance(3).await;
+
+        mail.state().behaviour = PROMPT;
+        advance(15).await;
+        assert_eq!((mail.count(DESK), mail.count(ABSENT)), (1, 1));
+    });
+}
+
+#[test]
+fn page_goes_only_to_the_mailbox_of_its_duty() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let policy = json!({"recipients": {"primary": DESK, "backup": ABSENT}});
+        let mail = add_pager(&federation, policy).await;
+
+        federation.publish(1, json!({})).await;
+        advance(3).await;
+        assert_eq!((mail.count(DESK), mail.count(ABSENT)), (1, 0));
+    });
+}
+
+#[test]
+fn end_of_an_isolation_delays_no_page_about_a_new_alert() {
+    in_paused_time(async {
+        let mut federation = Federation::with_members(&["UA", "LT", "PL"], 1).await;
+        let mail = add_pager(&federation, json!({})).await;
+        federation.isolate(0);
+        advance(15).await;
+        federation.heal().await;
+        advance(2).await;
+        mail.state().messages.clear();
+
+        federation.publish(1, json!({})).await;
+        advance(2).await;
+        assert_eq!(mail.count(DESK), 1, "the alert of LT pages");
+
+        publish(&federation.node(0), 1, json!({"severity": "extreme"})).await;
+        advance(5).await;
+        assert_eq!(mail.count(DESK), 2, "PL lacks the alert of UA");
+    });
+}
+
+#[test]
+fn end_of_an_isolation_closes_no_page_about_an_unreached_member() {
+    in_paused_time(async {
+        let mut federation = Federation::with_members(&["UA", "LT", "PL"], 1).await;
+        let mail = add_pager(&federation, json!({})).await;
+        publish(&federation.node(0), 1, json!({"severity": "extreme"})).await;
+        within(90, || {
+            ensure!(mail.count(DESK) == 1, "no page about PL");
+            Ok(())
+        })
+        .await;
+
+        // This isolation is too short to have a page of its own.
+        advance(30).await;
+        federation.isolate(0);
+        advance(3).await;
+        federation.heal().await;
+        advance(8).await;
+
+        let inbox = mail.inbox();
+        assert_eq!(inbox.len(), 1, "{inbox:?}");
     });
 }
 
