@@ -11,6 +11,8 @@ use crate::world::{Event, World};
 
 /// Minimum and maximum idle timeout of a connection, in microseconds.
 const IDLE_TIMEOUT_US: (u64, u64) = (2_200_000, 2_800_000);
+/// The same for a link on a metered uplink, which outlasts a drop-out.
+const UPLINK_IDLE_TIMEOUT_US: (u64, u64) = (6_000_000, 6_600_000);
 /// Minimum and maximum delay before a redial, in microseconds.
 const DIAL_US: (u64, u64) = (250_000, 2_000_000);
 /// Time from connection setup to the first round-trip measurement, in microseconds.
@@ -190,7 +192,7 @@ impl World {
         let cost = link.cost.unwrap_or(default_cost);
         link.up[end(node, peer)] = true;
 
-        let timeout_us = self.random_idle_timeout();
+        let timeout_us = self.random_idle_timeout(node, peer);
         let cut_number = self.pipe(peer, node).cut_number;
         if self.pipe(peer, node).is_cut() || !self.nodes[peer].is_running() {
             self.schedule(
@@ -252,7 +254,7 @@ impl World {
 
     /// Schedules the idle timeout by which `node` notices that its link was cut or that `peer` has stopped.
     pub(crate) fn schedule_idle_timeout(&mut self, node: usize, peer: usize) {
-        let timeout_us = self.random_idle_timeout();
+        let timeout_us = self.random_idle_timeout(node, peer);
         let Some(link) = self.link(node, peer) else {
             return;
         };
@@ -270,9 +272,17 @@ impl World {
         );
     }
 
-    fn random_idle_timeout(&mut self) -> u64 {
-        self.network_rng
-            .between(IDLE_TIMEOUT_US.0, IDLE_TIMEOUT_US.1)
+    fn random_idle_timeout(&mut self, node: usize, peer: usize) -> u64 {
+        let key = self.nodes[peer].key();
+        let replica = self.nodes[node].replica();
+        let has_role = replica.is_some_and(|it| it.link_roles().any(|(other, _)| other == key));
+
+        let (min_us, max_us) = if has_role {
+            UPLINK_IDLE_TIMEOUT_US
+        } else {
+            IDLE_TIMEOUT_US
+        };
+        self.network_rng.between(min_us, max_us)
     }
 
     pub(crate) fn on_idle_timeout(

@@ -36,6 +36,10 @@ const TIMEOUT_MARGIN: Duration = Duration::from_millis(400);
 
 /// Minimum liveness timeout on TCP, where one lost segment delays everything by the retransmission timeout.
 const TIMEOUT_MIN_TCP: Duration = Duration::from_secs(6);
+/// Minimum liveness timeout on a metered uplink. A low-orbit terminal or a mobile connection often passes nothing for 3 s.
+const TIMEOUT_MIN_UPLINK: Duration = Duration::from_secs(6);
+/// Interval at which an unanswered probe is repeated there. QUIC backs off so far that it could miss the end of a drop-out.
+const PROBE_REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Time beyond the liveness timeout for which large packets must fail before a link counts as stalled.
 const STALL_MARGIN: Duration = Duration::from_secs(1);
 
@@ -79,7 +83,9 @@ pub(crate) struct LivenessMonitor {
     overdue_after: Duration,
     /// Whether the last packet arrived together with sent data, which it may not have acknowledged.
     awaits_ack: bool,
-    has_probed: bool,
+    /// The silence at the time of the last probe, while that is unanswered.
+    probed_at: Option<Duration>,
+    is_on_uplink: bool,
     is_low_bandwidth: bool,
     timeout_min: Duration,
     timeout: Duration,
@@ -112,7 +118,8 @@ impl LivenessMonitor {
             silence: Duration::ZERO,
             overdue_after: timeout_min,
             awaits_ack: false,
-            has_probed: false,
+            probed_at: None,
+            is_on_uplink: false,
             is_low_bandwidth: false,
             timeout_min,
             timeout: timeout_min,
@@ -138,6 +145,11 @@ impl LivenessMonitor {
         self.mode = mode;
     }
 
+    /// Sets whether the link crosses a metered uplink, whose short drop-outs must not end it.
+    pub(crate) fn set_on_uplink(&mut self, is_on_uplink: bool) {
+        self.is_on_uplink = is_on_uplink;
+    }
+
     /// Records the total number of frames sent on the link. Call it before each check.
     pub(crate) fn record_sent(&mut self, sent_frames: u64) {
         self.has_sent = sent_frames != self.sent_frames;
@@ -154,19 +166,19 @@ impl LivenessMonitor {
         let since_last_packet = self.since_last_packet();
 
         // A packet that arrived after the other link became overdue shows that this one works.
-        if self.has_probed || since_last_packet < overdue_by {
+        if self.has_probed() || since_last_packet < overdue_by {
             return false;
         }
 
         self.silence = self.silence.max(self.probe_after().min(since_last_packet));
         self.rest = since_last_packet - self.silence;
-        self.has_probed = true;
+        self.probed_at = Some(self.silence);
         true
     }
 
     /// Returns whether a probe is unanswered.
     pub(crate) fn has_probed(&self) -> bool {
-        self.has_probed
+        self.probed_at.is_some()
     }
 
     fn probe_after(&self) -> Duration {
@@ -191,9 +203,11 @@ impl LivenessMonitor {
     pub(crate) fn probe_early(&mut self) -> bool {
         let should_probe = self.dialed_by_us
             && !self.is_low_bandwidth
-            && !self.has_probed
+            && !self.has_probed()
             && self.silence >= PROBE_AFTER / 2;
-        self.has_probed |= should_probe;
+        if should_probe {
+            self.probed_at = Some(self.silence);
+        }
         should_probe
     }
 
@@ -215,6 +229,9 @@ impl LivenessMonitor {
         let probe_after = self.probe_after();
         self.overdue_after = probe_after + 2 * rtt + CHECK_INTERVAL;
         self.timeout = self.timeout_min.max(probe_after + 4 * rtt + TIMEOUT_MARGIN);
+        if self.is_on_uplink {
+            self.timeout = self.timeout.max(TIMEOUT_MIN_UPLINK);
+        }
 
         // A stall is checked first, because the small packets that still arrive would end the check below. The margin
         // lets a path that has failed completely be reported as silent instead.
@@ -231,7 +248,7 @@ impl LivenessMonitor {
             self.awaits_ack = self.has_sent;
             self.rest = Duration::ZERO;
             self.silence = Duration::ZERO;
-            self.has_probed = false;
+            self.probed_at = None;
             return LivenessAction::Wait;
         }
 
@@ -250,11 +267,15 @@ impl LivenessMonitor {
         } else {
             probe_after + probe_after / 2
         };
-        if self.has_probed || self.silence < probe_delay {
+        let is_due = match self.probed_at {
+            None => self.silence >= probe_delay,
+            Some(last) => self.is_on_uplink && self.silence >= last + PROBE_REPEAT_INTERVAL,
+        };
+        if !is_due {
             return LivenessAction::Wait;
         }
 
-        self.has_probed = true;
+        self.probed_at = Some(self.silence);
         LivenessAction::Probe
     }
 
@@ -289,7 +310,10 @@ mod tests {
 
     /// Simulates a dead link. Returns the probe times and the timeout, in milliseconds since the last packet.
     fn simulate_dead_link(dialed_by_us: bool, rtt_ms: u32) -> (Vec<u128>, u128) {
-        let mut silence = LivenessMonitor::new(dialed_by_us, Transport::Quic);
+        simulate_silence(LivenessMonitor::new(dialed_by_us, Transport::Quic), rtt_ms)
+    }
+
+    fn simulate_silence(mut silence: LivenessMonitor, rtt_ms: u32) -> (Vec<u128>, u128) {
         let mut at = Duration::ZERO;
         let mut probes = Vec::new();
         assert_eq!(
@@ -318,6 +342,15 @@ mod tests {
         assert_eq!(simulate_dead_link(true, 300), (vec![1_000], 2_600));
         assert_eq!(simulate_dead_link(true, 600), (vec![2_200], 5_000));
         assert_eq!(simulate_dead_link(false, 600), (vec![3_400], 5_000));
+    }
+
+    #[test]
+    fn link_on_an_uplink_is_probed_throughout_a_drop_out() {
+        let mut monitor = LivenessMonitor::new(true, Transport::Quic);
+        monitor.set_on_uplink(true);
+
+        let probes = vec![1_000, 2_000, 3_000, 4_000, 5_000];
+        assert_eq!(simulate_silence(monitor, 50), (probes, 6_000));
     }
 
     #[test]

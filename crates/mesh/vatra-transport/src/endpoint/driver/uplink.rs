@@ -50,6 +50,7 @@ impl Driver {
                 ProbeMode::Normal
             };
             state.liveness.set_mode(mode);
+            state.liveness.set_on_uplink(state.role.is_some());
             state.connection.set_spare(state.is_spare());
         }
 
