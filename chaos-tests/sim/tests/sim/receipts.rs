@@ -296,3 +296,27 @@ fn history_causes_no_receipts_and_delays_none() {
     assert_confirmed(&mut world, 0, &[place], HOP_MS);
     assert_beyond_gap(&world, place);
 }
+
+#[test]
+fn receipt_that_was_lost_with_its_link_is_repeated_on_the_next() {
+    let mut world = satellites(2, Topology::Line);
+    for number in 0..1_000 {
+        publish_bulk(&mut world, number);
+    }
+
+    let (_, (log, seq)) = publish(&mut world, "extreme", false);
+    let has_arrived = |world: &World| crate::operations::stores(world, 1, log, seq.0);
+    world
+        .run_until(HOP_MS, has_arrived)
+        .expect("the alert overtakes the backlog");
+    world.cut(0, 1);
+    world.run_for(10_000);
+    assert!(!is_confirmed(&world, 0, &[(log, seq)]));
+
+    world.heal_all();
+    let is_linked = |world: &World| world.replica(0).link_roles().count() == 1;
+    world
+        .run_until(BATCH_MS, is_linked)
+        .expect("the link returns");
+    assert_confirmed(&mut world, 0, &[(log, seq)], HOP_MS);
+}

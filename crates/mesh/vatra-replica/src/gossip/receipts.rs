@@ -123,6 +123,25 @@ impl Receipts {
         }
     }
 
+    /// Schedules another receipt for the urgent entries of `member` beyond gaps, when a metered link to it has come up.
+    ///
+    /// The first receipt may have been lost with the previous link, and a frontier does not show those entries.
+    pub(crate) fn repeat_for(&mut self, now: Now, member: MemberCode) {
+        let mut is_owed = false;
+        for awaited in self.awaited.values_mut() {
+            if awaited.member == member
+                && matches!(awaited.stage, Stage::Unconfirmed | Stage::Confirmed)
+            {
+                awaited.stage = Stage::Unconfirmed;
+                is_owed = true;
+            }
+        }
+
+        if is_owed {
+            self.schedule(now, member);
+        }
+    }
+
     /// Forgets the oldest entries above [`AWAITED_MAX`], starting with those that need no urgent receipt.
     pub(crate) fn trim(&mut self) {
         let excess = self.awaited.len().saturating_sub(AWAITED_MAX);

@@ -516,19 +516,24 @@ impl Gossiper<'_> {
         self.expedite_receipt(now, me, &receipt.members, &signed, &children.first, effects);
 
         // The peers on the listed links may withhold entries or receipts.
-        let mut spare = Vec::from_iter(self.peers.spare());
+        let spare = Vec::from_iter(self.peers.spare());
         if !pulse.heights.is_empty() {
             for key in &spare {
                 self.peers
                     .queue_gossip(now, key, METERED_MS, |peer| peer.outgoing.pulses.insert(me));
             }
         }
-        spare.retain(|key| {
-            self.trust
-                .member(key)
-                .is_some_and(|it| receipt.members.contains(&it))
-        });
-        self.send_receipt(now, me, &signed, spare, effects);
+
+        // Like a spare link, a new one is not in the tree until the beacons of both ends have crossed.
+        let mut direct = Vec::new();
+        for (key, peer) in self.peers.greeted() {
+            let member = self.trust.member(key);
+            let is_named = member.is_some_and(|it| receipt.members.contains(&it));
+            if is_named && peer.path.cost() == Cost::Metered && !children.first.contains(key) {
+                direct.push(*key);
+            }
+        }
+        self.send_receipt(now, me, &signed, direct, effects);
 
         self.gossip.schedule.pulse = Some(signed);
     }

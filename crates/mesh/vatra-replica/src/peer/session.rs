@@ -300,6 +300,13 @@ impl Replica {
         self.gossip.links_changed();
         self.gossip.schedule.beacon_changed(now.mono);
         self.gossiper().introduce(now, peer);
+
+        let cost = self.peers.get(&peer).map(|it| it.path.cost());
+        if cost == Some(Cost::Metered) {
+            let member = certificate.certificate().member;
+            self.gossip.receipts.repeat_for(now, member);
+        }
+
         Ok(())
     }
 
