@@ -1,5 +1,7 @@
 //! Sites behind a shared satellite uplink: the model, the latency when the busiest links fail, and the cost in bytes.
 
+mod transfers;
+
 use serde_json::json;
 use vatra_protocol::LogId;
 use vatra_protocol::wire::Message;
@@ -83,6 +85,11 @@ struct Mesh {
 impl Mesh {
     /// Starts `far` members on ordinary links, and a member on a satellite for each of `site_sizes`.
     fn new(far: usize, site_sizes: &[usize]) -> Mesh {
+        Mesh::with_uplink(far, site_sizes, RATE, Setup::new(SEED, 0))
+    }
+
+    /// Like [`Mesh::new`], with uplinks of `rate` bytes per second and the settings of `setup`.
+    fn with_uplink(far: usize, site_sizes: &[usize], rate: u64, setup: Setup) -> Mesh {
         let mut federation = Federation::new("simulated", SEED, far + site_sizes.len());
         let mut sites = Vec::new();
         for (member, size) in (far..).zip(site_sizes) {
@@ -94,7 +101,8 @@ impl Mesh {
         let nodes = federation.sites().to_vec();
         let setup = Setup {
             views: false,
-            ..Setup::new(SEED, nodes.len())
+            nodes: nodes.len(),
+            ..setup
         };
         let mut world = World::with_sites(setup, federation, nodes);
 
@@ -105,7 +113,7 @@ impl Mesh {
             ..Shape::SATELLITE
         };
         for site in &sites {
-            world.uplinks.add(site, RATE);
+            world.uplinks.add(site, rate);
             for (from, to) in world.directed_links() {
                 if site.contains(&from) && site.contains(&to) {
                     world.reshape(from, to, Shape::LOCAL);

@@ -16,7 +16,7 @@ use crate::ingest::entry_bytes;
 use crate::input::{Effect, Now};
 use crate::log::Logs;
 use crate::peer::{Peer, Peers};
-use crate::publish::is_full_batch;
+use crate::publish::{BATCH_ENTRY_BYTES_MAX, is_full_batch};
 use crate::replica::Replica;
 use crate::writes::Ingress;
 pub(crate) use flash::{RecentFlash, SecondRouteBudget};
@@ -55,6 +55,7 @@ struct Push {
     lane: Lane,
     peers: Vec<NodeKey>,
     entries: Vec<Arc<CheckedEntry>>,
+    bytes: u64,
 }
 
 impl Replica {
@@ -158,14 +159,19 @@ impl Broadcaster<'_> {
             }
 
             let lane = lane_of(entry, *ingress);
+            let bytes = entry_bytes(entry);
             match pushes.last_mut() {
-                Some(last) if last.lane == lane && last.peers == targets => {
+                Some(last)
+                    if last.lane == lane && last.peers == targets && self.has_room(last, bytes) =>
+                {
+                    last.bytes += bytes;
                     last.entries.push(entry.clone());
                 }
                 _ => pushes.push(Push {
                     lane,
                     peers: targets,
                     entries: vec![entry.clone()],
+                    bytes,
                 }),
             }
         }
@@ -181,6 +187,14 @@ impl Broadcaster<'_> {
         }
 
         self.announce_closed_gaps(now, entries, ingress);
+    }
+
+    /// Returns whether `bytes` may join `push`. A frame shows no progress until all of it has arrived, so those on a metered
+    /// link are kept short.
+    fn has_room(&self, push: &Push, bytes: u64) -> bool {
+        let mut peers = push.peers.iter().filter_map(|key| self.peers.get(key));
+        push.bytes + bytes <= BATCH_ENTRY_BYTES_MAX as u64
+            || peers.all(|peer| peer.path.cost() != Cost::Metered)
     }
 
     /// Returns our children in the origin's tree that are not known to have `entry`. For a flash entry, these include

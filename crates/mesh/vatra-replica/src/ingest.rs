@@ -8,6 +8,7 @@ use vatra_protocol::wire::{Want, WantClasses};
 use vatra_protocol::{CheckedEntry, Class, LogId, NodeKey, SeqRange};
 
 use crate::fetch::accepted_height;
+use crate::gossip::Cost;
 use crate::input::{Effect, Event, IncarnationReason, Now, Reject};
 use crate::log::InsertOutcome;
 use crate::peer::{AHEAD_OF_REQUEST, FrameProgress};
@@ -226,6 +227,13 @@ impl Replica {
         let has_grown = accepted_height(self.logs.get(&log)) > height_before;
         if has_grown && matches!(ingress, Ingress::Pushed(_)) {
             self.logs.record_growth(&log, now.mono);
+        }
+
+        if let Ingress::Pushed(sender) = ingress
+            && let Some(peer) = self.peers.get_mut(&sender)
+            && peer.path.cost() == Cost::Metered
+        {
+            peer.requests.record_push(now.mono, entry.header());
         }
 
         if height_before == 0 && self.learn_writer(&log) {

@@ -23,8 +23,8 @@ pub const FLASH_ENTRY_CHANGES_MAX: usize = 8;
 /// Maximum total size of the changes in an urgent entry, in bytes. A single change may be larger.
 pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
 /// Maximum total size of the changes that are batched into one entry of another class, in bytes. It bounds the time for
-/// which one entry occupies a slow link.
-pub const BATCH_ENTRY_BYTES_MAX: usize = 128 * 1024;
+/// which one entry occupies a slow link without the receiver seeing progress. A single change may be larger.
+pub const BATCH_ENTRY_BYTES_MAX: usize = 48 * 1024;
 
 /// Returns whether an urgent entry holds about as many changes as it can, as those of an import do.
 #[must_use]

@@ -18,9 +18,13 @@ use crate::peer::Peer;
 const URGENT_WAIT_MS: u64 = 1_800;
 /// Maximum size of its response, if it has just written them, in bytes.
 const URGENT_BYTES_MAX: u32 = 256 * 1024;
-/// Time after which any peer is asked for any entries, unless [`PROGRESS_BYTES`] of them have arrived in that time.
+/// Time after which any peer is asked for any entries, unless the other links have credit left.
 const WAIT_MS: u64 = 8_000;
-const PROGRESS_BYTES: u64 = 16 * 1024;
+/// Credit that the other links earn by delivering those entries, in milliseconds per KiB. It lasts as long as they keep
+/// up 2 KiB/s.
+const CREDIT_MS_PER_KIB: u64 = 500;
+/// Maximum credit, in milliseconds. It bridges the pauses between large entries on a slow uplink.
+const CREDIT_MS_MAX: u64 = 24_000;
 /// Time after which no progress counts. A liar could otherwise keep supplying its own entries instead.
 const WAIT_MS_MAX: u64 = 1_800_000;
 /// Maximum number of heights that wait for each log. A further one takes the time of the last.
@@ -30,9 +34,8 @@ const HEIGHTS_MAX: usize = 32;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Claims {
     logs: BTreeMap<LogId, LogClaims>,
-    /// The size of the peer's entries that have arrived over other links since `progressed_at`.
-    arrived_bytes: u64,
-    progressed_at: MonoMs,
+    /// The end of the credit that other links have earned by delivering the peer's entries.
+    credit_until: MonoMs,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -140,6 +143,7 @@ impl Fetcher<'_> {
         sender: Option<NodeKey>,
     ) {
         let header = entry.header();
+        let earned_ms = entry_bytes(entry) * CREDIT_MS_PER_KIB / 1024;
         for (key, peer) in self.peers.iter_mut() {
             if peer.optional.is_none()
                 || Some(*key) == sender
@@ -148,11 +152,8 @@ impl Fetcher<'_> {
                 continue;
             }
 
-            peer.claims.arrived_bytes += entry_bytes(entry);
-            if peer.claims.arrived_bytes >= PROGRESS_BYTES {
-                peer.claims.arrived_bytes = 0;
-                peer.claims.progressed_at = now.mono;
-            }
+            let extended = peer.claims.credit_until.max(now.mono).plus(earned_ms);
+            peer.claims.credit_until = extended.min(now.mono.plus(CREDIT_MS_MAX));
         }
     }
 
@@ -166,19 +167,18 @@ impl Fetcher<'_> {
                 claims.heights.retain(|(height, _)| *height > reached);
                 !claims.heights.is_empty() && peer.heights.of(log) > reached
             });
+
+            // A finished transfer must not prolong the wait for the next alert.
             if peer.claims.logs.is_empty() {
-                peer.claims.arrived_bytes = 0;
+                peer.claims.credit_until = MonoMs::default();
             }
             if !peer.is_spare() {
                 continue;
             }
 
-            let progressed_at = peer.claims.progressed_at;
-            let end_of_wait = |at: MonoMs| {
-                at.max(progressed_at)
-                    .plus(WAIT_MS)
-                    .min(at.plus(WAIT_MS_MAX))
-            };
+            let credit_until = peer.claims.credit_until;
+            let end_of_wait =
+                |at: MonoMs| credit_until.clamp(at.plus(WAIT_MS), at.plus(WAIT_MS_MAX));
             for (log, claims) in &mut peer.claims.logs {
                 claims.overdue_below = claims.due_height(now.mono, &mut next_due, end_of_wait);
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use vatra_protocol::pacing::Backoff;
 use vatra_protocol::wire::Want;
-use vatra_protocol::{MonoMs, SeqRange};
+use vatra_protocol::{EntryHeader, MonoMs, SeqRange};
 
 use crate::gossip::Cost;
 
@@ -251,6 +251,18 @@ impl Requests {
                     "only requested entries count as served"
                 );
                 request.served = request.served.hull(span);
+            }
+        }
+    }
+
+    /// Postpones the timeouts of the backlog requests whose responses are queued behind the pushed entry `header`.
+    ///
+    /// Each repetition of such a request would add another copy of its entries to that queue.
+    pub(crate) fn record_push(&mut self, now: MonoMs, header: &EntryHeader) {
+        for request in self.open.values_mut() {
+            let want = request.want;
+            if want.log == header.log && header.seq.0 < want.to && !want.classes.is_prioritised() {
+                request.progress_at = now;
             }
         }
     }

@@ -105,9 +105,12 @@ fn large_changes_respect_entry_and_change_limits() {
     assert_eq!(published(&effects), 5);
     assert_eq!(
         node.entries.len(),
-        1 + 3,
-        "two 64 KiB changes fill one entry"
+        1 + 5,
+        "a change of 64 KiB travels alone"
     );
+
+    node.act([publication(8, Class::Routine, 6, 16 * 1024)]);
+    assert_eq!(node.entries.len(), 6 + 2, "48 KiB fill one entry");
 
     let effects = node.act([
         publication(9, Class::Routine, 1, CHANGE_BYTES_MAX + 1),

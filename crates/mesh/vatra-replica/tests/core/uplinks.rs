@@ -183,6 +183,42 @@ fn trickle_on_a_listed_link_holds_a_backlog_up_only_within_its_bound() {
 }
 
 #[test]
+fn large_entries_earn_the_listed_links_a_bounded_pause() {
+    let (mut mesh, [author, _]) = mesh_with_hostile_peers();
+    let hostile = mesh.listed_peers(SITE)[0];
+    let log = mesh.node(author).replica.own_log();
+    for _ in 0..5 {
+        mesh.publish(author, Class::Routine, 60_000);
+    }
+    mesh.run_for(5_000);
+
+    let deliver = |mesh: &mut Mesh, seqs: std::ops::Range<u64>| {
+        let places = Vec::from_iter(seqs.map(|seq| (log, seq)));
+        let entries = mesh
+            .node(author)
+            .sent(mesh.node(SITE), hostile, None, &places);
+        mesh.feed(SITE, entries);
+    };
+    deliver(&mut mesh, 0..4);
+    mesh.run_for(23_000);
+    assert!(!mesh.has_last_entry(SITE, author), "a pause is no failure");
+    mesh.run_for(2_000);
+    assert!(mesh.has_last_entry(SITE, author), "the credit is bounded");
+
+    mesh.publish(author, Class::Routine, 60_000);
+    mesh.run_for(5_000);
+    let height = mesh.node(author).height(log);
+    deliver(&mut mesh, height - 1..height);
+    mesh.run_for(1_000);
+    mesh.publish(author, Class::Routine, 100);
+    mesh.run_for(15_000);
+    assert!(
+        mesh.has_last_entry(SITE, author),
+        "the credit ends with its transfer"
+    );
+}
+
+#[test]
 fn flash_entry_of_an_unlinked_author_arrives_over_a_spare_link() {
     let (mut mesh, [author, _]) = mesh_with_hostile_peers();
 

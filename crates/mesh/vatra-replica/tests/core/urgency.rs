@@ -4,7 +4,7 @@
 use vatra_protocol::limits::CHANGE_BYTES_MAX;
 use vatra_protocol::wire::{Message, Want};
 use vatra_protocol::{Class, Frontier, LogId};
-use vatra_replica::{BATCH_ENTRY_BYTES_MAX, FLASH_ENTRY_BYTES_MAX, Input};
+use vatra_replica::{FLASH_ENTRY_BYTES_MAX, Input};
 
 use crate::support::*;
 
@@ -29,7 +29,7 @@ impl SlowLink {
         for token in 0..entries as u64 {
             let changes = match class {
                 Class::Flash => vec![vec![7; FLASH_ENTRY_BYTES_MAX]],
-                _ => vec![vec![7; CHANGE_BYTES_MAX]; BATCH_ENTRY_BYTES_MAX / CHANGE_BYTES_MAX],
+                _ => vec![vec![7; CHANGE_BYTES_MAX]],
             };
             writer.act([Input::Publish {
                 readers: None,
