@@ -7,13 +7,14 @@ use std::{env, fs, thread};
 
 use anyhow::ensure;
 use serde_json::{Value, json};
+use vatra_client::reqwest::Method;
 use vatra_sim::rng::SimRng;
 
 use super::{ADDRESSES, DIRECTIONS, SATELLITE, TRIAL_ENV_VAR, attach, link_bytes, set_conditions};
 use crate::bench::ALL_MEMBERS;
 use crate::lab::hosts::{Founder, Host};
 use crate::lab::system::in_new_namespaces;
-use crate::lab::{Lab, Wan};
+use crate::lab::{Lab, Wan, elements};
 
 const RUN_SECONDS_MAX: u64 = 1_200;
 const STEP_SECONDS_MAX: u64 = 300;
@@ -22,6 +23,8 @@ const SETTLE_DURATION: Duration = Duration::from_secs(150);
 const IDLE_DURATION: Duration = Duration::from_secs(60);
 /// Time after a delivery in which receipts and surplus copies still cross the uplink.
 const TAIL_DURATION: Duration = Duration::from_secs(3);
+/// The additional time after a file.
+const FILE_TAIL_DURATION: Duration = Duration::from_secs(30);
 const SECONDS_PER_DAY: f64 = 86_400.0;
 
 /// The nodes behind the terminal. Siblings follow the founders.
@@ -31,6 +34,7 @@ const FIRST_PORT: usize = 4100;
 /// Length of the body of a report, which compresses to about 8 kB.
 const REPORT_DIGITS: usize = 15_000;
 const SHORT_DIGITS: usize = 200;
+const FILE_BYTES: usize = 1_000_000;
 
 struct Federation {
     lab: Lab,
@@ -56,6 +60,7 @@ pub(in crate::bench) fn run() -> anyhow::Result<()> {
     let mut federation = Federation::start()?;
     federation.measure_idle()?;
     federation.measure_alerts()?;
+    federation.measure_files()?;
     federation.measure_outage()
 }
 
@@ -140,6 +145,52 @@ impl Federation {
             it.wait_converged()
         })?;
         print("A short alert that all acknowledge, kB", bytes / 1e3);
+        Ok(())
+    }
+
+    fn measure_files(&mut self) -> anyhow::Result<()> {
+        for (author, way) in [(GROUND, "to"), (SITE[0], "from")] {
+            let id = self.publish(author, "severe", SHORT_DIGITS)?;
+            self.wait_everywhere(&id)?;
+
+            let bytes = self.above_idle(|it| {
+                let started = Instant::now();
+                it.transfer_file(author, &id)?;
+                print(
+                    &format!("A file of 1 MB {way} the site, seconds"),
+                    started.elapsed().as_secs_f64(),
+                );
+
+                // The slower of the two links is still sending its copy.
+                thread::sleep(FILE_TAIL_DURATION);
+                Ok(())
+            })?;
+            print(&format!("A file of 1 MB {way} the site, MB"), bytes / 1e6);
+        }
+
+        Ok(())
+    }
+
+    /// Attaches an incompressible file to the alert `id`, and waits until every node has all of it.
+    fn transfer_file(&self, author: usize, id: &str) -> anyhow::Result<()> {
+        let path = format!("/api/v1/alerts/{id}/attachments");
+        let content = Vec::from_iter((0..FILE_BYTES).map(|_| rand::random::<u8>()));
+        let upload = format!("{path}?name=capture.pcap");
+        let response = self.lab.client(author).send(
+            Method::POST,
+            &upload,
+            "application/octet-stream",
+            content,
+        )?;
+        ensure!(response.status < 300, "{}", response.text);
+
+        for node in 0..self.lab.len() {
+            self.lab.wait_until(STEP_SECONDS_MAX, "the file", || {
+                let files = self.lab.client(node).read(&path)?;
+                Ok(elements(&files["items"]).any(|file| file["received"] == FILE_BYTES))
+            })?;
+        }
+
         Ok(())
     }
 
