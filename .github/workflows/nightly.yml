@@ -29,6 +29,22 @@ jobs:
           first=$(($(date +%s) / 86400 * 5000))
           .ci/sim-builds.sh "$first" "$((first + 5000))"
 
+  delivery:
+    name: Delivery with new seeds
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
+        with:
+          persist-credentials: false
+      - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
+      - run: make build
+      # Each day since the Unix epoch has its own 200 seeds.
+      - run: |
+          first=$(($(date +%s) / 86400 * 200))
+          DELIVERY_SEEDS="$first..$((first + 200))" cargo test --locked --test delivery
+
   chaos:
     name: Chaos scenarios on real processes
     runs-on: ubuntu-24.04

@@ -1,6 +1,7 @@
 //! What a receiver must have in the end, and what counts as a repetition.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -12,8 +13,15 @@ use crate::receivers::{ABSENT, FILTERED, Kind, Message, Receiver};
 /// An alert in its final state.
 pub(crate) struct Alert {
     pub(crate) view: Value,
-    /// The number of its changes, and of its expiry if it has one.
-    pub(crate) event_count: usize,
+    /// The last word of the event type of each change, in order.
+    pub(crate) changes: Vec<&'static str>,
+    pub(crate) has_expiry: bool,
+}
+
+impl Alert {
+    fn event_count(&self) -> usize {
+        self.changes.len() + usize::from(self.has_expiry)
+    }
 }
 
 pub(crate) type Alerts = BTreeMap<RecordId, Alert>;
@@ -52,6 +60,48 @@ pub(crate) fn check_complete(receiver: &Receiver, alerts: &Alerts) -> Result<()>
                 check_copy(thread.last().map(|it| &it.data), &alert.view)
             };
             checked.with_context(|| format!("{kind:?} for {mailbox}, alert {record}"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a machine has got an event of the right type for each change, in order. Up to `skips_max` alerts may lack
+/// one, but never their cancellation.
+pub(crate) fn check_types(receiver: &Receiver, alerts: &Alerts, skips_max: usize) -> Result<()> {
+    let state = receiver.state();
+    let mut incomplete = Vec::new();
+    for (record, alert) in alerts {
+        let thread = state.messages.iter().filter(|it| it.record == *record);
+        let types = Vec::from_iter(thread.filter_map(|it| it.headline.rsplit('.').next()));
+        ensure!(
+            types.contains(&"cancelled") || !alert.changes.contains(&"cancelled"),
+            "{record} is not cancelled: {types:?}"
+        );
+
+        let mut remaining = types.iter();
+        if !alert
+            .changes
+            .iter()
+            .all(|it| remaining.any(|got| got == it))
+        {
+            incomplete.push(format!("{record} has {types:?} for {:?}", alert.changes));
+        }
+    }
+
+    ensure!(incomplete.len() <= skips_max, "{incomplete:#?}");
+    Ok(())
+}
+
+/// Checks that a webhook that accepts nothing gets at most `count_max` requests in ten seconds.
+pub(crate) fn check_refusal_rate(receiver: &Receiver, count_max: usize) -> Result<()> {
+    for series in &receiver.state().refusals {
+        for requests in series.windows(count_max + 1) {
+            let span = requests[count_max] - requests[0];
+            ensure!(
+                span >= Duration::from_secs(10),
+                "{:?} has refused over {count_max} requests in {span:?}",
+                receiver.kind
+            );
         }
     }
     Ok(())
@@ -123,7 +173,7 @@ pub(crate) fn surplus(receiver: &Receiver, alerts: &Alerts) -> usize {
     for message in &receiver.state().messages {
         let count = counts.entry((message.mailbox, message.record)).or_default();
         *count += 1;
-        if *count > alerts[&message.record].event_count {
+        if *count > alerts[&message.record].event_count() {
             *surplus.entry(message.mailbox).or_default() += 1;
         }
     }

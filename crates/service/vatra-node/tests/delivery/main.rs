@@ -12,11 +12,13 @@ mod exports;
 mod federation;
 mod links;
 mod receivers;
+mod refusals;
 mod scenarios;
 mod sinks;
 mod sources;
 mod subscribers;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::runtime::Builder;
@@ -40,6 +42,16 @@ fn in_paused_time<T>(test: impl Future<Output = T>) -> T {
         }
     });
     runtime.block_on(test)
+}
+
+/// Returns the seeds that `DELIVERY_SEEDS` selects, such as `100..200`, or else `default`.
+fn seeds(default: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("DELIVERY_SEEDS") else {
+        return default;
+    };
+
+    let (first, end) = text.split_once("..").unwrap();
+    first.parse().unwrap()..end.parse().unwrap()
 }
 
 /// Lets simulated time pass.

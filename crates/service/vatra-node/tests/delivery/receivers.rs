@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -19,9 +20,9 @@ pub(crate) const FILTERED: &str = "filtered phrase";
 pub(crate) const DESK: &str = "desk@cert.example";
 pub(crate) const ABSENT: &str = "absent@cert.example";
 
-type Connection = BufReader<TcpStream>;
+pub(crate) type Connection = BufReader<TcpStream>;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     Webhook,
     Chat,
@@ -29,7 +30,15 @@ pub(crate) enum Kind {
     Syslog,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+/// How a webhook responds to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    Status(u16),
+    /// It does not respond.
+    Timeout,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Behaviour {
     /// Time from a request to its response.
     pub(crate) delay: Duration,
@@ -38,10 +47,14 @@ pub(crate) struct Behaviour {
     /// Whether the receiver rejects [`FILTERED`], or defers [`ABSENT`].
     pub(crate) is_selective: bool,
     pub(crate) is_down: bool,
+    /// The answer of a webhook to what it filters.
+    pub(crate) when_filtered: Answer,
+    /// The answer of a webhook that is down.
+    pub(crate) when_down: Answer,
 }
 
 /// After each `count` messages, the receiver refuses all for `pause`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct RateLimit {
     pub(crate) count: usize,
     pub(crate) pause: Duration,
@@ -72,11 +85,50 @@ pub(crate) struct Receiver {
 pub(crate) struct State {
     pub(crate) behaviour: Behaviour,
     pub(crate) messages: Vec<Message>,
+    /// The times of the requests that a webhook has refused, in one series for each accepted request before them.
+    pub(crate) refusals: Vec<Vec<Instant>>,
     /// The mailboxes that the relay rejects permanently.
     pub(crate) unknown_mailboxes: Vec<&'static str>,
     /// The text that the webhook rejects while it is selective.
     pub(crate) filtered: &'static str,
     paused_until: Instant,
+}
+
+impl Answer {
+    pub(crate) const OK: Answer = Answer::Status(200);
+
+    /// Returns whether a sink takes this answer for a verdict on the message.
+    pub(crate) fn is_rejection(self) -> bool {
+        matches!(self, Answer::Status(403 | 409 | 422 | 500))
+    }
+
+    /// Sends the answer after `delay`. Fails when the client closes a connection that has timed out.
+    pub(crate) async fn send(self, connection: &mut Connection, delay: Duration) -> io::Result<()> {
+        let Answer::Status(status) = self else {
+            return connection.read_u8().await.map(drop);
+        };
+
+        sleep(delay).await;
+        let response = format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n");
+        connection.write_all(response.as_bytes()).await
+    }
+}
+
+impl Behaviour {
+    pub(crate) const PROMPT: Behaviour = Behaviour {
+        delay: Duration::ZERO,
+        limit: None,
+        is_selective: false,
+        is_down: false,
+        when_filtered: Answer::Status(403),
+        when_down: Answer::Status(502),
+    };
+}
+
+impl Default for Behaviour {
+    fn default() -> Behaviour {
+        Behaviour::PROMPT
+    }
 }
 
 impl Kind {
@@ -109,6 +161,7 @@ impl Receiver {
         let state = State {
             behaviour,
             messages: Vec::new(),
+            refusals: vec![Vec::new()],
             unknown_mailboxes: Vec::new(),
             filtered: FILTERED,
             paused_until: Instant::now(),
@@ -166,29 +219,28 @@ impl Receiver {
 
     async fn serve_http(&self, mut connection: Connection) -> io::Result<()> {
         loop {
-            let head = read_until(&mut connection, "\r\n\r\n").await?;
-            let mut body = vec![0; header(&head, "content-length").parse().unwrap()];
-            connection.read_exact(&mut body).await?;
-            let body = String::from_utf8(body).unwrap();
+            let body = read_request(&mut connection).await?;
 
             let behaviour = self.state().behaviour;
-            let status = if behaviour.is_down {
-                502
+            let answer = if behaviour.is_down {
+                behaviour.when_down
             } else if self.is_limiting() {
-                429
+                Answer::Status(429)
             } else if behaviour.is_selective && body.contains(self.state().filtered) {
-                403
+                behaviour.when_filtered
             } else {
+                Answer::OK
+            };
+
+            if answer == Answer::OK {
                 self.accept(match self.kind {
                     Kind::Chat => Message::from_post(&body),
                     _ => Message::from_event(&body),
                 });
-                200
-            };
-
-            sleep(behaviour.delay).await;
-            let response = format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n");
-            connection.write_all(response.as_bytes()).await?;
+            } else if let Some(series) = self.state().refusals.last_mut() {
+                series.push(Instant::now());
+            }
+            answer.send(&mut connection, behaviour.delay).await?;
         }
     }
 
@@ -262,6 +314,7 @@ impl Receiver {
 
         let mut state = self.state();
         state.messages.push(message);
+        state.refusals.push(Vec::new());
         if let Some(limit) = state.behaviour.limit
             && state.messages.len().is_multiple_of(limit.count)
         {
@@ -311,6 +364,14 @@ impl Message {
             ..Message::new(record, header(&unfolded, "Subject"))
         }
     }
+}
+
+/// Reads one HTTP request, and returns its body.
+pub(crate) async fn read_request(connection: &mut Connection) -> io::Result<String> {
+    let head = read_until(connection, "\r\n\r\n").await?;
+    let mut body = vec![0; header(&head, "content-length").parse().unwrap()];
+    connection.read_exact(&mut body).await?;
+    Ok(String::from_utf8(body).unwrap())
 }
 
 pub(crate) async fn read_until(connection: &mut Connection, end: &str) -> io::Result<String> {

@@ -17,12 +17,7 @@ use crate::federation::{Federation, admin, edit, publish, view};
 use crate::receivers::{ABSENT, Behaviour, DESK, FILTERED, Kind, RateLimit, Receiver};
 use crate::{advance, in_paused_time, within};
 
-const PROMPT: Behaviour = Behaviour {
-    delay: Duration::ZERO,
-    limit: None,
-    is_selective: false,
-    is_down: false,
-};
+const PROMPT: Behaviour = Behaviour::PROMPT;
 const SLOW: Behaviour = Behaviour {
     delay: Duration::from_millis(300),
     ..PROMPT
@@ -891,7 +886,8 @@ fn successor_that_has_missed_a_whole_quarantine_restores_the_retracted_alerts() 
                 alert,
                 Alert {
                     view,
-                    event_count: 1,
+                    changes: vec!["created"],
+                    has_expiry: false,
                 },
             );
         }

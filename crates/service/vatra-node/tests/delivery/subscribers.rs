@@ -476,7 +476,7 @@ async fn consume(node: &NodeHandle, replica: &mut Replica, count: usize) -> Vec<
 
 #[test]
 fn consumer_gets_nothing_twice_and_ends_with_the_matching_records() {
-    for seed in 0..8 {
+    for seed in crate::seeds(0..8) {
         println!("seed {seed}");
         in_paused_time(consume_at_random(&mut StdRng::seed_from_u64(seed)));
     }
