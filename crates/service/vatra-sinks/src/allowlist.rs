@@ -7,7 +7,7 @@ use vatra_egress::allowlist::Destination;
 use vatra_protocol::FieldError;
 
 use crate::config::{SinkConfig, SinkKind, checked_url, own_proxy, port};
-use crate::proxy::Proxy;
+use crate::transport::proxy::Proxy;
 
 /// Checks that `allowed` permits the sink's receiver, the proxy that the sink names and, for e-mail, every recipient.
 ///

@@ -1,98 +1,36 @@
-//! A sink, its report, and what its caller can observe and control.
+//! A sink, and what its caller can observe and control.
 
 mod audit;
 mod letters;
 mod repair;
 mod run;
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
-pub use vatra_api_types::Failure;
+use tokio::time::Instant;
 use vatra_api_types::SinkPreset;
 use vatra_protocol::pacing::Backoff;
 use vatra_protocol::{FieldError, Position, RecordId};
 use vatra_schema::enums::Tlp;
-use vatra_stream::clock::wall;
 use vatra_stream::{EncodedEvent, StreamError, Subscription};
 
 use self::run::Run;
 use crate::accepted::AcceptedMessages;
 use crate::config::{SinkConfig, SinkKind};
-use crate::connect::Endpoint;
-use crate::email::Email;
 use crate::evidence::{Evidence, FailedMessages, Recorder, Reply, Subject};
-use crate::message::{Envelope, Message, SendError, SizeLimits};
-use crate::nats::Nats;
-use crate::syslog;
-use crate::webhook::Webhook;
+use crate::message::{Envelope, Message};
+use crate::report::Report;
+use crate::transport::Transport;
 
 /// Maximum number of dead letters per sink. Further rejected records are [parked](Report::parked).
 pub const DEAD_LETTERS_MAX: usize = 25;
-/// Timeout of one delivery attempt. It is the lowest that Standard Webhooks recommends, because another node takes over
-/// only after a failed attempt.
-pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delay between attempts. The maximum is short so that alerts flow again soon after the receiver recovers.
 const BACKOFF: Backoff = Backoff {
     min_ms: 250,
     max_ms: 30_000,
 };
-/// Maximum length of a failure reason, in characters.
-const REASON_CHARS_MAX: usize = 100;
-
-/// The error state of a sink. Its reasons are as restricted as the sink, so they must not be logged.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Report {
-    /// The failure that is currently blocking delivery, if any.
-    pub failing: Option<Failure>,
-    /// Records that the receiver rejected. Each event carries the whole record, so delivering any later event of a
-    /// record clears its dead letter, unless that is a cancellation which still applies.
-    pub dead_letters: BTreeMap<RecordId, Failure>,
-    /// A summary of the records that wait aside without being dead letters: those beyond the limit, and mail that only
-    /// some recipients have accepted. Their events are not done.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub parked: Option<Failure>,
-    /// A mailbox whose last mail was given up, while the other recipients got theirs.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dropped: Option<Failure>,
-    /// A portable cursor for the changes that are delivered, and that no node of the site can overwrite with an older
-    /// state. It is `None` if that is true of all delivered changes. The node maintains it, and not [`Sink::deliver`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub settled: Option<String>,
-}
-
-impl Report {
-    /// Records the reason why delivery is blocked. Returns `true` if the sink was not already failing.
-    pub fn record_failure(&mut self, reason: &str) -> bool {
-        let mut failure = failure_of(reason);
-        if let Some(earlier) = &self.failing {
-            failure.since = earlier.since;
-        }
-
-        self.failing.replace(failure).is_none()
-    }
-}
-
-/// Returns a failure that begins now.
-pub(crate) fn failure_of(reason: &str) -> Failure {
-    // Sanitise the text, because it comes from the receiver, is stored in the site's state and is printed on terminals.
-    let is_safe = |c: &char| matches!(c, ' '..='~') && !matches!(c, '"' | '\\');
-    Failure {
-        since: wall(),
-        reason: reason
-            .chars()
-            .filter(is_safe)
-            .take(REASON_CHARS_MAX)
-            .collect(),
-        withdrawal: None,
-    }
-}
 
 /// Delivery progress of a sink.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -133,13 +71,6 @@ pub struct Attempt {
     pub is_success: bool,
 }
 
-enum Transport {
-    Webhook(Box<Webhook>),
-    Syslog(Endpoint),
-    Nats(Box<Nats>),
-    Email(Box<Email>),
-}
-
 /// A configured receiver and the client for its protocol.
 pub struct Sink {
     transport: Transport,
@@ -161,17 +92,8 @@ impl Sink {
     /// # Errors
     /// Fails if a setting is invalid. The error names the field.
     pub fn new(config: &SinkConfig, node: &str) -> Result<Sink, FieldError> {
-        let endpoint = Endpoint::new(config)?;
-        let transport = match config.kind {
-            SinkKind::Webhook => {
-                Transport::Webhook(Box::new(Webhook::new(config, endpoint, node)?))
-            }
-            SinkKind::Syslog => Transport::Syslog(endpoint),
-            SinkKind::Nats => Transport::Nats(Box::new(Nats::new(config, endpoint)?)),
-            SinkKind::Email => Transport::Email(Box::new(Email::new(config, endpoint)?)),
-        };
         Ok(Sink {
-            transport,
+            transport: Transport::new(config, node)?,
             whole: config.whole,
             is_for_people: config.kind == SinkKind::Email
                 || config.preset == Some(SinkPreset::Slack),
@@ -295,26 +217,17 @@ impl Sink {
     }
 
     pub(crate) fn reply(&self) -> Reply {
-        match &self.transport {
-            Transport::Webhook(webhook) => webhook.reply,
-            Transport::Email(email) => email.reply,
-            Transport::Syslog(_) | Transport::Nats(_) => Reply::default(),
-        }
+        self.transport.reply()
     }
 
     /// Makes one attempt to send events that are not about a record. Only syslog takes more than the first.
     async fn attempt(&mut self, batch: &[&Envelope]) -> Result<(), String> {
-        let Some(first) = batch.first() else {
+        if batch.is_empty() {
             return Ok(());
-        };
+        }
 
         let started = Instant::now();
-        let result = match &mut self.transport {
-            Transport::Webhook(webhook) => in_time(webhook.send(first)).await,
-            Transport::Syslog(endpoint) => syslog::send(endpoint, &self.node, batch).await,
-            Transport::Nats(nats) => in_time(nats.send(first)).await,
-            Transport::Email(email) => email.send_page(first).await,
-        };
+        let result = self.transport.send_envelopes(batch).await;
 
         // A sibling would meet the same full mailbox, and page the others again.
         (self.on_attempt)(Attempt {
@@ -327,43 +240,12 @@ impl Sink {
 
     /// Updates [`Report::dropped`] after an attempt.
     pub(crate) fn report_dropped_mail(&self, report: &mut Report) {
-        match &self.transport {
-            Transport::Email(email) => email.report_dropped(report),
-            // The report may come from an e-mail sink that this one has replaced.
-            _ => report.dropped = None,
-        }
+        self.transport.report_dropped_mail(report);
     }
 
     fn message(&self, event: &Arc<EncodedEvent>) -> Option<Message> {
-        // These limits leave room for the envelope within the size that Standard Webhooks recommends and the defaults
-        // of rsyslog and NATS.
-        let limits = match self.transport {
-            // The text of an alert matters more than the recommended size.
-            Transport::Webhook(_) => SizeLimits {
-                with_indicators: 19_000,
-                total: 250_000,
-            },
-            Transport::Syslog(_) => SizeLimits {
-                with_indicators: syslog::BYTES_MAX,
-                total: syslog::BYTES_MAX,
-            },
-            Transport::Nats(_) | Transport::Email(_) => SizeLimits {
-                with_indicators: 1_000_000,
-                total: 1_000_000,
-            },
-        };
-        Message::from_event(event, self.whole, limits)
+        Message::from_event(event, self.whole, self.transport.size_limits())
     }
-}
-
-/// Fails `request` after [`SEND_TIMEOUT`].
-pub(crate) async fn in_time<T>(
-    request: impl Future<Output = Result<T, SendError>>,
-) -> Result<T, SendError> {
-    timeout(SEND_TIMEOUT, request).await.unwrap_or_else(|_| {
-        let reason = format!("no response within {} s", SEND_TIMEOUT.as_secs());
-        Err(SendError::Unavailable(reason))
-    })
 }
 
 #[cfg(test)]

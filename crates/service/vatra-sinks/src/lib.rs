@@ -42,23 +42,19 @@
 mod accepted;
 mod allowlist;
 mod config;
-mod connect;
 mod defang;
 mod delivery;
-mod email;
 mod evidence;
 mod message;
-mod nats;
 mod paging;
-mod proxy;
-mod reuse;
-mod syslog;
+mod report;
 mod template;
-mod webhook;
+mod transport;
 
 pub use accepted::AcceptedMessages;
 pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
-pub use delivery::{Attempt, DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};
+pub use delivery::{Attempt, DEAD_LETTERS_MAX, Progress, Sink, SinkStopReason};
 pub use evidence::{Evidence, FailedMessages};
 pub use paging::{Closing, DeskState, OpenPages, Outcome, PagedItem, Pager, PagerReport};
+pub use report::{Failure, Report};

@@ -376,32 +376,3 @@ impl Envelope {
         self.event["data"][name].as_str()
     }
 }
-
-/// The reason why a message was not delivered.
-pub(crate) enum SendError {
-    /// The receiver is currently not accepting any messages.
-    Unavailable(String),
-    /// The receiver works, but asks for the message to be sent later.
-    Throttled(String),
-    /// The receiver rejected this message, but may accept others.
-    Rejected(String),
-    /// The receiver has asked for delivery to stop permanently.
-    Gone,
-}
-
-impl SendError {
-    pub(crate) fn reason(&self) -> &str {
-        match self {
-            SendError::Unavailable(reason)
-            | SendError::Throttled(reason)
-            | SendError::Rejected(reason) => reason,
-            SendError::Gone => "HTTP 410 Gone",
-        }
-    }
-}
-
-impl<E: std::error::Error> From<E> for SendError {
-    fn from(error: E) -> SendError {
-        SendError::Unavailable(error.to_string())
-    }
-}

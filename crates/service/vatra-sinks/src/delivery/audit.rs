@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use vatra_stream::Origin;
 
-use super::{Sink, Transport};
+use super::Sink;
 use crate::message::Envelope;
 
 impl Sink {
@@ -20,7 +20,7 @@ impl Sink {
         origin: Origin,
         lines: &[Value],
     ) -> Result<usize, String> {
-        let count = if matches!(self.transport, Transport::Syslog(_)) {
+        let count = if self.transport.sends_batches() {
             lines.len()
         } else {
             1

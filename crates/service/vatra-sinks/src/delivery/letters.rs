@@ -13,8 +13,9 @@ use vatra_schema::event::DeliveredType;
 use vatra_stream::EventType;
 use vatra_stream::clock::wall;
 
-use super::{BACKOFF, DEAD_LETTERS_MAX, Failure, Report};
+use super::{BACKOFF, DEAD_LETTERS_MAX};
 use crate::message::Message;
+use crate::report::{Failure, Report};
 
 /// Maximum number of records that wait aside. At this limit, the sink takes no new event.
 pub(super) const LETTERS_MAX: usize = if cfg!(test) {

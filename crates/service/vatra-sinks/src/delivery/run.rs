@@ -14,14 +14,12 @@ use vatra_stream::{Item, StreamError, Subscription};
 
 use super::letters::{Letters, follows_cancellation, is_cancellation, withdrawal_of};
 use super::repair::{Repair, is_undone_removal};
-use super::{
-    Attempt, BACKOFF, DEAD_LETTERS_MAX, Failure, Progress, Sink, SinkStopReason, Transport,
-    failure_of, in_time,
-};
+use super::{Attempt, BACKOFF, DEAD_LETTERS_MAX, Progress, Sink, SinkStopReason};
 use crate::accepted::Key;
 use crate::evidence::{Subject, Verdict};
-use crate::message::{Message, SendError};
-use crate::syslog;
+use crate::message::Message;
+use crate::report::{Failure, failure_of};
+use crate::transport::SendError;
 
 /// Number of rejections after which a record is set aside.
 pub(super) const REJECTIONS_MAX: u32 = 4;
@@ -117,9 +115,10 @@ impl<'a> Run<'a> {
         }
 
         // Syslog opens one connection per batch, so add the events that are ready.
-        let items_max = match self.sink.transport {
-            Transport::Syslog(_) => SYSLOG_BATCH_MAX,
-            _ => 1,
+        let items_max = if self.sink.transport.sends_batches() {
+            SYSLOG_BATCH_MAX
+        } else {
+            1
         };
 
         let mut batch = Vec::new();
@@ -353,12 +352,12 @@ impl<'a> Run<'a> {
         if self.sink.accepted.contains(key) {
             return false;
         }
-        let Transport::Email(email) = &self.sink.transport else {
+        let Some(mailboxes) = self.sink.transport.mailboxes() else {
             return true;
         };
 
         let mut is_needed = false;
-        for mailbox in email.mailboxes() {
+        for mailbox in mailboxes {
             if self.sink.accepted.contains(key.for_mailbox(&mailbox)) {
                 message.served.insert(mailbox);
             } else {
@@ -387,12 +386,7 @@ impl<'a> Run<'a> {
         let served_before = batch[0].served.clone();
         let started = Instant::now();
         self.progress.send_modify(|it| it.is_sending = true);
-        let result = match &mut self.sink.transport {
-            Transport::Webhook(webhook) => in_time(webhook.send(&batch[0])).await,
-            Transport::Syslog(endpoint) => syslog::send(endpoint, &self.sink.node, batch).await,
-            Transport::Nats(nats) => in_time(nats.send(&batch[0])).await,
-            Transport::Email(email) => email.send(&mut batch[0]).await,
-        };
+        let result = self.sink.transport.send(batch).await;
 
         for message in &*batch {
             self.record_attempt(message, result.is_ok());

@@ -2,8 +2,9 @@
 
 mod replies;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty};
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 use vatra_protocol::{ChangeId, Class, NodeKey, WallMs};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::{AlertKind, AlertStatus, Severity};
@@ -29,6 +31,7 @@ use vatra_stream::{
 use super::letters::redelivery_delay;
 use super::run::REJECTIONS_MAX;
 use super::*;
+use crate::report::Failure;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 /// In a receiver's script, closes the connection without a response.

@@ -18,8 +18,8 @@ use vatra_egress::address::host;
 use vatra_protocol::FieldError;
 
 use crate::config::SinkConfig;
-use crate::connect::{Endpoint, Stream};
-use crate::message::SendError;
+use crate::transport::SendError;
+use crate::transport::connect::{Endpoint, Stream};
 
 /// Time that the relay has to respond to `QUIT`. It has accepted the message by then.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -13,11 +13,12 @@ use vatra_schema::alert_text::AlertText;
 
 use self::relay::Relay;
 use crate::config::SinkConfig;
-use crate::connect::Endpoint;
 use crate::defang::defang;
-use crate::delivery::{Failure, Report, failure_of, in_time};
 use crate::evidence::Reply;
-use crate::message::{Message, SendError};
+use crate::message::Message;
+use crate::report::{Failure, Report, failure_of};
+use crate::transport::connect::Endpoint;
+use crate::transport::{SendError, in_time};
 
 /// Time after which a mailbox that the relay keeps deferring counts as rejected, if others get their mail.
 const DEFERRAL_MAX: Duration = Duration::from_secs(3_600);

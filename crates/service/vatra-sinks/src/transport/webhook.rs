@@ -13,10 +13,11 @@ use vatra_stream::clock::wall;
 
 use self::client::HttpClient;
 use crate::config::SinkConfig;
-use crate::connect::Endpoint;
 use crate::evidence::Reply;
-use crate::message::{Envelope, SendError};
+use crate::message::Envelope;
 use crate::template::Template;
+use crate::transport::SendError;
+use crate::transport::connect::Endpoint;
 
 /// Maximum number of additional headers.
 const HEADERS_MAX: usize = 20;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::delivery::SEND_TIMEOUT;
+use crate::transport::SEND_TIMEOUT;
 
 /// Time after which an idle connection is closed.
 const IDLE_MAX: Duration = Duration::from_secs(3);

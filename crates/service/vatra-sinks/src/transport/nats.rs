@@ -7,9 +7,10 @@ use vatra_egress::address::host;
 use vatra_protocol::FieldError;
 
 use crate::config::SinkConfig;
-use crate::connect::Endpoint;
-use crate::message::{Envelope, SendError};
-use crate::reuse::{Connection, Idle};
+use crate::message::Envelope;
+use crate::transport::SendError;
+use crate::transport::connect::Endpoint;
+use crate::transport::reuse::{Connection, Idle};
 
 /// JetStream error code for a message that exceeds the stream's size limit.
 const TOO_LARGE: u64 = 10_054;

@@ -22,10 +22,10 @@ use vatra_egress::tls::{Roots, client_config};
 use vatra_protocol::FieldError;
 
 use crate::config::{SinkConfig, is_encrypted, tls_settings};
-use crate::connect::Endpoint;
-use crate::message::SendError;
-use crate::proxy::Proxy;
-use crate::reuse::{Connection, Idle};
+use crate::transport::SendError;
+use crate::transport::connect::Endpoint;
+use crate::transport::proxy::Proxy;
+use crate::transport::reuse::{Connection, Idle};
 
 /// Maximum size of a response body that is drained so that the connection can be reused.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
@@ -146,7 +146,7 @@ impl HttpClient {
         // one, and undo a cancellation or reopen a page.
         #[cfg(target_os = "linux")]
         {
-            builder = builder.tcp_user_timeout(crate::delivery::SEND_TIMEOUT);
+            builder = builder.tcp_user_timeout(crate::transport::SEND_TIMEOUT);
         }
 
         if self.proxy.is_some() && !self.allow_private {

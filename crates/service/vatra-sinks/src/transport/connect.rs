@@ -242,7 +242,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
-    use crate::delivery::SEND_TIMEOUT;
+    use crate::transport::SEND_TIMEOUT;
 
     async fn listener() -> (TcpListener, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

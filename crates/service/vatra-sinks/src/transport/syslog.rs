@@ -17,9 +17,9 @@ use tokio::time::{Instant, timeout};
 use url::Url;
 
 use crate::config::is_encrypted;
-use crate::connect::{Endpoint, Stream};
-use crate::delivery::in_time;
-use crate::message::{Envelope, SendError};
+use crate::message::Envelope;
+use crate::transport::connect::{Endpoint, Stream};
+use crate::transport::{SendError, in_time};
 
 /// Size of JSON that leaves room for its envelope within the 8 KiB at which rsyslog splits a message.
 pub(crate) const BYTES_MAX: usize = 7_000;

@@ -1,0 +1,161 @@
+//! The protocols of sinks. A transport makes one attempt to send, and classifies the result. Its caller decides on retries.
+
+mod connect;
+mod email;
+mod nats;
+pub(crate) mod proxy;
+mod reuse;
+mod syslog;
+mod webhook;
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use vatra_protocol::FieldError;
+
+use self::connect::Endpoint;
+use self::email::Email;
+use self::nats::Nats;
+use self::webhook::Webhook;
+use crate::config::{SinkConfig, SinkKind};
+use crate::evidence::Reply;
+use crate::message::{Envelope, Message, SizeLimits};
+use crate::report::Report;
+
+/// Timeout of one delivery attempt. It is the lowest that Standard Webhooks recommends, because another node takes over
+/// only after a failed attempt.
+const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The client for the protocol of one receiver.
+pub(crate) enum Transport {
+    Webhook(Box<Webhook>),
+    Syslog { endpoint: Endpoint, node: String },
+    Nats(Box<Nats>),
+    Email(Box<Email>),
+}
+
+impl Transport {
+    /// Validates `config` without connecting. `node` is the name of the sending node.
+    pub(crate) fn new(config: &SinkConfig, node: &str) -> Result<Transport, FieldError> {
+        let endpoint = Endpoint::new(config)?;
+        Ok(match config.kind {
+            SinkKind::Webhook => {
+                Transport::Webhook(Box::new(Webhook::new(config, endpoint, node)?))
+            }
+            SinkKind::Syslog => Transport::Syslog {
+                endpoint,
+                node: node.to_owned(),
+            },
+            SinkKind::Nats => Transport::Nats(Box::new(Nats::new(config, endpoint)?)),
+            SinkKind::Email => Transport::Email(Box::new(Email::new(config, endpoint)?)),
+        })
+    }
+
+    /// Returns whether one attempt can send several messages.
+    pub(crate) fn sends_batches(&self) -> bool {
+        matches!(self, Transport::Syslog { .. })
+    }
+
+    /// Returns limits that leave room for the envelope within the size that Standard Webhooks recommends, and within the
+    /// defaults of rsyslog and NATS.
+    pub(crate) fn size_limits(&self) -> SizeLimits {
+        match self {
+            // The text of an alert matters more than the recommended size.
+            Transport::Webhook(_) => SizeLimits {
+                with_indicators: 19_000,
+                total: 250_000,
+            },
+            Transport::Syslog { .. } => SizeLimits {
+                with_indicators: syslog::BYTES_MAX,
+                total: syslog::BYTES_MAX,
+            },
+            Transport::Nats(_) | Transport::Email(_) => SizeLimits {
+                with_indicators: 1_000_000,
+                total: 1_000_000,
+            },
+        }
+    }
+
+    /// Returns the recipients of an e-mail sink, or `None` for any other.
+    pub(crate) fn mailboxes(&self) -> Option<Vec<String>> {
+        match self {
+            Transport::Email(email) => Some(email.mailboxes()),
+            _ => None,
+        }
+    }
+
+    /// Sends the first message of `batch`, or all if the transport [sends batches](Self::sends_batches).
+    pub(crate) async fn send(&mut self, batch: &mut [Message]) -> Result<(), SendError> {
+        match self {
+            Transport::Webhook(webhook) => in_time(webhook.send(&batch[0])).await,
+            Transport::Syslog { endpoint, node } => syslog::send(endpoint, node, batch).await,
+            Transport::Nats(nats) => in_time(nats.send(&batch[0])).await,
+            Transport::Email(email) => email.send(&mut batch[0]).await,
+        }
+    }
+
+    /// Like [`Transport::send`], for pages and lines of the audit log.
+    pub(crate) async fn send_envelopes(&mut self, batch: &[&Envelope]) -> Result<(), SendError> {
+        match self {
+            Transport::Webhook(webhook) => in_time(webhook.send(batch[0])).await,
+            Transport::Syslog { endpoint, node } => syslog::send(endpoint, node, batch).await,
+            Transport::Nats(nats) => in_time(nats.send(batch[0])).await,
+            Transport::Email(email) => email.send_page(batch[0]).await,
+        }
+    }
+
+    /// Returns the receiver's reply to the last attempt.
+    pub(crate) fn reply(&self) -> Reply {
+        match self {
+            Transport::Webhook(webhook) => webhook.reply,
+            Transport::Email(email) => email.reply,
+            Transport::Syslog { .. } | Transport::Nats(_) => Reply::default(),
+        }
+    }
+
+    /// Updates [`Report::dropped`] after an attempt.
+    pub(crate) fn report_dropped_mail(&self, report: &mut Report) {
+        match self {
+            Transport::Email(email) => email.report_dropped(report),
+            // The report may come from an e-mail sink that this one has replaced.
+            _ => report.dropped = None,
+        }
+    }
+}
+
+/// The reason why a message was not delivered.
+pub(crate) enum SendError {
+    /// The receiver is currently not accepting any messages.
+    Unavailable(String),
+    /// The receiver works, but asks for the message to be sent later.
+    Throttled(String),
+    /// The receiver rejected this message, but may accept others.
+    Rejected(String),
+    /// The receiver has asked for delivery to stop permanently.
+    Gone,
+}
+
+impl SendError {
+    pub(crate) fn reason(&self) -> &str {
+        match self {
+            SendError::Unavailable(reason)
+            | SendError::Throttled(reason)
+            | SendError::Rejected(reason) => reason,
+            SendError::Gone => "HTTP 410 Gone",
+        }
+    }
+}
+
+impl<E: std::error::Error> From<E> for SendError {
+    fn from(error: E) -> SendError {
+        SendError::Unavailable(error.to_string())
+    }
+}
+
+/// Fails `request` after [`SEND_TIMEOUT`].
+async fn in_time<T>(request: impl Future<Output = Result<T, SendError>>) -> Result<T, SendError> {
+    timeout(SEND_TIMEOUT, request).await.unwrap_or_else(|_| {
+        let reason = format!("no response within {} s", SEND_TIMEOUT.as_secs());
+        Err(SendError::Unavailable(reason))
+    })
+}
