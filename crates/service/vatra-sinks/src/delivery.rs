@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use vatra_api_types::SinkPreset;
 use vatra_protocol::pacing::Backoff;
 use vatra_protocol::{FieldError, Position, RecordId};
 use vatra_schema::enums::Tlp;
@@ -18,9 +17,10 @@ use vatra_stream::{EncodedEvent, StreamError, Subscription};
 
 use self::run::Run;
 use crate::accepted::AcceptedMessages;
-use crate::config::{SinkConfig, SinkKind};
+use crate::config::SinkConfig;
 use crate::evidence::{Evidence, FailedMessages, Recorder, Reply, Subject};
 use crate::message::{Envelope, Message};
+use crate::people;
 use crate::report::Report;
 use crate::transport::Transport;
 
@@ -95,8 +95,7 @@ impl Sink {
         Ok(Sink {
             transport: Transport::new(config, node)?,
             whole: config.whole,
-            is_for_people: config.kind == SinkKind::Email
-                || config.preset == Some(SinkPreset::Slack),
+            is_for_people: people::read_sink(config),
             node: node.to_owned(),
             accepted: AcceptedMessages::default(),
             recorder: Recorder::new(FailedMessages::default(), drop),

@@ -47,6 +47,7 @@ mod delivery;
 mod evidence;
 mod message;
 mod paging;
+mod people;
 mod report;
 mod template;
 mod transport;

@@ -57,7 +57,7 @@ pub(crate) struct Message {
     /// Whether a person should be notified, because the record is new, has changed materially, or has ended.
     pub(crate) is_notable: bool,
     /// The time at which the record has expired, if it has.
-    expired_at: Option<String>,
+    pub(crate) expired_at: Option<String>,
     /// Whether a change of the record was ever retracted, so that an event with a known ID may be news.
     pub(crate) was_retracted: bool,
     /// The time of the repair, if people may have read this message before, and then a stale retraction.
@@ -133,54 +133,10 @@ impl Message {
         is_creation.then(|| Key::of(self.attribute("id")))
     }
 
-    /// Returns the key by which a sink for people recognises a repetition.
-    pub(crate) fn key_for_people(&self) -> Option<Key> {
-        if self.is_retraction() {
-            return None;
-        }
-        if let Some(expiry) = self.expiry_id() {
-            return Some(Key::of(&expiry));
-        }
-
-        // A notice borrows the ID of a change, and can recur.
-        let identity = format!("{} {}", self.change_id(), self.kind());
-        (!self.encoded.is_notice()).then(|| Key::of(&identity))
-    }
-
     /// Replaces the state tag in the ID of a creation with one that the receiver has not seen before `now`.
     pub(crate) fn renew_id(&mut self, now: WallMs) {
         let tag = Key::of(&format!("{} {now}", self.attribute("id")));
         self.envelope.event["id"] = format!("{}.{tag}", self.change_id()).into();
-    }
-
-    /// Returns the local part of the Message-ID. Mail systems discard a message whose ID they have seen.
-    pub(crate) fn mail_id(&self) -> String {
-        // Every change of node repeats the recent retractions, so they must keep their IDs.
-        if self.is_retraction() {
-            return self.change_id();
-        }
-
-        let id = match self.expiry_id() {
-            Some(expiry) => expiry,
-            None if self.encoded.is_notice() => format!("{}.{}", self.change_id(), self.kind()),
-            None => self.change_id(),
-        };
-        if let Some(WallMs(at)) = self.repaired_at {
-            return format!("{id}.{at}");
-        }
-        if self.was_retracted {
-            return format!("{id}.{}", Key::of(self.attribute("recordedtime")));
-        }
-        id
-    }
-
-    /// Identifies the expiry of the record, if it has expired. All of its events then read the same, and each node may
-    /// report the expiry with a different one.
-    fn expiry_id(&self) -> Option<String> {
-        let at = self.expired_at.as_ref()?;
-        let content = self.encoded.summary()?.content_hash;
-        let hash = Key::of(&format!("{} {at} {content}", self.record));
-        Some(format!("{hash}.expired"))
     }
 
     /// Returns the event's ID without its state tag, which differs between nodes.

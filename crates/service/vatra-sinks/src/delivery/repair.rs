@@ -6,6 +6,8 @@ use std::sync::Arc;
 use vatra_protocol::RecordId;
 use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 
+use crate::people::{self, Occasion, is_undone_removal};
+
 /// A replay of the changes that are not settled, which yields to new events.
 pub(super) struct Repair {
     replay: Subscription,
@@ -30,9 +32,13 @@ impl Repair {
         }
     }
 
-    /// Returns whether the last item came from the replay.
-    pub(super) fn is_repeating(&self) -> bool {
-        self.is_repeating
+    /// Returns why the last item was read.
+    pub(super) fn occasion(&self) -> Occasion {
+        if self.is_repeating {
+            Occasion::Repair
+        } else {
+            Occasion::NewDuringRepair
+        }
     }
 
     /// Returns the next item of `subscription` or, if it has none, the next repeated event.
@@ -77,7 +83,7 @@ impl Repair {
     fn is_needed(&self, event: &EncodedEvent) -> bool {
         let change = event.delivered_type().and_then(|it| it.change);
         let may_correct = if self.is_for_people {
-            !change.is_some_and(EventType::is_retraction)
+            people::may_correct(change)
         } else {
             // A record that has only been created has no older state.
             !matches!(
@@ -90,14 +96,4 @@ impl Repair {
             && !is_undone_removal(event, &self.replay)
             && event.record().is_some_and(|it| !self.current.contains(&it))
     }
-}
-
-/// Returns whether `event` retracts a whole record, which has been restored since.
-pub(super) fn is_undone_removal(event: &EncodedEvent, subscription: &Subscription) -> bool {
-    let change = event.delivered_type().and_then(|it| it.change);
-    let is_removal = change.is_some_and(EventType::is_retraction) && event.summary().is_none();
-    is_removal
-        && event
-            .record()
-            .is_some_and(|it| !subscription.is_removed(it))
 }

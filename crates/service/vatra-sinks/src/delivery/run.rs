@@ -8,16 +8,17 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use vatra_protocol::{Class, Position, RecordId};
 use vatra_schema::change::RecordKind;
-use vatra_schema::event::{DeliveredType, EventType};
+use vatra_schema::event::DeliveredType;
 use vatra_stream::clock::wall;
 use vatra_stream::{Item, StreamError, Subscription};
 
 use super::letters::{Letters, follows_cancellation, is_cancellation, withdrawal_of};
-use super::repair::{Repair, is_undone_removal};
+use super::repair::Repair;
 use super::{Attempt, BACKOFF, DEAD_LETTERS_MAX, Progress, Sink, SinkStopReason};
 use crate::accepted::Key;
 use crate::evidence::{Subject, Verdict};
 use crate::message::Message;
+use crate::people::{self, Occasion};
 use crate::report::{Failure, failure_of};
 use crate::transport::SendError;
 
@@ -81,11 +82,9 @@ impl<'a> Run<'a> {
 
     pub(super) async fn deliver(mut self) -> Result<Infallible, SinkStopReason> {
         loop {
-            // A repair would make news of the restorations that every run reads again.
             let is_for_people = self.sink.is_for_people;
-            let must_wait =
-                is_for_people && self.subscription.position() < self.subscription.opened_at();
-            if self.repair.is_none() && !must_wait {
+            let may_repair = !is_for_people || people::may_begin_repair(&self.subscription);
+            if self.repair.is_none() && may_repair {
                 let replay = (self.sink.next_repair)();
                 self.repair = replay.map(|replay| Repair::new(replay, is_for_people));
             }
@@ -135,9 +134,10 @@ impl<'a> Run<'a> {
             };
             let Some(item) = item else { break };
 
+            let occasion = self.repair.as_ref().map_or(Occasion::New, Repair::occasion);
             if let Item::Event(event) = item
                 && let Some(mut message) = self.sink.message(&event)
-                && (!self.sink.is_for_people || self.is_news(&mut message).await?)
+                && self.is_wanted(&mut message, occasion).await?
             {
                 self.look_up_retractions(&mut message).await?;
                 batch.push(message);
@@ -146,50 +146,35 @@ impl<'a> Run<'a> {
         Ok(batch)
     }
 
-    /// Returns whether a person should be notified. Bulk alerts are left out, because one import can create thousands.
-    async fn is_news(&self, message: &mut Message) -> Result<bool, StreamError> {
-        let event = &message.encoded;
-        if event.is_precaution() || event.class() == Some(Class::Bulk) {
-            return Ok(false);
+    /// Returns whether the receiver gets this kind of message.
+    async fn is_wanted(
+        &self,
+        message: &mut Message,
+        occasion: Occasion,
+    ) -> Result<bool, StreamError> {
+        if !self.sink.is_for_people {
+            return Ok(true);
         }
 
-        // A new event takes the place of the repeated one, so it is sent even if it is a minor edit.
-        if let Some(repair) = &self.repair {
-            self.look_up_retractions(message).await?;
-            if message.was_retracted {
-                message.repaired_at = Some(wall());
-                return Ok(true);
-            }
-            if repair.is_repeating() {
-                return Ok(false);
-            }
-        }
-
-        // A successor can read an expiry again after the record was cancelled or extended, which has its own event.
-        let is_expiry = matches!(
-            message.change(),
-            Some(EventType::AlertExpired | EventType::ContactExpired)
-        );
-        let is_notable = message.is_notable && (!is_expiry || message.is_expired());
-
-        // Of a restoration, a successor gets only the notice, which changes nothing in the record.
-        Ok(is_notable || self.sink.accepted.is_retracted(message.record))
+        people::is_news(message, occasion, &self.subscription, &self.sink.accepted).await
     }
 
     /// Sets [`Message::was_retracted`], unless nothing depends on it.
     async fn look_up_retractions(&self, message: &mut Message) -> Result<(), StreamError> {
-        // A node that was away during a whole quarantine has no retraction in its own stream.
         let accepted = &self.sink.accepted;
+        if self.sink.is_for_people {
+            return people::look_up_retractions(message, &self.subscription, accepted).await;
+        }
+
         if accepted.reversal_count(message.record) > 0 {
             message.was_retracted = true;
 
-            // Such a node sends only the creation, which a machine would discard under its old ID.
-            if !self.sink.is_for_people && message.key_for_machines().is_some() {
+            // A node that was away during a whole quarantine sends only the creation, which a machine would discard under
+            // its old ID.
+            if message.key_for_machines().is_some() {
                 message.renew_id(wall());
             }
-        } else if self.sink.is_for_people
-            || self.key(message).is_some_and(|it| accepted.contains(it))
-        {
+        } else if self.key(message).is_some_and(|it| accepted.contains(it)) {
             message.was_retracted = self.subscription.was_retracted(message.record).await?;
         }
         Ok(())
@@ -316,7 +301,7 @@ impl<'a> Run<'a> {
         if message.was_retracted {
             None
         } else if self.sink.is_for_people {
-            message.key_for_people()
+            people::key(message)
         } else {
             message.key_for_machines()
         }
@@ -327,14 +312,8 @@ impl<'a> Run<'a> {
     /// If so, the event is not done before the events that say so. A sibling that is away during a whole quarantine has none
     /// of those, and must send this one.
     fn skip_if_obsolete(&mut self, message: &Message) -> bool {
-        let is_undone =
-            self.sink.is_for_people && is_undone_removal(&message.encoded, &self.subscription);
-
-        // The quarantine may have withdrawn the only message about the record, so its restoration must count as news.
-        if is_undone && self.sink.accepted.reversal_count(message.record) == 0 {
-            self.sink.accepted.set_retracted(message.record, true);
-        }
-
+        let is_undone = self.sink.is_for_people
+            && people::skip_if_undone(message, &self.subscription, &self.sink.accepted);
         let is_obsolete = is_undone || self.subscription.is_withdrawn(&message.encoded);
         if is_obsolete {
             self.subscription.park(message.record);

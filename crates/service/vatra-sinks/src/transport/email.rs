@@ -16,6 +16,7 @@ use crate::config::SinkConfig;
 use crate::defang::defang;
 use crate::evidence::Reply;
 use crate::message::Message;
+use crate::people;
 use crate::report::{Failure, Report, failure_of};
 use crate::transport::connect::Endpoint;
 use crate::transport::{SendError, in_time};
@@ -106,7 +107,7 @@ impl Email {
     /// Sends the message to the mailboxes that are not [served](Message::served), and adds those that then are.
     pub(crate) async fn send(&mut self, message: &mut Message) -> Result<(), SendError> {
         let thread = message.attribute("subject");
-        let mail = self.format(&message.mail_id(), thread, &compose(message))?;
+        let mail = self.format(&people::mail_id(message), thread, &compose(message))?;
         in_time(self.send_copies(&mail, None, &mut message.served)).await
     }
 

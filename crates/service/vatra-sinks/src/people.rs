@@ -1,0 +1,155 @@
+//! What people are told. E-mail and chat leave out minor edits and imports, and avoid repetitions, which machines tolerate.
+
+use vatra_api_types::SinkPreset;
+use vatra_protocol::{Class, WallMs};
+use vatra_stream::clock::wall;
+use vatra_stream::{EncodedEvent, EventType, StreamError, Subscription};
+
+use crate::accepted::{AcceptedMessages, Key};
+use crate::config::{SinkConfig, SinkKind};
+use crate::message::Message;
+
+/// Why a sink has read an event.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// The event is new to the receiver.
+    New,
+    /// It is new, and takes the place of the one that a repair would send.
+    NewDuringRepair,
+    /// A repair repeats it.
+    Repair,
+}
+
+/// Returns whether people read the messages of a sink.
+pub(crate) fn read_sink(config: &SinkConfig) -> bool {
+    config.kind == SinkKind::Email || config.preset == Some(SinkPreset::Slack)
+}
+
+/// Returns whether a person should be notified. Bulk alerts are left out, because one import can create thousands.
+pub(crate) async fn is_news(
+    message: &mut Message,
+    occasion: Occasion,
+    subscription: &Subscription,
+    accepted: &AcceptedMessages,
+) -> Result<bool, StreamError> {
+    let event = &message.encoded;
+    if event.is_precaution() || event.class() == Some(Class::Bulk) {
+        return Ok(false);
+    }
+
+    // A repair tells people only of restored records, but then even with a minor edit.
+    if occasion != Occasion::New {
+        look_up_retractions(message, subscription, accepted).await?;
+        if message.was_retracted {
+            message.repaired_at = Some(wall());
+            return Ok(true);
+        }
+        if occasion == Occasion::Repair {
+            return Ok(false);
+        }
+    }
+
+    // A successor can read an expiry again after the record was cancelled or extended, which has its own event.
+    let is_expiry = matches!(
+        message.change(),
+        Some(EventType::AlertExpired | EventType::ContactExpired)
+    );
+    let is_notable = message.is_notable && (!is_expiry || message.is_expired());
+
+    // Of a restoration, a successor gets only the notice, which changes nothing in the record.
+    Ok(is_notable || accepted.is_retracted(message.record))
+}
+
+/// Sets [`Message::was_retracted`].
+pub(crate) async fn look_up_retractions(
+    message: &mut Message,
+    subscription: &Subscription,
+    accepted: &AcceptedMessages,
+) -> Result<(), StreamError> {
+    // A node that was away during a whole quarantine has no retraction in its own stream.
+    let has_sent_retraction = accepted.reversal_count(message.record) > 0;
+    message.was_retracted =
+        has_sent_retraction || subscription.was_retracted(message.record).await?;
+    Ok(())
+}
+
+/// Returns whether `message` retracts a record that has been restored since. If so, the restoration will be news.
+pub(crate) fn skip_if_undone(
+    message: &Message,
+    subscription: &Subscription,
+    accepted: &AcceptedMessages,
+) -> bool {
+    let is_undone = is_undone_removal(&message.encoded, subscription);
+
+    // The quarantine may have withdrawn the only message about the record.
+    if is_undone && accepted.reversal_count(message.record) == 0 {
+        accepted.set_retracted(message.record, true);
+    }
+    is_undone
+}
+
+/// Returns whether `event` retracts a whole record, which has been restored since.
+pub(crate) fn is_undone_removal(event: &EncodedEvent, subscription: &Subscription) -> bool {
+    let change = event.delivered_type().and_then(|it| it.change);
+    let is_removal = change.is_some_and(EventType::is_retraction) && event.summary().is_none();
+    is_removal
+        && event
+            .record()
+            .is_some_and(|it| !subscription.is_removed(it))
+}
+
+/// Returns whether a repair may begin. It would make news of the restorations that every run reads again at its start.
+pub(crate) fn may_begin_repair(subscription: &Subscription) -> bool {
+    subscription.position() >= subscription.opened_at()
+}
+
+/// Returns whether an event with `change` can correct what a lagging node has told people.
+pub(crate) fn may_correct(change: Option<EventType>) -> bool {
+    !change.is_some_and(EventType::is_retraction)
+}
+
+/// Returns the key by which a sink recognises a repetition of `message`.
+pub(crate) fn key(message: &Message) -> Option<Key> {
+    if message.is_retraction() {
+        return None;
+    }
+    if let Some(expiry) = expiry_id(message) {
+        return Some(Key::of(&expiry));
+    }
+
+    // A notice borrows the ID of a change, and can recur.
+    let identity = format!("{} {}", message.change_id(), message.kind());
+    (!message.encoded.is_notice()).then(|| Key::of(&identity))
+}
+
+/// Returns the local part of the Message-ID. Mail systems discard a message whose ID they have seen.
+pub(crate) fn mail_id(message: &Message) -> String {
+    // Every change of node repeats the recent retractions, so they must keep their IDs.
+    if message.is_retraction() {
+        return message.change_id();
+    }
+
+    let id = match expiry_id(message) {
+        Some(expiry) => expiry,
+        None if message.encoded.is_notice() => {
+            format!("{}.{}", message.change_id(), message.kind())
+        }
+        None => message.change_id(),
+    };
+    if let Some(WallMs(at)) = message.repaired_at {
+        return format!("{id}.{at}");
+    }
+    if message.was_retracted {
+        return format!("{id}.{}", Key::of(message.attribute("recordedtime")));
+    }
+    id
+}
+
+/// Identifies the expiry of the record, if it has expired. All of its events then read the same, and each node may
+/// report the expiry with a different one.
+fn expiry_id(message: &Message) -> Option<String> {
+    let at = message.expired_at.as_ref()?;
+    let content = message.encoded.summary()?.content_hash;
+    let hash = Key::of(&format!("{} {at} {content}", message.record));
+    Some(format!("{hash}.expired"))
+}
