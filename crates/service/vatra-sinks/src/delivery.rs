@@ -2,6 +2,7 @@
 
 mod audit;
 mod letters;
+mod policy;
 mod repair;
 mod run;
 
@@ -10,7 +11,6 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use vatra_protocol::pacing::Backoff;
 use vatra_protocol::{FieldError, Position, RecordId};
 use vatra_schema::enums::Tlp;
 use vatra_stream::{EncodedEvent, StreamError, Subscription};
@@ -26,11 +26,6 @@ use crate::transport::Transport;
 
 /// Maximum number of dead letters per sink. Further rejected records are [parked](Report::parked).
 pub const DEAD_LETTERS_MAX: usize = 25;
-/// Delay between attempts. The maximum is short so that alerts flow again soon after the receiver recovers.
-const BACKOFF: Backoff = Backoff {
-    min_ms: 250,
-    max_ms: 30_000,
-};
 
 /// Delivery progress of a sink.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,15 +5,15 @@
 //! run reads them again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use tokio::time::Instant;
-use vatra_protocol::{Class, RecordId, WallMs};
+use vatra_protocol::{Class, RecordId};
 use vatra_schema::event::DeliveredType;
 use vatra_stream::EventType;
 use vatra_stream::clock::wall;
 
-use super::{BACKOFF, DEAD_LETTERS_MAX};
+use super::DEAD_LETTERS_MAX;
+use super::policy::{REDELIVERY_INTERVAL_MIN, WITHDRAWAL_INTERVAL_MAX, redelivery_delay};
 use crate::message::Message;
 use crate::report::{Failure, Report};
 
@@ -23,19 +23,11 @@ pub(super) const LETTERS_MAX: usize = if cfg!(test) {
 } else {
     10_000
 };
-/// Minimum interval between redelivery attempts for a dead letter.
-const REDELIVERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// Maximum interval between them.
-const REDELIVERY_INTERVAL_MAX: Duration = Duration::from_secs(300);
-/// Maximum interval between them for a dead letter that withdraws a record.
-const WITHDRAWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Number of retries that a pressing letter gets for each one of the others.
 const PRESSING_SHARE: u32 = 32;
 
 pub(super) struct Letters {
     by_record: BTreeMap<RecordId, Letter>,
-    /// The time before which none is retried, because a retry has failed.
-    paused_until: Instant,
 }
 
 /// A record that the receiver has refused.
@@ -77,10 +69,7 @@ impl Letters {
             by_record.insert(record, letter);
         }
 
-        Letters {
-            by_record,
-            paused_until: now,
-        }
+        Letters { by_record }
     }
 
     pub(super) fn get(&self, record: RecordId) -> Option<&Letter> {
@@ -122,27 +111,17 @@ impl Letters {
 
     /// Returns the time of the next retry.
     pub(super) fn next_due_at(&self) -> Option<Instant> {
-        let earliest = self.by_record.values().map(|it| it.due_at).min()?;
-        Some(earliest.max(self.paused_until))
+        self.by_record.values().map(|it| it.due_at).min()
     }
 
     /// Returns a letter that is due, and schedules the retry after this one.
     pub(super) fn take_due(&mut self) -> Option<(RecordId, Letter)> {
         let now = Instant::now();
-        if self.paused_until > now {
-            return None;
-        }
-
         let due = self.by_record.iter_mut().filter(|(_, it)| it.due_at <= now);
         let (record, letter) = due.min_by_key(|(_, it)| it.rank())?;
         letter.retry_count += 1;
         letter.due_at = now + redelivery_delay(&letter.failure, wall());
         Some((*record, letter.clone()))
-    }
-
-    /// Postpones all retries after one that has failed in the time `spent`, so that new events get most of the time.
-    pub(super) fn pause(&mut self, spent: Duration) {
-        self.paused_until = Instant::now() + BACKOFF.delay(0) + 2 * spent;
     }
 
     pub(super) fn write_to(&self, report: &mut Report) {
@@ -172,20 +151,6 @@ impl Letters {
             withdrawal: None,
         });
     }
-}
-
-/// Returns the time until a dead letter is retried: a tenth of its age, within bounds.
-///
-/// A receiver that is restarting rejects records just as one does that objects to their content. Only time tells them
-/// apart.
-pub(super) fn redelivery_delay(failure: &Failure, now: WallMs) -> Duration {
-    let age = Duration::from_millis(now.0.saturating_sub(failure.since.0));
-    let delay_max = if failure.withdrawal.is_some() {
-        WITHDRAWAL_INTERVAL_MAX
-    } else {
-        REDELIVERY_INTERVAL_MAX
-    };
-    (age / 10).clamp(REDELIVERY_INTERVAL_MIN, delay_max)
 }
 
 /// Returns whether `message` is some other event of an alert whose cancellation is the dead letter `failure`.

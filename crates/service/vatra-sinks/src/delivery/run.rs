@@ -13,8 +13,9 @@ use vatra_stream::clock::wall;
 use vatra_stream::{Item, StreamError, Subscription};
 
 use super::letters::{Letters, follows_cancellation, is_cancellation, withdrawal_of};
+use super::policy::{Decision, FailurePolicy, Offer, Standing, age};
 use super::repair::Repair;
-use super::{Attempt, BACKOFF, DEAD_LETTERS_MAX, Progress, Sink, SinkStopReason};
+use super::{Attempt, Progress, Sink, SinkStopReason};
 use crate::accepted::Key;
 use crate::evidence::{Subject, Verdict};
 use crate::message::Message;
@@ -22,15 +23,7 @@ use crate::people::{self, Occasion};
 use crate::report::{Failure, failure_of};
 use crate::transport::SendError;
 
-/// Number of rejections after which a record is set aside.
-pub(super) const REJECTIONS_MAX: u32 = 4;
-/// Time after that in which one rejection is enough. Retrying each of a series would delay the events behind it.
-const SERIES_GAP_MAX: Duration = Duration::from_secs(10);
-/// Time for which a rejection may concern only this node. It lets five nodes try.
-const REJECTION_DOUBT: Duration = Duration::from_secs(60);
-/// Time without work after which a backlog is over. The node has saved and settled its progress by then.
-const BACKLOG_GAP_MAX: Duration = Duration::from_secs(3);
-/// Interval at which the run wakes during that time, so that the node can do so.
+/// Interval at which the run wakes after a backlog, so that the node can settle its progress.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of events that a syslog sink sends on one connection.
 const SYSLOG_BATCH_MAX: usize = 128;
@@ -40,15 +33,8 @@ pub(super) struct Run<'a> {
     subscription: Subscription,
     progress: &'a watch::Sender<Progress>,
     letters: Letters,
-    /// Whether the previous run has left records aside, and this one has not reached the end of the stream yet.
-    is_in_rejected_backlog: bool,
+    policy: FailurePolicy,
     repair: Option<Repair>,
-    /// The time at which the receiver last accepted a message of the current backlog.
-    accepted_at: Option<Instant>,
-    /// The time at which a new event was last set aside.
-    set_aside_at: Option<Instant>,
-    /// The number of new events that were set aside since the receiver last accepted anything.
-    set_aside_in_row: usize,
     /// The records with obsolete events, which are not done until the run has reached `replacements_end`.
     obsolete: BTreeSet<RecordId>,
     replacements_end: Position,
@@ -65,16 +51,14 @@ impl<'a> Run<'a> {
             sink.recorder.inherit_failure();
         }
 
+        let has_letters = report.parked.is_some() || !report.dead_letters.is_empty();
         Run {
             sink,
             subscription: subscription.without_lag_timeout(),
             progress,
             letters: Letters::inherit(&report),
-            is_in_rejected_backlog: report.parked.is_some() || !report.dead_letters.is_empty(),
+            policy: FailurePolicy::new(has_letters, Instant::now()),
             repair: None,
-            accepted_at: None,
-            set_aside_at: None,
-            set_aside_in_row: 0,
             obsolete: BTreeSet::new(),
             replacements_end: Position(0),
         }
@@ -89,7 +73,7 @@ impl<'a> Run<'a> {
                 self.repair = replay.map(|replay| Repair::new(replay, is_for_people));
             }
 
-            match self.letters.next_due_at() {
+            match self.next_due_at() {
                 Some(due_at) if self.letters.is_full() => sleep_until(due_at).await,
                 _ => {
                     let batch = self.next_batch().await?;
@@ -105,10 +89,10 @@ impl<'a> Run<'a> {
 
     /// Waits for the next messages. Returns none when something else is due.
     async fn next_batch(&mut self) -> Result<Vec<Message>, SinkStopReason> {
-        if let Some(due_at) = self.letters.next_due_at() {
+        if let Some(due_at) = self.next_due_at() {
             self.subscription.checkpoint_by(due_at);
         }
-        if self.accepted_at.is_some() {
+        if self.policy.is_in_backlog() {
             self.subscription
                 .checkpoint_by(Instant::now() + SETTLE_INTERVAL);
         }
@@ -195,7 +179,7 @@ impl<'a> Run<'a> {
         });
 
         if position >= self.subscription.stream_end() {
-            self.is_in_rejected_backlog = false;
+            self.policy.record_end_of_stream();
         }
 
         if position >= self.replacements_end {
@@ -213,31 +197,16 @@ impl<'a> Run<'a> {
         self.subscription
             .confirm_all(report.dead_letters.keys().copied());
 
-        // A successor would start at the first parked record, so they prolong a backlog.
-        let gap_max = match report.parked {
-            Some(_) => REJECTION_DOUBT,
-            None => BACKLOG_GAP_MAX,
-        };
-        let busy_at = self.accepted_at.max(self.set_aside_at);
-        let is_over = is_caught_up && busy_at.is_none_or(|at| at.elapsed() >= gap_max);
-
-        // A burst can make a firewall ban this node's address.
-        let may_be_banned = self.set_aside_in_row > DEAD_LETTERS_MAX;
-        if is_over || may_be_banned {
-            self.accepted_at = None;
-        }
+        let has_parked = report.parked.is_some();
+        self.policy
+            .review_backlog(is_caught_up, has_parked, Instant::now());
     }
 
     /// Sends a batch, retrying until the receiver accepts it or its record is set aside. Only syslog batches contain more
     /// than one message.
     #[tracing::instrument(name = "delivery", level = "debug", skip_all)]
     async fn send(&mut self, mut batch: Vec<Message>) -> Result<(), SinkStopReason> {
-        let is_in_series = self
-            .set_aside_at
-            .is_some_and(|at| at.elapsed() < SERIES_GAP_MAX);
-        let mut retries = 0;
-        let mut rejections = 0;
-
+        let mut offer = Offer::new(Instant::now());
         while !batch.is_empty() {
             if !(self.sink.is_permitted)() {
                 return Err(SinkStopReason::Closed);
@@ -248,7 +217,7 @@ impl<'a> Run<'a> {
             if batch.is_empty() {
                 break;
             }
-            if retries == 0 {
+            if offer.retries == 0 {
                 self.disclose(&batch);
             }
 
@@ -258,17 +227,15 @@ impl<'a> Run<'a> {
             };
 
             let message = &batch[0];
-            let must_wait_aside = match error {
-                SendError::Gone => return Err(SinkStopReason::Gone),
-                _ if !message.served.is_empty() => true,
-                SendError::Rejected(_) => {
-                    rejections += 1;
-                    rejections >= REJECTIONS_MAX
-                        || is_in_series
-                        || self.letters.get(message.record).is_some()
-                }
-                SendError::Unavailable(_) | SendError::Throttled(_) => false,
-            };
+            if matches!(error, SendError::Gone) {
+                return Err(SinkStopReason::Gone);
+            }
+
+            let standing = self.standing(message);
+            let decision = self
+                .policy
+                .decide(&mut offer, &error, standing, Instant::now());
+            let must_wait_aside = matches!(decision, Decision::StepAside);
 
             let reason = error.reason();
             self.progress.send_modify(|Progress { report, .. }| {
@@ -279,20 +246,17 @@ impl<'a> Run<'a> {
                     report.failing = None;
                 }
             });
-            if must_wait_aside {
+            let Decision::Wait(delay) = decision else {
                 self.set_aside(message, &error);
-                self.set_aside_at = Some(Instant::now());
-                self.set_aside_in_row += 1;
                 break;
-            }
+            };
 
             // A rejection may concern only this record, and then has its own line.
             if !matches!(error, SendError::Rejected(_)) {
                 self.sink.recorder.start_failure(self.sink.reply());
             }
 
-            sleep(BACKOFF.delay(retries)).await;
-            retries += 1;
+            sleep(delay).await;
         }
         Ok(())
     }
@@ -396,13 +360,15 @@ impl<'a> Run<'a> {
 
         let is_success = result.is_ok() || batch[0].served != served_before;
         if is_success {
-            self.accepted_at = Some(Instant::now());
-            self.set_aside_in_row = 0;
+            self.policy.record_acceptance(Instant::now());
         }
+
+        let standing = self.standing(&batch[0]);
         if is_success
-            || result
-                .as_ref()
-                .is_err_and(|error| self.may_sibling_help(&batch[0], error))
+            || result.as_ref().is_err_and(|error| {
+                self.policy
+                    .may_sibling_help(error, standing, Instant::now())
+            })
         {
             (self.sink.on_attempt)(Attempt {
                 started,
@@ -441,22 +407,19 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Returns whether a failure may concern only this node. A needless handover would repeat part of the backlog.
-    fn may_sibling_help(&self, message: &Message, error: &SendError) -> bool {
-        match (error, self.letters.get(message.record)) {
-            (SendError::Unavailable(_) | SendError::Gone, _) => true,
-            (SendError::Throttled(_), _) => self.accepted_at.is_none() && message.served.is_empty(),
-            // Each successor reads parked records and expiries again, so none would get to the events behind them.
-            (SendError::Rejected(_), _) if self.is_in_rejected_backlog => false,
-            (SendError::Rejected(_), None) => self
-                .accepted_at
-                .is_none_or(|at| at.elapsed() > REJECTION_DOUBT),
-            // A record that every node fails to deliver must not keep moving the sink.
-            (SendError::Rejected(_), Some(letter)) => {
-                let age = Duration::from_millis(wall().0.saturating_sub(letter.failure.since.0));
-                self.accepted_at.is_none() && !letter.is_parked && age < REJECTION_DOUBT
-            }
+    fn standing(&self, message: &Message) -> Standing {
+        let letter = self.letters.get(message.record);
+        Standing {
+            is_partial: !message.served.is_empty(),
+            letter_age: letter.map(|it| age(&it.failure, wall())),
+            is_parked: letter.is_some_and(|it| it.is_parked),
         }
+    }
+
+    /// Returns the time of the next retry.
+    fn next_due_at(&self) -> Option<Instant> {
+        let due_at = self.letters.next_due_at()?;
+        Some(due_at.max(self.policy.retries_paused_until()))
     }
 
     fn set_aside(&mut self, message: &Message, error: &SendError) {
@@ -487,6 +450,9 @@ impl<'a> Run<'a> {
 
     /// Makes one attempt to send the current state of a record that waits aside, if one is due.
     async fn retry_letter(&mut self) -> Result<(), SinkStopReason> {
+        if self.policy.retries_paused_until() > Instant::now() {
+            return Ok(());
+        }
         let Some((record, letter)) = self.letters.take_due() else {
             return Ok(());
         };
@@ -511,7 +477,7 @@ impl<'a> Run<'a> {
             Err(SendError::Gone) => return Err(SinkStopReason::Gone),
             Err(error) => {
                 self.set_aside(&batch[0], &error);
-                self.letters.pause(started.elapsed());
+                self.policy.record_failed_retry(started, Instant::now());
             }
         }
 

@@ -28,8 +28,7 @@ use vatra_stream::{
     ResumePoint, Start, StoreId, StoredEvent,
 };
 
-use super::letters::redelivery_delay;
-use super::run::REJECTIONS_MAX;
+use super::policy::{REJECTIONS_MAX, redelivery_delay};
 use super::*;
 use crate::report::Failure;
 
