@@ -1,8 +1,8 @@
 //! Delivery of events to named subscriptions and sinks, whose settings and cursors the site replicates.
 
 mod audit_sinks;
+mod bookmark;
 mod connectors;
-mod handover;
 mod lateness;
 mod ownership;
 mod paging;

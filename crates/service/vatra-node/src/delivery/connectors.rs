@@ -18,7 +18,7 @@ use vatra_site::{
     Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
 };
 
-use super::handover::Handover;
+use super::bookmark::Bookmark;
 use crate::context::{Context, outcome_error};
 use crate::sink_trust::{
     Connector, Inspection, Kind, Settings, SinkAuthority, SinkInspector, source_name,
@@ -330,7 +330,7 @@ pub(crate) fn successor(
     };
 
     if let Some(known) = known {
-        Handover::of(known).save_in(&mut successor);
+        Bookmark::of(known).save_in(&mut successor);
     }
     successor
 }

@@ -22,7 +22,7 @@ use vatra_stream::{
 };
 
 use super::Subscriptions;
-use super::subscriptions::report;
+use super::bookmark::Bookmark;
 use crate::health::DeliveryDelay;
 use crate::read::StoredLogs;
 use crate::sink_trust::{Kind, Settings};
@@ -128,7 +128,8 @@ impl Subscriptions {
                 tenure: Tenure::default(),
             });
             let deliverer = self.context.site().deliverer(&name);
-            let is_judge = is_judge(deliverer, report(&subscription).failing.is_some());
+            let report = Bookmark::of(&subscription).report();
+            let is_judge = is_judge(deliverer, report.failing.is_some());
 
             let mut waited = evidence.unsent_since.map(|since| now - since);
             if !watch.backlog.is_cleared() {
@@ -209,6 +210,7 @@ impl Subscriptions {
         let settings = Settings::of(subscription).unwrap_or_default();
         let place = &subscription.place;
         let saved = self.usable_progress(place);
+        let report = Bookmark::of(subscription).report();
 
         // A connection may narrow the stored filter.
         let connected = evidence.receipts.as_ref().and_then(Receipts::interest);
@@ -218,7 +220,7 @@ impl Subscriptions {
             frontier: frontier(place.portable.as_deref(), lineage),
             frontier_at: place.at,
             receipts: evidence.receipts.clone(),
-            rejected: report(subscription).dead_letters.into_keys().collect(),
+            rejected: report.dead_letters.into_keys().collect(),
             // The generation is the time at which the consumer was created, replayed or otherwise changed.
             history_until: WallMs(subscription.version.generation),
         };

@@ -8,12 +8,12 @@ use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::{AttentionKind, Failure};
 use vatra_runtime::clock::wall;
 use vatra_sinks::{Attempt, DeskState, Pager, PagerReport, Sink, SinkConfig};
-use vatra_site::{REPORT_BYTES_MAX, Standby, StreamPosition};
+use vatra_site::{Standby, StreamPosition};
 use vatra_stream::{Filter, Origin};
 
+use super::bookmark::{Bookmark, State};
 use super::lateness::PagerProgress;
 use super::{Subscriptions, Turn};
-use crate::sink_trust::decode_progress;
 
 /// Interval at which the attention list is evaluated.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -39,7 +39,7 @@ impl Subscriptions {
         // `run_sink` does not start a pager whose report is unreadable.
         let mut saved = PagerReport::default();
         if !turn.is_displaced() {
-            saved = decode_progress(&self.saved_report(name)).unwrap_or_default();
+            saved = self.saved_pages(name);
         }
         saved.add_pages(turn.open_pages.lock().clone());
 
@@ -106,8 +106,7 @@ impl Subscriptions {
                 .retain(|item| item.kind != AttentionKind::PageFailed || item.title != name);
             if turn.is_displaced() {
                 run.take();
-                let successors = decode_progress(&self.saved_report(name)).unwrap_or_default();
-                pager.step_down(&successors);
+                pager.step_down(&self.saved_pages(name));
             }
             let explain = |items| self.desk.closings(items);
             let is_busy = pager.step(desk.clone(), explain).await;
@@ -136,7 +135,7 @@ impl Subscriptions {
                 self.lateness.note_pager(name, generation, &progress);
 
                 // The site may have the report of a sibling that has paged during a split.
-                let report = report.encode(REPORT_BYTES_MAX);
+                let report = State::Pager(report).encode();
                 if report != self.saved_report(name) {
                     site.advance(name, generation, place_now(), report).await;
                 }
@@ -160,13 +159,13 @@ impl Subscriptions {
             self.unshared_pages.set(name, &report);
         }
 
-        site.acknowledge(
-            name,
-            generation,
-            place_now(),
-            report.encode(REPORT_BYTES_MAX),
-        );
+        site.acknowledge(name, generation, place_now(), State::Pager(report).encode());
         site.share_progress(name);
+    }
+
+    fn saved_pages(&self, name: &str) -> PagerReport {
+        let known = self.connectors.find(name).unwrap_or_default();
+        Bookmark::of(&known).pager_report()
     }
 
     fn saved_report(&self, name: &str) -> String {

@@ -7,8 +7,8 @@ use vatra_schema::enums::Tlp;
 use vatra_sinks::{Failure, Report, SinkConfig};
 use vatra_site::{Deliverer, Subscription};
 
+use super::bookmark::Bookmark;
 use super::connectors::{USE_READING_NODE, Update};
-use super::subscriptions::report;
 use super::{SubscriptionAction, Subscriptions};
 use crate::sink_trust::ConnectorKind;
 
@@ -180,7 +180,7 @@ impl Subscriptions {
             parked,
             dropped,
             ..
-        } = report(sink);
+        } = Bookmark::of(sink).report();
         let failing = if summary.audit {
             self.context.audit().sink_failures().get(name).cloned()
         } else {

@@ -11,14 +11,14 @@ use vatra_api_types::ServiceError;
 use vatra_core::StreamPoint;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
-use vatra_sinks::{Attempt, Progress, Report, Sink, SinkConfig, SinkStopReason};
-use vatra_site::{REPORT_BYTES_MAX, Standby, Subscription};
+use vatra_sinks::{Attempt, Progress, Sink, SinkConfig, SinkStopReason};
+use vatra_site::{Standby, Subscription};
 use vatra_stream::{Filter, PositionSet, Receipts, Start};
 
-use super::handover::{Handover, start_beyond};
+use super::bookmark::Bookmark;
 use super::repairs::{Decision, RepairSchedule};
 use super::sink_changes::audit_subjects;
-use super::subscriptions::{is_readable, report};
+use super::subscriptions::is_readable;
 use super::{Subscriptions, Turn};
 use crate::read::RecordReader;
 use crate::sink_trust::{Inspection, Kind, Settings};
@@ -38,8 +38,6 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum interval at which a sink looks at the runs of its siblings.
 const REPAIR_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Size of the field `settled` in a report, without its value.
-const FIELD_BYTES: usize = r#","settled":"""#.len();
 
 impl Subscriptions {
     /// Runs a sink until it may no longer deliver. Dropping the future stops it.
@@ -104,7 +102,7 @@ impl Subscriptions {
             turn,
             reader: self.catalog.reader(&Caller::of_sink(&name, config.tlp)),
             progress: watch::Sender::new(Progress {
-                report: report(&subscription),
+                report: Bookmark::of(&subscription).report(),
                 ..Progress::default()
             }),
             receipts: Mutex::default(),
@@ -324,8 +322,7 @@ impl SinkTask<'_> {
             }
 
             let sink = site.read(|state| state.subscriptions.get(&name).cloned())?;
-            let expired_to = Handover::of(&sink).settled_expired_to;
-            let start = start_beyond(&settled_cursor(&sink)?, expired_to);
+            let start = Bookmark::of(&sink).start_beyond_settled()?;
             Some(
                 reader
                     .subscribe_sink(&start, filter.clone())
@@ -407,7 +404,9 @@ impl SinkTask<'_> {
             let is_replaced = known != written && self.config.attention.is_none();
 
             let stores = self.settling_stores();
-            let is_unsettled = known.as_ref().is_some_and(is_unsettled);
+            let is_unsettled = known
+                .as_ref()
+                .is_some_and(|it| Bookmark::of(it).is_unsettled());
             let may_settle = is_unsettled && stores.is_some() && stores != saved_stores;
             if stores.is_none() {
                 saved_stores = None;
@@ -446,31 +445,21 @@ impl SinkTask<'_> {
         self.drop_progress_with_unknown_letters();
 
         // These are read together, so that no event is done whose dead letter the report lacks.
-        let mut report = self.progress.borrow().report.clone();
+        let report = self.progress.borrow().report.clone();
         let done = self.done();
 
         let point = end.clone();
-        let encode_report =
-            |known: &Subscription, portable: Option<&str>, handover: &mut Handover| {
-                let room = |report: &Report, handover: &Handover| {
-                    let encoded = handover.add_to(&encode(report), self.generation);
-                    REPORT_BYTES_MAX.saturating_sub(encoded.len() + FIELD_BYTES)
-                };
+        let set_state = |known: &Subscription, portable: Option<&str>, new: &mut Bookmark| {
+            if portable.is_some() && self.settling_stores().is_some() {
+                new.handover.settled_expired_to = new.handover.expired_to;
+            }
 
-                if portable.is_some() && self.settling_stores().is_some() {
-                    handover.settled_expired_to = handover.expired_to;
-                }
-
-                // The keys get the room that remains.
-                handover.accepted.clear();
-                report.settled = None;
-                report.settled = self.settle(known, portable, point, room(&report, handover));
-                self.turn.learn_from(known);
-                handover.accepted = self.turn.accepted.encode(room(&report, handover));
-                encode(&report)
-            };
+            self.turn.learn_from(known);
+            let settle = |bytes_max| self.settle(&Bookmark::of(known), portable, point, bytes_max);
+            new.set_sink_state(report, self.generation, settle, &self.turn.accepted);
+        };
         self.subscriptions
-            .record_progress(self.name, self.generation, done, end, encode_report)?;
+            .record_progress(self.name, self.generation, done, end, set_state)?;
 
         if let Some(saved) = self.saved_state() {
             *self.own_state.lock() = saved;
@@ -488,9 +477,9 @@ impl SinkTask<'_> {
         };
 
         let own = self.own_state.lock();
-        let own_letters = report(&own).dead_letters;
-        if report(&known)
-            .dead_letters
+        let own_letters = Bookmark::of(&own).report().dead_letters;
+        let known_letters = Bookmark::of(&known).report().dead_letters;
+        if known_letters
             .keys()
             .any(|record| !own_letters.contains_key(record))
         {
@@ -504,11 +493,11 @@ impl SinkTask<'_> {
         }
     }
 
-    /// Returns the new value of [`Report::settled`], in at most `bytes_max` bytes. `portable` is the cursor that this run
+    /// Returns the new value of [`Report::settled`](vatra_sinks::Report::settled), in at most `bytes_max` bytes. `portable` is the cursor that this run
     /// is about to save in place of that of `known`, if it has one, and `point` is the end of the stream.
     fn settle(
         &self,
-        known: &Subscription,
+        known: &Bookmark,
         portable: Option<&str>,
         mut point: StreamPoint,
         bytes_max: usize,
@@ -522,10 +511,10 @@ impl SinkTask<'_> {
                     point.limit_to(stored);
                 }
             }
-            (None, _) if report(known).settled.is_none() => return None,
+            (None, _) if known.report().settled.is_none() => return None,
             _ => {
                 // This node may lack entries that are settled, so it encodes the cursor again only if it must.
-                let settled = settled_cursor(known)?;
+                let settled = known.settled_cursor()?;
                 if settled.len() <= bytes_max {
                     return Some(settled);
                 }
@@ -546,19 +535,4 @@ impl SinkTask<'_> {
         let factor = u32::try_from(count.div_ceil(CHECKPOINTS_PER_SECOND)).unwrap_or(1);
         CHECKPOINT_INTERVAL * factor.max(1)
     }
-}
-
-/// Returns the portable cursor up to which the changes of `sink` are settled.
-fn settled_cursor(sink: &Subscription) -> Option<String> {
-    report(sink).settled.or_else(|| sink.place.portable.clone())
-}
-
-/// Returns whether `sink` has delivered changes or expiries that are not settled.
-fn is_unsettled(sink: &Subscription) -> bool {
-    let handover = Handover::of(sink);
-    report(sink).settled.is_some() || handover.settled_expired_to != handover.expired_to
-}
-
-fn encode(report: &Report) -> String {
-    serde_json::json!(report).to_string()
 }

@@ -2,7 +2,6 @@
 
 use std::pin::Pin;
 
-use serde_json::Value;
 use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_core::StreamPoint;
 use vatra_protocol::WallMs;
@@ -10,7 +9,6 @@ use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_runtime::errors::cursor_error;
-use vatra_sinks::{PagerReport, Report};
 use vatra_site::{CURSOR_BYTES_MAX, StreamPosition, Subscription, Version};
 use vatra_store::StreamRow;
 use vatra_stream::{
@@ -18,9 +16,9 @@ use vatra_stream::{
 };
 
 use super::Subscriptions;
+use super::bookmark::{Bookmark, Handover, State};
 use super::connectors::{Update, not_found_error, successor};
-use super::handover::{Handover, start_beyond};
-use crate::sink_trust::{Kind, Settings, SinkSummary, UNREADABLE, decode_progress, source_name};
+use crate::sink_trust::{Kind, Settings, SinkSummary, UNREADABLE, source_name};
 
 /// Time for which a sibling may have received nothing before its link was found to be down, in milliseconds.
 const LINK_SILENCE_MS: u64 = 10_000;
@@ -146,20 +144,23 @@ impl Subscriptions {
                 new.paused = None;
             }
 
-            if !is_report_readable(&new.report) {
+            let mut bookmark = Bookmark::of(&new);
+            if !bookmark.is_readable() {
                 new.report.clear();
+                bookmark = Bookmark::of(&new);
             }
 
             // The label decides who may read the reasons, so a lower one would disclose those of the old sink.
             let old_label = known.and_then(SinkSummary::of).map(|sink| sink.tlp);
             let new_label = request.sink.as_ref().map(|sink| sink.tlp);
             if new_label < old_label {
-                remove_reasons(&mut new.report);
+                bookmark.remove_reasons();
             }
 
             if known.is_none() {
-                Handover::starting_at(start.expired_to).save_in(&mut new);
+                bookmark.restart_at(place.clone(), start.expired_to);
             }
+            bookmark.save_in(&mut new);
 
             let filter = request.filter.clone();
             match &request.sink {
@@ -272,11 +273,11 @@ impl Subscriptions {
 
         let after_reset = self.place_after_reset(place, presented);
         let needs_generation = after_reset.is_some() || (has_failed_over && site.is_cut_off());
-        let mut handover = Handover::of(&subscription);
+        let mut bookmark = Bookmark::of(&subscription);
         let replacement = match after_reset {
             Some(place) => Some(place),
             None => {
-                self.place_after_failover(place, presented, &mut handover)
+                self.place_after_failover(place, presented, &mut bookmark.handover)
                     .await
             }
         };
@@ -286,19 +287,19 @@ impl Subscriptions {
         let based_on = subscription.version.generation;
         if needs_generation {
             subscription.version = Version::after(based_on, WallMs(0));
-            subscription.place = replacement.unwrap_or(subscription.place);
-            handover.save_in(&mut subscription);
+            bookmark.place = replacement.unwrap_or(bookmark.place);
+            bookmark.save_in(&mut subscription);
             if !site.put_locally(name, based_on, Box::new(subscription.clone())) {
                 let detail = format!("subscription {name} has changed while it was being opened");
                 return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail));
             }
         } else if let Some(place) = replacement {
-            handover.save_in(&mut subscription);
+            bookmark.place = place.clone();
+            bookmark.save_in(&mut subscription);
 
             // If the generation has changed, the stream ends at once, and the consumer reconnects.
-            site.acknowledge(name, based_on, place.clone(), subscription.report.clone());
+            site.acknowledge(name, based_on, place, subscription.report.clone());
             site.share_progress(name);
-            subscription.place = place;
         }
 
         Ok(subscription)
@@ -477,25 +478,19 @@ impl Subscriptions {
             }
 
             let mut new = successor(Some(known), version, &place);
+            let mut bookmark = Bookmark::of(&new);
             match action {
                 SubscriptionAction::Remove => return Ok(Update::Remove),
                 SubscriptionAction::Pause => new.paused = Some(format!("by {}", caller.name())),
                 SubscriptionAction::Resume => new.paused = None,
                 SubscriptionAction::Replay(since) => {
-                    new.place = place.clone();
-                    Handover::starting_at(since.unwrap_or_default().min(wall())).save_in(&mut new);
+                    bookmark.restart_at(place.clone(), since.unwrap_or_default().min(wall()));
                 }
                 SubscriptionAction::Discard { withdrawals } => {
-                    let mut report = report(known);
-                    report.failing = None;
-                    report.dropped = None;
-                    report
-                        .dead_letters
-                        .retain(|_, failure| failure.withdrawal.is_some() && !withdrawals);
-                    new.report = serde_json::json!(report).to_string();
-                    Handover::of(known).save_in(&mut new);
+                    bookmark.discard_dead_letters(withdrawals);
                 }
             }
+            bookmark.save_in(&mut new);
 
             if Kind::of(&name, known).is_connector() {
                 self.control_sink(caller, &name, known, new, action)
@@ -599,10 +594,8 @@ impl Subscriptions {
     /// reports the loss and starts again.
     pub(super) fn start_at(&self, subscription: &Subscription) -> Start {
         let place = &subscription.place;
-        match &place.portable {
-            Some(portable) if self.usable_progress(place).is_none() => {
-                start_beyond(portable, Handover::of(subscription).expired_to)
-            }
+        match Bookmark::of(subscription).start_beyond_portable() {
+            Some(start) if self.usable_progress(place).is_none() => start,
             _ => place
                 .cursor
                 .parse()
@@ -678,7 +671,9 @@ impl Subscriptions {
                 client: client.clone(),
                 ..successor(None, version, &place)
             };
-            Handover::starting_at(start.expired_to).save_in(&mut new);
+            let mut bookmark = Bookmark::of(&new);
+            bookmark.restart_at(place.clone(), start.expired_to);
+            bookmark.save_in(&mut new);
             Box::new(new)
         };
         let subscribe = |known: Option<&Subscription>, version| {
@@ -743,7 +738,9 @@ impl Subscriptions {
         }
         if saved.is_none_or(|saved| saved.done != done) {
             let end = self.context.stream_point().await?;
-            self.record_progress(name, generation, Some(done), end, |_, _, _| String::new())?;
+            self.record_progress(name, generation, Some(done), end, |_, _, bookmark| {
+                bookmark.set_state(State::Subscriber);
+            })?;
         }
 
         Ok(self.describe(name, &self.connectors.find(name)?))
@@ -751,25 +748,25 @@ impl Subscriptions {
 
     /// Adds the positions `done` of this store to the progress in the site's state, while the stream ends at `end`.
     ///
-    /// `report` returns the new report. It receives the subscription as it was, its new portable cursor if there is one, and
-    /// the state that will be added to the report.
+    /// `set_state` completes the new bookmark. It also receives the subscription as it was, and its new portable cursor if
+    /// there is one.
     pub(super) fn record_progress(
         &self,
         name: &str,
         generation: u64,
         done: Option<PositionSet>,
         mut end: StreamPoint,
-        report: impl FnOnce(&Subscription, Option<&str>, &mut Handover) -> String,
+        set_state: impl FnOnce(&Subscription, Option<&str>, &mut Bookmark),
     ) -> Result<(), ServiceError> {
         // Concurrent acknowledgements must not overwrite each other.
         let _guard = self.opened.lock();
         let known = self.connectors.find(name)?;
-        let mut place = known.place.clone();
-        let mut handover = Handover::of(&known);
+        let mut bookmark = Bookmark::of(&known);
 
         let mut portable = None;
         if let Some(mut done) = done {
-            match self.usable_progress(&place) {
+            let place = &mut bookmark.place;
+            match self.usable_progress(place) {
                 Some(saved) => done.merge(&saved.done),
                 None => self.cursors.forget(name),
             }
@@ -783,15 +780,15 @@ impl Subscriptions {
             {
                 self.cursors.cap(name, &end);
                 let capped = place.portable.as_deref().and_then(|it| end.cap(it));
-                place.portable = capped.or(place.portable);
+                place.portable = capped.or(place.portable.take());
             }
 
             end.carry_over(place.portable.as_deref());
             if let Some(reached) = self.cursors.advance(name, done.prefix_end(), end) {
                 portable = reached.portable();
-                handover.expired_to = Some(reached.expired_to);
+                bookmark.handover.expired_to = Some(reached.expired_to);
             }
-            place.portable = portable.clone().or(place.portable);
+            place.portable = portable.clone().or(place.portable.take());
 
             // The two cursors share their space in the site's state.
             let portable_bytes = place.portable.as_ref().map_or(0, String::len);
@@ -800,10 +797,10 @@ impl Subscriptions {
             place.at = wall();
         }
 
-        let report = report(&known, portable.as_deref(), &mut handover);
-        let report = handover.add_to(&report, generation);
+        set_state(&known, portable.as_deref(), &mut bookmark);
+        let report = bookmark.encode_report(generation);
         let site = self.context.site();
-        if site.acknowledge(name, generation, place, report) {
+        if site.acknowledge(name, generation, bookmark.place, report) {
             return Ok(());
         }
 
@@ -816,38 +813,7 @@ impl Subscriptions {
 /// Returns whether this version can read the settings and the report of a subscription or sink. If not, this node
 /// neither delivers nor changes it.
 pub(super) fn is_readable(subscription: &Subscription) -> bool {
-    Settings::of(subscription).is_some() && is_report_readable(&subscription.report)
-}
-
-/// A report is valid for both kinds of sink, because one can be replaced by the other.
-fn is_report_readable(report: &str) -> bool {
-    decode_progress::<Report>(report).is_some() && decode_progress::<PagerReport>(report).is_some()
-}
-
-/// Returns the report of a sink. Only use it to change a sink that [`is_readable`].
-pub(super) fn report(subscription: &Subscription) -> Report {
-    decode_progress(&subscription.report).unwrap_or_default()
-}
-
-/// Replaces the reason of each failure in the report of a sink or a pager, and keeps everything else.
-fn remove_reasons(report: &mut String) {
-    let Ok(Value::Object(mut members)) = serde_json::from_str(report) else {
-        return;
-    };
-
-    for (name, member) in &mut members {
-        let failures = match (name.as_str(), member) {
-            ("failing" | "parked" | "dropped", failure) => vec![failure],
-            ("dead_letters", Value::Object(letters)) => letters.values_mut().collect(),
-            _ => continue,
-        };
-        for reason in failures.into_iter().filter_map(|it| it.get_mut("reason")) {
-            // A longer text could take the report beyond its size limit.
-            *reason = "withheld".into();
-        }
-    }
-
-    *report = Value::Object(members).to_string();
+    Settings::of(subscription).is_some() && Bookmark::of(subscription).is_readable()
 }
 
 fn unreadable_error(name: &str) -> ServiceError {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use vatra_sinks::{AcceptedMessages, Attempt, FailedMessages, PagerReport};
 use vatra_site::Subscription;
 
-use super::handover::Handover;
+use super::bookmark::Bookmark;
 
 /// Time for which a node keeps failing before it hands over. It outlasts the restart of a receiver.
 const TURN: Duration = Duration::from_secs(10);
@@ -85,14 +85,14 @@ impl Turn {
         let mut learned = self.learned.lock();
         if learned.json != sink.report {
             learned.json.clone_from(&sink.report);
-            learned.keys = Handover::of(sink).accepted;
+            learned.keys = Bookmark::of(sink).handover.accepted;
             self.accepted.merge(&learned.keys);
         }
     }
 
     /// Returns the accepted messages if `sink`, in its next generation, has kept their keys. A replay drops them.
     pub(super) fn accepted_for(&self, sink: &Subscription) -> Option<AcceptedMessages> {
-        let keys = Handover::of(sink).accepted;
+        let keys = Bookmark::of(sink).handover.accepted;
         let is_kept = !keys.is_empty() && self.learned.lock().keys == keys;
         is_kept.then(|| self.accepted.clone())
     }

@@ -1,0 +1,266 @@
+//! The saved progress of a sink, a pager or a named subscription, and its encoding in the site's state.
+//!
+//! The site format is fixed, so everything but the cursors is in one JSON object, the *report*. Its member `handover` has
+//! what the next node needs to continue (ADR 0124). Version 0.1.0 drops that member whenever it saves progress, but copies
+//! it into a new generation, even for a replay. The member therefore names its generation.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use vatra_protocol::WallMs;
+use vatra_sinks::{AcceptedMessages, PagerReport, Report};
+use vatra_site::{REPORT_BYTES_MAX, StreamPosition, Subscription};
+use vatra_stream::{Frontier, ResumePoint, Start};
+
+use crate::sink_trust::decode_progress;
+
+const HANDOVER_MEMBER: &str = "handover";
+/// Size of the member `settled` in a report, without its value.
+const SETTLED_MEMBER_BYTES: usize = r#","settled":"""#.len();
+
+/// What the site remembers about the deliveries to one consumer.
+#[derive(Clone, Debug)]
+pub(super) struct Bookmark {
+    pub(super) place: StreamPosition,
+    pub(super) handover: Handover,
+    /// The encoded [`State`]. It stays text, because it may have members that only a newer version knows.
+    state: String,
+}
+
+/// The part of a bookmark that depends on the kind of consumer.
+pub(super) enum State {
+    Subscriber,
+    Sink(Report),
+    Pager(PagerReport),
+}
+
+/// What a successor needs besides the portable cursor. Without it, the successor only repeats more.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Handover {
+    generation: u64,
+    /// See [`Frontier::expired_to`]. It belongs to the portable cursor, so it falls after a node with a faster clock.
+    pub(super) expired_to: Option<WallMs>,
+    /// The same for [`Report::settled`].
+    pub(super) settled_expired_to: Option<WallMs>,
+    /// See [`AcceptedMessages::encode`].
+    pub(super) accepted: String,
+}
+
+impl Bookmark {
+    pub(super) fn of(consumer: &Subscription) -> Bookmark {
+        let members: Value = decode_progress(&consumer.report).unwrap_or_default();
+        let handover = match Handover::deserialize(&members[HANDOVER_MEMBER]) {
+            Ok(saved) if saved.generation == consumer.version.generation => saved,
+            _ => Handover::default(),
+        };
+
+        Bookmark {
+            place: consumer.place.clone(),
+            handover,
+            state: consumer.report.clone(),
+        }
+    }
+
+    pub(super) fn save_in(&self, consumer: &mut Subscription) {
+        consumer.report = self.encode_report(consumer.version.generation);
+        consumer.place = self.place.clone();
+    }
+
+    /// Returns the JSON report for a consumer in `generation`.
+    pub(super) fn encode_report(&self, generation: u64) -> String {
+        let members = decode_progress::<Map<String, Value>>(&self.state);
+        let Some(mut members) = members.filter(|_| self.handover != Handover::default()) else {
+            return self.state.clone();
+        };
+
+        let stamped = Handover {
+            generation,
+            ..self.handover.clone()
+        };
+        members.insert(HANDOVER_MEMBER.to_owned(), json!(stamped));
+        Value::Object(members).to_string()
+    }
+
+    /// Returns whether this version can read the state. It must be valid for both kinds of sink, because one can be
+    /// replaced by the other.
+    pub(super) fn is_readable(&self) -> bool {
+        decode_progress::<Report>(&self.state).is_some()
+            && decode_progress::<PagerReport>(&self.state).is_some()
+    }
+
+    /// Returns the failures of a sink or a pager. There are none if the state is [unreadable](Self::is_readable).
+    pub(super) fn report(&self) -> Report {
+        decode_progress(&self.state).unwrap_or_default()
+    }
+
+    pub(super) fn pager_report(&self) -> PagerReport {
+        decode_progress(&self.state).unwrap_or_default()
+    }
+
+    pub(super) fn set_state(&mut self, state: State) {
+        self.state = state.encode();
+    }
+
+    /// Saves the state of a sink within the size limit of a report.
+    ///
+    /// `settle` returns the new value of [`Report::settled`] in at most the given number of bytes. The keys get the room
+    /// that remains.
+    pub(super) fn set_sink_state(
+        &mut self,
+        mut report: Report,
+        generation: u64,
+        settle: impl FnOnce(usize) -> Option<String>,
+        accepted: &AcceptedMessages,
+    ) {
+        self.handover.accepted.clear();
+        report.settled = None;
+        self.set_state(State::Sink(report.clone()));
+
+        report.settled = settle(self.room(generation));
+        self.set_state(State::Sink(report));
+
+        self.handover.accepted = accepted.encode(self.room(generation));
+    }
+
+    fn room(&self, generation: u64) -> usize {
+        let used = self.encode_report(generation).len() + SETTLED_MEMBER_BYTES;
+        REPORT_BYTES_MAX.saturating_sub(used)
+    }
+
+    /// Moves a consumer to `place`, from which it needs everything, and the expiries after `expired_to`.
+    pub(super) fn restart_at(&mut self, place: StreamPosition, expired_to: WallMs) {
+        self.place = place;
+        self.handover = Handover {
+            expired_to: Some(expired_to),
+            settled_expired_to: Some(expired_to),
+            ..Handover::default()
+        };
+    }
+
+    /// Returns the start of a stream that follows the portable cursor.
+    pub(super) fn start_beyond_portable(&self) -> Option<Start> {
+        let portable = self.place.portable.as_deref()?;
+        Some(start_beyond(portable, self.handover.expired_to))
+    }
+
+    /// Returns the start of a stream with the changes that are not settled.
+    pub(super) fn start_beyond_settled(&self) -> Option<Start> {
+        let settled = self.settled_cursor()?;
+        Some(start_beyond(&settled, self.handover.settled_expired_to))
+    }
+
+    /// Returns the portable cursor up to which the changes are settled.
+    pub(super) fn settled_cursor(&self) -> Option<String> {
+        self.report()
+            .settled
+            .or_else(|| self.place.portable.clone())
+    }
+
+    /// Returns whether any changes or expiries are delivered, but not settled.
+    pub(super) fn is_unsettled(&self) -> bool {
+        self.report().settled.is_some()
+            || self.handover.settled_expired_to != self.handover.expired_to
+    }
+
+    /// Gives up the dead letters. Those that withdraw a record stay, unless `includes_withdrawals` is set.
+    pub(super) fn discard_dead_letters(&mut self, includes_withdrawals: bool) {
+        let mut report = self.report();
+        report.failing = None;
+        report.dropped = None;
+        report
+            .dead_letters
+            .retain(|_, failure| failure.withdrawal.is_some() && !includes_withdrawals);
+        self.set_state(State::Sink(report));
+    }
+
+    /// Replaces the reason of each failure, and keeps everything else.
+    pub(super) fn remove_reasons(&mut self) {
+        let Ok(Value::Object(mut members)) = serde_json::from_str(&self.state) else {
+            return;
+        };
+
+        for (name, member) in &mut members {
+            let failures = match (name.as_str(), member) {
+                ("failing" | "parked" | "dropped", failure) => vec![failure],
+                ("dead_letters", Value::Object(letters)) => letters.values_mut().collect(),
+                _ => continue,
+            };
+            for reason in failures.into_iter().filter_map(|it| it.get_mut("reason")) {
+                // A longer text could take the report beyond its size limit.
+                *reason = "withheld".into();
+            }
+        }
+
+        self.state = Value::Object(members).to_string();
+    }
+}
+
+impl State {
+    /// Returns the JSON report of a consumer that has nothing to hand over.
+    pub(super) fn encode(self) -> String {
+        match self {
+            State::Subscriber => String::new(),
+            State::Sink(report) => json!(report).to_string(),
+            State::Pager(report) => report.encode(REPORT_BYTES_MAX),
+        }
+    }
+}
+
+/// Returns the start of a stream that follows the `portable` cursor, and the expiries up to `expired_to`.
+fn start_beyond(portable: &str, expired_to: Option<WallMs>) -> Start {
+    match portable.parse() {
+        Ok(ResumePoint::Portable(parts)) => Start::Beyond(Frontier { parts, expired_to }),
+        Ok(cursor) => Start::After(cursor),
+        Err(error) => Start::InvalidCursor(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a consumer in generation 7 with `report`.
+    fn consumer(report: &Value) -> Subscription {
+        let mut consumer = Subscription {
+            report: report.to_string(),
+            ..Subscription::default()
+        };
+        consumer.version.generation = 7;
+        consumer
+    }
+
+    /// Returns a report in the format of version 0.2.0, with every member.
+    fn sample(kind: &str) -> Value {
+        let samples = include_str!("../../golden/reports-0.2.0.json");
+        serde_json::from_str::<Value>(samples).unwrap()[kind].take()
+    }
+
+    fn saved(bookmark: &Bookmark) -> Value {
+        serde_json::from_str(&bookmark.encode_report(7)).unwrap()
+    }
+
+    #[test]
+    fn reports_of_version_0_2_0_are_written_as_they_were_read() {
+        for kind in ["subscriber", "sink", "pager"] {
+            let mut bookmark = Bookmark::of(&consumer(&sample(kind)));
+            bookmark.set_state(match kind {
+                "sink" => State::Sink(bookmark.report()),
+                "pager" => State::Pager(bookmark.pager_report()),
+                _ => State::Subscriber,
+            });
+            assert_eq!(saved(&bookmark), sample(kind));
+        }
+    }
+
+    #[test]
+    fn state_that_an_older_version_has_copied_into_a_replay_is_ignored() {
+        let mut sink = Subscription::default();
+        let mut bookmark = Bookmark::of(&sink);
+        bookmark.restart_at(StreamPosition::default(), WallMs(5));
+        bookmark.save_in(&mut sink);
+        assert_eq!(Bookmark::of(&sink).handover, bookmark.handover);
+
+        sink.version.generation += 1;
+        assert_eq!(Bookmark::of(&sink).handover, Handover::default());
+    }
+}
