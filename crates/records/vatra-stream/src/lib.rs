@@ -80,4 +80,6 @@ pub use hub::{Hub, HubConfig, HubStats, SubscribeError};
 pub use interest::{Interest, Outline, Selection};
 pub use position_set::PositionSet;
 pub use provider::{Arrival, EventBatch, EventProvider, Frontier, UrgentEvent};
-pub use subscription::{BUFFER_BYTES_MAX, Item, Receipts, Start, StreamError, Subscription};
+pub use subscription::{
+    BUFFER_BYTES_MAX, Item, PastEvent, Receipts, Start, StreamError, Subscription,
+};

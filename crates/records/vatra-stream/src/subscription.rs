@@ -20,6 +20,7 @@ use vatra_protocol::Position;
 use vatra_store::ReadError;
 
 pub use self::receipts::Receipts;
+pub use self::redelivery::PastEvent;
 use crate::clock::wall;
 use crate::cursor::{CursorError, ResumePoint, SavedProgress};
 use crate::dedup::ItemDeduplicator;
@@ -170,6 +171,8 @@ pub struct Subscription {
     wake: Arc<Notify>,
     /// The positions that were sent or filtered out, or done before this connection.
     passed: PositionSet,
+    /// See [`Subscription::last_sent`].
+    last_sent: Option<Position>,
     /// Events to deliver next: one that overtakes, if any, and then the start of the backlog.
     buffer: VecDeque<Buffered>,
     /// See [`Subscription::limit_buffer`].
@@ -244,6 +247,7 @@ impl Subscription {
             wake: Arc::default(),
             scanned_to: done.prefix_end(),
             passed: done,
+            last_sent: None,
             buffer: VecDeque::new(),
             buffer_bytes_max: BUFFER_BYTES_MAX,
             read_positions: READ_POSITIONS,

@@ -59,6 +59,8 @@ pub(super) struct Overtaking {
     /// The queued events that have taken earlier events of their records along.
     escorts: BTreeMap<Position, Escort>,
     pub(super) turns: Turns,
+    /// See [`Subscription::overtake_any_backlog`].
+    is_eager: bool,
 }
 
 /// The progress through the earlier events of an urgent event's record.
@@ -89,6 +91,11 @@ struct Reader {
 }
 
 impl Subscription {
+    /// Sets whether urgent events also overtake a short backlog. That matters while each event may cost a timeout.
+    pub fn overtake_any_backlog(&mut self, is_enabled: bool) {
+        self.overtaking.is_eager = is_enabled;
+    }
+
     /// Serves the urgent queues until one has put an event at the front of the buffer, or the backlog has its turn. This
     /// method is cancel safe.
     pub(super) async fn overtake(&mut self) {
@@ -109,7 +116,12 @@ impl Subscription {
         {
             let last = *self.shared.provider.durable().borrow();
             let waiting = last.0.saturating_sub(self.passed.count());
-            if waiting <= BACKLOG_THRESHOLD || self.shared.window().is_closed {
+            let threshold = if self.overtaking.is_eager {
+                1
+            } else {
+                BACKLOG_THRESHOLD
+            };
+            if waiting <= threshold || self.shared.window().is_closed {
                 return;
             }
 

@@ -236,6 +236,7 @@ impl Subscription {
 
     /// Records that the event at `position` is the next item, in the turn of `queue`.
     pub(super) fn mark_sent(&mut self, position: Option<Position>, queue: QueueId) {
+        self.last_sent = position;
         if let Some(position) = position {
             self.passed.insert(position..=position);
         }
