@@ -16,9 +16,9 @@ use vatra_schema::enums::Tlp;
 use vatra_stream::{EncodedEvent, StreamError, Subscription};
 
 use self::run::Run;
-use crate::accepted::AcceptedMessages;
 use crate::config::SinkConfig;
 use crate::evidence::{Evidence, FailedMessages, Recorder, Reply, Subject};
+use crate::keys::MessageKeys;
 use crate::message::{Envelope, Message};
 use crate::people;
 use crate::report::Report;
@@ -34,6 +34,8 @@ pub struct Progress {
     pub position: Position,
     /// Number of messages that the receiver has accepted.
     pub delivered: u64,
+    /// Number of results that a successor would have to obtain again: acceptances, and messages that were set aside.
+    pub result_count: u64,
     /// Whether a request is in flight.
     pub is_sending: bool,
     /// The current failure and the dead letters.
@@ -73,7 +75,8 @@ pub struct Sink {
     /// Whether people read the messages, so that minor edits and imports are left out.
     is_for_people: bool,
     node: String,
-    accepted: AcceptedMessages,
+    accepted: MessageKeys,
+    set_aside: MessageKeys,
     pub(crate) recorder: Recorder,
     on_sent: Box<dyn Fn(RecordId, Tlp) + Send + Sync>,
     on_attempt: Box<dyn Fn(Attempt) + Send + Sync>,
@@ -92,7 +95,8 @@ impl Sink {
             whole: config.whole,
             is_for_people: people::read_sink(config),
             node: node.to_owned(),
-            accepted: AcceptedMessages::default(),
+            accepted: MessageKeys::default(),
+            set_aside: MessageKeys::default(),
             recorder: Recorder::new(FailedMessages::default(), drop),
             on_sent: Box::new(|_, _| ()),
             on_attempt: Box::new(|_| ()),
@@ -107,10 +111,15 @@ impl Sink {
         self.is_for_people
     }
 
-    /// Makes the sink skip the messages in `accepted`, and add those that it delivers.
+    /// Makes the sink skip the messages in `accepted`, and park those in `set_aside` without a request. It adds its own
+    /// to both.
     #[must_use]
-    pub fn skipping(self, accepted: AcceptedMessages) -> Sink {
-        Sink { accepted, ..self }
+    pub fn with_keys(self, accepted: MessageKeys, set_aside: MessageKeys) -> Sink {
+        Sink {
+            accepted,
+            set_aside,
+            ..self
+        }
     }
 
     /// Sets a condition that is checked before every attempt to send. Once it is false, the sink stops with

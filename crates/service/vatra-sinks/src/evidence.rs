@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use vatra_protocol::RecordId;
 
 use crate::message::Message;
@@ -67,6 +67,17 @@ pub(crate) struct Recorder {
     is_failing: bool,
 }
 
+impl FailedMessages {
+    /// Locks the results, and makes room for one more.
+    fn with_room(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Verdict>>> {
+        let mut failed = self.0.lock();
+        if failed.len() >= FAILED_MAX {
+            failed.clear();
+        }
+        failed
+    }
+}
+
 impl Subject {
     pub(crate) fn of(message: &Message) -> Subject {
         // The exact type would reveal the state of a sealed record.
@@ -116,18 +127,24 @@ impl Recorder {
         }
     }
 
-    /// Returns whether an earlier attempt for `subject` was recorded.
+    /// Returns whether an earlier attempt for `subject` was recorded or noted.
     pub(crate) fn is_retry(&self, subject: &Subject) -> bool {
         self.failed.0.lock().contains_key(&subject.key)
     }
 
+    /// Makes later attempts for `subject` count as [retries](Self::is_retry), without recording this one.
+    pub(crate) fn note_attempt(&self, subject: Subject) {
+        self.failed.with_room().entry(subject.key).or_default();
+    }
+
+    /// Forgets the attempts for `subject`, which has been accepted.
+    pub(crate) fn forget_attempts(&self, subject: &Subject) {
+        self.failed.0.lock().remove(&subject.key);
+    }
+
     /// Records `verdict`, unless an earlier attempt for the same message has had it.
     pub(crate) fn record(&mut self, mut subject: Subject, verdict: Verdict, reply: Reply) {
-        let mut failed = self.failed.0.lock();
-        if failed.len() >= FAILED_MAX {
-            failed.clear();
-        }
-
+        let mut failed = self.failed.with_room();
         if verdict == Verdict::Accepted {
             failed.remove(&subject.key);
         } else {

@@ -1,9 +1,8 @@
 //! Delivery of a subscription's events to external systems: webhooks, syslog, NATS JetStream and e-mail.
 //!
-//! A sink has no queue of its own; it reads events from the store through a subscription. It retries each event with
-//! exponential backoff until the receiver accepts it, so delivery is at least once and in order for each record. A
-//! record that the receiver repeatedly rejects becomes a dead letter, which is retried periodically without blocking
-//! other records. A dead letter that withdraws a record is kept until the receiver accepts it.
+//! A sink has no queue of its own; it reads events from the store through a subscription. Delivery is at least once and in
+//! order for each record. A message that fails holds back only its own record, and is retried until the receiver accepts
+//! it. `docs/internals/delivery.md` explains the whole.
 //!
 //! This crate does not decide which node delivers or where the cursor is saved. That is the caller's responsibility.
 //!
@@ -39,12 +38,12 @@
 //! # Ok::<(), serde_json::Error>(())
 //! ```
 
-mod accepted;
 mod allowlist;
 mod config;
 mod defang;
 mod delivery;
 mod evidence;
+mod keys;
 mod message;
 mod paging;
 mod people;
@@ -52,10 +51,10 @@ mod report;
 mod template;
 mod transport;
 
-pub use accepted::AcceptedMessages;
 pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
 pub use delivery::{Attempt, DEAD_LETTERS_MAX, Progress, Sink, SinkStopReason};
 pub use evidence::{Evidence, FailedMessages};
+pub use keys::MessageKeys;
 pub use paging::{Closing, DeskState, OpenPages, Outcome, PagedItem, Pager, PagerReport};
-pub use report::{Failure, Report};
+pub use report::{Failure, FirstChanges, Report};

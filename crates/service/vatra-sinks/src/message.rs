@@ -7,12 +7,12 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use vatra_protocol::text::floor_char_boundary;
-use vatra_protocol::{RecordId, WallMs};
+use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_schema::enums::Handling;
 use vatra_schema::event::{DeliveredType, EventType};
 use vatra_stream::EncodedEvent;
 
-use crate::accepted::Key;
+use crate::keys::Key;
 
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
 const THIN_FIELDS: [&str; 11] = [
@@ -54,6 +54,8 @@ pub(crate) struct Message {
     pub(crate) record: RecordId,
     pub(crate) encoded: Arc<EncodedEvent>,
     pub(crate) envelope: Envelope,
+    /// The position at which the event can be read again, or `None` if it only repeats the record's state.
+    pub(crate) position: Option<Position>,
     /// Whether a person should be notified, because the record is new, has changed materially, or has ended.
     pub(crate) is_notable: bool,
     /// The time at which the record has expired, if it has.
@@ -110,6 +112,7 @@ impl Message {
         Some(Message {
             encoded: encoded.clone(),
             record,
+            position: None,
             is_notable: !is_edit || encoded.is_significant(),
             envelope: Envelope {
                 event,
@@ -131,6 +134,17 @@ impl Message {
             Some(EventType::AlertCreated | EventType::ContactCreated)
         );
         is_creation.then(|| Key::of(self.attribute("id")))
+    }
+
+    /// Returns the key by which a successor knows that this message was set aside, and whether it was blamed.
+    pub(crate) fn failure_key(&self, is_blamed: bool) -> Key {
+        Key::of(&format!("{} {} {is_blamed}", self.change_id(), self.kind()))
+    }
+
+    /// Returns the [key](Key::of_change) of the event's change, or `None` for a notice, which only borrows one.
+    pub(crate) fn change_key(&self) -> Option<Key> {
+        let change = self.attribute("id").split('.').next()?;
+        (!self.encoded.is_notice()).then(|| Key::of(change))
     }
 
     /// Replaces the state tag in the ID of a creation with one that the receiver has not seen before `now`.
@@ -160,7 +174,7 @@ pub(crate) fn with_restrictions(label: &str, handling: &[Handling]) -> String {
     text
 }
 
-fn is_edit(change: EventType) -> bool {
+pub(crate) fn is_edit(change: EventType) -> bool {
     matches!(
         change,
         EventType::AlertUpdated | EventType::ContactUpdated | EventType::AlertResponded

@@ -5,8 +5,8 @@ use vatra_protocol::{Class, WallMs};
 use vatra_stream::clock::wall;
 use vatra_stream::{EncodedEvent, EventType, StreamError, Subscription};
 
-use crate::accepted::{AcceptedMessages, Key};
 use crate::config::{SinkConfig, SinkKind};
+use crate::keys::{Key, MessageKeys};
 use crate::message::Message;
 
 /// Why a sink has read an event.
@@ -30,7 +30,7 @@ pub(crate) async fn is_news(
     message: &mut Message,
     occasion: Occasion,
     subscription: &Subscription,
-    accepted: &AcceptedMessages,
+    accepted: &MessageKeys,
 ) -> Result<bool, StreamError> {
     let event = &message.encoded;
     if event.is_precaution() || event.class() == Some(Class::Bulk) {
@@ -64,7 +64,7 @@ pub(crate) async fn is_news(
 pub(crate) async fn look_up_retractions(
     message: &mut Message,
     subscription: &Subscription,
-    accepted: &AcceptedMessages,
+    accepted: &MessageKeys,
 ) -> Result<(), StreamError> {
     // A node that was away during a whole quarantine has no retraction in its own stream.
     let has_sent_retraction = accepted.reversal_count(message.record) > 0;
@@ -77,7 +77,7 @@ pub(crate) async fn look_up_retractions(
 pub(crate) fn skip_if_undone(
     message: &Message,
     subscription: &Subscription,
-    accepted: &AcceptedMessages,
+    accepted: &MessageKeys,
 ) -> bool {
     let is_undone = is_undone_removal(&message.encoded, subscription);
 

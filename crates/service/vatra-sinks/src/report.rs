@@ -7,6 +7,8 @@ pub use vatra_api_types::Failure;
 use vatra_protocol::RecordId;
 use vatra_stream::clock::wall;
 
+use crate::keys::{self, Key};
+
 /// Maximum length of a failure reason, in characters.
 const REASON_CHARS_MAX: usize = 100;
 
@@ -16,11 +18,13 @@ const REASON_CHARS_MAX: usize = 100;
 pub struct Report {
     /// The failure that is currently blocking delivery, if any.
     pub failing: Option<Failure>,
-    /// Records that the receiver rejected. Each event carries the whole record, so delivering any later event of a
-    /// record clears its dead letter, unless that is a cancellation which still applies.
+    /// Records whose messages are blamed for a failure. Their events are done, so only this list remembers them.
     pub dead_letters: BTreeMap<RecordId, Failure>,
-    /// A summary of the records that wait aside without being dead letters: those beyond the limit, and mail that only
-    /// some recipients have accepted. Their events are not done.
+    /// Where the events of the dead letters begin. The node saves this in a form that older versions drop.
+    #[serde(skip)]
+    pub first_changes: FirstChanges,
+    /// A summary of the records that wait aside without being dead letters: those beyond the limit, those for which
+    /// the receiver is blamed, and mail that only some recipients have accepted. Their events are not done.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parked: Option<Failure>,
     /// A mailbox whose last mail was given up, while the other recipients got theirs.
@@ -32,7 +36,45 @@ pub struct Report {
     pub settled: Option<String>,
 }
 
+/// The first waiting change of each dead letter. A letter without one sends its record's latest event.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FirstChanges(BTreeMap<RecordId, Key>);
+
+impl FirstChanges {
+    /// Returns whether none is known.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn get(&self, record: RecordId) -> Option<Key> {
+        self.0.get(&record).copied()
+    }
+
+    pub(crate) fn insert(&mut self, record: RecordId, change: Key) {
+        self.0.insert(record, change);
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
 impl Report {
+    /// Returns [`Report::first_changes`] in Base64: eight bytes for each dead letter in order, which are zero if unknown.
+    #[must_use]
+    pub fn encode_first_changes(&self) -> String {
+        let records = self.dead_letters.keys();
+        keys::encode(records.map(|it| self.first_changes.get(*it).unwrap_or_default()))
+    }
+
+    /// Sets [`Report::first_changes`] from the [encoding](Self::encode_first_changes) for the same dead letters.
+    pub fn decode_first_changes(&mut self, encoded: &str) {
+        let all = self.dead_letters.keys().copied().zip(keys::decode(encoded));
+        let known = all.filter(|(_, change)| *change != Key::default());
+        self.first_changes = FirstChanges(known.collect());
+    }
+
     /// Records the reason why delivery is blocked. Returns `true` if the sink was not already failing.
     pub fn record_failure(&mut self, reason: &str) -> bool {
         let mut failure = failure_of(reason);

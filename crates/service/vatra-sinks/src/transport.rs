@@ -87,7 +87,7 @@ impl Transport {
     /// Sends the first message of `batch`, or all if the transport [sends batches](Self::sends_batches).
     pub(crate) async fn send(&mut self, batch: &mut [Message]) -> Result<(), SendError> {
         match self {
-            Transport::Webhook(webhook) => in_time(webhook.send(&batch[0])).await,
+            Transport::Webhook(webhook) => webhook.send(&batch[0]).await,
             Transport::Syslog { endpoint, node } => syslog::send(endpoint, node, batch).await,
             Transport::Nats(nats) => in_time(nats.send(&batch[0])).await,
             Transport::Email(email) => email.send(&mut batch[0]).await,
@@ -97,7 +97,7 @@ impl Transport {
     /// Like [`Transport::send`], for pages and lines of the audit log.
     pub(crate) async fn send_envelopes(&mut self, batch: &[&Envelope]) -> Result<(), SendError> {
         match self {
-            Transport::Webhook(webhook) => in_time(webhook.send(batch[0])).await,
+            Transport::Webhook(webhook) => webhook.send(batch[0]).await,
             Transport::Syslog { endpoint, node } => syslog::send(endpoint, node, batch).await,
             Transport::Nats(nats) => in_time(nats.send(batch[0])).await,
             Transport::Email(email) => email.send_page(batch[0]).await,
@@ -125,10 +125,12 @@ impl Transport {
 
 /// The reason why a message was not delivered.
 pub(crate) enum SendError {
-    /// The receiver is currently not accepting any messages.
+    /// The receiver has not looked at the message, because it cannot be reached or refuses this client.
     Unavailable(String),
     /// The receiver works, but asks for the message to be sent later.
     Throttled(String),
+    /// The receiver has failed or timed out. The answer does not tell whether it would accept another message.
+    Failed(String),
     /// The receiver rejected this message, but may accept others.
     Rejected(String),
     /// The receiver has asked for delivery to stop permanently.
@@ -140,6 +142,7 @@ impl SendError {
         match self {
             SendError::Unavailable(reason)
             | SendError::Throttled(reason)
+            | SendError::Failed(reason)
             | SendError::Rejected(reason) => reason,
             SendError::Gone => "HTTP 410 Gone",
         }
@@ -152,10 +155,12 @@ impl<E: std::error::Error> From<E> for SendError {
     }
 }
 
-/// Fails `request` after [`SEND_TIMEOUT`].
+/// Fails `request` after [`SEND_TIMEOUT`], as if the receiver could not be reached.
 async fn in_time<T>(request: impl Future<Output = Result<T, SendError>>) -> Result<T, SendError> {
-    timeout(SEND_TIMEOUT, request).await.unwrap_or_else(|_| {
-        let reason = format!("no response within {} s", SEND_TIMEOUT.as_secs());
-        Err(SendError::Unavailable(reason))
-    })
+    let result = timeout(SEND_TIMEOUT, request).await;
+    result.unwrap_or_else(|_| Err(SendError::Unavailable(timeout_reason())))
+}
+
+fn timeout_reason() -> String {
+    format!("no response within {} s", SEND_TIMEOUT.as_secs())
 }

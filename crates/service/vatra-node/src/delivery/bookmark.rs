@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use vatra_protocol::WallMs;
-use vatra_sinks::{AcceptedMessages, PagerReport, Report};
+use vatra_sinks::{MessageKeys, PagerReport, Report};
 use vatra_site::{REPORT_BYTES_MAX, StreamPosition, Subscription};
 use vatra_stream::{Frontier, ResumePoint, Start};
 
@@ -16,6 +16,8 @@ use crate::sink_trust::decode_progress;
 const HANDOVER_MEMBER: &str = "handover";
 /// Size of the member `settled` in a report, without its value.
 const SETTLED_MEMBER_BYTES: usize = r#","settled":"""#.len();
+/// The same for `set_aside`.
+const SET_ASIDE_MEMBER_BYTES: usize = r#","set_aside":"""#.len();
 
 /// What the site remembers about the deliveries to one consumer.
 #[derive(Clone, Debug)]
@@ -42,8 +44,14 @@ pub(super) struct Handover {
     pub(super) expired_to: Option<WallMs>,
     /// The same for [`Report::settled`].
     pub(super) settled_expired_to: Option<WallMs>,
-    /// See [`AcceptedMessages::encode`].
+    /// See [`MessageKeys::encode`].
     pub(super) accepted: String,
+    /// The same for the messages that were set aside.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) set_aside: String,
+    /// See [`Report::encode_first_changes`]. Version 0.2.0 drops this member whenever it changes the dead letters.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    first_changes: String,
 }
 
 impl Bookmark {
@@ -90,7 +98,9 @@ impl Bookmark {
 
     /// Returns the failures of a sink or a pager. There are none if the state is [unreadable](Self::is_readable).
     pub(super) fn report(&self) -> Report {
-        decode_progress(&self.state).unwrap_or_default()
+        let mut report: Report = decode_progress(&self.state).unwrap_or_default();
+        report.decode_first_changes(&self.handover.first_changes);
+        report
     }
 
     pub(super) fn pager_report(&self) -> PagerReport {
@@ -98,6 +108,12 @@ impl Bookmark {
     }
 
     pub(super) fn set_state(&mut self, state: State) {
+        self.handover.first_changes = match &state {
+            State::Sink(report) if !report.first_changes.is_empty() => {
+                report.encode_first_changes()
+            }
+            _ => String::new(),
+        };
         self.state = state.encode();
     }
 
@@ -110,16 +126,21 @@ impl Bookmark {
         mut report: Report,
         generation: u64,
         settle: impl FnOnce(usize) -> Option<String>,
-        accepted: &AcceptedMessages,
+        accepted: &MessageKeys,
+        set_aside: &MessageKeys,
     ) {
         self.handover.accepted.clear();
+        self.handover.set_aside.clear();
         report.settled = None;
         self.set_state(State::Sink(report.clone()));
 
         report.settled = settle(self.room(generation));
         self.set_state(State::Sink(report));
 
+        // A missing key of an acceptance repeats a message, whereas that of a failure costs only a request.
         self.handover.accepted = accepted.encode(self.room(generation));
+        let room = self.room(generation).saturating_sub(SET_ASIDE_MEMBER_BYTES);
+        self.handover.set_aside = set_aside.encode(room);
     }
 
     fn room(&self, generation: u64) -> usize {
@@ -133,6 +154,7 @@ impl Bookmark {
         self.handover = Handover {
             expired_to: Some(expired_to),
             settled_expired_to: Some(expired_to),
+            first_changes: std::mem::take(&mut self.handover.first_changes),
             ..Handover::default()
         };
     }
@@ -217,6 +239,8 @@ fn start_beyond(portable: &str, expired_to: Option<WallMs>) -> Start {
 
 #[cfg(test)]
 mod tests {
+    use vatra_sinks::DEAD_LETTERS_MAX;
+
     use super::*;
 
     /// Returns a consumer in generation 7 with `report`.
@@ -250,6 +274,31 @@ mod tests {
             });
             assert_eq!(saved(&bookmark), sample(kind));
         }
+    }
+
+    #[test]
+    fn largest_report_fits_and_keeps_the_first_changes() {
+        let failure = |chars: usize| json!({"since": WallMs(1), "reason": "r".repeat(chars)});
+        let mut members = sample("sink");
+        members["failing"] = failure(100);
+        members["parked"] = failure(150);
+        members["dropped"] = failure(100);
+        members["dead_letters"] = json!({});
+        for number in 0..DEAD_LETTERS_MAX {
+            let letter = &mut members["dead_letters"][format!("{number:032x}")];
+            *letter = failure(72);
+            letter["withdrawal"] = "exercise.contact.retracted".into();
+        }
+        let first_changes = "AQEB".repeat(66) + "AQE";
+        members["handover"]["first_changes"] = first_changes.clone().into();
+
+        let keys = MessageKeys::default();
+        keys.merge("AQEBAQEBAQE");
+        let mut bookmark = Bookmark::of(&consumer(&members));
+        bookmark.set_sink_state(bookmark.report(), u64::MAX, |_| None, &keys, &keys);
+
+        assert!(bookmark.encode_report(u64::MAX).len() <= REPORT_BYTES_MAX);
+        assert_eq!(bookmark.handover.first_changes, first_changes);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tracing::Instrument;
 use vatra_api_types::SourceConfig;
 use vatra_runtime::audit::AuditEvent;
-use vatra_sinks::AcceptedMessages;
+use vatra_sinks::MessageKeys;
 use vatra_site::{Deliverer, Standby, Subscription};
 
 use super::{Subscriptions, Turn};
@@ -118,7 +118,7 @@ impl Subscriptions {
         }
     }
 
-    fn new_job(&self, name: &str, kind: Kind, accepted: AcceptedMessages) -> Job {
+    fn new_job(&self, name: &str, kind: Kind, accepted: MessageKeys) -> Job {
         let mut turn = Turn::default();
         turn.accepted = accepted;
         *turn.open_pages.lock() = self.unshared_pages.take_inherited(name);

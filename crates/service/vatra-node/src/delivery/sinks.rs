@@ -188,7 +188,7 @@ impl SinkTask<'_> {
         }
 
         // If this fails, the successor repeats the events since the last checkpoint.
-        if self.progress.borrow().delivered > 0 {
+        if self.progress.borrow().result_count > 0 {
             let _ = timeout(FINISH_TIMEOUT, self.save_progress()).await;
             site.share_progress(self.name);
         }
@@ -334,7 +334,8 @@ impl SinkTask<'_> {
     /// Builds a sink that audits the restricted records that it sends, and stops as soon as it may no longer deliver.
     fn guarded_sink(&self) -> anyhow::Result<Sink> {
         let context = self.subscriptions.context.clone();
-        let sink = Sink::new(self.config, &context.name)?.skipping(self.turn.accepted.clone());
+        let sink = Sink::new(self.config, &context.name)?;
+        let sink = sink.with_keys(self.turn.accepted.clone(), self.turn.set_aside.clone());
 
         // The scheduler would stop the sink too, but possibly only after one more event.
         let connectors = self.subscriptions.connectors.clone();
@@ -394,7 +395,7 @@ impl SinkTask<'_> {
 
             let current = progress.borrow_and_update().clone();
             let has_changed =
-                current.delivered != saved.delivered || current.report != saved.report;
+                current.result_count != saved.result_count || current.report != saved.report;
             let has_skipped = current.position != saved.position
                 && saved_at.elapsed() >= IDLE_CHECKPOINT_INTERVAL;
 
@@ -456,7 +457,14 @@ impl SinkTask<'_> {
 
             self.turn.learn_from(known);
             let settle = |bytes_max| self.settle(&Bookmark::of(known), portable, point, bytes_max);
-            new.set_sink_state(report, self.generation, settle, &self.turn.accepted);
+            let turn = &self.turn;
+            new.set_sink_state(
+                report,
+                self.generation,
+                settle,
+                &turn.accepted,
+                &turn.set_aside,
+            );
         };
         self.subscriptions
             .record_progress(self.name, self.generation, done, end, set_state)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use vatra_sinks::{AcceptedMessages, Attempt, FailedMessages, PagerReport};
+use vatra_sinks::{Attempt, FailedMessages, MessageKeys, PagerReport};
 use vatra_site::Subscription;
 
 use super::bookmark::Bookmark;
@@ -28,7 +28,9 @@ pub(crate) struct Turn {
     /// The pages that this node has not closed. The site's report lacks them if a sibling has replaced it.
     pub(super) open_pages: Mutex<PagerReport>,
     /// The messages that the receiver has accepted from any node.
-    pub(super) accepted: AcceptedMessages,
+    pub(super) accepted: MessageKeys,
+    /// The messages that any node has set aside.
+    pub(super) set_aside: MessageKeys,
     pub(super) failed: FailedMessages,
     learned: Mutex<LearnedReport>,
 }
@@ -80,18 +82,21 @@ impl Turn {
         is_over
     }
 
-    /// Remembers the messages that were accepted according to the report of `sink`.
+    /// Remembers the messages that were accepted or set aside according to the report of `sink`.
     pub(super) fn learn_from(&self, sink: &Subscription) {
         let mut learned = self.learned.lock();
         if learned.json != sink.report {
             learned.json.clone_from(&sink.report);
-            learned.keys = Bookmark::of(sink).handover.accepted;
+            let handover = Bookmark::of(sink).handover;
+            self.set_aside.merge(&handover.set_aside);
+
+            learned.keys = handover.accepted;
             self.accepted.merge(&learned.keys);
         }
     }
 
     /// Returns the accepted messages if `sink`, in its next generation, has kept their keys. A replay drops them.
-    pub(super) fn accepted_for(&self, sink: &Subscription) -> Option<AcceptedMessages> {
+    pub(super) fn accepted_for(&self, sink: &Subscription) -> Option<MessageKeys> {
         let keys = Bookmark::of(sink).handover.accepted;
         let is_kept = !keys.is_empty() && self.learned.lock().keys == keys;
         is_kept.then(|| self.accepted.clone())

@@ -18,9 +18,12 @@ fn webhook_records_urgent_events_rejections_and_failures_once() {
 
         webhook.state().behaviour.is_down = true;
         let urgent = federation.publish(1, json!({})).await[0];
+        federation.publish(5, json!({"severity": "minor"})).await;
         advance(6).await;
 
         webhook.state().behaviour.is_down = false;
+        advance(8).await;
+
         webhook.state().behaviour.is_selective = true;
         let rejected = federation
             .publish(1, json!({"severity": "minor", "body": FILTERED}))

@@ -80,19 +80,16 @@ struct Play {
 }
 
 #[test]
-#[should_panic(expected = "Extreme")]
 fn alert_that_times_out_holds_back_no_other() {
     check("one alert gets Timeout", 1);
 }
 
 #[test]
-#[should_panic(expected = "Missing")]
 fn event_that_was_rejected_keeps_its_type() {
     check("403, then a restart", 1);
 }
 
 #[test]
-#[should_panic(expected = "Refused")]
 fn receiver_that_rejects_everything_is_not_flooded() {
     check("Status(403) for 200 alerts", 1);
 }

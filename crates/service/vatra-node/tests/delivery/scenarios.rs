@@ -100,7 +100,6 @@ struct Outcome {
 }
 
 #[test]
-#[should_panic(expected = "created")]
 fn site_delivers_no_worse_than_one_node() {
     for seed in seeds(0..4) {
         println!("seed {seed}");

@@ -14,7 +14,7 @@ use vatra_schema::draft::ResponseDraft;
 
 use crate::checks::{Alert, Alerts, check_complete, check_nothing_is_reported};
 use crate::federation::{Federation, admin, edit, publish, view};
-use crate::receivers::{ABSENT, Behaviour, DESK, FILTERED, Kind, RateLimit, Receiver};
+use crate::receivers::{ABSENT, Answer, Behaviour, DESK, FILTERED, Kind, RateLimit, Receiver};
 use crate::{advance, in_paused_time, within};
 
 const PROMPT: Behaviour = Behaviour::PROMPT;
@@ -463,6 +463,7 @@ fn webhook_is_repaired_after_a_lagging_node_has_overwritten_it() {
                 Kind::Webhook,
                 Behaviour {
                     is_down: true,
+                    when_down: Answer::Status(503),
                     ..PROMPT
                 },
             )
@@ -506,7 +507,8 @@ fn long_series_of_rejections_lets_every_sibling_try() {
         federation.publish(1, json!({})).await;
         federation.publish(30, json!({"body": FILTERED})).await;
 
-        within(20, || {
+        // The series is paced, so it takes ten seconds to become long enough.
+        within(30, || {
             ensure!(federation.deliverer(Kind::Webhook) != first, "no handover");
             Ok(())
         })

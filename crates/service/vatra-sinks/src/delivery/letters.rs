@@ -1,55 +1,70 @@
-//! The records that wait aside, so that they block no others (ADR 0124).
+//! The records that wait aside, so that they block no others (ADR 0128).
+//!
+//! A *letter* has the positions of a record's waiting events, and no message: each retry reads the store, so it obeys
+//! erasure and labels.
 //!
 //! A *dead letter* is in the sink's report, and its events are done. The report has room for few, and none for the
-//! recipients of a mail. Any other record is *parked*: only this run knows of it, and its events are not done, so the next
+//! recipients of a mail. Any other letter is *parked*: only this run knows of it, and its events are not done, so the next
 //! run reads them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
-use vatra_protocol::{Class, RecordId};
+use vatra_protocol::{Class, Position, RecordId, WallMs};
+use vatra_schema::enums::Severity;
 use vatra_schema::event::DeliveredType;
-use vatra_stream::EventType;
 use vatra_stream::clock::wall;
+use vatra_stream::{EventType, PastEvent};
 
 use super::DEAD_LETTERS_MAX;
-use super::policy::{REDELIVERY_INTERVAL_MIN, WITHDRAWAL_INTERVAL_MAX, redelivery_delay};
-use crate::message::Message;
-use crate::report::{Failure, Report};
+use super::policy::{
+    FailurePolicy, REJECTIONS_MAX, Schedule, Standing, Urgency, age, redelivery_delay,
+};
+use crate::keys::Key;
+use crate::message::{Message, is_edit};
+use crate::report::{Failure, Report, failure_of};
 
-/// Maximum number of records that wait aside. At this limit, the sink takes no new event.
+/// Maximum number of letters. At this limit, the sink takes no new event.
 pub(super) const LETTERS_MAX: usize = if cfg!(test) {
     DEAD_LETTERS_MAX + 2
 } else {
     10_000
 };
-/// Number of retries that a pressing letter gets for each one of the others.
-const PRESSING_SHARE: u32 = 32;
+/// Maximum number of waiting events in a letter. Beyond it, edits are coalesced.
+const EVENTS_MAX: usize = 16;
+/// Maximum length of a dead letter's reason, in characters, so that all fit into a report.
+const DEAD_REASON_CHARS_MAX: usize = 72;
 
 pub(super) struct Letters {
     by_record: BTreeMap<RecordId, Letter>,
+    /// The failure of the messages that an earlier run has parked.
+    inherited_failure: Failure,
 }
 
-/// A record that the receiver has refused.
-#[derive(Clone)]
+/// A record whose events the receiver has not accepted.
 pub(super) struct Letter {
     pub(super) failure: Failure,
     pub(super) is_parked: bool,
-    /// See [`Message::served`].
-    pub(super) served: BTreeSet<String>,
-    due_at: Instant,
-    retry_count: u32,
-    /// Whether the record is urgent or withdrawn.
-    is_pressing: bool,
+    pub(super) schedule: Schedule,
+    /// The waiting events, oldest first. If there are none, a retry sends the record's latest event.
+    events: Vec<Waiting>,
+    /// The first waiting change of an inherited dead letter, until its events have been looked up.
+    inherited_change: Option<Key>,
 }
 
-impl Letter {
-    /// Returns the place among the letters that are due. One that has met a transient error must not wait behind thousands
-    /// that the receiver never accepts.
-    fn rank(&self) -> impl Ord + use<> {
-        let share = if self.is_pressing { PRESSING_SHARE } else { 1 };
-        (self.retry_count / share, !self.is_pressing, self.due_at)
-    }
+/// An event of a letter.
+#[derive(Clone, Default)]
+pub(super) struct Waiting {
+    /// See [`Message::position`]. Without one, the record's latest event takes the place of this one.
+    pub(super) position: Option<Position>,
+    /// See [`Message::served`].
+    pub(super) served: BTreeSet<String>,
+    /// See [`Message::repaired_at`].
+    pub(super) repaired_at: Option<WallMs>,
+    /// See [`Message::change_key`].
+    change: Option<Key>,
+    is_edit: bool,
+    rejection_count: u32,
 }
 
 impl Letters {
@@ -57,52 +72,71 @@ impl Letters {
     pub(super) fn inherit(report: &Report) -> Letters {
         let now = Instant::now();
         let mut by_record = BTreeMap::new();
-        for (record, failure) in report.dead_letters.clone() {
-            let letter = Letter {
-                is_pressing: failure.withdrawal.is_some(),
-                failure,
-                is_parked: false,
-                served: BTreeSet::new(),
-                due_at: now,
-                retry_count: 0,
-            };
-            by_record.insert(record, letter);
+        for (record, failure) in &report.dead_letters {
+            let mut letter = Letter::new(failure.clone(), Schedule::inherited(true, now));
+            letter.make_dead();
+            letter.inherited_change = report.first_changes.get(*record);
+            if failure.withdrawal.is_some() {
+                letter.schedule.add_withdrawal(now);
+            }
+            by_record.insert(*record, letter);
         }
 
-        Letters { by_record }
+        let parked = report.parked.as_ref().map(without_count);
+        let inherited_failure = parked.or_else(|| report.failing.clone());
+        Letters {
+            by_record,
+            inherited_failure: inherited_failure
+                .unwrap_or_else(|| failure_of("an earlier attempt has failed")),
+        }
     }
 
     pub(super) fn get(&self, record: RecordId) -> Option<&Letter> {
         self.by_record.get(&record)
     }
 
+    pub(super) fn get_mut(&mut self, record: RecordId) -> Option<&mut Letter> {
+        self.by_record.get_mut(&record)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_record.is_empty()
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.by_record.len() >= LETTERS_MAX
     }
 
-    /// Sets the record of `message` aside, or updates its letter. Parks it unless it can be a dead letter.
-    pub(super) fn insert(&mut self, message: &Message, failure: Failure) -> &Letter {
-        let dead_count = self.by_record.values().filter(|it| !it.is_parked).count();
-        let letter = self.by_record.entry(message.record).or_insert(Letter {
-            failure,
-            is_parked: true,
-            served: BTreeSet::new(),
-            due_at: Instant::now() + REDELIVERY_INTERVAL_MIN,
-            retry_count: 0,
-            is_pressing: false,
-        });
+    pub(super) fn has_room_for_dead(&self) -> bool {
+        let dead = self.by_record.values().filter(|it| !it.is_parked);
+        dead.count() < DEAD_LETTERS_MAX
+    }
 
-        let is_urgent = message.encoded.class().is_some_and(Class::is_urgent);
-        letter.is_pressing |= is_urgent || message.is_withdrawal();
-        letter.served.clone_from(&message.served);
-        if message.served.is_empty() && dead_count < DEAD_LETTERS_MAX {
-            letter.is_parked = false;
+    /// Returns whether the receiver is blamed for any letter.
+    pub(super) fn blame_receiver(&self) -> bool {
+        self.by_record.values().any(|it| !it.schedule.is_blamed)
+    }
+
+    /// Adds `message`, which has just failed with `reason`, to the letter of its record.
+    pub(super) fn insert(&mut self, message: &Message, reason: &str) -> &mut Letter {
+        let failure = failure_of(reason);
+        let new = || Letter::new(failure.clone(), Schedule::new(Instant::now()));
+        let letter = self.by_record.entry(message.record).or_insert_with(new);
+
+        // A dead letter keeps its reason, because each change to it is a write to the site's state.
+        if letter.is_parked {
+            letter.failure.reason = failure.reason;
         }
-        if message.is_withdrawal() {
-            letter.failure.withdrawal = Some(message.kind().to_owned());
-            letter.due_at = letter.due_at.min(Instant::now() + WITHDRAWAL_INTERVAL_MAX);
-        }
+        letter.add(message);
         letter
+    }
+
+    /// Adds `message`, which has failed in an earlier run, to the letter of its record.
+    pub(super) fn insert_inherited(&mut self, message: &Message, is_blamed: bool) {
+        let schedule = Schedule::inherited(is_blamed, Instant::now());
+        let new = || Letter::new(self.inherited_failure.clone(), schedule);
+        let letter = self.by_record.entry(message.record).or_insert_with(new);
+        letter.add(message);
     }
 
     pub(super) fn remove(&mut self, record: RecordId) {
@@ -110,25 +144,32 @@ impl Letters {
     }
 
     /// Returns the time of the next retry.
-    pub(super) fn next_due_at(&self) -> Option<Instant> {
-        self.by_record.values().map(|it| it.due_at).min()
+    pub(super) fn next_due_at(&self, policy: &FailurePolicy) -> Option<Instant> {
+        let letters = self.by_record.values();
+        letters.map(|it| policy.due_at(&it.schedule)).min()
     }
 
-    /// Returns a letter that is due, and schedules the retry after this one.
-    pub(super) fn take_due(&mut self) -> Option<(RecordId, Letter)> {
+    /// Returns the record whose letter is next among those that are due, and schedules the retry after this one.
+    pub(super) fn take_due(&mut self, policy: &FailurePolicy) -> Option<RecordId> {
         let now = Instant::now();
-        let due = self.by_record.iter_mut().filter(|(_, it)| it.due_at <= now);
-        let (record, letter) = due.min_by_key(|(_, it)| it.rank())?;
-        letter.retry_count += 1;
-        letter.due_at = now + redelivery_delay(&letter.failure, wall());
-        Some((*record, letter.clone()))
+        let letters = self.by_record.iter_mut();
+        let due = letters.filter(|(_, it)| policy.due_at(&it.schedule) <= now);
+        let (record, letter) = due.min_by_key(|(_, it)| policy.rank(&it.schedule))?;
+
+        let delay = redelivery_delay(&letter.failure, wall());
+        letter.schedule.begin_retry(delay, now);
+        Some(*record)
     }
 
     pub(super) fn write_to(&self, report: &mut Report) {
-        let dead = self.by_record.iter().filter(|(_, it)| !it.is_parked);
-        report.dead_letters = dead
-            .map(|(record, it)| (*record, it.failure.clone()))
-            .collect();
+        report.dead_letters.clear();
+        report.first_changes.clear();
+        for (record, letter) in self.by_record.iter().filter(|(_, it)| !it.is_parked) {
+            report.dead_letters.insert(*record, letter.failure.clone());
+            if let Some(change) = letter.first_change() {
+                report.first_changes.insert(*record, change);
+            }
+        }
 
         let parked = match self.by_record.len() - report.dead_letters.len() {
             1 => "1 record is parked".to_owned(),
@@ -153,6 +194,188 @@ impl Letters {
     }
 }
 
+/// Returns the failure of the oldest parked record in a summary from [`Letters::write_to`].
+fn without_count(summary: &Failure) -> Failure {
+    let reason = summary.reason.rsplit_once(" (");
+    Failure {
+        since: summary.since,
+        ..failure_of(reason.map_or(&summary.reason, |(reason, _)| reason))
+    }
+}
+
+impl Letter {
+    fn new(failure: Failure, schedule: Schedule) -> Letter {
+        Letter {
+            failure,
+            is_parked: true,
+            schedule,
+            events: Vec::new(),
+            inherited_change: None,
+        }
+    }
+
+    pub(super) fn make_dead(&mut self) {
+        self.is_parked = false;
+
+        let reason = self.failure.reason.chars();
+        self.failure.reason = reason.take(DEAD_REASON_CHARS_MAX).collect();
+    }
+
+    pub(super) fn standing(&self) -> Standing {
+        if self.is_parked {
+            Standing::Parked
+        } else {
+            Standing::Dead(age(&self.failure, wall()))
+        }
+    }
+
+    /// Returns whether the events of this letter must be [looked up](Self::load) before they are used.
+    pub(super) fn needs_load(&self) -> bool {
+        self.inherited_change.is_some()
+    }
+
+    /// Finds the waiting events of an inherited dead letter among the `past` events of its record.
+    pub(super) fn load(&mut self, past: &[PastEvent]) {
+        let change_of = |event: &PastEvent| event.change.map(Key::of_change);
+        let first = self.inherited_change.take();
+
+        // A restoration repeats a change.
+        let start = past.iter().rposition(|event| change_of(event) == first);
+        for event in &past[start.unwrap_or(past.len())..] {
+            self.insert(Waiting {
+                position: Some(event.position),
+                change: change_of(event),
+                is_edit: is_edit(event.event_type),
+                ..Waiting::default()
+            });
+        }
+    }
+
+    /// Makes `message` wait in this letter, or updates its event.
+    pub(super) fn add(&mut self, message: &Message) {
+        self.schedule.raise_urgency(urgency_of(message));
+        if message.is_withdrawal() {
+            self.failure.withdrawal = Some(message.kind().to_owned());
+            self.schedule.add_withdrawal(Instant::now());
+        }
+
+        if let Some(known) = self.event_mut(message.position) {
+            known.served.clone_from(&message.served);
+            return;
+        }
+        self.insert(Waiting {
+            position: message.position,
+            served: message.served.clone(),
+            repaired_at: message.repaired_at,
+            change: message.position.and(message.change_key()),
+            is_edit: message.change().is_some_and(is_edit),
+            rejection_count: 0,
+        });
+    }
+
+    fn insert(&mut self, event: Waiting) {
+        // Each event carries the whole record, so any of them serves as the latest.
+        if event.position.is_none() && !self.events.is_empty() {
+            return;
+        }
+        self.events.retain(|it| it.position.is_some());
+
+        let index = self
+            .events
+            .partition_point(|it| it.position < event.position);
+        self.events.insert(index, event);
+
+        if self.events.len() > EVENTS_MAX {
+            let between_ends = &self.events[1..EVENTS_MAX];
+            let oldest_edit = between_ends.iter().position(|it| it.is_edit);
+            self.events.remove(1 + oldest_edit.unwrap_or(0));
+        }
+    }
+
+    fn event_mut(&mut self, position: Option<Position>) -> Option<&mut Waiting> {
+        self.events.iter_mut().find(|it| it.position == position)
+    }
+
+    /// Returns whether a new event must wait behind one of this letter.
+    pub(super) fn holds_back(&self) -> bool {
+        self.events.iter().any(Waiting::holds_back)
+    }
+
+    /// Returns the event that is sent next, if there is one.
+    pub(super) fn next_event(&self) -> Option<&Waiting> {
+        let unserved = self.events.iter().find(|it| it.holds_back());
+        unserved.or(self.events.first())
+    }
+
+    /// Counts rejections of the event at `position`.
+    pub(super) fn count_rejections(&mut self, position: Option<Position>, count: u32) {
+        if let Some(event) = self.event_mut(position) {
+            event.rejection_count = event.rejection_count.saturating_add(count);
+        }
+    }
+
+    /// Returns the later event that may try instead of the one at `position`, if the receiver keeps rejecting that.
+    pub(super) fn substitute_for(&self, position: Option<Position>) -> Option<&Waiting> {
+        let mut events = self.events.iter();
+        let rejected = events.find(|it| it.position == position)?;
+        if rejected.rejection_count < REJECTIONS_MAX {
+            return None;
+        }
+
+        events.min_by_key(|it| it.rejection_count)
+    }
+
+    /// Removes the event at `position`.
+    pub(super) fn remove_event(&mut self, position: Option<Position>) {
+        self.events.retain(|it| it.position != position);
+    }
+
+    /// Removes the events up to the one at `position`, or all if that is `None`.
+    pub(super) fn remove_events_up_to(&mut self, position: Option<Position>) {
+        self.events
+            .retain(|it| position.is_some() && it.position > position);
+    }
+
+    /// Notes that the receiver does not need `message` any more. Returns whether it needs nothing else of this letter.
+    pub(super) fn finish(&mut self, message: &Message) -> bool {
+        if self.failure.withdrawal.as_deref() == Some(message.kind()) {
+            self.failure.withdrawal = None;
+        }
+        if self.events.is_empty() {
+            return !follows_cancellation(message, &self.failure);
+        }
+
+        self.schedule.restart(Instant::now());
+        false
+    }
+
+    fn first_change(&self) -> Option<Key> {
+        let first_waiting = self.events.iter().find_map(|it| it.change);
+        self.inherited_change.or(first_waiting)
+    }
+}
+
+impl Waiting {
+    /// Returns whether later events wait for this one. A full mailbox must not delay them for the other recipients.
+    fn holds_back(&self) -> bool {
+        self.position.is_some() && self.served.is_empty()
+    }
+}
+
+fn urgency_of(message: &Message) -> Urgency {
+    let event = &message.encoded;
+    if !event.class().is_some_and(Class::is_urgent) {
+        Urgency::Routine
+    } else if event
+        .summary()
+        .is_some_and(|it| it.severity == Severity::Extreme)
+    {
+        Urgency::Extreme
+    } else {
+        Urgency::Urgent
+    }
+}
+
 /// Returns whether `message` is some other event of an alert whose cancellation is the dead letter `failure`.
 pub(super) fn follows_cancellation(message: &Message, failure: &Failure) -> bool {
     withdrawal_of(failure).is_some_and(is_cancellation)
@@ -167,4 +390,32 @@ pub(super) fn withdrawal_of(failure: &Failure) -> Option<DeliveredType> {
 
 pub(super) fn is_cancellation(delivered_type: DeliveredType) -> bool {
     delivered_type.change == Some(EventType::AlertCancelled)
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_protocol::ChangeId;
+
+    use super::*;
+
+    #[test]
+    fn long_letter_coalesces_its_oldest_edits() {
+        let event = |number: u8| PastEvent {
+            position: Position(number.into()),
+            event_type: match number {
+                1 => EventType::AlertCreated,
+                5 => EventType::AlertResolved,
+                _ => EventType::AlertUpdated,
+            },
+            change: Some(ChangeId([number; 16])),
+        };
+
+        let mut letter = Letter::new(failure_of("HTTP 500"), Schedule::new(Instant::now()));
+        letter.inherited_change = Some(Key::of_change(ChangeId([1; 16])));
+        letter.load(&Vec::from_iter((1..=100).map(event)));
+
+        let positions = Vec::from_iter(letter.events.iter().flat_map(|it| it.position));
+        let expected = [1, 5].into_iter().chain(87..=100).map(Position);
+        assert_eq!(positions, Vec::from_iter(expected));
+    }
 }

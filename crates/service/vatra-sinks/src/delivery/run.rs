@@ -1,5 +1,7 @@
 //! One run of a sink that follows the event stream.
 
+mod retries;
+
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -7,20 +9,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use vatra_protocol::{Class, Position, RecordId};
-use vatra_schema::change::RecordKind;
-use vatra_schema::event::DeliveredType;
 use vatra_stream::clock::wall;
 use vatra_stream::{Item, StreamError, Subscription};
 
-use super::letters::{Letters, follows_cancellation, is_cancellation, withdrawal_of};
-use super::policy::{Decision, FailurePolicy, Offer, Standing, age};
+use super::letters::{Letter, Letters};
+use super::policy::{Answer, Decision, FailurePolicy, Offer, Standing};
 use super::repair::Repair;
 use super::{Attempt, Progress, Sink, SinkStopReason};
-use crate::accepted::Key;
-use crate::evidence::{Subject, Verdict};
+use crate::evidence::Subject;
+use crate::keys::Key;
 use crate::message::Message;
 use crate::people::{self, Occasion};
-use crate::report::{Failure, failure_of};
 use crate::transport::SendError;
 
 /// Interval at which the run wakes after a backlog, so that the node can settle its progress.
@@ -40,6 +39,13 @@ pub(super) struct Run<'a> {
     replacements_end: Position,
 }
 
+/// A failed attempt.
+struct Refusal {
+    answer: Answer,
+    reason: String,
+    sent_at: Instant,
+}
+
 impl<'a> Run<'a> {
     pub(super) fn new(
         mut sink: Sink,
@@ -51,13 +57,12 @@ impl<'a> Run<'a> {
             sink.recorder.inherit_failure();
         }
 
-        let has_letters = report.parked.is_some() || !report.dead_letters.is_empty();
         Run {
             sink,
             subscription: subscription.without_lag_timeout(),
             progress,
             letters: Letters::inherit(&report),
-            policy: FailurePolicy::new(has_letters, Instant::now()),
+            policy: FailurePolicy::new(Instant::now()),
             repair: None,
             obsolete: BTreeSet::new(),
             replacements_end: Position(0),
@@ -73,28 +78,53 @@ impl<'a> Run<'a> {
                 self.repair = replay.map(|replay| Repair::new(replay, is_for_people));
             }
 
-            match self.next_due_at() {
-                Some(due_at) if self.letters.is_full() => sleep_until(due_at).await,
-                _ => {
-                    let batch = self.next_batch().await?;
-                    self.send(batch).await?;
-                    self.repair.take_if(|repair| repair.is_complete());
-                    self.confirm();
-                }
+            // The next event is chosen afterwards, so that an urgent one can still overtake.
+            let paced_until = self.policy.paced_until();
+            if paced_until > Instant::now() {
+                sleep_until(paced_until).await;
             }
 
-            self.retry_letter().await?;
+            let has_new_items = match self.letters.next_due_at(&self.policy) {
+                Some(due_at) if self.letters.is_full() => {
+                    sleep_until(due_at).await;
+                    false
+                }
+                due_at => self.send_next(due_at).await?,
+            };
+
+            // Otherwise, each node's turn could end with retries, and none would get to the new events.
+            if !has_new_items || self.policy.is_accepting() {
+                self.retry_letter().await?;
+            }
         }
     }
 
-    /// Waits for the next messages. Returns none when something else is due.
-    async fn next_batch(&mut self) -> Result<Vec<Message>, SinkStopReason> {
-        if let Some(due_at) = self.next_due_at() {
+    /// Sends the next new messages. Returns `false` if the stream has no item, and a letter was due at `due_at`.
+    async fn send_next(&mut self, due_at: Option<Instant>) -> Result<bool, SinkStopReason> {
+        let batch = self.next_batch(due_at).await?;
+        let has_items = batch.is_some();
+        self.send(batch.unwrap_or_default()).await?;
+
+        self.repair.take_if(|repair| repair.is_complete());
+        self.confirm();
+        Ok(has_items)
+    }
+
+    /// Waits for the next items until about `due_at`, and returns their messages, or `None` if there is no item.
+    async fn next_batch(
+        &mut self,
+        due_at: Option<Instant>,
+    ) -> Result<Option<Vec<Message>>, SinkStopReason> {
+        self.subscription
+            .overtake_any_backlog(!self.letters.is_empty());
+
+        let now = Instant::now();
+        let is_due = due_at.is_some_and(|at| at <= now);
+        if let Some(due_at) = due_at.filter(|_| !is_due) {
             self.subscription.checkpoint_by(due_at);
         }
         if self.policy.is_in_backlog() {
-            self.subscription
-                .checkpoint_by(Instant::now() + SETTLE_INTERVAL);
+            self.subscription.checkpoint_by(now + SETTLE_INTERVAL);
         }
 
         // Syslog opens one connection per batch, so add the events that are ready.
@@ -104,11 +134,12 @@ impl<'a> Run<'a> {
             1
         };
 
-        let mut batch = Vec::new();
+        let mut batch = None;
         for index in 0..items_max {
             let item = match &mut self.repair {
                 Some(repair) => repair.next_item(&mut self.subscription).await?,
                 None if index > 0 => self.subscription.try_next().await?,
+                None if is_due => self.subscription.next_stored().await?,
                 None => Some(
                     self.subscription
                         .next()
@@ -118,16 +149,31 @@ impl<'a> Run<'a> {
             };
             let Some(item) = item else { break };
 
-            let occasion = self.repair.as_ref().map_or(Occasion::New, Repair::occasion);
-            if let Item::Event(event) = item
-                && let Some(mut message) = self.sink.message(&event)
-                && self.is_wanted(&mut message, occasion).await?
-            {
-                self.look_up_retractions(&mut message).await?;
-                batch.push(message);
-            }
+            let message = self.message_for(item).await?;
+            batch.get_or_insert_with(Vec::new).extend(message);
         }
         Ok(batch)
+    }
+
+    /// Returns the message for the item that was read last, if the receiver gets one.
+    async fn message_for(&self, item: Item) -> Result<Option<Message>, StreamError> {
+        let Item::Event(event) = item else {
+            return Ok(None);
+        };
+        let Some(mut message) = self.sink.message(&event) else {
+            return Ok(None);
+        };
+
+        let occasion = self.repair.as_ref().map_or(Occasion::New, Repair::occasion);
+        if occasion != Occasion::Repair {
+            message.position = self.subscription.last_sent();
+        }
+        if !self.is_wanted(&mut message, occasion).await? {
+            return Ok(None);
+        }
+
+        self.look_up_retractions(&mut message).await?;
+        Ok(Some(message))
     }
 
     /// Returns whether the receiver gets this kind of message.
@@ -167,20 +213,17 @@ impl<'a> Run<'a> {
     /// Publishes the progress, after which the events so far are done unless they are parked.
     fn confirm(&mut self) {
         let position = self.subscription.position();
+        let is_receiver_blamed = self.letters.blame_receiver();
         let is_caught_up = self.repair.is_none() && position >= self.subscription.opened_at();
         self.progress.send_modify(|progress| {
             progress.position = position;
             self.letters.write_to(&mut progress.report);
 
             // A failure can be inherited from a node that has since had its event delivered by another.
-            if is_caught_up {
+            if is_caught_up && !is_receiver_blamed {
                 progress.report.failing = None;
             }
         });
-
-        if position >= self.subscription.stream_end() {
-            self.policy.record_end_of_stream();
-        }
 
         if position >= self.replacements_end {
             for record in std::mem::take(&mut self.obsolete) {
@@ -202,63 +245,92 @@ impl<'a> Run<'a> {
             .review_backlog(is_caught_up, has_parked, Instant::now());
     }
 
-    /// Sends a batch, retrying until the receiver accepts it or its record is set aside. Only syslog batches contain more
-    /// than one message.
+    /// Sends new messages, unless they must wait in a letter. Only syslog batches contain more than one.
     #[tracing::instrument(name = "delivery", level = "debug", skip_all)]
     async fn send(&mut self, mut batch: Vec<Message>) -> Result<(), SinkStopReason> {
+        self.retain_needed(&mut batch);
+        for message in &batch {
+            self.load_letter(message.record).await?;
+        }
+
+        // A syslog receiver cannot refuse single messages. Its sink has letters only if it has replaced another.
+        if let [message] = batch.as_slice()
+            && !self.sink.transport.sends_batches()
+        {
+            if self.park_if_known_to_fail(message) {
+                return Ok(());
+            }
+            if self
+                .letters
+                .get(message.record)
+                .is_some_and(Letter::holds_back)
+            {
+                return self.send_behind_letter(message).await;
+            }
+        }
+        self.offer(batch).await
+    }
+
+    /// Repeats a batch until the receiver accepts it, or its message steps aside.
+    async fn offer(&mut self, mut batch: Vec<Message>) -> Result<(), SinkStopReason> {
         let mut offer = Offer::new(Instant::now());
         while !batch.is_empty() {
-            if !(self.sink.is_permitted)() {
-                return Err(SinkStopReason::Closed);
-            }
-
-            // During the backoff, the record can be erased or relabelled, or a sibling can deliver it.
-            batch.retain_mut(|message| !self.skip_if_obsolete(message) && self.is_needed(message));
-            if batch.is_empty() {
-                break;
-            }
-            if offer.retries == 0 {
+            self.check_permission()?;
+            if !offer.is_retry() {
                 self.disclose(&batch);
             }
 
-            let Err(error) = self.attempt(&mut batch).await else {
-                self.progress.send_modify(|it| it.report.failing = None);
+            let Some(refusal) = self.attempt(&mut batch).await? else {
                 break;
             };
 
             let message = &batch[0];
-            if matches!(error, SendError::Gone) {
-                return Err(SinkStopReason::Gone);
-            }
-
-            let standing = self.standing(message);
-            let decision = self
+            let has_letter = self.letters.get(message.record).is_some();
+            let now = Instant::now();
+            match self
                 .policy
-                .decide(&mut offer, &error, standing, Instant::now());
-            let must_wait_aside = matches!(decision, Decision::StepAside);
-
-            let reason = error.reason();
-            self.progress.send_modify(|Progress { report, .. }| {
-                if report.record_failure(reason) {
-                    tracing::warn!("failed to deliver event to sink receiver");
+                .decide(&mut offer, refusal.answer, has_letter, now)
+            {
+                Decision::StepAside => {
+                    self.set_aside(message, &refusal, offer.failure_count());
+                    break;
                 }
-                if must_wait_aside {
-                    report.failing = None;
+                Decision::Wait(delay) => {
+                    self.report_failure(&refusal);
+                    sleep(delay).await;
                 }
-            });
-            let Decision::Wait(delay) = decision else {
-                self.set_aside(message, &error);
-                break;
-            };
-
-            // A rejection may concern only this record, and then has its own line.
-            if !matches!(error, SendError::Rejected(_)) {
-                self.sink.recorder.start_failure(self.sink.reply());
             }
 
-            sleep(delay).await;
+            // During the backoff, the record can be erased or relabelled, or a sibling can deliver it.
+            self.retain_needed(&mut batch);
         }
         Ok(())
+    }
+
+    fn check_permission(&self) -> Result<(), SinkStopReason> {
+        if (self.sink.is_permitted)() {
+            Ok(())
+        } else {
+            Err(SinkStopReason::Closed)
+        }
+    }
+
+    fn retain_needed(&mut self, batch: &mut Vec<Message>) {
+        batch.retain_mut(|message| !self.skip_if_obsolete(message) && self.is_needed(message));
+    }
+
+    /// Reports the sink as failing, until the receiver accepts a message.
+    fn report_failure(&mut self, refusal: &Refusal) {
+        self.progress.send_modify(|progress| {
+            if progress.report.record_failure(&refusal.reason) {
+                tracing::warn!("failed to deliver event to sink receiver");
+            }
+        });
+
+        // A rejection may concern only this record, and then has its own line.
+        if refusal.answer != Answer::Rejected {
+            self.sink.recorder.start_failure(self.sink.reply());
+        }
     }
 
     fn key(&self, message: &Message) -> Option<Key> {
@@ -325,215 +397,108 @@ impl<'a> Run<'a> {
     }
 
     /// Makes one attempt to send a batch that is not empty, and records what the receiver has accepted.
-    async fn attempt(&mut self, batch: &mut [Message]) -> Result<(), SendError> {
+    async fn attempt(&mut self, batch: &mut [Message]) -> Result<Option<Refusal>, SinkStopReason> {
         let served_before = batch[0].served.clone();
-        let started = Instant::now();
+        let sent_at = Instant::now();
         self.progress.send_modify(|it| it.is_sending = true);
         let result = self.sink.transport.send(batch).await;
 
+        let is_accepted = result.is_ok();
         for message in &*batch {
-            self.record_attempt(message, result.is_ok());
-            match self.key(message) {
-                Some(key) if result.is_ok() && served_before.is_empty() => {
-                    self.sink.accepted.insert(key)
-                }
-                Some(key) => {
-                    for mailbox in message.served.difference(&served_before) {
-                        self.sink.accepted.insert(key.for_mailbox(mailbox));
-                    }
-                }
-                None => {}
-            }
-
-            if result.is_ok() && !message.is_retraction() {
-                self.sink.accepted.set_retracted(message.record, false);
-            }
-
-            // Each event carries the whole record, so it replaces the one that was refused.
-            let letter = self.letters.get(message.record);
-            if result.is_ok()
-                && letter.is_some_and(|it| !follows_cancellation(message, &it.failure))
-            {
-                self.forget_letter(message.record);
+            self.record_attempt(message, is_accepted);
+            self.record_keys(message, is_accepted, &served_before);
+            if is_accepted {
+                self.accept(message);
             }
         }
-
-        let is_success = result.is_ok() || batch[0].served != served_before;
-        if is_success {
-            self.policy.record_acceptance(Instant::now());
-        }
-
-        let standing = self.standing(&batch[0]);
-        if is_success
-            || result.as_ref().is_err_and(|error| {
-                self.policy
-                    .may_sibling_help(error, standing, Instant::now())
-            })
-        {
-            (self.sink.on_attempt)(Attempt {
-                started,
-                is_success,
-            });
-        }
-
         trace_attempt(
             batch,
-            if result.is_ok() {
+            if is_accepted {
                 "delivered"
             } else {
                 "not delivered"
             },
         );
+
+        let is_success = is_accepted || batch[0].served != served_before;
         self.progress.send_modify(|progress| {
             progress.is_sending = false;
             self.sink.report_dropped_mail(&mut progress.report);
             if is_success {
                 progress.delivered += batch.len() as u64;
+                progress.result_count += 1;
+                progress.report.failing = None;
             }
         });
-        result
+        if is_success {
+            self.policy.record_acceptance(Instant::now());
+        }
+
+        let refusal = match result {
+            Ok(()) => None,
+            Err(SendError::Gone) => return Err(SinkStopReason::Gone),
+            Err(error) => Some(Refusal {
+                answer: Answer::of(&error, !batch[0].served.is_empty()),
+                reason: error.reason().to_owned(),
+                sent_at,
+            }),
+        };
+
+        let may_sibling_help =
+            |refusal: &Refusal| self.may_sibling_help(batch[0].record, refusal.answer);
+        if is_success || refusal.as_ref().is_some_and(may_sibling_help) {
+            (self.sink.on_attempt)(Attempt {
+                started: sent_at,
+                is_success,
+            });
+        }
+        Ok(refusal)
+    }
+
+    fn may_sibling_help(&self, record: RecordId, answer: Answer) -> bool {
+        let letter = self.letters.get(record);
+        let schedule = letter.map(|it| &it.schedule);
+        let standing = letter.map_or(Standing::New, Letter::standing);
+        self.policy
+            .may_sibling_help(answer, schedule, standing, Instant::now())
+    }
+
+    /// Remembers who has accepted `message` besides the mailboxes that were `served_before`.
+    fn record_keys(&self, message: &Message, is_accepted: bool, served_before: &BTreeSet<String>) {
+        let accepted = &self.sink.accepted;
+        match self.key(message) {
+            Some(key) if is_accepted && served_before.is_empty() => {
+                accepted.insert(key);
+            }
+            Some(key) => {
+                for mailbox in message.served.difference(served_before) {
+                    accepted.insert(key.for_mailbox(mailbox));
+                }
+            }
+            None => {}
+        }
+
+        if is_accepted && !message.is_retraction() {
+            accepted.set_retracted(message.record, false);
+        }
     }
 
     /// Leaves evidence of an attempt, unless it is routine.
-    fn record_attempt(&mut self, message: &Message, is_success: bool) {
+    fn record_attempt(&mut self, message: &Message, is_accepted: bool) {
         let reply = self.sink.reply();
+        let letter = self.letters.get(message.record);
         let is_urgent = message.encoded.class().is_some_and(Class::is_urgent);
-        let ends_letter = is_success && self.letters.get(message.record).is_some();
-        if is_urgent || ends_letter {
+
+        // An outage has one line for all the routine records that it has parked.
+        let was_recorded = is_accepted && letter.is_some_and(|it| it.schedule.is_blamed);
+        if is_urgent || was_recorded {
             let subject = Subject::of(message);
             self.sink
                 .recorder
-                .record(subject, reply.verdict(is_success), reply);
+                .record(subject, reply.verdict(is_accepted), reply);
+        } else if is_accepted && letter.is_some() {
+            self.sink.recorder.forget_attempts(&Subject::of(message));
         }
-    }
-
-    fn standing(&self, message: &Message) -> Standing {
-        let letter = self.letters.get(message.record);
-        Standing {
-            is_partial: !message.served.is_empty(),
-            letter_age: letter.map(|it| age(&it.failure, wall())),
-            is_parked: letter.is_some_and(|it| it.is_parked),
-        }
-    }
-
-    /// Returns the time of the next retry.
-    fn next_due_at(&self) -> Option<Instant> {
-        let due_at = self.letters.next_due_at()?;
-        Some(due_at.max(self.policy.retries_paused_until()))
-    }
-
-    fn set_aside(&mut self, message: &Message, error: &SendError) {
-        let reply = self.sink.reply();
-        let verdict = match error {
-            SendError::Rejected(_) if !reply.is_partial => Verdict::Rejected,
-            _ => reply.verdict(false),
-        };
-        self.sink
-            .recorder
-            .record(Subject::of(message), verdict, reply);
-
-        if self
-            .letters
-            .insert(message, failure_of(error.reason()))
-            .is_parked
-        {
-            self.subscription.park(message.record);
-        } else {
-            self.subscription.unpark(message.record);
-        }
-    }
-
-    fn forget_letter(&mut self, record: RecordId) {
-        self.letters.remove(record);
-        self.subscription.unpark(record);
-    }
-
-    /// Makes one attempt to send the current state of a record that waits aside, if one is due.
-    async fn retry_letter(&mut self) -> Result<(), SinkStopReason> {
-        if self.policy.retries_paused_until() > Instant::now() {
-            return Ok(());
-        }
-        let Some((record, letter)) = self.letters.take_due() else {
-            return Ok(());
-        };
-        let Some(mut message) = self.message_for_letter(record, &letter.failure).await? else {
-            return Ok(());
-        };
-        message.served = letter.served;
-        self.look_up_retractions(&mut message).await?;
-
-        if !(self.sink.is_permitted)() {
-            return Err(SinkStopReason::Closed);
-        }
-        if self.subscription.is_withdrawn(&message.encoded) {
-            return Ok(());
-        }
-
-        let started = Instant::now();
-        let mut batch = [message];
-        self.disclose(&batch);
-        match self.attempt(&mut batch).await {
-            Ok(()) => {}
-            Err(SendError::Gone) => return Err(SinkStopReason::Gone),
-            Err(error) => {
-                self.set_aside(&batch[0], &error);
-                self.policy.record_failed_retry(started, Instant::now());
-            }
-        }
-
-        self.confirm();
-        Ok(())
-    }
-
-    /// Builds the message that retries `failure`, if there is one now. Forgets a record that needs none any more.
-    async fn message_for_letter(
-        &mut self,
-        record: RecordId,
-        failure: &Failure,
-    ) -> Result<Option<Message>, StreamError> {
-        let withdrawal = withdrawal_of(failure);
-        if let Some(event) = self.subscription.redeliver(record).await? {
-            let mut message = self.sink.message(&event);
-
-            // The latest event may be a response to the cancelled alert. The receiver must still get the cancellation,
-            // under an ID that it does not discard as a duplicate.
-            if let (Some(message), Some(cancellation)) = (&mut message, withdrawal)
-                && follows_cancellation(message, failure)
-            {
-                message.envelope.event["id"] =
-                    format!("{}.cancelled", message.attribute("id")).into();
-                message.envelope.set_type(cancellation);
-            }
-            return Ok(message);
-        }
-
-        if !self.subscription.is_removed(record) {
-            return Ok(None);
-        }
-        if failure.withdrawal.is_none() {
-            self.forget_letter(record);
-        }
-
-        // A cancelled record is not reported as erased: after a failover, this node may simply not have received it yet.
-        // A withdrawal that only a newer version knows is kept too.
-        let Some(withdrawal) = withdrawal.filter(|it| !is_cancellation(*it)) else {
-            return Ok(None);
-        };
-
-        // The store has no event left for an erased record, so build one.
-        let is_contact = withdrawal.record_kind == RecordKind::Contact;
-        let notice = self
-            .subscription
-            .erasure_notice(record, is_contact, failure.since);
-        let mut message = self.sink.message(&notice);
-        if let (Some(message), Some(erasure)) = (&mut message, notice.delivered_type()) {
-            let is_exercise = withdrawal.is_exercise;
-            message.envelope.set_type(DeliveredType {
-                is_exercise,
-                ..erasure
-            });
-        }
-        Ok(message)
     }
 }
 

@@ -133,6 +133,10 @@ impl EventProvider for Alerts {
         })
     }
 
+    fn event_at(&self, position: Position, _: Position) -> Result<Option<StoredEvent>, ReadError> {
+        Ok(Some(event(position.0)))
+    }
+
     fn latest(&self, record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
         Ok(Some(event(
             u128::from_be_bytes(record.0).try_into().unwrap(),
@@ -305,13 +309,10 @@ fn dead_letters(numbers: impl Iterator<Item = u64>) -> Report {
         withdrawal: None,
     };
     Report {
-        settled: None,
-        parked: None,
-        dropped: None,
-        failing: None,
         dead_letters: numbers
             .map(|number| (record(number), failure.clone()))
             .collect(),
+        ..Report::default()
     }
 }
 

@@ -7,6 +7,7 @@ use ed25519_dalek::{Signer, SigningKey};
 use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use ring::hmac;
+use tokio::time::timeout;
 use vatra_api_types::SinkPreset;
 use vatra_protocol::FieldError;
 use vatra_stream::clock::wall;
@@ -16,8 +17,8 @@ use crate::config::SinkConfig;
 use crate::evidence::Reply;
 use crate::message::Envelope;
 use crate::template::Template;
-use crate::transport::SendError;
 use crate::transport::connect::Endpoint;
+use crate::transport::{SEND_TIMEOUT, SendError, timeout_reason};
 
 /// Maximum number of additional headers.
 const HEADERS_MAX: usize = 20;
@@ -75,16 +76,17 @@ impl Key {
 fn outcome(status: StatusCode) -> Result<(), SendError> {
     match status.as_u16() {
         200..300 => Ok(()),
-        300..400 => Err(SendError::Unavailable(format!(
+        300..400 => Err(SendError::Failed(format!(
             "HTTP {status}; redirects are not followed"
         ))),
+        401 => Err(SendError::Unavailable(format!("HTTP {status}"))),
         429 | 503 => Err(SendError::Throttled(format!("HTTP {status}"))),
         410 => Err(SendError::Gone),
         // A web application firewall may respond with 403 or 406 to an alert that quotes an attack payload.
         400 | 403 | 406 | 409 | 413 | 422 | 500 => {
             Err(SendError::Rejected(format!("HTTP {status}")))
         }
-        _ => Err(SendError::Unavailable(format!("HTTP {status}"))),
+        _ => Err(SendError::Failed(format!("HTTP {status}"))),
     }
 }
 
@@ -180,7 +182,11 @@ impl Webhook {
         let (body, media_type) = self.body(message)?;
         let headers = self.headers(message, &body, media_type)?;
 
-        let status = self.client.post(&headers, &body).await?;
+        let Ok(response) = timeout(SEND_TIMEOUT, self.client.post(&headers, &body)).await else {
+            return Err(SendError::Failed(timeout_reason()));
+        };
+
+        let status = response?;
         self.reply.status = Some(status.as_u16());
         outcome(status)
     }

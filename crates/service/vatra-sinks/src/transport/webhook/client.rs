@@ -22,11 +22,14 @@ use vatra_egress::tls::{Roots, client_config};
 use vatra_protocol::FieldError;
 
 use crate::config::{SinkConfig, is_encrypted, tls_settings};
-use crate::transport::SendError;
 use crate::transport::connect::Endpoint;
 use crate::transport::proxy::Proxy;
 use crate::transport::reuse::{Connection, Idle};
+use crate::transport::{SEND_TIMEOUT, SendError};
 
+/// Time for resolving, connecting and the TLS handshake. It ends just before the whole attempt does, so that a receiver
+/// that cannot be reached is not taken for one that is slow to process a message.
+const CONNECT_TIMEOUT: Duration = SEND_TIMEOUT.saturating_sub(Duration::from_millis(500));
 /// Maximum size of a response body that is drained so that the connection can be reused.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum time for which it is drained.
@@ -140,13 +143,14 @@ impl HttpClient {
         };
         let mut builder = client_builder(self.tls.clone(), policy)
             .dns_resolver(RacingResolver(self.next_hop.clone()))
+            .connect_timeout(CONNECT_TIMEOUT)
             .pool_max_idle_per_host(1);
 
         // The kernel retransmits a request even after its connection is dropped. It could then arrive after a newer
         // one, and undo a cancellation or reopen a page.
         #[cfg(target_os = "linux")]
         {
-            builder = builder.tcp_user_timeout(crate::transport::SEND_TIMEOUT);
+            builder = builder.tcp_user_timeout(SEND_TIMEOUT);
         }
 
         if self.proxy.is_some() && !self.allow_private {
@@ -167,6 +171,9 @@ impl HttpClient {
 
         // `reqwest` reveals neither the type of a tunnel's error nor the proxy's status.
         let reason = match cause.to_string() {
+            _ if error.is_connect() && error.is_timeout() => {
+                format!("no connection within {} s", SEND_TIMEOUT.as_secs())
+            }
             reason if reason == "tunnel error: unsuccessful" => {
                 "the proxy refused; check the password, and that it allows and can reach this host and port"
                     .to_owned()
@@ -174,7 +181,12 @@ impl HttpClient {
             reason if self.proxy.is_some() => format!("via the proxy: {reason}"),
             reason => reason,
         };
-        SendError::Unavailable(reason)
+
+        if error.is_connect() {
+            SendError::Unavailable(reason)
+        } else {
+            SendError::Failed(reason)
+        }
     }
 }
 

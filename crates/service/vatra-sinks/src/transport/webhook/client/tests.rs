@@ -34,7 +34,7 @@ async fn post(client: &mut HttpClient) -> String {
     let result = timeout(DEADLINE, client.post(&HeaderMap::new(), BODY)).await;
     match result.expect("in time") {
         Ok(status) => status.as_str().to_owned(),
-        Err(SendError::Unavailable(reason)) => reason,
+        Err(SendError::Unavailable(reason) | SendError::Failed(reason)) => reason,
         Err(_) => panic!("a failure to connect is no rejection"),
     }
 }

@@ -1,14 +1,14 @@
-//! The keys of the messages that a receiver has accepted (ADR 0124).
+//! The keys of the messages that a receiver has accepted (ADR 0124), or that were set aside (ADR 0128).
 //!
-//! A portable cursor advances only at the end of a backlog, so a successor reads the backlog again. It skips the messages
-//! whose keys its predecessor has passed on.
+//! A portable cursor advances only at the end of a backlog, so a successor reads the backlog again. It sends no request
+//! for the messages whose keys its predecessor has passed on.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use parking_lot::Mutex;
-use vatra_protocol::{RecordId, Sha256};
+use vatra_protocol::{ChangeId, RecordId, Sha256};
 
 /// Maximum number of keys that a node remembers for one sink.
 const REMEMBERED_MAX: usize = 65_536;
@@ -16,12 +16,12 @@ const REMEMBERED_MAX: usize = 65_536;
 const SHARED_MAX: usize = 256;
 
 /// A hash that identifies a message on every node. It is cryptographic, because a collision suppresses a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Key([u8; 8]);
 
-/// The keys of the newest 65,536 messages that the receiver of one sink has accepted. Clones share their state.
+/// The keys of the newest 65,536 messages of one sink that had the same outcome. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct AcceptedMessages(Arc<Mutex<Keys>>);
+pub struct MessageKeys(Arc<Mutex<Keys>>);
 
 #[derive(Debug, Default)]
 struct Keys {
@@ -35,6 +35,10 @@ impl Key {
         Key(std::array::from_fn(|index| hash[index]))
     }
 
+    pub(crate) fn of_change(change: ChangeId) -> Key {
+        Key::of(&change.to_string())
+    }
+
     fn of_reversal(record: RecordId, number: u32) -> Key {
         Key::of(&format!("{record} reversal {number}"))
     }
@@ -45,28 +49,38 @@ impl Key {
     }
 }
 
+/// Returns `keys` in Base64.
+pub(crate) fn encode(keys: impl Iterator<Item = Key>) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(Vec::from_iter(keys.flat_map(|key| key.0)))
+}
+
+/// Returns the keys that were [encoded](encode) as `text`, or none if that is invalid.
+pub(crate) fn decode(text: &str) -> Vec<Key> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).unwrap_or_default();
+    let (keys, _) = bytes.as_chunks();
+    keys.iter().map(|key| Key(*key)).collect()
+}
+
 impl std::fmt::Display for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&hex::encode(self.0))
     }
 }
 
-impl AcceptedMessages {
+impl MessageKeys {
     /// Returns the newest keys in Base64, as far as they fit into `bytes_max` bytes, and at most 256.
     #[must_use]
     pub fn encode(&self, bytes_max: usize) -> String {
         let count = SHARED_MAX.min(bytes_max / 4 * 3 / size_of::<Key>());
         let keys = &self.0.lock().oldest_first;
         let newest = keys.range(keys.len().saturating_sub(count)..);
-        BASE64_URL_SAFE_NO_PAD.encode(Vec::from_iter(newest.flat_map(|key| key.0)))
+        encode(newest.copied())
     }
 
     /// Adds the keys that another node has [encoded](Self::encode). Invalid text adds none, which only repeats messages.
     pub fn merge(&self, encoded: &str) {
-        let bytes = BASE64_URL_SAFE_NO_PAD.decode(encoded).unwrap_or_default();
-        let (keys, _) = bytes.as_chunks();
-        for key in keys {
-            self.insert(Key(*key));
+        for key in decode(encoded) {
+            self.insert(key);
         }
     }
 
@@ -95,9 +109,11 @@ impl AcceptedMessages {
         self.0.lock().all.contains(&key)
     }
 
-    pub(crate) fn insert(&self, key: Key) {
+    /// Adds `key`, and returns whether it is new.
+    pub(crate) fn insert(&self, key: Key) -> bool {
         let mut keys = self.0.lock();
-        if keys.all.insert(key) {
+        let is_new = keys.all.insert(key);
+        if is_new {
             keys.oldest_first.push_back(key);
         }
 
@@ -106,6 +122,7 @@ impl AcceptedMessages {
         {
             keys.all.remove(&oldest);
         }
+        is_new
     }
 }
 
@@ -116,7 +133,7 @@ mod tests {
     #[test]
     fn only_the_newest_keys_are_remembered_and_passed_on() {
         let key = |number: usize| Key((number as u64).to_be_bytes());
-        let accepted = AcceptedMessages::default();
+        let accepted = MessageKeys::default();
         for number in 0..=REMEMBERED_MAX {
             accepted.insert(key(number));
         }
@@ -126,7 +143,7 @@ mod tests {
             let encoded = accepted.encode(bytes_max);
             assert!(encoded.len() <= bytes_max);
 
-            let successor = AcceptedMessages::default();
+            let successor = MessageKeys::default();
             successor.merge(&encoded);
             assert!(successor.contains(key(REMEMBERED_MAX + 1 - count)));
             assert!(!successor.contains(key(REMEMBERED_MAX - count)));
