@@ -109,6 +109,16 @@ impl MessageKeys {
         self.0.lock().all.contains(&key)
     }
 
+    /// Removes a key. This is cheap only if it was added recently.
+    pub(crate) fn remove(&self, key: Key) {
+        let mut keys = self.0.lock();
+        if keys.all.remove(&key)
+            && let Some(index) = keys.oldest_first.iter().rposition(|it| *it == key)
+        {
+            keys.oldest_first.remove(index);
+        }
+    }
+
     /// Adds `key`, and returns whether it is new.
     pub(crate) fn insert(&self, key: Key) -> bool {
         let mut keys = self.0.lock();

@@ -22,9 +22,12 @@ use crate::evidence::Reply;
 use crate::message::{Envelope, Message, SizeLimits};
 use crate::report::Report;
 
-/// Timeout of one delivery attempt. It is the lowest that Standard Webhooks recommends, because another node takes over
+/// Timeout of one request, or of one step of a mail. It is the lowest that Standard Webhooks recommends, because another node takes over
 /// only after a failed attempt.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Receives each mailbox as soon as it has accepted a mail. An error ends the attempt.
+pub(crate) type OnServed<'a> = &'a (dyn Fn(&str) -> Result<(), SendError> + Sync);
 
 /// The client for the protocol of one receiver.
 pub(crate) enum Transport {
@@ -85,12 +88,16 @@ impl Transport {
     }
 
     /// Sends the first message of `batch`, or all if the transport [sends batches](Self::sends_batches).
-    pub(crate) async fn send(&mut self, batch: &mut [Message]) -> Result<(), SendError> {
+    pub(crate) async fn send(
+        &mut self,
+        batch: &mut [Message],
+        on_served: OnServed<'_>,
+    ) -> Result<(), SendError> {
         match self {
             Transport::Webhook(webhook) => webhook.send(&batch[0]).await,
             Transport::Syslog { endpoint, node } => syslog::send(endpoint, node, batch).await,
             Transport::Nats(nats) => in_time(nats.send(&batch[0])).await,
-            Transport::Email(email) => email.send(&mut batch[0]).await,
+            Transport::Email(email) => email.send(&mut batch[0], on_served).await,
         }
     }
 
@@ -135,6 +142,8 @@ pub(crate) enum SendError {
     Rejected(String),
     /// The receiver has asked for delivery to stop permanently.
     Gone,
+    /// The record was removed or restricted between two copies of a mail.
+    Withdrawn,
 }
 
 impl SendError {
@@ -145,6 +154,7 @@ impl SendError {
             | SendError::Failed(reason)
             | SendError::Rejected(reason) => reason,
             SendError::Gone => "HTTP 410 Gone",
+            SendError::Withdrawn => "the record was withdrawn",
         }
     }
 }

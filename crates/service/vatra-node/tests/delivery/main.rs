@@ -13,6 +13,7 @@ mod federation;
 mod links;
 mod receivers;
 mod refusals;
+mod relays;
 mod scenarios;
 mod sinks;
 mod sources;

@@ -91,6 +91,8 @@ pub(crate) struct State {
     pub(crate) unknown_mailboxes: Vec<&'static str>,
     /// The text that the webhook rejects while it is selective.
     pub(crate) filtered: &'static str,
+    /// Time from a connection to the relay's greeting.
+    pub(crate) greeting_delay: Duration,
     paused_until: Instant,
 }
 
@@ -164,6 +166,7 @@ impl Receiver {
             refusals: vec![Vec::new()],
             unknown_mailboxes: Vec::new(),
             filtered: FILTERED,
+            greeting_delay: Duration::ZERO,
             paused_until: Instant::now(),
         };
         let receiver = Receiver {
@@ -250,6 +253,10 @@ impl Receiver {
             return Ok(());
         }
 
+        let greeting_delay = self.state().greeting_delay;
+        sleep(greeting_delay).await;
+
+        let mut mail_count = 0;
         let mut mailbox = DESK;
         let mut reply = "220 ready\r\n";
         loop {
@@ -271,7 +278,12 @@ impl Receiver {
             } else if command.starts_with("DATA") {
                 connection.write_all(b"354 continue\r\n").await?;
                 let mail = read_until(&mut connection, "\r\n.\r\n").await?;
-                self.accept(Message::from_mail(&mail, mailbox));
+
+                // Exim accepts further mails too, but leaves them for its next queue run.
+                mail_count += 1;
+                if mail_count <= 10 {
+                    self.accept(Message::from_mail(&mail, mailbox));
+                }
                 sleep(behaviour.delay).await;
             }
         }

@@ -29,7 +29,7 @@ const SELECTIVE: Behaviour = Behaviour {
 
 impl Receiver {
     /// Returns the number of messages to `mailbox`.
-    fn count(&self, mailbox: &str) -> usize {
+    pub(crate) fn count(&self, mailbox: &str) -> usize {
         self.state()
             .messages
             .iter()

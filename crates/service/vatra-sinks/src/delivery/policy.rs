@@ -133,7 +133,9 @@ impl Answer {
     /// Classifies `error`. `is_partial` says whether some mailboxes have the message.
     pub(super) fn of(error: &SendError, is_partial: bool) -> Answer {
         match error {
-            SendError::Unavailable(_) | SendError::Gone => Answer::Unavailable,
+            SendError::Unavailable(_) | SendError::Gone | SendError::Withdrawn => {
+                Answer::Unavailable
+            }
             _ if is_partial => Answer::Partial,
             SendError::Throttled(_) => Answer::Throttled,
             SendError::Failed(_) => Answer::Failed,

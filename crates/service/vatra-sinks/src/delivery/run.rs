@@ -401,7 +401,7 @@ impl<'a> Run<'a> {
         let served_before = batch[0].served.clone();
         let sent_at = Instant::now();
         self.progress.send_modify(|it| it.is_sending = true);
-        let result = self.sink.transport.send(batch).await;
+        let result = self.transmit(batch).await;
 
         let is_accepted = result.is_ok();
         for message in &*batch {
@@ -437,6 +437,7 @@ impl<'a> Run<'a> {
         let refusal = match result {
             Ok(()) => None,
             Err(SendError::Gone) => return Err(SinkStopReason::Gone),
+            Err(SendError::Withdrawn) if self.skip_if_obsolete(&batch[0]) => None,
             Err(error) => Some(Refusal {
                 answer: Answer::of(&error, !batch[0].served.is_empty()),
                 reason: error.reason().to_owned(),
@@ -455,6 +456,25 @@ impl<'a> Run<'a> {
         Ok(refusal)
     }
 
+    /// Passes `batch` to the transport.
+    async fn transmit(&mut self, batch: &mut [Message]) -> Result<(), SendError> {
+        let key = self.key(&batch[0]);
+        let event = batch[0].encoded.clone();
+
+        // A mail to many recipients can outlast a handover or an erasure.
+        let on_served = |mailbox: &str| {
+            if let Some(key) = key {
+                self.sink.accepted.insert(key.for_mailbox(mailbox));
+                self.progress.send_modify(|it| it.result_count += 1);
+            }
+            if self.subscription.is_withdrawn(&event) {
+                return Err(SendError::Withdrawn);
+            }
+            Ok(())
+        };
+        self.sink.transport.send(batch, &on_served).await
+    }
+
     fn may_sibling_help(&self, record: RecordId, answer: Answer) -> bool {
         let letter = self.letters.get(record);
         let schedule = letter.map(|it| &it.schedule);
@@ -468,6 +488,10 @@ impl<'a> Run<'a> {
         let accepted = &self.sink.accepted;
         match self.key(message) {
             Some(key) if is_accepted && served_before.is_empty() => {
+                // Few keys are passed on, so one stands for all mailboxes.
+                for mailbox in &message.served {
+                    accepted.remove(key.for_mailbox(mailbox));
+                }
                 accepted.insert(key);
             }
             Some(key) => {

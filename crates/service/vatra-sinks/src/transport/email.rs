@@ -19,11 +19,11 @@ use crate::message::Message;
 use crate::people;
 use crate::report::{Failure, Report, failure_of};
 use crate::transport::connect::Endpoint;
-use crate::transport::{SendError, in_time};
+use crate::transport::{OnServed, SendError};
 
 /// Time after which a mailbox that the relay keeps deferring counts as rejected, if others get their mail.
 const DEFERRAL_MAX: Duration = Duration::from_secs(3_600);
-/// Time after which a page that some recipients have counts as delivered. It cannot escalate before that.
+/// Time from its first failure after which a page that some recipients have counts as delivered. It cannot escalate before that.
 const PAGE_DEFERRAL_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of [`Email::unfinished_pages`].
 const UNFINISHED_PAGES_MAX: usize = 1_024;
@@ -32,6 +32,9 @@ pub(crate) struct Email {
     relay: Relay,
     from: Mailbox,
     to: Vec<Mailbox>,
+    /// The index of the recipient that is tried first. It follows the last timeout, so that one mailbox cannot use up
+    /// every attempt.
+    first_recipient: usize,
     pub(crate) reply: Reply,
     deferrals: Deferrals,
     /// The mailboxes for which this run has finished a mail, with the reason if it has given the last one up.
@@ -93,6 +96,7 @@ impl Email {
             relay: Relay::new(config, endpoint)?,
             from,
             to,
+            first_recipient: 0,
             reply: Reply::default(),
             deferrals: Deferrals::default(),
             outcomes: BTreeMap::new(),
@@ -105,10 +109,15 @@ impl Email {
     }
 
     /// Sends the message to the mailboxes that are not [served](Message::served), and adds those that then are.
-    pub(crate) async fn send(&mut self, message: &mut Message) -> Result<(), SendError> {
+    pub(crate) async fn send(
+        &mut self,
+        message: &mut Message,
+        on_served: OnServed<'_>,
+    ) -> Result<(), SendError> {
         let thread = message.attribute("subject");
         let mail = self.format(&people::mail_id(message), thread, &compose(message))?;
-        in_time(self.send_copies(&mail, None, &mut message.served)).await
+        self.send_copies(&mail, None, &mut message.served, on_served)
+            .await
     }
 
     /// Sends an attention event to its addressee, or to all recipients if it has none.
@@ -125,12 +134,16 @@ impl Email {
         let id = page.attribute("id");
         let mail = self.format(id, page.attribute("subject"), &content)?;
 
-        let unfinished = self.unfinished_pages.remove(id);
-        let (since, mut served) = unfinished.unwrap_or((Instant::now(), BTreeSet::new()));
-        let result = in_time(self.send_copies(&mail, page.field("address"), &mut served)).await;
+        let (since, served) = self.unfinished_pages.remove(id).unzip();
+        let mut served = served.unwrap_or_default();
+        let addressee = page.field("address");
+        let result = self
+            .send_copies(&mail, addressee, &mut served, &|_| Ok(()))
+            .await;
         if let Err(error) = &result
             && !served.is_empty()
         {
+            let since = since.unwrap_or_else(Instant::now);
             if since.elapsed() >= PAGE_DEFERRAL_MAX {
                 for mailbox in self.mailboxes() {
                     if !served.contains(&mailbox) {
@@ -172,6 +185,7 @@ impl Email {
         mail: &[u8],
         only: Option<&str>,
         served: &mut BTreeSet<String>,
+        on_served: OnServed<'_>,
     ) -> Result<(), SendError> {
         self.reply = Reply {
             status: None,
@@ -182,17 +196,24 @@ impl Email {
         let mut accepted = Vec::new();
         let mut deferred = Vec::new();
         let mut failures = Vec::new();
-        for to in &self.to {
+        for index in (self.first_recipient..self.to.len()).chain(0..self.first_recipient) {
+            let to = &self.to[index];
             let mailbox = to.email.to_string();
             if served.contains(&mailbox) || only.is_some_and(|address| address != mailbox) {
                 continue;
             }
 
             let envelope = Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()])?;
-            let Err(error) = session.send(&envelope, mail).await? else {
+            let result = session.send(&envelope, mail).await;
+            if matches!(result, Err(SendError::Failed(_))) {
+                self.first_recipient = (index + 1) % self.to.len();
+            }
+
+            let Err(error) = result? else {
                 served.insert(mailbox.clone());
                 self.outcomes.insert(mailbox.clone(), None);
                 self.reply.is_partial = true;
+                on_served(&mailbox)?;
                 accepted.push(mailbox);
                 continue;
             };

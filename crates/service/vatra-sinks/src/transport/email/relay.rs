@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use lettre::address::Envelope;
@@ -18,11 +18,13 @@ use vatra_egress::address::host;
 use vatra_protocol::FieldError;
 
 use crate::config::SinkConfig;
-use crate::transport::SendError;
 use crate::transport::connect::{Endpoint, Stream};
+use crate::transport::{SEND_TIMEOUT, SendError, in_time, timeout_reason};
 
 /// Time that the relay has to respond to `QUIT`. It has accepted the message by then.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of envelopes on one connection. By default, Exim leaves later ones for its next queue run.
+const ENVELOPES_MAX: usize = 10;
 
 pub(super) struct Relay {
     endpoint: Endpoint,
@@ -35,6 +37,8 @@ pub(super) struct Relay {
 pub(super) struct Session<'a> {
     relay: &'a Relay,
     connection: Option<AsyncSmtpConnection>,
+    /// The number of envelopes that `connection` has carried.
+    envelope_count: usize,
     /// The code of the last refused envelope or, without any, of the first accepted one.
     pub(super) status: Option<u16>,
 }
@@ -76,28 +80,38 @@ impl Relay {
         Session {
             relay: self,
             connection: None,
+            envelope_count: 0,
             status: None,
         }
     }
 
     async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
         let stream = self.endpoint.connect().await?.stream;
+        let name = client_id(ClientId::default(), stream.local_addr()?.ip());
         let stream: Box<dyn Stream> = match self.starttls {
             Some(_) => Box::new(stream),
             None => self.endpoint.secure(stream).await?,
         };
 
         // The relay has no mail to quote yet, and its text explains problems with TLS and authentication.
-        let greeted = self.greet(stream).await;
-        greeted.map_err(|error| classify(&error, error.to_string()))
+        self.greet(stream, &name).await.map_err(|error| {
+            if error.is_transient() {
+                SendError::Throttled(error.to_string())
+            } else {
+                SendError::Unavailable(error.to_string())
+            }
+        })
     }
 
-    async fn greet(&self, stream: Box<dyn Stream>) -> Result<AsyncSmtpConnection, Error> {
-        let name = ClientId::default();
+    async fn greet(
+        &self,
+        stream: Box<dyn Stream>,
+        name: &ClientId,
+    ) -> Result<AsyncSmtpConnection, Error> {
         let mut connection =
-            AsyncSmtpConnection::connect_with_transport(Box::new(stream), &name).await?;
+            AsyncSmtpConnection::connect_with_transport(Box::new(stream), name).await?;
         if let Some(parameters) = &self.starttls {
-            connection.starttls(parameters.clone(), &name).await?;
+            connection.starttls(parameters.clone(), name).await?;
         }
 
         if let Some(credentials) = &self.credentials {
@@ -110,17 +124,29 @@ impl Relay {
 impl Session<'_> {
     /// Sends `mail` in one envelope. A failure closes the connection, and the next envelope opens a new one.
     ///
-    /// The outer error concerns the relay, and the inner one this envelope.
+    /// The greeting and the envelope each have their own timeout. The inner error concerns this envelope. The outer one
+    /// concerns the relay, and includes timeouts, which must not be spent once for each recipient.
     pub(super) async fn send(
         &mut self,
         envelope: &Envelope,
         mail: &[u8],
     ) -> Result<Result<(), SendError>, SendError> {
+        if self.envelope_count == ENVELOPES_MAX {
+            self.close().await;
+        }
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => self.relay.connect().await?,
+            None => {
+                self.envelope_count = 0;
+                in_time(self.relay.connect()).await?
+            }
         };
-        let response = match connection.send(envelope, mail).await {
+
+        self.envelope_count += 1;
+        let Ok(result) = timeout(SEND_TIMEOUT, connection.send(envelope, mail)).await else {
+            return Err(SendError::Failed(timeout_reason()));
+        };
+        let response = match result {
             Ok(response) => response,
             Err(error) => {
                 self.status = error.status().map(u16::from);
@@ -135,8 +161,8 @@ impl Session<'_> {
         Ok(Ok(()))
     }
 
-    pub(super) async fn close(self) {
-        if let Some(mut connection) = self.connection {
+    pub(super) async fn close(&mut self) {
+        if let Some(mut connection) = self.connection.take() {
             let _ = timeout(QUIT_TIMEOUT, connection.abort()).await;
         }
     }
@@ -155,7 +181,16 @@ fn classify(error: &Error, reason: String) -> SendError {
     } else if error.is_transient() {
         SendError::Throttled(reason)
     } else {
-        SendError::Unavailable(reason)
+        SendError::Failed(reason)
+    }
+}
+
+/// Returns the name for `EHLO`, which must be fully qualified or else an address literal (RFC 5321, section 4.1.4).
+fn client_id(host_name: ClientId, local_address: IpAddr) -> ClientId {
+    match (host_name, local_address.to_canonical()) {
+        (ClientId::Domain(name), _) if name.contains('.') => ClientId::Domain(name),
+        (_, IpAddr::V4(address)) => ClientId::Ipv4(address),
+        (_, IpAddr::V6(address)) => ClientId::Ipv6(address),
     }
 }
 
@@ -201,4 +236,21 @@ fn starttls_parameters(config: &SinkConfig, url: &Url) -> Result<TlsParameters, 
     }
 
     tls.build()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_host_name_is_replaced_by_an_address_literal() {
+        for (name, address, expected) in [
+            ("kyiv-1.cert.example", "192.0.2.7", "kyiv-1.cert.example"),
+            ("kyiv-1", "192.0.2.7", "[192.0.2.7]"),
+            ("kyiv-1", "2001:db8::7", "[IPv6:2001:db8::7]"),
+        ] {
+            let id = client_id(ClientId::Domain(name.to_owned()), address.parse().unwrap());
+            assert_eq!(id.to_string(), expected);
+        }
+    }
 }

@@ -1,0 +1,100 @@
+//! Mail to many recipients, through relays that are slow or have lost a mailbox.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::federation::{Federation, admin};
+use crate::receivers::{ABSENT, Behaviour, DESK, Kind, Receiver};
+use crate::{advance, in_paused_time};
+
+/// Adds a mail sink with the additional `settings`. The relay counts every recipient but [`ABSENT`] as [`DESK`].
+async fn add_sink(federation: &Federation, settings: Value) -> Receiver {
+    let relay = Receiver::start(Kind::Mail, Behaviour::PROMPT).await;
+    let mut config = relay.config();
+    for (name, value) in settings.as_object().unwrap() {
+        config[name] = value.clone();
+    }
+
+    federation.subscribe("mail", json!({"sink": config})).await;
+    advance(3).await;
+    relay
+}
+
+fn officers(count: usize) -> Vec<String> {
+    let address = |number| format!("officer{number}@cert.example");
+    (0..count).map(address).collect()
+}
+
+#[test]
+fn eleventh_recipient_does_not_wait_for_a_queue_run() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let relay = add_sink(&federation, json!({"to": officers(12)})).await;
+
+        federation.publish(1, json!({})).await;
+        advance(5).await;
+        assert_eq!(relay.count(DESK), 12);
+    });
+}
+
+#[test]
+fn slow_relay_only_delays_a_mail_and_a_page() {
+    for settings in [json!({}), json!({"attention": {"escalate_seconds": 600}})] {
+        in_paused_time(async {
+            let federation = Federation::with_site_of(1).await;
+            let relay = add_sink(&federation, settings).await;
+            relay.state().greeting_delay = Duration::from_secs(7);
+            relay.state().behaviour.delay = Duration::from_secs(9);
+
+            federation.publish(1, json!({})).await;
+            advance(35).await;
+            assert_eq!((relay.count(ABSENT), relay.count(DESK)), (1, 1));
+        });
+    }
+}
+
+#[test]
+fn successor_continues_a_mail_with_the_remaining_recipients() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(3).await;
+        let relay = add_sink(&federation, json!({"to": officers(8)})).await;
+        relay.state().behaviour.delay = Duration::from_secs(1);
+
+        federation.publish(1, json!({})).await;
+        advance(4).await;
+        federation.restart_deliverer(Kind::Mail).await;
+        advance(3).await;
+
+        // Only the envelope in flight may be repeated.
+        assert!(
+            (8..=9).contains(&relay.count(DESK)),
+            "{}",
+            relay.count(DESK)
+        );
+    });
+}
+
+#[test]
+fn erasure_stops_a_mail_between_two_recipients() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let relay = add_sink(&federation, json!({"to": officers(4)})).await;
+        relay.state().behaviour.delay = Duration::from_secs(2);
+
+        let alert = federation.publish(1, json!({})).await[0];
+        advance(1).await;
+        let author = federation.author();
+        let reason = "test".to_owned();
+        author
+            .records()
+            .erase(&admin(), alert, reason)
+            .await
+            .unwrap();
+        advance(12).await;
+
+        let mails = relay.state().messages.clone();
+        let with_title = mails.iter().filter(|it| it.headline.contains("Outage"));
+        assert_eq!(with_title.count(), 1);
+    });
+}
