@@ -55,6 +55,9 @@ pub struct PagerReport {
     /// See [`Report::dropped`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     dropped: Option<Failure>,
+    /// See [`Report::is_dropped_by_rejection`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_dropped_by_rejection: bool,
     /// Absent from the report of an ordinary sink that a pager has replaced.
     #[serde(default)]
     pages: BTreeMap<String, Page>,
@@ -124,6 +127,7 @@ impl Pager {
         let errors = Report {
             failing: saved.failing.filter(|_| schedule.has_failures()),
             dropped: saved.dropped,
+            is_dropped_by_rejection: saved.is_dropped_by_rejection,
             ..Report::default()
         };
         Pager {
@@ -314,6 +318,7 @@ impl Pager {
         PagerReport {
             failing: self.errors.failing.clone(),
             dropped: self.errors.dropped.clone(),
+            is_dropped_by_rejection: self.errors.is_dropped_by_rejection,
             pages: self.schedule.saved(SAVED_PAGES_MAX),
             informed: self.schedule.recently_informed(SAVED_ALERTS_MAX),
         }

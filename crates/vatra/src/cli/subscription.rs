@@ -221,6 +221,7 @@ fn row(item: &NamedSubscription) -> Vec<String> {
         _ if item.paused.is_some() => "paused",
         Some(sink) if sink.failing.is_some() => "failing",
         Some(sink) if !sink.dead_letters.is_empty() => "dead letters",
+        Some(sink) if sink.dropped.is_some() => "dropped mail",
         _ if item.late => "late",
         _ => "ok",
     };
@@ -254,6 +255,10 @@ fn issues(item: &NamedSubscription) -> Vec<String> {
             record.code(),
             failure(cause)
         ));
+    }
+
+    if let Some(cause) = sink.and_then(|sink| sink.dropped.as_ref()) {
+        issues.push(format!("{name}: {}", failure(cause)));
     }
 
     if let Some(cause) = &item.paused {

@@ -228,6 +228,10 @@ pub struct SinkStatus {
     /// The failure that is blocking delivery, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failing: Option<Failure>,
+    /// A mailbox whose last mail was given up, although another recipient has accepted it. For a pager, this is in
+    /// `failing` instead, unless the relay has rejected the mailbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropped: Option<Failure>,
     /// Records that the receiver rejected.
     pub dead_letters: BTreeMap<RecordId, Failure>,
 }

@@ -183,6 +183,7 @@ fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubs
     {
         sink.receiver.clear();
         sink.failing = sink.failing.as_ref().map(redact_failure);
+        sink.dropped = sink.dropped.as_ref().map(redact_failure);
 
         let placeholders = (0_u128..).map(|number| RecordId(number.to_be_bytes()));
         let failures = sink.dead_letters.values().map(redact_failure);

@@ -195,25 +195,36 @@ impl Bookmark {
         self.set_state(State::Sink(report));
     }
 
-    /// Replaces the reason of each failure, and keeps everything else.
+    pub(super) fn forget_dropped_mail(&mut self) {
+        self.edit_members(|members| {
+            members.remove("dropped");
+            members.remove("is_dropped_by_rejection");
+        });
+    }
+
+    /// Replaces the reason of each failure.
     pub(super) fn remove_reasons(&mut self) {
-        let Ok(Value::Object(mut members)) = serde_json::from_str(&self.state) else {
-            return;
-        };
-
-        for (name, member) in &mut members {
-            let failures = match (name.as_str(), member) {
-                ("failing" | "parked" | "dropped", failure) => vec![failure],
-                ("dead_letters", Value::Object(letters)) => letters.values_mut().collect(),
-                _ => continue,
-            };
-            for reason in failures.into_iter().filter_map(|it| it.get_mut("reason")) {
-                // A longer text could take the report beyond its size limit.
-                *reason = "withheld".into();
+        self.edit_members(|members| {
+            for (name, member) in members {
+                let failures = match (name.as_str(), member) {
+                    ("failing" | "parked" | "dropped", failure) => vec![failure],
+                    ("dead_letters", Value::Object(letters)) => letters.values_mut().collect(),
+                    _ => continue,
+                };
+                for reason in failures.into_iter().filter_map(|it| it.get_mut("reason")) {
+                    // A longer text could take the report beyond its size limit.
+                    *reason = "withheld".into();
+                }
             }
-        }
+        });
+    }
 
-        self.state = Value::Object(members).to_string();
+    /// Changes members of the state that sinks and pagers share, and keeps all others.
+    fn edit_members(&mut self, edit: impl FnOnce(&mut Map<String, Value>)) {
+        if let Ok(mut members) = serde_json::from_str(&self.state) {
+            edit(&mut members);
+            self.state = Value::Object(members).to_string();
+        }
     }
 }
 
@@ -283,6 +294,7 @@ mod tests {
         members["failing"] = failure(100);
         members["parked"] = failure(150);
         members["dropped"] = failure(100);
+        members["is_dropped_by_rejection"] = true.into();
         members["dead_letters"] = json!({});
         for number in 0..DEAD_LETTERS_MAX {
             let letter = &mut members["dead_letters"][format!("{number:032x}")];

@@ -178,13 +178,17 @@ impl Subscriptions {
             failing,
             dead_letters,
             parked,
-            dropped,
+            mut dropped,
+            is_dropped_by_rejection,
             ..
         } = Bookmark::of(sink).report();
+
+        // The mailbox of a page that was deferred exists, and its officer may be the one on call.
+        let lost_page = dropped.take_if(|_| summary.pager && !is_dropped_by_rejection);
         let failing = if summary.audit {
             self.context.audit().sink_failures().get(name).cloned()
         } else {
-            failing.or(parked).or(dropped)
+            failing.or(parked).or(lost_page)
         };
 
         let undeliverable = obstacle.is_some();
@@ -226,6 +230,7 @@ impl Subscriptions {
             needs_approval: hold.is_some(),
             undeliverable,
             failing,
+            dropped,
             dead_letters,
         };
         Some((status, hold))

@@ -157,6 +157,11 @@ impl Subscriptions {
                 bookmark.remove_reasons();
             }
 
+            // Otherwise, a mailbox that was taken out would be reported until the next mail.
+            if known.is_some_and(|known| !self.has_recipients(&name, known, &request)) {
+                bookmark.forget_dropped_mail();
+            }
+
             if known.is_none() {
                 bookmark.restart_at(place.clone(), start.expired_to);
             }
@@ -575,6 +580,18 @@ impl Subscriptions {
             .and_then(|opened| opened.config());
         (&settings.filter, &settings.token, config)
             == (&request.filter, &request.token, request.sink.as_ref())
+    }
+
+    /// Returns whether `known` has the e-mail recipients in `request`.
+    fn has_recipients(
+        &self,
+        name: &str,
+        known: &Subscription,
+        request: &SubscriptionRequest,
+    ) -> bool {
+        let inspection = self.connectors.inspect(name, known);
+        let config = inspection.opened.as_ref().and_then(|it| it.config());
+        config.map(|it| &it.to) == request.sink.as_ref().map(|it| &it.to)
     }
 
     /// Returns whether `place` was recorded in this store. Does not read from disk.

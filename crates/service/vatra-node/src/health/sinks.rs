@@ -139,14 +139,8 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
             findings.add(finding(Note, Code::SubscriptionIncomplete, message, remedy).about(name));
         }
 
-        if subscription.paused.is_none()
-            && let Some(sink) = &subscription.sink
-            && !sink.dead_letters.is_empty()
-        {
-            let count = sink.dead_letters.len();
-            let message = format!("the receiver of sink {name} has rejected {count} records");
-            let remedy = "see the reasons with `vatra sink list`, fix the cause, and run";
-            findings.add(resumable_warning(name, Code::DeadLetters, message, remedy));
+        if let Some(incomplete) = dead_letters_finding(subscription, Detail::Public) {
+            findings.add(incomplete);
         }
     }
 }
@@ -158,14 +152,45 @@ fn add_sink_details(
     caller: &Caller,
 ) {
     for subscription in subscriptions {
-        if let Some(sink) = &subscription.sink
-            && caller.may_inspect_sink(sink.tlp)
-            && let Some(full) = stopped_finding(subscription, Detail::Full)
-            && let Some(public) = findings.iter_mut().find(|it| is_same(it, &full))
-        {
-            *public = full;
+        let sink = subscription.sink.as_ref();
+        if !sink.is_some_and(|sink| caller.may_inspect_sink(sink.tlp)) {
+            continue;
+        }
+
+        let stopped = stopped_finding(subscription, Detail::Full);
+        let incomplete = dead_letters_finding(subscription, Detail::Full);
+        for full in stopped.into_iter().chain(incomplete) {
+            if let Some(public) = findings.iter_mut().find(|it| is_same(it, &full)) {
+                *public = full;
+            }
         }
     }
+}
+
+/// Reports the records and mailboxes that a working sink leaves out.
+fn dead_letters_finding(subscription: &NamedSubscription, detail: Detail) -> Option<Finding> {
+    let name = &subscription.name;
+    let sink = subscription.sink.as_ref()?;
+    if subscription.paused.is_some() {
+        return None;
+    }
+
+    let dropped = sink.dropped.as_ref().map(|failure| match detail {
+        Detail::Public => format!("sink {name} has dropped mail for a recipient"),
+        Detail::Full => format!("sink {name} has {}", failure.reason),
+    });
+    if sink.dead_letters.is_empty() {
+        let remedy = "the other recipients have the mail; repair the mailbox, or remove it with `vatra sink add --replace`";
+        return Some(finding(Warning, Code::DeadLetters, dropped?, remedy).about(name));
+    }
+
+    let count = sink.dead_letters.len();
+    let mut message = format!("the receiver of sink {name} has rejected {count} records");
+    if let Some(dropped) = dropped {
+        message = format!("{message}, and {dropped}");
+    }
+    let remedy = "see the reasons with `vatra sink list`, fix the cause, and run";
+    Some(resumable_warning(name, Code::DeadLetters, message, remedy))
 }
 
 fn stopped_finding(subscription: &NamedSubscription, detail: Detail) -> Option<Finding> {

@@ -155,7 +155,7 @@ pub(crate) fn check_nothing_is_reported(federation: &Federation) -> Result<()> {
             .filter_map(|it| it.sink)
         {
             ensure!(
-                sink.failing.is_none() && sink.dead_letters.is_empty(),
+                sink.failing.is_none() && sink.dropped.is_none() && sink.dead_letters.is_empty(),
                 "{sink:?}"
             );
         }

@@ -35,8 +35,14 @@ fn only_cleared_operators_learn_where_and_why_a_sink_fails() {
         let federation = Federation::with_site_of(1).await;
         let mut config = rejecting_sink(&[ABSENT]).await;
         federation.subscribe("mail", json!({"sink": config})).await;
-        config["attention"] = json!({"escalate_seconds": 600});
+        config["attention"] = json!({"escalate_seconds": 600, "recipients": {"primary": ABSENT}});
         federation.subscribe("pager", json!({"sink": config})).await;
+
+        let mut unreachable = rejecting_sink(&[]).await;
+        unreachable["url"] = json!("smtp://127.0.0.1:1");
+        federation
+            .subscribe("unreachable", json!({"sink": unreachable}))
+            .await;
         advance(2).await;
         federation.publish(1, json!({})).await;
         advance(10).await;
@@ -51,8 +57,9 @@ fn only_cleared_operators_learn_where_and_why_a_sink_fails() {
             (Role::Admin, Tlp::Red, true),
         ] {
             for report in reports(&federation, role, clearance).await {
-                assert!(report.contains("sink-failing"), "{report}");
-                assert!(report.contains("pager-stopped"), "{report}");
+                for code in ["dead-letters", "sink-failing", "pager-stopped"] {
+                    assert!(report.contains(code), "{report}");
+                }
                 for detail in details {
                     assert_eq!(report.contains(detail), may_know, "{role}: {report}");
                 }
@@ -122,7 +129,7 @@ fn lowering_the_label_of_a_sink_keeps_its_failures_without_their_reasons() {
             let dropping = listed[0].sink.clone().unwrap();
             let rejecting = listed[1].sink.clone().unwrap();
             for failure in [
-                &dropping.failing.unwrap(),
+                &dropping.dropped.unwrap(),
                 &rejecting.dead_letters[&alerts[0]],
             ] {
                 assert_eq!(failure.reason.contains("550"), has_reasons, "{failure:?}");

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use vatra_api_types::FindingCode;
 
+use crate::checks::check_nothing_is_reported;
 use crate::federation::{Federation, admin};
 use crate::receivers::{ABSENT, Behaviour, DESK, Kind, Receiver};
 use crate::{advance, in_paused_time};
@@ -96,5 +98,43 @@ fn erasure_stops_a_mail_between_two_recipients() {
         let mails = relay.state().messages.clone();
         let with_title = mails.iter().filter(|it| it.headline.contains("Outage"));
         assert_eq!(with_title.count(), 1);
+    });
+}
+
+#[test]
+fn removed_mailbox_stops_a_pager_only_if_it_is_the_addressee() {
+    for (recipients, is_stopped) in [(json!({}), false), (json!({"primary": ABSENT}), true)] {
+        in_paused_time(async {
+            let federation = Federation::with_site_of(1).await;
+            let policy = json!({"escalate_seconds": 600, "recipients": recipients});
+            let relay = add_sink(&federation, json!({"attention": policy})).await;
+            relay.state().unknown_mailboxes = vec![ABSENT];
+
+            federation.publish(1, json!({})).await;
+            advance(8).await;
+            let stopped = federation.finding(FindingCode::PagerStopped).await;
+            let warning = federation.finding(FindingCode::DeadLetters).await;
+            assert_eq!(stopped.is_some(), is_stopped);
+            assert_eq!(warning.is_some_and(|it| it.contains(ABSENT)), !is_stopped);
+        });
+    }
+}
+
+#[test]
+fn warning_about_a_mailbox_ends_when_it_is_taken_out() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let relay = add_sink(&federation, json!({})).await;
+        relay.state().unknown_mailboxes = vec![ABSENT];
+        federation.publish(1, json!({})).await;
+        advance(3).await;
+        assert!(check_nothing_is_reported(&federation).is_err());
+
+        let mut config = relay.config();
+        config["to"] = json!([DESK]);
+        let request = json!({"sink": config, "replace": true});
+        federation.subscribe("mail", request).await;
+        advance(3).await;
+        check_nothing_is_reported(&federation).unwrap();
     });
 }

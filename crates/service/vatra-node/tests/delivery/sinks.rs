@@ -675,7 +675,8 @@ fn rejected_mailbox_is_reported_until_it_accepts_a_mail() {
         mail.expect(10, &alerts, "SEVERE").await;
 
         federation.restart_deliverer(Kind::Mail).await;
-        let finding = federation.finding(FindingCode::SinkFailing).await.unwrap();
+        assert_eq!(federation.finding(FindingCode::SinkFailing).await, None);
+        let finding = federation.finding(FindingCode::DeadLetters).await.unwrap();
         assert!(
             finding.contains(&format!("dropped mail for {ABSENT}")),
             "{finding}"

@@ -847,6 +847,7 @@ mod tests {
         let report = PagerReport {
             failing: None,
             dropped: None,
+            is_dropped_by_rejection: true,
             pages: schedule.saved(32),
             informed: schedule.recently_informed(32),
         };

@@ -38,9 +38,15 @@ pub(crate) struct Email {
     pub(crate) reply: Reply,
     deferrals: Deferrals,
     /// The mailboxes for which this run has finished a mail, with the reason if it has given the last one up.
-    outcomes: BTreeMap<String, Option<Failure>>,
+    outcomes: BTreeMap<String, Option<Dropped>>,
     /// Since when each page has reached only some mailboxes, and those mailboxes, by the ID of its event.
     unfinished_pages: BTreeMap<String, (Instant, BTreeSet<String>)>,
+}
+
+/// A mail that was given up for one mailbox.
+struct Dropped {
+    failure: Failure,
+    is_rejected: bool,
 }
 
 /// Tells a mailbox that stays full from a relay that defers everybody.
@@ -163,20 +169,31 @@ impl Email {
 
     /// Sets [`Report::dropped`]. What an earlier run has reported stays until this one has finished a mail.
     pub(crate) fn report_dropped(&self, report: &mut Report) {
-        if !self.outcomes.is_empty() {
-            let failures = self.outcomes.values().flatten();
-            report.dropped = failures.min_by_key(|it| it.since).cloned();
+        if self.outcomes.is_empty() {
+            return;
         }
+
+        // A mailbox that exists matters more than one that was removed.
+        let all = self.outcomes.values().flatten();
+        let first = all.min_by_key(|it| (it.is_rejected, it.failure.since));
+        report.dropped = first.map(|it| it.failure.clone());
+        report.is_dropped_by_rejection = first.is_some_and(|it| it.is_rejected);
     }
 
     fn give_up(&mut self, to: &str, error: &SendError) {
         tracing::warn!("SMTP relay rejected the message");
 
-        let failure = failure_of(&format!("dropped mail for {to}: {}", error.reason()));
-        self.outcomes
-            .entry(to.to_owned())
-            .or_default()
-            .get_or_insert(failure);
+        let mut failure = failure_of(&format!("dropped mail for {to}: {}", error.reason()));
+        let outcome = self.outcomes.entry(to.to_owned()).or_default();
+        if let Some(earlier) = outcome {
+            failure.since = earlier.failure.since;
+        }
+
+        let is_rejected = matches!(error, SendError::Rejected(_));
+        *outcome = Some(Dropped {
+            failure,
+            is_rejected,
+        });
     }
 
     /// Sends `mail` in a separate envelope for each recipient, so that one invalid mailbox does not block the others.

@@ -986,6 +986,7 @@ export const MESSAGES = {
   'integrations.node': 'Node',
   'integrations.behind': 'Backlog',
   'integrations.deadLetters': 'Dead letters',
+  'integrations.dropped': 'Dropped mail',
   'integrations.lastSuccess': 'Last success',
   'integrations.nextPoll': 'Next poll',
   'integrations.lastPoll': 'Last poll',

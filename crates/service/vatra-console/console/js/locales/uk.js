@@ -1092,6 +1092,7 @@ export const MESSAGES = {
   'integrations.node': 'Вузол',
   'integrations.behind': 'Черга',
   'integrations.deadLetters': 'Відхилені записи',
+  'integrations.dropped': 'Недоставлена пошта',
   'integrations.lastSuccess': 'Останній успіх',
   'integrations.nextPoll': 'Наступне опитування',
   'integrations.lastPoll': 'Останнє опитування',

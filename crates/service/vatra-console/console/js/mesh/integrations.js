@@ -64,6 +64,7 @@ function sinkItem({ name, sink, paused, behind }) {
         t('integrations.behind'),
         typeof behind === 'number' && formatNumber(behind),
       ),
+      detail(t('integrations.dropped'), sink.dropped?.reason),
       letters.length > 0 &&
         detail(t('integrations.deadLetters'), [
           h('b', { class: 'stale' }, formatNumber(letters.length)),
