@@ -44,12 +44,6 @@ pub struct Report {
 pub struct FirstChanges(BTreeMap<RecordId, Key>);
 
 impl FirstChanges {
-    /// Returns whether none is known.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(crate) fn get(&self, record: RecordId) -> Option<Key> {
         self.0.get(&record).copied()
     }
@@ -65,8 +59,13 @@ impl FirstChanges {
 
 impl Report {
     /// Returns [`Report::first_changes`] in Base64: eight bytes for each dead letter in order, which are zero if unknown.
+    /// The text is empty if none is known.
     #[must_use]
     pub fn encode_first_changes(&self) -> String {
+        if self.first_changes.0.is_empty() {
+            return String::new();
+        }
+
         let records = self.dead_letters.keys();
         keys::encode(records.map(|it| self.first_changes.get(*it).unwrap_or_default()))
     }

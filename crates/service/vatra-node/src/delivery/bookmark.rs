@@ -108,13 +108,15 @@ impl Bookmark {
     }
 
     pub(super) fn set_state(&mut self, state: State) {
-        self.handover.first_changes = match &state {
-            State::Sink(report) if !report.first_changes.is_empty() => {
-                report.encode_first_changes()
-            }
-            _ => String::new(),
-        };
+        match &state {
+            State::Sink(report) => self.set_first_changes(report),
+            State::Subscriber | State::Pager(_) => self.handover.first_changes.clear(),
+        }
         self.state = state.encode();
+    }
+
+    fn set_first_changes(&mut self, report: &Report) {
+        self.handover.first_changes = report.encode_first_changes();
     }
 
     /// Saves the state of a sink within the size limit of a report.
@@ -187,12 +189,19 @@ impl Bookmark {
     /// Gives up the dead letters. Those that withdraw a record stay, unless `includes_withdrawals` is set.
     pub(super) fn discard_dead_letters(&mut self, includes_withdrawals: bool) {
         let mut report = self.report();
-        report.failing = None;
-        report.dropped = None;
         report
             .dead_letters
             .retain(|_, failure| failure.withdrawal.is_some() && !includes_withdrawals);
-        self.set_state(State::Sink(report));
+        self.set_first_changes(&report);
+
+        // The state may be that of a pager, with its open pages.
+        self.forget_dropped_mail();
+        self.edit_members(|members| {
+            members.insert("failing".to_owned(), Value::Null);
+            if let Some(letters) = members.get_mut("dead_letters") {
+                *letters = json!(report.dead_letters);
+            }
+        });
     }
 
     pub(super) fn forget_dropped_mail(&mut self) {
@@ -285,6 +294,18 @@ mod tests {
             });
             assert_eq!(saved(&bookmark), sample(kind));
         }
+    }
+
+    #[test]
+    fn discard_keeps_withdrawals_and_open_pages() {
+        let mut sink = Bookmark::of(&consumer(&sample("sink")));
+        sink.discard_dead_letters(false);
+        assert_eq!(sink.report().dead_letters.len(), 1);
+
+        let mut pager = Bookmark::of(&consumer(&sample("pager")));
+        pager.discard_dead_letters(true);
+        assert!(pager.is_readable() && pager.report() == Report::default());
+        assert_eq!(saved(&pager)["pages"], sample("pager")["pages"]);
     }
 
     #[test]
