@@ -84,12 +84,13 @@ fn check_fields(config: &SinkConfig) -> Result<(), FieldError> {
     }
 
     let is_given = |field| fields.contains(&(field, true));
-    let conflicts = [
-        ("pin", "ca"),
-        ("template", "preset"),
-        ("template", "binary"),
-        ("preset", "binary"),
-    ];
+    let mut conflicts = vec![("pin", "ca"), ("template", "binary"), ("preset", "binary")];
+
+    // This preset also selects the events that people get, which a template cannot do.
+    if config.preset != Some(SinkPreset::Slack) {
+        conflicts.push(("template", "preset"));
+    }
+
     for (field, other) in conflicts {
         if is_given(field) && is_given(other) {
             return Err(FieldError::new(

@@ -76,12 +76,12 @@ impl Template {
     /// Compiles the sink's template or preset, if it has one, and tries it on an event with few fields.
     pub(crate) fn new(config: &SinkConfig, node: &str) -> Result<Option<Template>, FieldError> {
         let source = match (config.preset, &config.template) {
+            (_, Some(source)) => source,
             (Some(SinkPreset::Slack), _) if config.attention.is_some() => SLACK_PAGE,
             (Some(SinkPreset::Slack), _) => SLACK,
             (Some(SinkPreset::Ntfy), _) => NTFY,
             (Some(SinkPreset::Pagerduty), _) => PAGERDUTY,
             (Some(SinkPreset::SplunkHec), _) => SPLUNK_HEC,
-            (None, Some(source)) => source,
             (None, None) => return Ok(None),
         };
 
@@ -157,6 +157,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::Sink;
 
     const TITLE: &str = r#"", "channel": "<!here> http://bad.example"#;
 
@@ -189,6 +190,23 @@ mod tests {
             json!([body["time"], body["host"], body["event"]["data"]["title"]]),
             json!([60, "ua-1", TITLE])
         );
+    }
+
+    #[test]
+    fn template_replaces_only_the_body_of_the_chat_preset() {
+        let config = |preset| {
+            let config = json!({
+                "kind": "webhook", "url": "https://chat.example", "tlp": "green", "preset": preset,
+                "template": r#"{"content": {{ data.title }} }"#,
+            });
+            serde_json::from_value(config).unwrap()
+        };
+        assert!(Sink::new(&config("slack"), "ua-1").unwrap().is_for_people());
+        assert!(Sink::new(&config("splunk-hec"), "ua-1").is_err());
+
+        let template = Template::new(&config("slack"), "ua-1").unwrap().unwrap();
+        let body = template.render(&created(json!({"data": {"title": "Flood"}})));
+        assert_eq!(body.unwrap(), r#"{"content": "Flood" }"#);
     }
 
     #[test]

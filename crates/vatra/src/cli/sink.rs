@@ -85,7 +85,7 @@ pub(crate) struct AddArgs {
     /// Webhook: file with a MiniJinja template for the JSON body.
     #[arg(long, value_name = "FILE")]
     template_file: Option<PathBuf>,
-    /// Webhook: built-in body template.
+    /// Webhook: built-in body template. With --template-file, `slack` only leaves out minor edits and imports.
     #[arg(long, value_parser = preset_parser())]
     preset: Option<SinkPreset>,
     /// NATS: subject prefix (default: vatra).
