@@ -67,13 +67,8 @@ impl Endpoint {
     pub(crate) fn new(config: &SinkConfig) -> Result<Endpoint, FieldError> {
         let url = checked_url(config)?;
         let tls = if is_encrypted(&url) {
-            let mut tls = tls_settings(config).client_config()?;
-
-            // rsyslog's OpenSSL driver issues tickets, but fails each handshake that uses one if it verifies clients.
-            if config.kind == SinkKind::Syslog {
-                tls.resumption = Resumption::disabled();
-            }
-            Some(Arc::new(tls))
+            let tls = tls_settings(config).client_config()?;
+            Some(Arc::new(without_resumption(tls)))
         } else {
             None
         };
@@ -175,6 +170,13 @@ impl Unconfirmed {
         addresses.retain(|address| !self.earlier.contains(address));
         addresses.extend(&self.earlier);
     }
+}
+
+/// Turns the resumption of TLS sessions off. A server on OpenSSL that sets no session ID context, such as rsyslog, issues
+/// tickets, but fails each handshake that uses one if it verifies clients.
+pub(crate) fn without_resumption(mut tls: ClientConfig) -> ClientConfig {
+    tls.resumption = Resumption::disabled();
+    tls
 }
 
 /// Alternates IPv6 and IPv4 addresses, starting with the resolver's first (RFC 8305, section 4).
@@ -311,14 +313,22 @@ mod tests {
     }
 
     #[test]
-    fn syslog_does_not_resume_tls_sessions() {
-        let config =
-            serde_json::json!({"kind": "syslog", "url": "tls://a.example", "tlp": "green"});
-        let config = serde_json::from_value(config).unwrap();
-        let tls = Endpoint::new(&config).unwrap().tls.unwrap();
-
+    fn no_sink_resumes_tls_sessions() {
         // rustls offers no other way to read this setting.
         let disabled = format!("{:?}", Resumption::disabled());
-        assert_eq!(format!("{:?}", tls.resumption), disabled);
+
+        for (kind, scheme) in [
+            ("syslog", "tls"),
+            ("webhook", "https"),
+            ("nats", "tls"),
+            ("email", "smtps"),
+        ] {
+            let url = format!("{scheme}://a.example");
+            let config = serde_json::json!({"kind": kind, "url": url, "tlp": "green"});
+            let config = serde_json::from_value(config).unwrap();
+
+            let tls = Endpoint::new(&config).unwrap().tls.unwrap();
+            assert_eq!(format!("{:?}", tls.resumption), disabled, "{kind}");
+        }
     }
 }

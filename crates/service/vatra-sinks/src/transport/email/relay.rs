@@ -28,8 +28,8 @@ const ENVELOPES_MAX: usize = 10;
 
 pub(super) struct Relay {
     endpoint: Endpoint,
-    /// The TLS settings, if the connection starts without TLS and is then upgraded.
-    starttls: Option<TlsParameters>,
+    /// The settings of the sink, if the connection starts without TLS and is then upgraded.
+    starttls: Option<SinkConfig>,
     credentials: Option<Credentials>,
 }
 
@@ -47,14 +47,14 @@ impl Relay {
     pub(super) fn new(config: &SinkConfig, endpoint: Endpoint) -> Result<Relay, FieldError> {
         let mut starttls = None;
         if endpoint.url.scheme() == "starttls" {
-            let parameters = starttls_parameters(config, &endpoint.url).map_err(|error| {
+            starttls_parameters(config, &endpoint.url).map_err(|error| {
                 FieldError::new(
                     "ca",
                     format!("is invalid: {error}"),
                     "provide certificates in PEM format",
                 )
             })?;
-            starttls = Some(parameters);
+            starttls = Some(config.clone());
         }
 
         let mut credentials = None;
@@ -110,8 +110,10 @@ impl Relay {
     ) -> Result<AsyncSmtpConnection, Error> {
         let mut connection =
             AsyncSmtpConnection::connect_with_transport(Box::new(stream), name).await?;
-        if let Some(parameters) = &self.starttls {
-            connection.starttls(parameters.clone(), name).await?;
+        if let Some(config) = &self.starttls {
+            // `lettre` cannot turn resumption off, but new settings have no session to resume.
+            let parameters = starttls_parameters(config, &self.endpoint.url)?;
+            connection.starttls(parameters, name).await?;
         }
 
         if let Some(credentials) = &self.credentials {

@@ -22,7 +22,7 @@ use vatra_egress::tls::{Roots, client_config};
 use vatra_protocol::FieldError;
 
 use crate::config::{SinkConfig, is_encrypted, tls_settings};
-use crate::transport::connect::Endpoint;
+use crate::transport::connect::{Endpoint, without_resumption};
 use crate::transport::proxy::Proxy;
 use crate::transport::reuse::{Connection, Idle};
 use crate::transport::{SEND_TIMEOUT, SendError};
@@ -71,8 +71,12 @@ impl HttpClient {
         }
 
         let tls = match (&proxy, &receiver.tls) {
-            (Some(proxy), _) if is_encrypted(&proxy.url) => tls_settings(config)
-                .client_config_with_proxy(host(&receiver.url), host(&proxy.url))?,
+            (Some(proxy), _) if is_encrypted(&proxy.url) => {
+                let settings = tls_settings(config);
+                let tls =
+                    settings.client_config_with_proxy(host(&receiver.url), host(&proxy.url))?;
+                without_resumption(tls)
+            }
             (_, Some(tls)) => ClientConfig::clone(tls),
             (_, None) => client_config(&Roots::empty()),
         };
