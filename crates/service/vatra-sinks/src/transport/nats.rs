@@ -14,7 +14,7 @@ use crate::transport::reuse::{Connection, Idle};
 
 /// JetStream error code for a message that exceeds the stream's size limit.
 const TOO_LARGE: u64 = 10_054;
-/// Bytes of the server's maximum payload that are reserved for headers.
+/// Bytes of the server's maximum payload that are reserved for headers, besides the ID.
 const HEADER_BYTES: usize = 256;
 
 pub(crate) struct Nats {
@@ -86,8 +86,10 @@ impl Nats {
         };
         let client = &connection.client;
 
+        // JetStream discards a repeated ID under any subject of a stream, which several sinks may share.
+        let id = format!("{}:{}", self.prefix, message.attribute("id"));
         let body = message.event.to_string();
-        if body.len() + HEADER_BYTES > client.server_info().max_payload {
+        if body.len() + id.len() + HEADER_BYTES > client.server_info().max_payload {
             return Err(SendError::Rejected(
                 "the message exceeds the server's max_payload".to_owned(),
             ));
@@ -95,8 +97,7 @@ impl Nats {
 
         let subject = format!("{}.{}", self.prefix, message.kind());
         let mut headers = HeaderMap::new();
-        // JetStream deduplicates messages by this ID within its duplicate window.
-        headers.insert("Nats-Msg-Id", message.attribute("id"));
+        headers.insert("Nats-Msg-Id", id.as_str());
         headers.insert("Content-Type", "application/cloudevents+json");
 
         let response = client

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -98,4 +99,32 @@ async fn jetstream_error_keeps_only_its_code() {
         let reason = reason_of(json!({"kind": "nats"}), "nats", greeting, respond).await;
         assert_eq!(reason, expected);
     }
+}
+
+#[tokio::test]
+async fn nats_message_id_includes_the_subject_prefix() {
+    // The error code tells whether the ID is the expected one.
+    let inbox = Mutex::new(String::new());
+    let respond = move |line: &str| match Vec::from_iter(line.split(' '))[..] {
+        ["PING"] => Some("PONG\r\n".to_owned()),
+        ["HPUB", _, subject, ..] => {
+            subject.clone_into(&mut inbox.lock());
+            None
+        }
+        ["Nats-Msg-Id:", id] => {
+            let code = u8::from(id == "cert.soc:1");
+            let reply = json!({"error": {"err_code": code}}).to_string();
+            Some(format!(
+                "MSG {} 0 {}\r\n{reply}\r\n",
+                inbox.lock(),
+                reply.len()
+            ))
+        }
+        _ => None,
+    };
+
+    let config = json!({"kind": "nats", "subject": "cert.soc"});
+    let greeting = "INFO {\"max_payload\": 65536, \"headers\": true}\r\n";
+    let reason = reason_of(config, "nats", greeting, respond).await;
+    assert_eq!(reason, "JetStream error 1");
 }
