@@ -94,6 +94,8 @@ pub(crate) struct PathStats {
     pub(crate) min_rtt: Duration,
     /// Time since which large packets have been retransmitted without success.
     pub(crate) retransmitting_since: Option<Instant>,
+    /// Whether congestion control has held everything back for a while, including acknowledgements.
+    pub(crate) is_blocked: bool,
 }
 
 /// A connection whose peer has proven its key.

@@ -220,6 +220,7 @@ impl LivenessMonitor {
             rtt,
             min_rtt,
             retransmitting_since,
+            is_blocked,
         } = stats;
 
         // Cap the elapsed time, so that suspension or CPU starvation of this process is not mistaken for a failure.
@@ -249,6 +250,11 @@ impl LivenessMonitor {
             self.rest = Duration::ZERO;
             self.silence = Duration::ZERO;
             self.probed_at = None;
+
+            // A drop-out has ended, but the packets that it has swallowed still fill the congestion window.
+            if self.is_on_uplink && is_blocked {
+                return LivenessAction::Probe;
+            }
             return LivenessAction::Wait;
         }
 
@@ -305,6 +311,7 @@ mod tests {
             rtt,
             min_rtt: rtt,
             retransmitting_since: None,
+            is_blocked: false,
         }
     }
 
@@ -351,6 +358,22 @@ mod tests {
 
         let probes = vec![1_000, 2_000, 3_000, 4_000, 5_000];
         assert_eq!(simulate_silence(monitor, 50), (probes, 6_000));
+    }
+
+    #[test]
+    fn blocked_sender_on_an_uplink_answers_a_packet_with_a_probe() {
+        let blocked = PathStats {
+            is_blocked: true,
+            ..stats(1, 50 * MS)
+        };
+
+        let mut monitor = LivenessMonitor::new(false, Transport::Quic);
+        monitor.set_on_uplink(true);
+        assert_eq!(
+            monitor.check(CHECK_INTERVAL, blocked),
+            LivenessAction::Probe
+        );
+        assert_eq!(monitor.check(CHECK_INTERVAL, blocked), LivenessAction::Wait);
     }
 
     #[test]

@@ -265,10 +265,13 @@ impl Connection for QuicConnection {
             rtt: self.connection.rtt(),
             min_rtt: self.connection.min_rtt(),
             retransmitting_since: congestion::retransmitting_since(&self.connection),
+            is_blocked: congestion::is_blocked(&self.connection),
         }
     }
 
     fn probe(&self) {
+        congestion::allow_probe(&self.connection);
+
         // This fails only if the connection has ended, which its streams report.
         drop(self.connection.send_datagram(PROBE));
     }

@@ -45,6 +45,9 @@ const RATE_TTL: Duration = Duration::from_secs(30);
 /// Time after the loss of a packet for which a path counts as lossy.
 const LOSSY_PERIOD: Duration = Duration::from_secs(60);
 
+/// Time without a sent packet after which a sender with a full window counts as blocked.
+const BLOCKED_AFTER: Duration = Duration::from_millis(500);
+
 /// Packets up to this size fit in any path, in bytes.
 const SMALL_PACKET_BYTES: u64 = 400;
 /// The packet size that QUIC requires of a path, in bytes. quinn handles the loss of larger packets by lowering the MTU.
@@ -75,6 +78,16 @@ pub(crate) fn close(connection: &Connection, code: VarInt) {
     connection.close(code, b"");
 }
 
+/// Lets the next packet exceed the congestion window.
+///
+/// While data waits for a full window, quinn 0.11 sends no acknowledgements either. After a drop-out, the peer would hear
+/// nothing until the next probe timeout, which has backed off.
+pub(crate) fn allow_probe(connection: &Connection) {
+    if let Some(controller) = controller(connection) {
+        controller.phase.is_probing.store(true, Ordering::Relaxed);
+    }
+}
+
 /// Marks the end of the handshake, some of whose packets are never acknowledged.
 pub(crate) fn mark_established(connection: &Connection) {
     if let Some(controller) = controller(connection) {
@@ -90,6 +103,11 @@ pub(crate) fn mark_established(connection: &Connection) {
 /// If this persists while small packets arrive, the path is an MTU black hole (RFC 8899, section 4.3).
 pub(crate) fn retransmitting_since(connection: &Connection) -> Option<Instant> {
     controller(connection)?.large_packets.failing_since
+}
+
+/// Returns whether a full congestion window has kept this node from sending anything for a while.
+pub(crate) fn is_blocked(connection: &Connection) -> bool {
+    controller(connection).is_some_and(|controller| controller.is_blocked(Instant::now()))
 }
 
 /// Returns whether the path has recently lost a packet that this node sent.
@@ -142,6 +160,8 @@ impl LargePackets {
 #[derive(Debug, Default)]
 struct Phase {
     is_established: AtomicBool,
+    /// Whether the next packet may exceed the window.
+    is_probing: AtomicBool,
     is_closing: AtomicBool,
 }
 
@@ -163,6 +183,9 @@ struct BdpController {
     /// Time at which the last loss was detected.
     lost_at: Option<Instant>,
     large_packets: LargePackets,
+    /// An upper bound of the bytes in flight. quinn states the exact number only with an acknowledgement.
+    in_flight: u64,
+    last_sent_at: Instant,
     phase: Arc<Phase>,
 }
 
@@ -258,12 +281,18 @@ impl BdpController {
             saturated_at: now,
             lost_at: None,
             large_packets: LargePackets::default(),
+            in_flight: 0,
+            last_sent_at: now,
             phase: Arc::default(),
         }
     }
 
     fn rate(&self) -> f64 {
         self.rates.iter().copied().fold(0.0, f64::max)
+    }
+
+    fn is_blocked(&self, now: Instant) -> bool {
+        self.in_flight + self.mtu > self.window() && now >= self.last_sent_at + BLOCKED_AFTER
     }
 
     fn acknowledged(&mut self, now: Instant, sent: Instant, bytes: u64) {
@@ -382,6 +411,10 @@ impl BdpController {
 
 impl Controller for BdpController {
     fn on_sent(&mut self, now: Instant, bytes: u64, _: u64) {
+        self.in_flight += bytes;
+        self.last_sent_at = now;
+        self.phase.is_probing.store(false, Ordering::Relaxed);
+
         if self.phase.is_established.load(Ordering::Relaxed) {
             self.large_packets.sent(now, bytes);
         }
@@ -391,7 +424,8 @@ impl Controller for BdpController {
         self.acknowledged(now, sent, bytes);
     }
 
-    fn on_end_acks(&mut self, now: Instant, _: u64, app_limited: bool, _: Option<u64>) {
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _: Option<u64>) {
+        self.in_flight = in_flight;
         self.end_acks(now, app_limited);
     }
 
@@ -410,10 +444,12 @@ impl Controller for BdpController {
             *self = BdpController {
                 phase,
                 large_packets,
+                in_flight: self.in_flight,
                 ..BdpController::new(now, u16::try_from(self.mtu).unwrap_or(u16::MAX))
             };
         }
 
+        self.in_flight = self.in_flight.saturating_sub(lost_bytes);
         self.round.lost += lost_bytes;
         // An ECN mark is a congestion event without loss.
         if lost_bytes > 0 {
@@ -429,6 +465,8 @@ impl Controller for BdpController {
         // quinn sends a packet only if the bytes in flight stay strictly below the window.
         if self.phase.is_closing.load(Ordering::Relaxed) {
             u64::MAX
+        } else if self.phase.is_probing.load(Ordering::Relaxed) {
+            self.window().max(self.in_flight + self.mtu) + 1
         } else {
             self.window() + 1
         }

@@ -441,6 +441,7 @@ impl Connection for TcpConnection {
             rtt: rtt.smoothed,
             min_rtt: rtt.min,
             retransmitting_since: state.stalled_since(Instant::now()),
+            is_blocked: false,
         }
     }
 

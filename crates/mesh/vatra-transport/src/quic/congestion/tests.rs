@@ -245,3 +245,21 @@ fn stale_rate_samples_expire() {
     );
     assert!(send(60_000, 100, true) < 20_000);
 }
+
+#[test]
+fn probe_exceeds_a_full_window_by_one_packet() {
+    let now = Instant::now();
+    let mut controller = BdpController::new(now, MTU as u16);
+    let in_flight = 2 * controller.window();
+    assert!(!controller.is_blocked(now + BLOCKED_AFTER));
+
+    controller.on_sent(now, in_flight, 0);
+    assert!(!controller.is_blocked(now));
+    assert!(controller.is_blocked(now + BLOCKED_AFTER));
+
+    controller.phase.is_probing.store(true, Ordering::Relaxed);
+    assert_eq!(Controller::window(&controller), in_flight + MTU + 1);
+
+    controller.on_sent(now, MTU, 1);
+    assert!(Controller::window(&controller) < in_flight);
+}
