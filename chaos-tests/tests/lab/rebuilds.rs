@@ -3,14 +3,17 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::slice;
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::corpus::Corpus;
+use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Lab, LabConfig};
 use chaos_tests::prerequisites::has_programs;
 use serde_json::Value;
 use vatra_sim::rng::SimRng;
 
+use crate::clocks::set_clock;
 use crate::erasure::alert;
 use crate::stores::copy_dir;
 
@@ -279,4 +282,40 @@ fn rebuild_switches_engine_and_keeps_erasures() -> Result<()> {
 
     lab.start(1)?;
     lab.wait_alert_count(19, SECONDS_MAX).map(drop)
+}
+
+#[test]
+fn rebuild_does_not_repeat_an_old_erasure_to_a_sink() -> Result<()> {
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
+    let erased = lab.client(0).publish(&alert("Published by mistake"))?.id;
+    let keys = lab.keys_of("ua");
+    lab.json(
+        0,
+        &format!("erase {erased} --reason mistake --now --member {keys}"),
+    )?;
+    lab.node_mut(0).stop()?;
+
+    // Any sink gets the retractions of the last hour again.
+    if !set_clock(lab.node_mut(0), "+2h") {
+        return Ok(());
+    }
+    lab.start(0)?;
+    let receiver = Receiver::start()?;
+    receiver.subscribe(lab.client(0), "soar", &[])?;
+
+    // The second rebuild must take the original time from the first.
+    for round in 0..3 {
+        let id = lab.client(0).publish(&alert("Published later"))?.id;
+        let ids = [id];
+        lab.wait_until(SECONDS_MAX, "the delivery", || Ok(receiver.has(&ids)))?;
+        ensure!(
+            !receiver.has(slice::from_ref(&erased)),
+            "after {round} rebuilds"
+        );
+
+        lab.node_mut(0).stop()?;
+        lab.json(0, "node rebuild")?;
+        lab.start(0)?;
+    }
+    Ok(())
 }

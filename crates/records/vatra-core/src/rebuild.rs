@@ -5,6 +5,7 @@
 
 mod inventory;
 mod loss;
+mod retractions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use vatra_store::{Commit, Fence, MetaKey, Salvage, Space, Store};
 
 use self::inventory::{Found, Inventory};
 pub use self::loss::Loss;
+pub use self::retractions::RepeatedRetractions;
 use crate::recovery::{RECOVERY, Recovery};
 use crate::retained::Retained;
 use crate::{CoreError, boot};
@@ -163,11 +165,22 @@ pub fn rebuild(
         now,
     };
     let entries = replay.add_entries(&inventory, &mut deletions, progress)?;
+    let views = replay.projector.views.clone();
+    let entries_end = views.reader.snapshot()?.last_position()?;
+
     replay.apply_charter(&charter)?;
     replay.adopt_retractions(sources)?;
     replay.apply_erasures(inventory.ledger, &mut deletions)?;
 
     let mut commit = sources.local_rows();
+
+    // Consumers may have been told of a restoration since a backup was taken, so a restore repeats every retraction.
+    if let (Some(present), None) = (sources.present, sources.backup) {
+        let source = present.reader().snapshot()?;
+        let rebuilt = views.reader.snapshot()?;
+        RepeatedRetractions::find(&views, &source, &rebuilt, entries_end)?.save(&mut commit);
+    }
+
     commit.meta.push((DELETION_PROGRESS, deletions.encode()));
     commit
         .meta

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
+use vatra_core::rebuild::RepeatedRetractions;
 use vatra_projection::expiry::{self, Expiry};
 use vatra_projection::listing::{ListRow, Listing, selected_events};
 use vatra_projection::views::{Views, event_type, is_restoration};
@@ -46,6 +47,8 @@ enum RowRole {
     Received,
     /// The retraction of a change that the subscriber has received, by a statement or a cutoff.
     Retraction,
+    /// Such a retraction that a rebuild has moved to the end of the stream, with its original time.
+    RepeatedRetraction(WallMs),
     /// A notice that a record is restored. The received changes in its commit are repetitions.
     Restoration,
     /// Any other notice. An expiry counts as one only if the frontier has no watermark.
@@ -53,9 +56,11 @@ enum RowRole {
 }
 
 impl RowRole {
-    fn of(row: &StreamRow, is_received: bool) -> RowRole {
+    fn of(row: &StreamRow, is_received: bool, repeated: &RepeatedRetractions) -> RowRole {
         if !is_received {
             RowRole::Missed
+        } else if let Some(at) = repeated.first_stored_at(row.position) {
+            RowRole::RepeatedRetraction(at)
         } else if event_type(row.kind).is_some_and(EventType::is_retraction) {
             RowRole::Retraction
         } else if !row.is_notice() {
@@ -82,6 +87,8 @@ struct MissedRanges {
     statement_notices: VecDeque<(Position, WallMs)>,
     /// The last received change and its time, until the end of its commit shows that it is not a repetition.
     last_received: Option<(Position, WallMs)>,
+    /// The time of the last received change that is not a repetition.
+    received_to: WallMs,
 }
 
 impl MissedRanges {
@@ -96,7 +103,11 @@ impl MissedRanges {
         match role {
             RowRole::Received => self.last_received = Some((position, at)),
             RowRole::Notice => self.notices.push_back(position),
-            RowRole::Retraction => self.statement_notices.push_back((position, at)),
+            RowRole::RepeatedRetraction(first_at)
+                if first_at.plus(STATEMENT_LAG_MS_MAX) < self.received_to => {}
+            RowRole::Retraction | RowRole::RepeatedRetraction(_) => {
+                self.statement_notices.push_back((position, at))
+            }
             RowRole::Restoration => {
                 self.last_received = None;
                 self.statement_notices.push_back((position, at));
@@ -113,6 +124,7 @@ impl MissedRanges {
             return;
         };
 
+        self.received_to = at;
         self.notices.retain(|notice| *notice > position);
         while self
             .statement_notices
@@ -464,6 +476,7 @@ impl EventProvider for NodeEvents {
             .map(|to| expired_after(&snapshot, to))
             .transpose()?;
 
+        let repeated = RepeatedRetractions::read(&snapshot);
         let mut missed_expiries = Vec::new();
         let mut missed_records = HashSet::new();
         let mut missed = MissedRanges::default();
@@ -493,7 +506,8 @@ impl EventProvider for NodeEvents {
                     }
                 }
 
-                missed.add(row.position, row.received, RowRole::of(row, is_received));
+                let role = RowRole::of(row, is_received, &repeated);
+                missed.add(row.position, row.received, role);
             }
 
             let Some(last) = page.last else { break };
@@ -526,8 +540,8 @@ mod tests {
 
     /// Returns the missed ranges of a stream with one letter per row.
     ///
-    /// `h` is a received change, `l` a missed row, `x` a retraction, `r` a restoration and `n` another notice. A space
-    /// starts a new commit, and `+` one that is two hours later.
+    /// `h` is a received change, `l` a missed row, `x` a retraction, `r` a restoration and `n` another notice. `o` repeats
+    /// a retraction from the start. A space starts a new commit, and `+` one that is two hours later.
     fn ranges(rows: &str) -> Vec<(u64, u64)> {
         let mut missed = MissedRanges::default();
         let mut position = 0;
@@ -537,6 +551,7 @@ mod tests {
                 'h' => RowRole::Received,
                 'l' => RowRole::Missed,
                 'x' => RowRole::Retraction,
+                'o' => RowRole::RepeatedRetraction(WallMs(0)),
                 'r' => RowRole::Restoration,
                 'n' => RowRole::Notice,
                 pause => {
@@ -565,6 +580,13 @@ mod tests {
         assert_eq!(ranges("n x+hrhr hr"), [(1, 2), (4, 4), (6, 6), (8, 8)]);
         assert_eq!(ranges("n x hr h"), [(2, 2), (4, 4)]);
         assert_eq!(ranges("n x hr+h"), []);
+    }
+
+    #[test]
+    fn retraction_that_a_rebuild_has_repeated_is_judged_by_its_original_time() {
+        assert_eq!(ranges("h+h o x"), [(4, 4)]);
+        assert_eq!(ranges("h h+o"), [(3, 3)]);
+        assert_eq!(ranges("h+l o"), [(2, 3)]);
     }
 
     #[test]
