@@ -18,7 +18,7 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use vatra_config::NodeConfig;
 use vatra_node::{Node, StartError};
-use vatra_runtime::maintenance::is_other_schema;
+use vatra_runtime::maintenance::{can_rebuild, is_other_schema};
 
 use self::logging::LogControl;
 pub(crate) use self::logging::LogFormat;
@@ -141,6 +141,10 @@ async fn serve(
         match Node::start(config.clone(), crate::VERSION, api_runtime, &mut registry).await {
             Ok(node) => node,
             Err(StartError::Store(error)) if is_other_schema(&error) => {
+                // The obstacle says how much space is needed.
+                if let Err(obstacle) = can_rebuild(&config) {
+                    return Err(obstacle.context(error));
+                }
                 if !repairs.may_rebuild(&config) {
                     return Err(error);
                 }
