@@ -138,3 +138,20 @@ fn warning_about_a_mailbox_ends_when_it_is_taken_out() {
         check_nothing_is_reported(&federation).unwrap();
     });
 }
+
+#[test]
+fn mailbox_that_is_deferred_and_then_rejected_is_only_a_warning() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let relay = add_sink(&federation, json!({})).await;
+        relay.state().behaviour.is_selective = true;
+        federation.publish(1, json!({})).await;
+        advance(3).await;
+
+        relay.state().behaviour.is_selective = false;
+        relay.state().unknown_mailboxes = vec![ABSENT];
+        advance(6).await;
+        assert_eq!(federation.finding(FindingCode::SinkFailing).await, None);
+        assert!(federation.finding(FindingCode::DeadLetters).await.is_some());
+    });
+}

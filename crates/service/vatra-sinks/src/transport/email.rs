@@ -249,8 +249,7 @@ impl Email {
         let mut result = Ok(());
         for (to, error) in failures {
             let is_rejected = matches!(error, SendError::Rejected(_));
-            let is_abandoned = is_served && self.deferrals.abandoned.contains(&to);
-            if is_abandoned || (is_rejected && !accepted.is_empty()) {
+            if is_served && (is_rejected || self.deferrals.abandoned.contains(&to)) {
                 self.give_up(&to, &error);
                 served.insert(to);
             } else if !is_rejected || result.is_ok() {
