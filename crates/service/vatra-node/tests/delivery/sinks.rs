@@ -259,6 +259,55 @@ fn rejected_cancellation_is_retried_although_a_later_response_was_accepted() {
     });
 }
 
+/// Returns a site whose webhook has been rejecting the creation of one alert for a day, before its last restart.
+async fn old_dead_letter() -> (Federation, Receiver, Vec<RecordId>) {
+    let mut federation = Federation::with_site_of(1).await;
+    let webhook = federation.add_sink(Kind::Webhook, SELECTIVE).await;
+    webhook.state().filtered = "vatra.alert.created";
+    let alerts = federation.publish(1, json!({})).await;
+    advance(5).await;
+
+    federation.skip_days(1).await;
+    (federation, webhook, alerts)
+}
+
+#[test]
+fn new_event_passes_an_old_dead_letter_at_once() {
+    in_paused_time(async {
+        let (federation, webhook, alerts) = old_dead_letter().await;
+
+        edit(
+            &federation.author(),
+            alerts[0],
+            json!({"severity": "extreme"}),
+        )
+        .await;
+        webhook.expect(2, &alerts, "updated").await;
+    });
+}
+
+#[test]
+fn outage_is_reported_and_ends_soon_for_the_new_event_of_an_old_dead_letter() {
+    in_paused_time(async {
+        let (federation, webhook, alerts) = old_dead_letter().await;
+        webhook.state().behaviour.is_down = true;
+        webhook.state().behaviour.when_down = Answer::Status(503);
+
+        edit(
+            &federation.author(),
+            alerts[0],
+            json!({"severity": "extreme"}),
+        )
+        .await;
+        advance(10).await;
+        assert!(federation.finding(FindingCode::SinkFailing).await.is_some());
+
+        webhook.state().behaviour.is_down = false;
+        webhook.expect(30, &alerts, "updated").await;
+        within(5, || check_nothing_is_reported(&federation)).await;
+    });
+}
+
 #[test]
 fn rejected_erasure_is_retried_until_it_is_accepted() {
     in_paused_time(async {

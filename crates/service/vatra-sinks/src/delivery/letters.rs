@@ -137,6 +137,9 @@ impl Letters {
         let new = || Letter::new(self.inherited_failure.clone(), schedule);
         let letter = self.by_record.entry(message.record).or_insert_with(new);
         letter.add(message);
+        if is_blamed {
+            letter.inherit_rejections();
+        }
     }
 
     pub(super) fn remove(&mut self, record: RecordId) {
@@ -248,6 +251,14 @@ impl Letter {
                 is_edit: is_edit(event.event_type),
                 ..Waiting::default()
             });
+        }
+        self.inherit_rejections();
+    }
+
+    /// Lets later events try after the next rejection of the first. Retries of an old letter are minutes apart.
+    fn inherit_rejections(&mut self) {
+        if let Some(first) = self.events.first_mut() {
+            first.rejection_count = first.rejection_count.max(REJECTIONS_MAX);
         }
     }
 

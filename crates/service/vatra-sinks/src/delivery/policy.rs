@@ -39,8 +39,8 @@ const REDELIVERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const REDELIVERY_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// Maximum interval between them for a letter that withdraws a record.
 const WITHDRAWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// Maximum interval between them for an urgent letter that has failed without a rejection.
-const URGENT_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// Maximum interval between them after an outage, and for an urgent letter that has failed without a rejection.
+const OUTAGE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// Number of retries that an urgent letter gets for each one of the others, if its message is blamed.
 const URGENT_SHARE: u32 = 32;
 
@@ -75,7 +75,7 @@ pub(super) struct FailurePolicy {
     failures_in_row: u32,
     /// The number of new messages among them.
     set_aside_in_row: usize,
-    /// The number of letters that the receiver has not looked at since the last acceptance.
+    /// The number of letters that the receiver has not looked at since it last looked at a message.
     holds_in_row: u32,
     /// The time at which the receiver last accepted a message of the current backlog.
     accepted_at: Option<Instant>,
@@ -208,6 +208,11 @@ impl Schedule {
         self.due_at = self.due_at.min(deadline);
     }
 
+    /// Records that the receiver has not looked at the letter. It may have a new event, which must follow the outage soon.
+    pub(super) fn record_hold(&mut self, now: Instant) {
+        self.retry_by(now + OUTAGE_INTERVAL_MAX);
+    }
+
     /// Counts a retry that begins, and schedules the next. `delay` applies only if the message is blamed.
     pub(super) fn begin_retry(&mut self, delay: Duration, now: Instant) {
         self.retry_count += 1;
@@ -297,9 +302,10 @@ impl FailurePolicy {
         letter.is_blamed = self.blames_message(answer, Some(letter));
         letter.acceptance_count = Some(self.acceptance_count);
         if !answer.blames_message() && letter.urgency != Urgency::Routine {
-            letter.retry_by(now + URGENT_INTERVAL_MAX);
+            letter.retry_by(now + OUTAGE_INTERVAL_MAX);
         }
 
+        self.holds_in_row = 0;
         if !letter.is_blamed {
             self.probe_at = now + BACKOFF.delay(self.failures_in_row);
         }
@@ -320,6 +326,11 @@ impl FailurePolicy {
         self.retries_paused_until = now + BACKOFF.delay(self.holds_in_row);
         self.holds_in_row = self.holds_in_row.saturating_add(1);
         self.retries_paused_until
+    }
+
+    /// Returns whether the receiver has not looked at the last letter, nor at any message since.
+    pub(super) fn is_held(&self) -> bool {
+        self.holds_in_row > 0
     }
 
     /// Returns the time before which no request may start.

@@ -213,7 +213,8 @@ impl<'a> Run<'a> {
     /// Publishes the progress, after which the events so far are done unless they are parked.
     fn confirm(&mut self) {
         let position = self.subscription.position();
-        let is_receiver_blamed = self.letters.blame_receiver();
+        let is_held = self.policy.is_held() && !self.letters.is_empty();
+        let is_receiver_blamed = is_held || self.letters.blame_receiver();
         let is_caught_up = self.repair.is_none() && position >= self.subscription.opened_at();
         self.progress.send_modify(|progress| {
             progress.position = position;

@@ -184,7 +184,8 @@ impl Run<'_> {
 
         let [message] = &batch;
         if refusal.answer.holds_sink() {
-            self.letters.insert(message, &refusal.reason);
+            let letter = self.letters.insert(message, &refusal.reason);
+            letter.schedule.record_hold(Instant::now());
             self.sink.recorder.note_attempt(Subject::of(message));
         } else {
             self.set_aside(message, &refusal, 1);
