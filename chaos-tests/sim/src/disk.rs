@@ -11,7 +11,9 @@ pub(crate) mod removals;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use vatra_core::DiskObserver;
 use vatra_projection::incarnations::IncarnationRequest;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{Charter, LogEnd, Writer};
@@ -78,6 +80,8 @@ pub struct Backup {
 #[derive(Debug, Default)]
 pub struct Disk {
     rows: MemoryDisk,
+    /// See [`Disk::fail_next_write`].
+    fails_next_write: Arc<AtomicBool>,
     fence: MemoryFence,
     durable: Image,
     /// The batch of the current round, written but not yet synced.
@@ -101,6 +105,20 @@ pub struct Disk {
     torn: Option<Arc<Batch>>,
     /// Whether the engine accepts a partly written batch (an injected bug).
     pub(crate) accepts_torn_batches: bool,
+}
+
+/// Makes a store fail at the moment at which the core writes to it.
+struct FaultInjector {
+    rows: MemoryDisk,
+    is_armed: Arc<AtomicBool>,
+}
+
+impl DiskObserver for FaultInjector {
+    fn write_started(&self) {
+        if self.is_armed.load(Ordering::Relaxed) {
+            self.rows.set_fault(Some(ReadOnlyReason::Io));
+        }
+    }
 }
 
 impl Disk {
@@ -163,6 +181,20 @@ impl Disk {
     /// Makes subsequent writes fail with `reason`, or succeed again if it is `None`.
     pub fn fail_writes(&self, reason: Option<ReadOnlyReason>) {
         self.rows.set_fault(reason);
+    }
+
+    /// Sets whether the next write fails. Until then the store is healthy, because a real one learns of an error only by
+    /// writing.
+    pub(crate) fn fail_next_write(&self, fails: bool) {
+        self.fails_next_write.store(fails, Ordering::Relaxed);
+    }
+
+    /// Returns the observer through which [`Disk::fail_next_write`] reaches a core.
+    pub(crate) fn fault_injector(&self) -> Arc<dyn DiskObserver> {
+        Arc::new(FaultInjector {
+            rows: self.rows.clone(),
+            is_armed: self.fails_next_write.clone(),
+        })
     }
 
     /// Returns the number of writes that have failed.

@@ -181,6 +181,7 @@ impl Node {
             rng::derive_bytes(seed, &format!("{name} core")),
         );
         config.secret = config.secret.with_scheme(setup.scheme());
+        config.disk_observer = self.disk.fault_injector();
         let (core, store) = NodeCore::start(store, fence, config, now)?;
         self.disk.sync();
 

@@ -91,15 +91,16 @@ impl World {
         activity: &str,
         work: impl FnOnce(&mut NodeCore, Now) -> Vec<Output>,
     ) -> Option<Vec<Output>> {
-        let fails =
-            self.now_us < self.nodes[index].rejects_writes_until_us || self.write_fails(index);
+        let is_read_only = self.now_us < self.nodes[index].rejects_writes_until_us;
+        let fails = is_read_only || self.write_fails(index);
         let now_us = self.now_us;
         let node = &mut self.nodes[index];
         let now = node.now(now_us);
         let core = node.core.as_mut()?;
         let failed_writes = node.disk.failed_write_count();
 
-        if fails {
+        node.disk.fail_next_write(fails);
+        if is_read_only {
             node.disk.fail_writes(Some(ReadOnlyReason::Io));
         }
 
@@ -110,6 +111,7 @@ impl World {
 
         let failed_writes = node.disk.failed_write_count() - failed_writes;
         if fails {
+            node.disk.fail_next_write(false);
             node.disk
                 .fail_writes(node.disk.is_full.then_some(ReadOnlyReason::Full));
             if failed_writes > 0 {
