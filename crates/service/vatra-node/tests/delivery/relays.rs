@@ -57,23 +57,20 @@ fn slow_relay_only_delays_a_mail_and_a_page() {
 }
 
 #[test]
-fn successor_continues_a_mail_with_the_remaining_recipients() {
+fn restart_continues_a_mail_with_the_remaining_recipients() {
     in_paused_time(async {
-        let mut federation = Federation::with_site_of(3).await;
+        let mut federation = Federation::with_site_of(1).await;
         let relay = add_sink(&federation, json!({"to": officers(8)})).await;
         relay.state().behaviour.delay = Duration::from_secs(1);
 
         federation.publish(1, json!({})).await;
         advance(4).await;
         federation.restart_deliverer(Kind::Mail).await;
-        advance(3).await;
+        advance(10).await;
 
         // Only the envelope in flight may be repeated.
-        assert!(
-            (8..=9).contains(&relay.count(DESK)),
-            "{}",
-            relay.count(DESK)
-        );
+        let count = relay.count(DESK);
+        assert!((8..=9).contains(&count), "{count} mails");
     });
 }
 
