@@ -113,6 +113,8 @@ pub(super) struct Schedule {
     urgency: Urgency,
     /// Whether the letter has failed again after another message was accepted.
     is_overtaken: bool,
+    /// Whether its last request has failed only after [`OFFER_TIME_MAX`].
+    has_timed_out: bool,
     /// [`FailurePolicy::acceptance_count`] at the last failure, unless an event of the letter was accepted since.
     acceptance_count: Option<u64>,
     retry_count: u32,
@@ -178,6 +180,7 @@ impl Schedule {
             is_blamed: false,
             urgency: Urgency::Routine,
             is_overtaken: false,
+            has_timed_out: false,
             acceptance_count: None,
             retry_count: 0,
             due_at: now + REDELIVERY_INTERVAL_MIN,
@@ -208,6 +211,16 @@ impl Schedule {
         self.due_at = self.due_at.min(deadline);
     }
 
+    /// Records that a new event has joined the letter. Returns whether the letter gets a request before other new events.
+    ///
+    /// After a timeout, it is only due. A record with many events would otherwise take all the time of the sink.
+    pub(super) fn claim_turn(&mut self, now: Instant) -> bool {
+        if self.has_timed_out {
+            self.retry_by(now);
+        }
+        !self.has_timed_out
+    }
+
     /// Records that the receiver has not looked at the letter. It may have a new event, which must follow the outage soon.
     pub(super) fn record_hold(&mut self, now: Instant) {
         self.retry_by(now + OUTAGE_INTERVAL_MAX);
@@ -225,6 +238,7 @@ impl Schedule {
 
     /// Makes the next event due at once, because the one before it is done.
     pub(super) fn restart(&mut self, now: Instant) {
+        self.has_timed_out = false;
         self.acceptance_count = None;
         self.retry_count = 0;
         self.due_at = now;
@@ -300,6 +314,7 @@ impl FailurePolicy {
     ) {
         letter.is_overtaken |= self.has_overtaken(letter);
         letter.is_blamed = self.blames_message(answer, Some(letter));
+        letter.has_timed_out = now >= sent_at + OFFER_TIME_MAX;
         letter.acceptance_count = Some(self.acceptance_count);
         if !answer.blames_message() && letter.urgency != Urgency::Routine {
             letter.retry_by(now + OUTAGE_INTERVAL_MAX);

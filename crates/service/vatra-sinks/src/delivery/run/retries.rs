@@ -38,16 +38,23 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Makes the new `message` wait in the letter of its record, and gives that letter a turn.
+    /// Makes the new `message` wait in the letter of its record, and gives that letter a turn if it may have one.
     pub(super) async fn send_behind_letter(
         &mut self,
         message: &Message,
     ) -> Result<(), SinkStopReason> {
         let record = message.record;
-        if let Some(letter) = self.letters.get_mut(record) {
-            letter.add(message);
-        }
+        let Some(letter) = self.letters.get_mut(record) else {
+            return Ok(());
+        };
+        letter.add(message);
+        let has_turn = letter.schedule.claim_turn(Instant::now());
+
         self.keep_events(record);
+        if !has_turn {
+            self.share_failure(message);
+            return Ok(());
+        }
 
         let Some(refusal) = self.take_turn(record).await? else {
             return Ok(());
