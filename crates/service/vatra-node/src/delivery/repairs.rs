@@ -25,6 +25,9 @@ const ABSENCE_REPAIR_DELAY: Duration = Duration::from_secs(60);
 /// Time before a sibling's absence from which people hear of restorations again, in milliseconds. It covers a backlog of
 /// retractions that the sibling was still sending.
 const RESTORATION_DOUBT_MS: u64 = 5 * 60_000;
+/// Number of generations by which a release puts this node ahead. A sibling that is cut off too adds one whenever a consumer
+/// moves to it, and must not win.
+const RELEASE_LEAD: u64 = 1_000;
 /// Interval at which the offer of the stored entries is updated.
 const STORED_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -110,7 +113,7 @@ impl Subscriptions {
 
             // Any change by an operator has a later generation, and still wins.
             let based_on = known.version.generation;
-            let version = Version::after(based_on, WallMs(0));
+            let version = Version::after(based_on.saturating_add(RELEASE_LEAD), WallMs(0));
             let mut new = successor(Some(&known), version, &known.place);
 
             match (inspection.kind, inspection.trusted()) {
