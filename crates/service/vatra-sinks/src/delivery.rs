@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
-use vatra_protocol::{FieldError, Position, RecordId};
+use vatra_protocol::{FieldError, Position, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_stream::{EncodedEvent, StreamError, Subscription};
 
@@ -82,6 +82,7 @@ pub struct Sink {
     on_attempt: Box<dyn Fn(Attempt) + Send + Sync>,
     is_permitted: Box<dyn Fn() -> bool + Send + Sync>,
     next_repair: Box<dyn FnMut() -> Option<Subscription> + Send + Sync>,
+    last_release: Box<dyn Fn() -> Option<WallMs> + Send + Sync>,
 }
 
 impl Sink {
@@ -102,6 +103,7 @@ impl Sink {
             on_attempt: Box::new(|_| ()),
             is_permitted: Box::new(|| true),
             next_repair: Box::new(|| None),
+            last_release: Box::new(|| None),
         })
     }
 
@@ -181,6 +183,19 @@ impl Sink {
         }
     }
 
+    /// Sets a function that returns the time at which the site last released a quarantine. To people, a message about an
+    /// older change is then no repetition of one that was sent before that time.
+    #[must_use]
+    pub fn with_releases(
+        self,
+        last_release: impl Fn() -> Option<WallMs> + Send + Sync + 'static,
+    ) -> Sink {
+        Sink {
+            last_release: Box::new(last_release),
+            ..self
+        }
+    }
+
     /// Delivers the dead letters in `progress` and the events of `subscription`, and keeps `progress` up to date.
     ///
     /// The future may be dropped at any time. An event that was in flight is sent again when delivery resumes from
@@ -247,7 +262,9 @@ impl Sink {
     }
 
     fn message(&self, event: &Arc<EncodedEvent>) -> Option<Message> {
-        Message::from_event(event, self.whole, self.transport.size_limits())
+        let mut message = Message::from_event(event, self.whole, self.transport.size_limits())?;
+        message.released_at = (self.last_release)().filter(|at| message.made_at() < Some(*at));
+        Some(message)
     }
 }
 

@@ -64,6 +64,8 @@ pub(crate) struct Message {
     pub(crate) was_retracted: bool,
     /// The time of the repair, if people may have read this message before, and then a stale retraction.
     pub(crate) repaired_at: Option<WallMs>,
+    /// The time at which a quarantine was last released, if the change is older. Another node may have sent and retracted it.
+    pub(crate) released_at: Option<WallMs>,
     /// The mailboxes that do not need this message any more.
     pub(crate) served: BTreeSet<String>,
 }
@@ -121,8 +123,14 @@ impl Message {
             expired_at,
             was_retracted: false,
             repaired_at: None,
+            released_at: None,
             served: BTreeSet::new(),
         })
+    }
+
+    /// Returns the time at which the author made the change.
+    pub(crate) fn made_at(&self) -> Option<WallMs> {
+        serde_json::from_value(self.envelope.event["time"].clone()).ok()
     }
 
     /// Returns the key by which a sink for a machine recognises a repetition.

@@ -114,12 +114,12 @@ pub(crate) fn key(message: &Message) -> Option<Key> {
         return None;
     }
     if let Some(expiry) = expiry_id(message) {
-        return Some(Key::of(&expiry));
+        return Some(Key::of(&with_release(expiry, message)));
     }
 
     // A notice borrows the ID of a change, and can recur.
     let identity = format!("{} {}", message.change_id(), message.kind());
-    (!message.encoded.is_notice()).then(|| Key::of(&identity))
+    (!message.encoded.is_notice()).then(|| Key::of(&with_release(identity, message)))
 }
 
 /// Returns the local part of the Message-ID. Mail systems discard a message whose ID they have seen.
@@ -142,7 +142,18 @@ pub(crate) fn mail_id(message: &Message) -> String {
     if message.was_retracted {
         return format!("{id}.{}", Key::of(message.attribute("recordedtime")));
     }
-    id
+    with_release(id, message)
+}
+
+/// Distinguishes the `id` of `message` from the one that it had before a quarantine was released.
+///
+/// A node that has withheld a change from the start has no retraction in its stream. A sibling may have sent both, and its
+/// keys need not have reached this node.
+fn with_release(id: String, message: &Message) -> String {
+    match message.released_at {
+        Some(WallMs(at)) => format!("{id}.{at}"),
+        None => id,
+    }
 }
 
 /// Identifies the expiry of the record, if it has expired. All of its events then read the same, and each node may

@@ -12,7 +12,7 @@ use vatra_core::StreamPoint;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_sinks::{Attempt, Progress, Sink, SinkConfig, SinkStopReason};
-use vatra_site::{Standby, Subscription};
+use vatra_site::{SiteState, Standby, Subscription};
 use vatra_stream::{Filter, PositionSet, Receipts, Start};
 
 use super::bookmark::Bookmark;
@@ -271,6 +271,9 @@ impl SinkTask<'_> {
     ) -> anyhow::Result<SinkStopReason> {
         // People are better served by a stale edit than by a repeated one, so all that they get is settled at once.
         *self.sibling_stores.lock() = Some(Vec::new());
+
+        let site = self.subscriptions.context.site().clone();
+        let sink = sink.with_releases(move || site.read(SiteState::last_release));
 
         let due = Arc::new(Mutex::new(None));
         let sink = sink.with_repairs({

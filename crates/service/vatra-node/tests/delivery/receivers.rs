@@ -320,9 +320,10 @@ impl Receiver {
             record,
             mailbox,
             headline,
+            id,
             ..
         } = &message;
-        println!("{at} {:?} {mailbox} {record} {headline}", self.kind);
+        println!("{at} {:?} {mailbox} {record} {headline} {id:?}", self.kind);
 
         let mut state = self.state();
         state.messages.push(message);

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use vatra_protocol::NodeKey;
 use vatra_protocol::quarantine::{QuarantineRule, QuarantinedOrigin};
+use vatra_protocol::{NodeKey, WallMs};
 
 use super::SiteState;
 
@@ -21,6 +21,13 @@ impl SiteState {
             .filter(|(_, rule)| rule.is_active)
             .map(|(origin, rule)| (*origin, rule.clone()))
             .collect()
+    }
+
+    /// Returns the time at which a quarantine was last released, if one was.
+    #[must_use]
+    pub fn last_release(&self) -> Option<WallMs> {
+        let released = self.quarantine.values().filter(|rule| !rule.is_active);
+        released.map(|rule| WallMs(rule.generation)).max()
     }
 
     /// Removes the rules from `received` that would change this state, if its `sender` is in quarantine. Returns whether
