@@ -140,8 +140,8 @@ impl NodeCore {
         Ok(Some(readers))
     }
 
-    /// Checks that this node can write for `readers`. If a new record names other members, at least one of them must be
-    /// able to decrypt it.
+    /// Checks that this node can write for `readers`. If a new record names other current members, at least one of them
+    /// must be able to decrypt it.
     pub fn check_readers(&self, readers: &Readers, is_new: bool) -> Result<(), LocalError> {
         if readers
             .key_of(self.me.member)
@@ -153,7 +153,11 @@ impl NodeCore {
         let members = readers.audience().members();
         let keys = members.iter().filter_map(|member| readers.key_of(*member));
         let has_only_own_key = keys.count() == 1;
-        if is_new && members.len() > 1 && has_only_own_key {
+
+        // An alarm whose other readers have all left must still reach our own desk.
+        let epoch = self.replica.trust().charter().current();
+        let listed = members.iter().filter(|it| epoch.member(**it).is_some());
+        if is_new && listed.count() > 1 && has_only_own_key {
             let problem = "includes no other member that can decrypt the record: they are listed in sealing.hold, or their \
                  sealing keys are unusable";
             return Err(LocalError::Invalid(FieldError::new(
