@@ -155,8 +155,8 @@ fn print_warnings(written: &WriteResult) {
     warn_if_near_limit(written);
     if !written.without_key.is_empty() {
         print::warning(&format!(
-            "cannot be decrypted by {}: each is listed in sealing.hold, has left the federation, or has no usable \
-             sealing key",
+            "cannot be decrypted by {}: each is listed in sealing.hold, has left the federation, has joined since the item \
+             was first written, or has no usable sealing key",
             print::flat(&written.without_key)
         ));
     }

@@ -33,7 +33,7 @@ pub struct WriteResult {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<String>,
     /// Audience members that cannot decrypt the record, because they are on hold in `[sealing]`, have left or have no
-    /// usable sealing key.
+    /// usable sealing key. Also the requested readers that have joined since its external ID was first written.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without_key: Vec<MemberCode>,
     /// After readdressing or an edit of the label: the alert's originals and readdressed copies that stay readable under

@@ -15,12 +15,11 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertStatus, Sector, Tlp};
-use vatra_schema::foreign::alert_id;
 use vatra_schema::view::AlertView;
 
 use super::{Imports, admit};
 use crate::read::{ImportScope, Occurrences, RecordReader};
-use crate::records::{NewAlert, OnExisting};
+use crate::records::{ItemKey, Keep, NewAlert, OnExisting};
 
 /// Maximum number of successive erased occurrences that a new one can follow without a later onset.
 const ERASED_OCCURRENCES_MAX: u64 = 64;
@@ -228,20 +227,18 @@ impl Imports {
 
     /// Returns whether the first occurrence of the item of `draft` is stored, and has ended.
     fn has_ended(&self, caller: &Caller, draft: &AlertDraft) -> bool {
-        let Some(item) = &draft.external_id else {
+        let Some(key) = ItemKey::of_alert(self.context.member, draft) else {
             return false;
         };
 
         // The write reports an audience that is invalid or forbidden.
-        let mut names = draft.audience.clone();
-        let Ok(audience) = self.records.resolve_audience(caller, &mut names) else {
+        let names = draft.audience.as_deref();
+        let Ok(audiences) = self.records.item_audiences(caller, names, Keep::SameNames) else {
             return false;
         };
 
-        let member = self.context.member;
-        let writers = BTreeSet::from_iter(draft.writers.iter().copied().chain([member]));
-        let id = alert_id(member, item, Vec::from_iter(writers), audience);
-        let summary = self.catalog.unchecked_summary(id);
+        let mut records = audiences.candidates().map(|it| key.record(it));
+        let summary = records.find_map(|record| self.catalog.unchecked_summary(record));
         summary.is_some_and(|summary| summary.status.is_terminal())
     }
 

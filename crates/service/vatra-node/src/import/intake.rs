@@ -26,6 +26,7 @@ use super::plan::{ABSENT, Doubt};
 use super::source_report::Report;
 use super::{Sources, add_left_out, admit};
 use crate::read::ImportScope;
+use crate::records::Keep;
 use crate::sink_trust::source_name;
 
 /// Maximum number of alerts that one poll cancels as absent without a review.
@@ -195,7 +196,10 @@ impl<'a> Intake<'a> {
         } else {
             Mode::Publish
         };
-        self.sources.imports.begin(self.caller, provenance, mode)
+
+        let mut import = self.sources.imports.begin(self.caller, provenance, mode);
+        import.keep = Keep::Any;
+        import
     }
 
     /// Submits what needs a decision, and removes the other waiting submissions of the `outdated` items.

@@ -16,11 +16,12 @@ use vatra_api_types::{
 use vatra_formats::identity::{self, RELISTED_SUFFIX, fingerprint};
 use vatra_formats::import::alertmanager;
 use vatra_formats::import::cap::Lineage;
-use vatra_protocol::{Audience, Class, RecordId, WallMs};
+use vatra_protocol::{Audience, Class, MemberCode, RecordId, WallMs};
 use vatra_runtime::audit::{AuditEvent, is_restricted};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
+use vatra_schema::enums::AlertKind;
 use vatra_schema::fields::INDICATORS_MAX;
 use vatra_schema::foreign::alert_id;
 use vatra_schema::keyword::{Keyword, KeywordCondition};
@@ -33,7 +34,7 @@ use super::plan::{
 use super::report::ItemName;
 use crate::context::Context;
 use crate::read::{Catalog, ImportScope, RecordReader};
-use crate::records::{CloseAction, NewAlert, OnExisting, Records};
+use crate::records::{CloseAction, ItemAudiences, ItemKey, Keep, NewAlert, OnExisting, Records};
 
 /// Maximum number of items in a wave.
 const WAVE_ITEMS_MAX: usize = 5000;
@@ -81,6 +82,8 @@ pub(super) struct Import<'a> {
     pub(super) reader: RecordReader,
     pub(super) provenance: Provenance,
     mode: Mode,
+    /// The audiences that existing items keep.
+    pub(super) keep: Keep,
     pub(super) report: ImportReport,
     pub(super) for_review: Vec<ImportItem>,
     /// In a review, the revocations that change no alert. They may concern a draft that is still waiting.
@@ -94,7 +97,12 @@ struct ExecutedItem {
     is_withdrawal: bool,
     /// The number of steps that concern its alerts. The rest write private notes.
     counted_steps: usize,
+    /// See [`Plan::unreached`].
+    unreached: Vec<MemberCode>,
 }
+
+/// The audiences for each list of names in a request. Most requests have only one.
+type AudiencesByNames = BTreeMap<Option<Vec<String>>, Arc<ItemAudiences>>;
 
 /// The result of the writes of one plan.
 pub(super) type Written = Result<Vec<WriteResult>, ServiceError>;
@@ -149,6 +157,7 @@ impl Imports {
             reader: self.catalog.fully_cleared_reader(),
             provenance,
             mode,
+            keep: Keep::SameNames,
             report: ImportReport::default(),
             for_review: Vec::new(),
             unmatched: Vec::new(),
@@ -199,15 +208,17 @@ impl Import<'_> {
         let mut prepared = Vec::new();
         let mut wanted = BTreeSet::new();
         let mut alarms = BTreeSet::new();
+        let mut by_names = AudiencesByNames::new();
         for item in &mut items {
-            let audience = self.prepare(item);
+            let audiences = self.prepare(item, &mut by_names);
             let mut related = related_items(item);
             if is_alarm(item) {
                 alarms.insert(item.external_id.clone());
                 related.clear();
-            } else if !audience.as_ref().is_ok_and(|audience| {
-                related.len() > 1 || self.needs_lookup(item, audience.as_ref())
-            }) {
+            } else if !audiences
+                .as_ref()
+                .is_ok_and(|audiences| related.len() > 1 || self.needs_lookup(item, audiences))
+            {
                 related.clear();
             } else if let ItemContent::Alert(draft) = &item.content
                 && Lineage::of_draft(draft).is_some()
@@ -216,7 +227,7 @@ impl Import<'_> {
             }
 
             prepared.push((
-                audience,
+                audiences,
                 Vec::from_iter(related.iter().map(|id| fingerprint(id))),
             ));
             wanted.extend(related);
@@ -237,23 +248,35 @@ impl Import<'_> {
         let now = wall();
         let alarms = self.reader.alarms(alarms, now).await?;
 
-        let plans = items
-            .into_iter()
-            .zip(prepared)
-            .map(|(item, (audience, related))| {
-                let planner = Planner {
-                    member: self.imports.context.member,
-                    provenance: &self.provenance,
-                    clearance: self.caller.clearance(),
-                    now,
-                    alarms: &alarms,
-                    holders: holders.of(related),
-                    erased: &erased,
-                    audience: audience?,
-                };
-                planner.plan(&item.external_id, item.content)
-            });
-        Ok(plans.collect())
+        let trust = self.imports.context.trust();
+        let mut plans = Vec::new();
+        for (mut item, (audiences, related)) in items.into_iter().zip(prepared) {
+            let audiences = match audiences {
+                Ok(audiences) => audiences,
+                Err(error) => {
+                    plans.push(Err(error));
+                    continue;
+                }
+            };
+
+            let holders = holders.of(related);
+            let planner = Planner {
+                member: self.imports.context.member,
+                epoch: trust.charter().current(),
+                provenance: &self.provenance,
+                clearance: self.caller.clearance(),
+                now,
+                alarms: &alarms,
+                audience: self
+                    .select_audience(&mut item, &audiences, &holders)
+                    .await?,
+                audiences: &audiences,
+                holders,
+                erased: &erased,
+            };
+            plans.push(planner.plan(&item.external_id, item.content));
+        }
+        Ok(plans)
     }
 
     /// Adds to `messages` the CAP messages to which stored updates without `info` connect them.
@@ -437,6 +460,7 @@ impl Import<'_> {
                     name,
                     is_withdrawal: plan.is_withdrawal,
                     counted_steps,
+                    unreached: plan.unreached,
                 });
                 steps.push(plan.steps);
             }
@@ -448,6 +472,10 @@ impl Import<'_> {
                 Ok(written) => {
                     self.count(&written[..item.counted_steps], item.is_withdrawal);
                     item.name.report_kept(&written, &mut self.report);
+                    if written.iter().any(|it| it.changed) {
+                        item.name
+                            .report_unreached(&item.unreached, &mut self.report);
+                    }
                 }
                 Err(error) => {
                     result = result.and(item.name.report_refusal(error, &mut self.report));
@@ -471,22 +499,69 @@ impl Import<'_> {
         }
     }
 
-    /// Validates the draft of `item`, and returns its audience.
-    fn prepare(&self, item: &mut ImportItem) -> Result<Option<Audience>, ServiceError> {
+    /// Validates the draft of `item`, and returns the audiences that it can have.
+    fn prepare(
+        &self,
+        item: &mut ImportItem,
+        by_names: &mut AudiencesByNames,
+    ) -> Result<Arc<ItemAudiences>, ServiceError> {
         let ItemContent::Alert(draft) = &mut item.content else {
-            return Ok(None);
+            return Ok(Arc::default());
         };
 
         draft.normalize()?;
         draft.check()?;
         draft.bind_translations();
-        self.imports
-            .records
-            .resolve_audience(self.caller, &mut draft.audience)
+        if let Some(known) = by_names.get(&draft.audience) {
+            return Ok(known.clone());
+        }
+
+        let records = &self.imports.records;
+        let audiences =
+            records.item_audiences(self.caller, draft.audience.as_deref(), self.keep)?;
+        let audiences = Arc::new(audiences);
+        by_names.insert(draft.audience.clone(), audiences.clone());
+        Ok(audiences)
+    }
+
+    /// Gives the draft of `item` the one of `audiences` that it keeps, and returns it. `holders` have its related items.
+    async fn select_audience(
+        &self,
+        item: &mut ImportItem,
+        audiences: &ItemAudiences,
+        holders: &[Arc<AlertView>],
+    ) -> Result<Option<Audience>, ServiceError> {
+        // A message continues the alert of its warning, and a loose indicator may be part of another item.
+        let id = item.external_id.as_str();
+        let belongs_to_any = is_warning(item) || identity::is_loose(id);
+        let is_held = |audience: Option<&Audience>| {
+            holders.iter().any(|alert| {
+                let is_its_alert = belongs_to_any || identity::item_of(alert) == Some(id);
+                is_its_alert && alert.kind != AlertKind::Note && alert.audience.as_ref() == audience
+            })
+        };
+
+        let key = match &item.content {
+            // Each occurrence of an alarm has its own ID, and goes to the readers at its start.
+            ItemContent::Alert(draft) if !is_alarm(item) => {
+                ItemKey::of_alert(self.imports.context.member, draft)
+            }
+            _ => None,
+        };
+        let records = &self.imports.records;
+        let audience = match key {
+            Some(key) => records.audience_of_item(audiences, &key, is_held).await?,
+            None => audiences.requested.clone(),
+        };
+
+        if let ItemContent::Alert(draft) = &mut item.content {
+            draft.audience = audience.as_ref().map(Audience::codes);
+        }
+        Ok(audience)
     }
 
     /// Returns whether the plan for an item without relatives can be anything else than to publish it.
-    fn needs_lookup(&self, item: &ImportItem, audience: Option<&Audience>) -> bool {
+    fn needs_lookup(&self, item: &ImportItem, audiences: &ItemAudiences) -> bool {
         let is_plain = matches!(item.content, ItemContent::Alert(_))
             && !is_warning(item)
             && !identity::is_loose(&item.external_id);
@@ -500,12 +575,10 @@ impl Import<'_> {
         // The item may have returned after an absence.
         let member = self.imports.context.member;
         let summary = |id: &str| {
-            self.imports.catalog.unchecked_summary(alert_id(
-                member,
-                id,
-                vec![member],
-                audience.cloned(),
-            ))
+            audiences.candidates().find_map(|audience| {
+                let record = alert_id(member, id, vec![member], audience.cloned());
+                self.imports.catalog.unchecked_summary(record)
+            })
         };
         match summary(&item.external_id) {
             Some(summary) => summary.status.is_terminal(),

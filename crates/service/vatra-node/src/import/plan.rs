@@ -14,6 +14,7 @@ use vatra_api_types::{ImportItem, ItemContent, ItemWithdrawal, ServiceError, Ser
 use vatra_core::local::{LocalError, check_source};
 use vatra_formats::identity::{self, RELISTED_SUFFIX, item_of};
 use vatra_formats::import::cap::Lineage;
+use vatra_protocol::charter::CharterEpoch;
 use vatra_protocol::{Audience, MemberCode, WallMs};
 use vatra_runtime::errors::service_error;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
@@ -23,6 +24,7 @@ use vatra_schema::view::AlertView;
 pub(super) use self::indicators::INDICATORS;
 use super::pipeline::Provenance;
 use crate::read::Alarm;
+use crate::records::ItemAudiences;
 
 /// The reason in the timeline of an alert that was cancelled because its source no longer lists it.
 pub(super) const ABSENT: &str = "No longer listed by its source";
@@ -55,6 +57,8 @@ pub(super) struct Plan {
     pub(super) holds: Vec<AlertDraft>,
     /// Whether the item concerns an alert that a readdressed copy has replaced.
     pub(super) is_readdressed: bool,
+    /// The requested readers that do not get the item, because they have left or it keeps an earlier audience.
+    pub(super) unreached: Vec<MemberCode>,
 }
 
 /// One write.
@@ -100,6 +104,8 @@ pub(super) fn related_items(item: &ImportItem) -> BTreeSet<String> {
 /// What the node knows about an item.
 pub(super) struct Planner<'a> {
     pub(super) member: MemberCode,
+    /// The current epoch of the charter.
+    pub(super) epoch: &'a CharterEpoch,
     pub(super) provenance: &'a Provenance,
     /// The clearance of the importer.
     pub(super) clearance: Tlp,
@@ -112,11 +118,26 @@ pub(super) struct Planner<'a> {
     pub(super) erased: &'a BTreeSet<String>,
     /// The audience of its draft.
     pub(super) audience: Option<Audience>,
+    /// The audiences from which that was selected.
+    pub(super) audiences: &'a ItemAudiences,
 }
 
 impl Planner<'_> {
     /// Plans the import of the item `id`. Fails with the reason if it is not imported.
     pub(super) fn plan(&self, id: &str, content: ItemContent) -> Result<Plan, ServiceError> {
+        let mut plan = self.plan_content(id, content)?;
+
+        plan.unreached = self.audiences.left_out_by(self.audience.as_ref());
+        let requested = self.audiences.requested.iter().flat_map(Audience::members);
+        for &code in requested {
+            if self.epoch.member(code).is_none() && !plan.unreached.contains(&code) {
+                plan.unreached.push(code);
+            }
+        }
+        Ok(plan)
+    }
+
+    fn plan_content(&self, id: &str, content: ItemContent) -> Result<Plan, ServiceError> {
         match content {
             ItemContent::Alert(draft) if self.alarms.contains_key(id) => {
                 self.plan_alarm(id, *draft, &self.alarms[id])
@@ -287,10 +308,15 @@ impl Planner<'_> {
 
     /// Returns whether all readers of `alert` may read the content of `draft`.
     fn may_disclose(&self, draft: &AlertDraft, alert: &AlertView) -> bool {
-        let adds_readers = self
-            .audience
-            .as_ref()
-            .is_some_and(|audience| audience.is_widened_by(alert.audience.as_ref()));
+        let adds_readers = match (&self.audience, &alert.audience) {
+            (None, _) => false,
+            (Some(_), None) => true,
+            // A former member gets no key for the update.
+            (Some(audience), Some(its_audience)) => {
+                let mut readers = its_audience.members().iter();
+                readers.any(|it| !audience.contains(*it) && self.epoch.member(*it).is_some())
+            }
+        };
         draft.tlp <= alert.tlp && !adds_readers
     }
 }

@@ -111,12 +111,6 @@ impl Sources {
         cursor: &mut Cursor,
         intake: &mut Intake<'_>,
     ) -> Result<(), PollError> {
-        // If a member of the audience has left the federation, the source must fail instead of rejecting every item.
-        let mut audience = intake.config.audience.clone();
-        self.records
-            .resolve_audience(intake.caller, &mut audience)
-            .map_err(PollError::temporary)?;
-
         let name = intake.name().to_owned();
         let config = intake.config.clone();
         let federation =

@@ -9,6 +9,7 @@ use vatra_api_types::{
 use vatra_core::local::LocalError;
 use vatra_formats::import::OWN_ALERT;
 use vatra_formats::{Imported, ImportedItem, ProblemCause};
+use vatra_protocol::MemberCode;
 use vatra_runtime::errors::service_error;
 use vatra_schema::enums::Tlp;
 
@@ -138,6 +139,22 @@ impl ItemName {
                 .problems
                 .push(self.notice(NoticeKind::Kept, problem, None));
         }
+    }
+
+    /// Reports the requested readers, if there are any, that do not get the item.
+    pub(super) fn report_unreached(&self, members: &[MemberCode], report: &mut ImportReport) {
+        if members.is_empty() {
+            return;
+        }
+
+        let codes = Vec::from_iter(members.iter().map(MemberCode::as_str)).join(", ");
+        let problem = format!(
+            "does not reach {codes}: an item keeps its audience, and a former member gets no key"
+        );
+        let remedy =
+            "to send a polled list to a new member, replace its source with one of another name";
+        let notice = self.notice(NoticeKind::Incomplete, problem, Some(remedy));
+        report.problems.push(notice);
     }
 
     /// Reports that the item was refused. Returns the error instead if its cause is the node and not the item.

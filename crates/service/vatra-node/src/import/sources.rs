@@ -9,6 +9,7 @@ use vatra_api_types::{
     DocumentFormat, Failure, ServiceError, ServiceErrorKind, SinkCreator, SourceConfig, SourceKind,
     SourceRequest, SourceStatus,
 };
+use vatra_protocol::Audience;
 use vatra_protocol::RecordId;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
@@ -23,7 +24,7 @@ use super::{Imports, Inbox};
 use crate::context::Context;
 use crate::delivery::{Connectors, USE_READING_NODE, Update, successor};
 use crate::read::Catalog;
-use crate::records::Records;
+use crate::records::{Keep, Records};
 use crate::sink_trust::{Connector, ConnectorKind, Settings, UNREADABLE, source_key, source_name};
 
 /// The sources that the site polls for alerts. Changes require a quorum, but listing and polling do not.
@@ -131,8 +132,10 @@ impl Sources {
         } = request;
 
         // An alert's ID depends on its audience, so a later change to a group must not change the audience.
-        self.records
-            .resolve_audience(caller, &mut config.audience)?;
+        let names = config.audience.as_deref();
+        let audiences = self.records.item_audiences(caller, names, Keep::Any)?;
+        config.audience = audiences.requested.as_ref().map(Audience::codes);
+
         let checked = config.clone();
         let checked_name = name.clone();
         let mut source =
@@ -258,7 +261,7 @@ impl Sources {
         config: &SourceConfig,
     ) -> Result<(), ServiceError> {
         self.records
-            .resolve_audience(caller, &mut config.audience.clone())?;
+            .item_audiences(caller, config.audience.as_deref(), Keep::Any)?;
 
         source.paused = None;
         source.is_unconfirmed = false;

@@ -102,6 +102,21 @@ impl Catalog {
             .map(|row| row.summary)
     }
 
+    /// Returns whether this member has left a tombstone for `record`, regardless of clearance.
+    pub(crate) async fn has_own_tombstone(
+        self: &Arc<Self>,
+        record: RecordId,
+    ) -> Result<bool, ServiceError> {
+        let member = self.context.member;
+        self.fully_cleared_reader()
+            .read_unaudited(move |records| {
+                let snapshot = records.snapshot()?;
+                let tombstones = records.views.tombstones(&snapshot, record, member)?;
+                Ok(!tombstones.is_empty())
+            })
+            .await
+    }
+
     /// Returns whether a record once had a less restrictive label, regardless of clearance.
     pub(crate) fn unchecked_was_raised(&self, record: RecordId) -> bool {
         let listing = self.unscoped.listing.read();

@@ -47,17 +47,19 @@ impl ListShard {
 }
 
 impl RecordReader {
-    /// Returns the active alert for `audience` of each of `items` that has one.
+    /// Returns the active alert, for the first of `audiences`, of each of `items` that has one.
     pub(crate) async fn list_shards(
         &self,
         items: Vec<String>,
-        audience: Option<Audience>,
+        audiences: Vec<Option<Audience>>,
     ) -> Result<BTreeMap<String, ListShard>, ServiceError> {
         let member = self.catalog.context.member;
         self.read_unaudited(move |records| {
             let mut shards = BTreeMap::new();
             for item in &items {
-                if let Some(alert) = records.active_alert(member, item, audience.as_ref())
+                let mut candidates = audiences.iter().map(Option::as_ref);
+                if let Some(alert) =
+                    candidates.find_map(|it| records.active_alert(member, item, it))
                     && let Some(shard) = records.list_shard(alert)?
                 {
                     shards.insert(item.clone(), shard);

@@ -16,7 +16,7 @@ use vatra_schema::enums::Tlp;
 use vatra_seal::Readers;
 
 use super::labels::LabelAudit;
-use super::{Records, check_clearance};
+use super::{ItemKey, Records, check_clearance};
 
 impl Records {
     /// Returns the members that could read `draft`, without writing anything. An invalid draft is rejected as it would
@@ -28,7 +28,10 @@ impl Records {
     ) -> Result<Preview, ServiceError> {
         check_clearance(caller, draft.tlp)?;
         let exercise = self.join_exercise(caller, &mut draft, &mut None).await?;
-        let audience = self.resolve_audience(caller, &mut draft.audience)?;
+        let key = ItemKey::of_alert(self.context.member, &draft);
+        let (audience, _) = self
+            .resolve_item_audience(caller, &mut draft.audience, key)
+            .await?;
         let audience = audience.map(|audience| audience.with_exercise(exercise));
         draft.into_creates(self.context.member, [0; 16])?;
 
@@ -46,7 +49,7 @@ impl Records {
 
         let mut warnings = Vec::new();
         for code in &without_key {
-            warnings.push(format!("{code} cannot decrypt this alert: it is listed in sealing.hold, or its sealing key is unusable"));
+            warnings.push(format!("{code} cannot decrypt this alert: it is listed in sealing.hold or has left, or its sealing key is unusable"));
         }
 
         let unreachable = self.mesh.unreachable_members().await?;
@@ -188,7 +191,7 @@ impl Records {
     }
 
     /// Expands the groups in `names` into member codes, and checks that the client may address all of those members.
-    pub(crate) fn resolve_audience(
+    pub(super) fn resolve_audience(
         &self,
         caller: &Caller,
         names: &mut Option<Vec<String>>,
@@ -208,7 +211,7 @@ impl Records {
         )?)
     }
 
-    fn check_addressable(
+    pub(super) fn check_addressable(
         &self,
         caller: &Caller,
         audience: Option<&Audience>,

@@ -9,7 +9,7 @@ use vatra_schema::enums::{ContactStatus, Tlp};
 use vatra_schema::view::{ContactView, View};
 
 use super::publication::CallCache;
-use super::{Records, check_clearance, nonce};
+use super::{ItemKey, Records, check_clearance, nonce};
 
 /// Request to create a contact.
 #[derive(Clone, Debug)]
@@ -29,8 +29,25 @@ impl Records {
     ) -> Result<WriteResult, ServiceError> {
         let tlp = contact.draft.tlp.unwrap_or(Tlp::Green);
         check_clearance(caller, tlp)?;
-        self.resolve_audience(caller, &mut contact.draft.audience)?;
 
+        let external_id = contact.draft.external_id.as_deref();
+        let key = external_id.map(|id| ItemKey::of_contact(self.context.member, id));
+        let (_, left_out) = self
+            .resolve_item_audience(caller, &mut contact.draft.audience, key)
+            .await?;
+
+        let mut written = self.write_contact(caller, contact, tlp).await?;
+        written.without_key.extend(left_out);
+        Ok(written)
+    }
+
+    /// Creates or updates `contact`, whose audience is resolved.
+    async fn write_contact(
+        &self,
+        caller: &Caller,
+        contact: NewContact,
+        tlp: Tlp,
+    ) -> Result<WriteResult, ServiceError> {
         let from_card = contact
             .draft
             .external_id

@@ -18,7 +18,7 @@ use vatra_schema::draft::{AlertCreates, AlertDraft};
 use vatra_schema::enums::{AlertKind, Tlp};
 
 use super::labels::LabelAudit;
-use super::{Records, check_clearance, nonce, probes};
+use super::{ItemKey, Records, check_clearance, nonce, probes};
 use crate::context::Queue;
 
 /// How far the date of an imported version may be ahead of the node's clock. It allows for any wrong time zone.
@@ -68,6 +68,15 @@ pub(super) struct CallCache {
     audiences: Option<BTreeSet<Audience>>,
 }
 
+/// A write that the client may make.
+struct CheckedOp<'a> {
+    op: LocalOp,
+    /// Present if the write gives an existing alert another label.
+    label_audit: Option<LabelAudit<'a>>,
+    /// The requested readers that the alert does not get, because it keeps its audience.
+    left_out: Vec<MemberCode>,
+}
+
 impl Records {
     /// Creates an alert. [`NewAlert::on_existing`] applies if its external ID or nonce already exists.
     pub async fn create_alert(
@@ -76,7 +85,11 @@ impl Records {
         alert: NewAlert,
         if_match: IfMatch,
     ) -> Result<WriteResult, ServiceError> {
-        let (op, label_audit) = self
+        let CheckedOp {
+            op,
+            label_audit,
+            left_out,
+        } = self
             .checked_op(caller, alert, &mut CallCache::default())
             .await?;
 
@@ -84,6 +97,9 @@ impl Records {
         let mut result = self.submit(caller, op, if_match).await;
         audit.end(std::slice::from_ref(&result));
 
+        if let Ok(written) = &mut result {
+            written.without_key.extend(left_out);
+        }
         if let Some(label_audit) = label_audit {
             label_audit.end(result.as_ref());
             self.name_laxer_versions(&mut result).await;
@@ -102,14 +118,16 @@ impl Records {
         let mut ops = Vec::with_capacity(alerts.len());
         let mut rejections = Vec::with_capacity(alerts.len());
         let mut label_audits = Vec::new();
+        let mut left_out = Vec::new();
 
         for alert in alerts {
             match self.checked_op(caller, alert, &mut cache).await {
-                Ok((op, label_audit)) => {
-                    if let Some(label_audit) = label_audit {
+                Ok(checked) => {
+                    if let Some(label_audit) = checked.label_audit {
                         label_audits.push((ops.len(), label_audit));
                     }
-                    ops.push(op);
+                    ops.push(checked.op);
+                    left_out.push(checked.left_out);
                     rejections.push(None);
                 }
                 Err(error) => rejections.push(Some(error)),
@@ -135,6 +153,12 @@ impl Records {
             .submit_all(caller, ops, IfMatch::default(), queue)
             .await;
         audit.end(&submitted);
+
+        for (result, members) in submitted.iter_mut().zip(left_out) {
+            if let Ok(written) = result {
+                written.without_key.extend(members);
+            }
+        }
         for (index, label_audit) in label_audits {
             label_audit.end(submitted[index].as_ref());
             self.name_laxer_versions(&mut submitted[index]).await;
@@ -168,11 +192,16 @@ impl Records {
         caller: &Caller,
         mut alert: NewAlert,
         cache: &mut CallCache,
-    ) -> Result<(LocalOp, Option<LabelAudit<'_>>), ServiceError> {
+    ) -> Result<CheckedOp<'_>, ServiceError> {
         probes::check_within_role(caller, &alert.draft)?;
         self.join_exercise(caller, &mut alert.draft, &mut cache.exercises)
             .await?;
-        let audience = self.resolve_audience(caller, &mut alert.draft.audience)?;
+
+        let member = self.context.member;
+        let key = ItemKey::of_alert(member, &alert.draft);
+        let (audience, left_out) = self
+            .resolve_item_audience(caller, &mut alert.draft.audience, key)
+            .await?;
         if alert.draft.kind == AlertKind::Note && alert.draft.exercise.is_none() {
             check_note_audience(audience.as_ref())?;
         }
@@ -180,7 +209,6 @@ impl Records {
         check_source_date(&alert.draft)?;
         check_not_reserved(&alert)?;
 
-        let member = self.context.member;
         let tlp = alert.draft.tlp;
         let op = create_op(member, alert)?;
 
@@ -210,7 +238,11 @@ impl Records {
         if let LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } = &op {
             self.check_not_widened(caller, create, tlp, cache)?;
         }
-        Ok((op, label_audit))
+        Ok(CheckedOp {
+            op,
+            label_audit,
+            left_out,
+        })
     }
 
     /// Rejects a new record that would publish an active sealed record's item to more readers or under a lower label.

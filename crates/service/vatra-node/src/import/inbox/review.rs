@@ -22,6 +22,7 @@ use super::targets::Targets;
 use crate::import::pipeline::Mode;
 use crate::import::plan::{ABSENT, Plan, Step};
 use crate::read::ImportScope;
+use crate::records::Keep;
 use crate::sink_trust::source_key;
 
 impl Inbox {
@@ -105,6 +106,7 @@ impl Inbox {
             },
             _,
         ) = self.content(&submission, request.unlabelled_tlp).await?;
+        let has_audience_of_source = provenance.source.is_some() && request.audience.is_none();
         if let ItemContent::Alert(draft) = &mut item.content {
             draft.audience = request.audience.or(draft.audience.take());
             if draft.audience.is_none() && is_restricted(draft.tlp) {
@@ -128,7 +130,11 @@ impl Inbox {
         }
 
         let targets = Targets::find(self, caller, &submission, &item).await?;
-        let import = self.imports.begin(caller, provenance, Mode::Publish);
+        let mut import = self.imports.begin(caller, provenance, Mode::Publish);
+        if has_audience_of_source {
+            import.keep = Keep::Any;
+        }
+
         let plan = import.plan(vec![item]).await?.remove(0)?;
         if let Some(error) = plan.refusal {
             return Err(error);

@@ -34,14 +34,16 @@ impl Intake<'_> {
             return Ok(());
         }
 
-        let audience = self
+        let audiences = self
             .sources
             .records
-            .resolve_audience(self.caller, &mut self.config.audience.clone())
+            .item_audiences(self.caller, self.config.audience.as_deref(), import.keep)
             .map_err(PollError::temporary)?;
+        let candidates = audiences.candidates().map(Option::<&_>::cloned).collect();
+
         let reader = self.sources.catalog.fully_cleared_reader();
         let shards = reader
-            .list_shards(drafts.keys().cloned().collect(), audience)
+            .list_shards(drafts.keys().cloned().collect(), candidates)
             .await
             .map_err(store_error)?;
 

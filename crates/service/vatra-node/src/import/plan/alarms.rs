@@ -241,7 +241,8 @@ impl Planner<'_> {
     }
 
     fn check_readers(&self, alert: &AlertView) -> Result<(), ServiceError> {
-        if has_chosen_readers(alert) || alert.audience == self.audience {
+        let mut audiences = self.audiences.candidates();
+        if has_chosen_readers(alert) || audiences.any(|it| it == alert.audience.as_ref()) {
             return Ok(());
         }
 
