@@ -84,6 +84,8 @@ node_files! {
     FENCE_FILE = "fence", Excluded;
     /// The erasures and the charter to apply to a restored store. `vatra-store` keeps this file next to the fence.
     ERASURES_FILE = "erasures", Excluded;
+    /// What other nodes have last reported to store, and what this node stored when each member joined.
+    DESK_FILE = "desk.json", Excluded;
     /// The time of the latest backup.
     LATEST_BACKUP_FILE = "latest-backup.json", Excluded;
     /// The token for health checks, reloads and backups. The node replaces it at every start.

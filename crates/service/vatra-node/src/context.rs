@@ -1,5 +1,6 @@
 //! The part of the runtime that every feature of the node may use.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use vatra_core::StreamPoint;
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_projection::origins::Origins;
 use vatra_projection::suppression::Suppressions;
-use vatra_protocol::{MemberCode, NodeKey, Position};
+use vatra_protocol::{LogId, MemberCode, NodeKey, Position};
 use vatra_replica::{Now, Replica, ReplicaStatus, Trust};
 use vatra_runtime::audit::AuditWriter;
 use vatra_runtime::clock::{Clock, JudgedClock};
@@ -83,6 +84,13 @@ impl Context {
     /// Returns the current charter and the admitted nodes.
     pub(crate) fn trust(&self) -> Arc<Trust> {
         self.driver.trust.read().clone()
+    }
+
+    /// Returns the heights of this node's logs when it adopted `epoch`, or when it started if it had that epoch then.
+    pub(crate) fn heights_at_epoch(&self, epoch: u64) -> Option<BTreeMap<LogId, u64>> {
+        let by_epoch = self.driver.heights_at_epochs.read();
+        let (_, heights) = by_epoch.range(epoch..).next()?;
+        Some(heights.clone())
     }
 
     /// Returns the clock with the verdict on it.

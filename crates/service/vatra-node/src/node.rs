@@ -135,6 +135,7 @@ impl Node {
 
         let mut tasks = JoinSet::new();
         tasks.spawn(handle.0.admin.clone().monitor());
+        tasks.spawn(handle.0.admin.mesh.clone().keep_saved());
         tasks.spawn(handle.0.imports.alarm_watch.clone().synchronise());
         tasks.spawn(reloader.clone().run(reload_requests, revocations));
         tasks.spawn_on(
@@ -210,6 +211,7 @@ impl Node {
         self.begin_shutdown().await;
         // Alerts have kept arriving while the API drained its connections.
         self.arrivals.confirm();
+        self.handle.0.admin.mesh.save_at_shutdown().await;
 
         let audit = &self.runtime.shared.audit;
         audit.summarise();

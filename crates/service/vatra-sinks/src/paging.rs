@@ -45,6 +45,8 @@ pub struct DeskState {
     pub people: Vec<OnShift>,
     /// Whether the sink may receive their names.
     pub may_name_people: bool,
+    /// Whether this member is an observer. Its pages do not escalate, because nobody can close their items.
+    pub is_observer: bool,
 }
 
 /// The state of a pager that survives a restart or a failover. It has no content of any alert.
@@ -188,6 +190,7 @@ impl Pager {
         let wants_all = config.attention.as_ref().is_some_and(|policy| policy.all);
         for item in &mut desk.items {
             self.schedule.continue_after_cancellation(item);
+            item.escalates &= !desk.is_observer;
         }
         desk.items.retain(|item| {
             item.urgent

@@ -22,6 +22,7 @@ use vatra_api_types::limits::SEEN_ITEMS_MAX;
 use vatra_api_types::{
     Attention, AttentionAction, AttentionItem, IfMatch, SeenItem, ServiceError, WriteResult,
 };
+use vatra_protocol::charter::MemberRole;
 use vatra_protocol::{MemberCode, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
@@ -210,6 +211,7 @@ impl Desk {
                 let sendable = MemberRoster::new(own, contacts.filter(may_send));
                 let may_name_people = sendable.on_call(now).value.people == people;
                 Ok(DeskState {
+                    is_observer: desk.is_observer(&situation),
                     items: attention.items,
                     // A backlog that is too large to read at once can hide the item of an open page.
                     is_partial: !situation.is_known || (is_catching_up && attention.truncated),
@@ -219,6 +221,13 @@ impl Desk {
                 })
             })
             .await
+    }
+
+    /// Returns whether this member cannot write, so that nothing that its officers do would end an escalation.
+    fn is_observer(&self, situation: &Situation) -> bool {
+        let epoch = situation.frontiers.trust.charter().current();
+        let own = epoch.member(self.context.member);
+        own.is_some_and(|member| member.role == MemberRole::Observer)
     }
 
     /// Returns the items that follow from the node's health alone, whether or not they have been cleared.
@@ -288,6 +297,8 @@ impl Desk {
         };
 
         let mut index = self.current_index(records);
+        index.revision = index.revision.min(situation.frontiers.revision);
+
         let cleared = index.notes.cleared_topics(records);
         let Evaluated {
             mut attention,
@@ -311,6 +322,12 @@ impl Desk {
             .isolation(situation, &cleared, now)
             .filter(|item| records.shows(item.tlp));
         calls::combine(&mut attention.items, isolation, now);
+
+        if self.is_observer(situation) {
+            for item in &mut attention.items {
+                item.escalates = false;
+            }
+        }
 
         // Only new pages wait. Omitting the item of an open page would close that page.
         if let Some(open_pages) = sink.and_then(|sink| sink.open_pages.as_ref()) {

@@ -25,6 +25,8 @@ pub(super) struct DeskIndex {
     mark: JournalMark,
     /// The charter epoch and the deadlines that the index is valid for.
     inputs: Option<(u64, AttentionConfig)>,
+    /// The [revision](crate::mesh::MeshView::revision) of the oldest frontiers from which anything was derived.
+    pub(super) revision: u64,
     /// Whether the other members disputed the clock. Alerts that were settled by a wrong clock must be examined again.
     is_clock_disputed: bool,
     /// The alerts that may have attention items.
@@ -52,7 +54,10 @@ impl Desk {
         let is_clock_disputed = self.context.judged_clock().verdict().disputed_by.is_some();
 
         let mut index = self.index.lock();
-        let is_valid = index.inputs == inputs && index.is_clock_disputed == is_clock_disputed;
+        let revision = self.mesh.revision();
+        let is_valid = index.inputs == inputs
+            && index.revision == revision
+            && index.is_clock_disputed == is_clock_disputed;
         match records.changed_since(&mut index.mark) {
             Some(changed) if is_valid => {
                 for created in changed {
@@ -72,6 +77,7 @@ impl Desk {
                 *index = DeskIndex {
                     mark: index.mark.clone(),
                     inputs,
+                    revision,
                     is_clock_disputed,
                     ..DeskIndex::default()
                 };

@@ -2,26 +2,55 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::{MeshLink, MeshNode, MeshStatus, ServiceError};
+use vatra_config::layout::DESK_FILE;
+use vatra_config::state_file::StateFile;
 use vatra_projection::listing::ListRow;
 use vatra_projection::origins::Origins;
 use vatra_projection::views::{ListItem, RecordEntry};
 use vatra_protocol::{Audience, LogId, MemberCode, NodeKey, Position, Seq, SeqRange};
 use vatra_replica::{Cost, Replica, Trust};
 
-use super::MeshView;
+use super::memory::SavedState;
+use super::{Join, MeshView};
+
+/// Interval at which the reports of other nodes are saved. After a crash, the desk asks about what they have reported since.
+const SAVE_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval at which the node looks for a new epoch, which it saves at once.
+const EPOCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum time for which a shutdown waits for the last save.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The number of contiguous entries that a node has of each log.
-type Heights = BTreeMap<LogId, u64>;
+pub(crate) type Heights = BTreeMap<LogId, u64>;
 
 /// The entries that another node has reported.
-struct Holdings {
-    heights: Heights,
-    beyond_gaps: Vec<(LogId, SeqRange)>,
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Holdings {
+    pub(super) heights: Heights,
+    pub(super) beyond_gaps: Vec<(LogId, SeqRange)>,
 }
 
 impl Holdings {
+    /// Returns whether the node has reported nothing.
+    pub(super) fn is_empty(&self) -> bool {
+        self.heights.is_empty() && self.beyond_gaps.is_empty()
+    }
+
+    /// Returns whether this report certainly has every entry of `other`.
+    pub(super) fn includes(&self, other: &Holdings) -> bool {
+        let reaches = |log, height| self.heights.get(log).is_some_and(|own| *own >= height);
+
+        let mut heights = other.heights.iter();
+        let mut ranges = other.beyond_gaps.iter();
+        heights.all(|(log, height)| reaches(log, *height))
+            && ranges.all(|(log, range)| reaches(log, range.to))
+    }
+
     fn contains(&self, log: LogId, seq: Seq) -> bool {
         let is_contiguous = self.heights.get(&log).is_some_and(|height| *height > seq.0);
         let is_within =
@@ -76,6 +105,9 @@ pub(crate) struct MemberFrontiers {
     are_complete: bool,
     /// A position up to which `are_complete` applies.
     as_of: Position,
+    joins: BTreeMap<MemberCode, Join>,
+    /// See [`MeshView::revision`].
+    pub(crate) revision: u64,
     pub(crate) trust: Arc<Trust>,
     origins: Arc<Origins>,
 }
@@ -92,9 +124,70 @@ impl MeshView {
         self.by_member(KnownFrontiers::default(), Position(0))
     }
 
+    /// Returns a number that increases whenever conclusions from earlier [`MemberFrontiers`] may be wrong.
+    pub(crate) fn revision(&self) -> u64 {
+        self.memory.lock().revision
+    }
+
+    /// Saves the reports of other nodes regularly, and the joins of members at once. Never returns.
+    pub(crate) async fn keep_saved(self) {
+        let mut saved = self.memory.lock().state.clone();
+        let mut saved_epoch = self.memory.lock().epoch();
+        let mut due_at = Instant::now() + SAVE_INTERVAL;
+        let mut has_failed = false;
+
+        loop {
+            let epoch = Some(self.context.trust().charter().current().epoch);
+            if epoch != saved_epoch || Instant::now() >= due_at {
+                let result = self.save_if_changed(&mut saved).await;
+                if let Err(error) = &result
+                    && !has_failed
+                {
+                    tracing::warn!(%error, "failed to save what other members have reported; retrying");
+                }
+
+                has_failed = result.is_err();
+                saved_epoch = epoch;
+                due_at = Instant::now() + SAVE_INTERVAL;
+            }
+            sleep(EPOCH_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Saves the reports of other nodes once more. If that fails, the desk only asks for more calls after the next start.
+    pub(crate) async fn save_at_shutdown(&self) {
+        let mut nothing = SavedState::default();
+        let _ = timeout(SAVE_TIMEOUT, self.save_if_changed(&mut nothing)).await;
+    }
+
+    /// Writes the file unless it would have the content `saved`, which this updates.
+    async fn save_if_changed(&self, saved: &mut SavedState) -> anyhow::Result<()> {
+        let known = self.context.query_replica(KnownFrontiers::of).await?;
+        let trust = self.context.trust();
+        let state = {
+            let mut memory = self.memory.lock();
+            memory.follow(trust.charter(), |it| self.context.heights_at_epoch(it));
+            memory.remember(known.holdings);
+            memory.state.clone()
+        };
+        if state == *saved {
+            return Ok(());
+        }
+
+        let path = self.context.config().dir.join(DESK_FILE);
+        let bytes = serde_json::to_vec(&state)?;
+        tokio::task::spawn_blocking(move || SavedState::replace(&path, &bytes)).await??;
+        *saved = state;
+        Ok(())
+    }
+
     fn by_member(&self, mut known: KnownFrontiers, as_of: Position) -> MemberFrontiers {
+        // The charter is read under the lock, so that the revision belongs to its epoch.
+        let mut memory = self.memory.lock();
         let trust = self.context.trust();
         let own = self.context.member;
+        memory.follow(trust.charter(), |it| self.context.heights_at_epoch(it));
+        memory.complete(&mut known.holdings);
 
         let mut members = Vec::new();
         let mut are_complete = true;
@@ -117,6 +210,8 @@ impl MeshView {
             own,
             are_complete,
             as_of,
+            joins: memory.joins(),
+            revision: memory.revision,
             trust,
             origins: self.context.origins().clone(),
         }
@@ -193,6 +288,24 @@ impl MemberFrontiers {
         audience: Option<&'a Audience>,
     ) -> impl Iterator<Item = MemberCode> + 'a {
         self.readers(audience).filter(|member| *member != self.own)
+    }
+
+    /// Returns what precedes `member`, if this node has seen it join.
+    pub(crate) fn join_of(&self, member: MemberCode) -> Option<&Join> {
+        self.joins.get(&member)
+    }
+
+    /// Returns whether the current version of `alert` is known to be from before the admission of `member`.
+    pub(crate) fn predates(&self, alert: &ListItem, member: MemberCode) -> bool {
+        let Some(join) = self.join_of(member) else {
+            return false;
+        };
+
+        let is_earlier = |entry: &RecordEntry| {
+            let height = join.before_admission.get(&entry.log);
+            height.is_some_and(|it| *it > entry.seq.0)
+        };
+        !alert.record_entries.is_empty() && alert.record_entries.iter().all(is_earlier)
     }
 
     /// Returns whether a node of `member` has reported that it has `entry`.

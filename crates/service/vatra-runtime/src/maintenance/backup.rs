@@ -234,6 +234,15 @@ fn without_copy_path(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
     }
 }
 
+/// Deletes what the desk in `dir` has learned about other members. It describes the store that a restore replaces.
+fn forget_desk_state(dir: &Path) -> anyhow::Result<()> {
+    let path = dir.join(vatra_config::layout::DESK_FILE);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        result => result.with_context(|| display_path(&path)),
+    }
+}
+
 /// Adds the entries in a copy of a stopped node's directory or store, such as a file system snapshot, to its store.
 ///
 /// # Errors
@@ -283,6 +292,7 @@ pub fn restore_copy(
     })?;
     removed?;
 
+    forget_desk_state(&config.dir)?;
     let rebuilt = built.install(now)?;
     drop(lock);
 

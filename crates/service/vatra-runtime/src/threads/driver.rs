@@ -19,7 +19,7 @@ use vatra_projection::rows::StateRow;
 use vatra_projection::suppression::Suppressions;
 use vatra_projection::views::Views;
 use vatra_protocol::pack::Packer;
-use vatra_protocol::{CheckedEntry, NodeKey, Position, WallMs};
+use vatra_protocol::{CheckedEntry, LogId, NodeKey, Position, WallMs};
 use vatra_replica::{AnnouncedFrontier, CheckedLog, Cost, Input, Now};
 use vatra_site::{RowChange, Site};
 use vatra_store::Commit;
@@ -133,6 +133,8 @@ pub struct DriverHandle {
     pub links: Arc<Links>,
     /// The current charter and the known certificates.
     pub trust: SharedTrust,
+    /// The heights of this node's logs when it started, and when it adopted each later epoch, by the number of that epoch.
+    pub heights_at_epochs: RwLock<BTreeMap<u64, BTreeMap<LogId, u64>>>,
     /// The links that an operator has cut.
     pub drills: Arc<Drills>,
     /// Signalled when the current charter changes.

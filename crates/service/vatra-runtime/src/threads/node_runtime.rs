@@ -235,6 +235,7 @@ impl NodeRuntime {
             links,
             drills: Arc::new(Drills::new(mesh.clone(), trust.clone())),
             trust,
+            heights_at_epochs: RwLock::default(),
             charter_changed: Notify::new(),
             isolation_ended: Notify::new(),
             listing: Arc::new(RwLock::new(Listing::load_with(core.views(), bounds)?)),

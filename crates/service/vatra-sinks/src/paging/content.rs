@@ -321,6 +321,7 @@ mod tests {
             is_catching_up: false,
             people: names.iter().map(on_shift).collect(),
             may_name_people: true,
+            is_observer: false,
         };
         let notice = Notice {
             page: "page".to_owned(),

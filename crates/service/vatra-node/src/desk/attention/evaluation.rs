@@ -18,7 +18,7 @@ use vatra_stream::Filter;
 use super::budgets::{BudgetItems, Unreadable};
 use super::clock::missed_validity;
 use super::history::History;
-use super::rules::{Delivery, Rules};
+use super::rules::{Delivery, Reader, Rules};
 use super::{Selection, Situation, cause_of};
 use crate::desk::index::{DeskIndex, Next};
 use crate::desk::notes::ClearedTopics;
@@ -281,9 +281,19 @@ impl Evaluation<'_> {
         };
 
         let frontiers = &self.situation.frontiers;
-        let readers = Vec::from_iter(frontiers.other_readers(alert.audience.as_ref()));
+        let readers = frontiers.other_readers(alert.audience.as_ref());
+        let readers = Vec::from_iter(readers.map(|member| Reader {
+            member,
+            join: frontiers.join_of(member),
+        }));
         let mut responders = readers.clone();
-        responders.retain(|member| frontiers.trust.charter().current().is_full_member(*member));
+        responders.retain(|it| {
+            frontiers
+                .trust
+                .charter()
+                .current()
+                .is_full_member(it.member)
+        });
 
         let mut items = rules.changes();
         if let Some(removal) = cleared.get(&removal_topic(row)) {
@@ -406,6 +416,9 @@ impl Evaluation<'_> {
                     Some(entries) => !entries
                         .iter()
                         .all(|entry| frontiers.has_entry(delivery.to, entry)),
+                    None if delivery.is_to_newcomer && frontiers.predates(&alert, delivery.to) => {
+                        false
+                    }
                     None => lacking.contains(&delivery.to),
                 });
         }

@@ -10,6 +10,7 @@ use vatra_schema::enums::{Severity, Tlp, Urgency};
 use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS};
 use vatra_schema::{Change, SectionId, urgent};
 
+use crate::mesh::Heights;
 use crate::read::VisibleRecords;
 
 /// The fields that are read in addition to the material ones.
@@ -45,6 +46,13 @@ pub(super) struct Write {
     key: Option<KeyId>,
     /// The stamp of the change, if that is a request.
     stamp: Option<Tlp>,
+}
+
+impl Write {
+    /// Returns whether a node with the `heights` has this write.
+    pub(super) fn is_within(&self, heights: &Heights) -> bool {
+        heights.get(&self.log).is_some_and(|it| *it > self.seq.0)
+    }
 }
 
 /// The writes to one alert.

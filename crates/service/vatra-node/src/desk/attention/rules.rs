@@ -17,6 +17,7 @@ use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS, ResponseVie
 
 use super::diff::{opening, truncated, word_diff};
 use super::history::{History, Write};
+use crate::mesh::Join;
 
 /// Maximum number of one member's open questions that are listed per alert. Earlier ones appear as these are cleared.
 const QUESTIONS_MAX: usize = 5;
@@ -31,6 +32,14 @@ pub(super) struct Rules<'a> {
     pub(super) received_at: WallMs,
     /// Most alerts are evaluated without their history.
     pub(super) history: LazyCell<History, &'a dyn Fn() -> History>,
+}
+
+/// Another member that can read an alert.
+#[derive(Clone, Copy)]
+pub(super) struct Reader<'a> {
+    pub(super) member: MemberCode,
+    /// What precedes it, if this node has seen it join.
+    pub(super) join: Option<&'a Join>,
 }
 
 impl Rules<'_> {
@@ -472,7 +481,7 @@ impl Rules<'_> {
     /// Returns an item for each of `readers` that has not acknowledged our alert. It applies from its time `at`.
     pub(super) fn deadlines(
         &self,
-        readers: &[MemberCode],
+        readers: &[Reader<'_>],
         config: AttentionConfig,
     ) -> Vec<AttentionItem> {
         let alert = self.alert;
@@ -485,7 +494,8 @@ impl Rules<'_> {
             return Vec::new();
         };
 
-        let item = |&member: &MemberCode| {
+        let item = |reader: &Reader<'_>| {
+            let member = reader.member;
             if alert
                 .responses
                 .get(&member)
@@ -500,11 +510,14 @@ impl Rules<'_> {
                 return None;
             }
 
-            let change = self
-                .history
-                .material_changes()
-                .pop()
-                .filter(|write| write.order > 0);
+            let last_change = self.history.material_changes().pop();
+            if let (Some(join), Some(write)) = (self.excusing_join(reader), last_change)
+                && write.is_within(&join.before_full_membership)
+            {
+                return None;
+            }
+
+            let change = last_change.filter(|write| write.order > 0);
             if change.is_some_and(|write| write.member == member) {
                 return None;
             }
@@ -525,16 +538,17 @@ impl Rules<'_> {
 
     /// Returns what those of `readers` must be called about if it does not reach them: the current version of our
     /// alert, and our latest request to each.
-    pub(super) fn deliveries(&self, readers: &[MemberCode]) -> Vec<Delivery> {
+    pub(super) fn deliveries(&self, readers: &[Reader<'_>]) -> Vec<Delivery> {
         let alert = self.alert;
         let mut deliveries = Vec::new();
-        for &to in readers {
-            let has_acknowledged = alert
-                .responses
-                .get(&to)
-                .is_some_and(|it| it.acknowledged.is_some());
+        for reader in readers {
+            let to = reader.member;
+            let before_admission = self.excusing_join(reader).map(|it| &it.before_admission);
+            let is_too_early =
+                |write: &Write| before_admission.is_some_and(|it| write.is_within(it));
+
             let must_know = alert.writers.contains(&self.own)
-                && (has_acknowledged
+                && (self.is_acknowledged_by(to)
                     || alert.attention_level() > AttentionLevel::None
                     || self.has_urgent_orders());
             if must_know
@@ -548,10 +562,12 @@ impl Rules<'_> {
                     to,
                     item,
                     request: None,
+                    is_to_newcomer: before_admission.is_some(),
                 });
             }
 
             if let Some(write) = self.last_request_to(to)
+                && !is_too_early(write)
                 && !self.has_ended_since(Some(write))
                 && let Some(item) = self.open_item(
                     AttentionKind::Undelivered,
@@ -567,11 +583,27 @@ impl Rules<'_> {
                         ..item
                     },
                     request: Some(self.history.entries_up_to(write)),
+                    is_to_newcomer: before_admission.is_some(),
                 });
             }
         }
 
         deliveries
+    }
+
+    /// Returns the join of `reader`, unless it is awaited for the changes from before that too.
+    fn excusing_join<'j>(&self, reader: &Reader<'j>) -> Option<&'j Join> {
+        let alert = self.alert;
+        let is_emergency = alert.severity == Severity::Extreme && !alert.status.is_terminal();
+
+        // A readmitted member may still be acting on a version from before its removal.
+        let is_awaited = is_emergency || self.is_acknowledged_by(reader.member);
+        reader.join.filter(|_| !is_awaited)
+    }
+
+    fn is_acknowledged_by(&self, member: MemberCode) -> bool {
+        let response = self.alert.responses.get(&member);
+        response.is_some_and(|it| it.acknowledged.is_some())
     }
 
     fn last_request_to(&self, member: MemberCode) -> Option<&Write> {
@@ -728,4 +760,6 @@ pub(super) struct Delivery {
     pub(super) item: AttentionItem,
     /// The entries that our request needs, or `None` for the current version of the alert.
     pub(super) request: Option<Vec<RecordEntry>>,
+    /// Whether a version from before the admission of `to` need not reach it.
+    pub(super) is_to_newcomer: bool,
 }

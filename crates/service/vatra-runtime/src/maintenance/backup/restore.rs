@@ -199,6 +199,7 @@ pub fn restore_archive(
         record_backup(dir, &manifest)?;
     }
 
+    super::forget_desk_state(dir)?;
     let rebuilt = built.install(now)?;
     let omitted_tokens = omitted_tokens(dir, &file, &archived)?;
     Ok(Restoration {

@@ -15,6 +15,8 @@ use crate::threads::address_book::AddressBook;
 use crate::threads::peer_policy::{Bans, PeerPolicy};
 use crate::threads::site::host::are_siblings;
 
+/// Maximum number of epochs for which the heights at their adoption stay in memory.
+const EPOCHS_WITH_HEIGHTS_MAX: usize = 16;
 /// Time after startup during which a node in a large mesh relies on its neighbours to reach the other nodes, rather
 /// than dialling them.
 const STARTUP_PERIOD: Duration = Duration::from_secs(15);
@@ -124,6 +126,9 @@ impl Driver {
     /// peers.
     pub(super) fn trust_changed(&mut self) {
         let trust = Arc::new(self.core.replica().trust().clone());
+
+        // This comes first, so that whoever sees a new member can tell which entries precede it.
+        self.record_heights_at(trust.charter().current().epoch);
         *self.shared.trust.write() = trust.clone();
         self.shared.drills.refresh();
 
@@ -134,6 +139,19 @@ impl Driver {
                 .admission(&trust, self.mesh.node(), banned),
         );
         self.choose_peers(&trust);
+    }
+
+    fn record_heights_at(&self, epoch: u64) {
+        let mut by_epoch = self.shared.heights_at_epochs.write();
+        by_epoch.entry(epoch).or_insert_with(|| {
+            let frontier = self.core.replica().frontier();
+            let heads = frontier.0.iter();
+            heads.map(|(log, head)| (*log, head.height)).collect()
+        });
+
+        if by_epoch.len() > EPOCHS_WITH_HEIGHTS_MAX {
+            by_epoch.pop_first();
+        }
     }
 
     /// Updates the set of peers that the transport dials.
