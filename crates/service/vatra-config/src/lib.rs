@@ -66,7 +66,7 @@ pub use self::layout::{
 };
 pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
 pub use self::oidc::{GroupRule, OidcConfig};
-pub use self::tls::{Tls, TlsFiles};
+pub use self::tls::{Tls, TlsFiles, certificate_validity};
 pub use self::tokens::{
     TokenSource, TokensFile, check_token_name, default_may_address, parse_may_address,
     parse_token_hash,

@@ -271,6 +271,13 @@ fn certificates(
     }
 }
 
+/// Returns the start and the end of the validity of the first certificate in `pem`, or `None` if it has no valid one.
+#[must_use]
+pub fn certificate_validity(pem: &str) -> Option<(WallMs, WallMs)> {
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    validity(&certificate).ok()
+}
+
 fn validity(certificate: &CertificateDer<'_>) -> Result<(WallMs, WallMs), String> {
     let parsed =
         CertificateInner::<Raw>::from_der(certificate).map_err(|error| error.to_string())?;

@@ -43,7 +43,8 @@ pub(crate) use self::clocks::SuspectClock;
 pub use self::configuration::exposed_root_keys;
 pub(crate) use self::configuration::review;
 pub(crate) use self::facts::{
-    ApiCertificate, Facts, NodePaths, SharedKey, StoreFacts, TrafficCounters, old_copies,
+    ApiCertificate, CertificateUser, Facts, NodePaths, SharedKey, StoreFacts, TlsCertificate,
+    TrafficCounters, old_copies,
 };
 pub(crate) use self::limits::LimitUsage;
 pub(crate) use self::network::{ISOLATED_AFTER_MS, NetworkFacts};

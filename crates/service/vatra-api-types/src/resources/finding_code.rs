@@ -49,6 +49,7 @@ finding_codes! {
     Behind = "behind",
     BlocklistBudget = "blocklist-budget",
     CertificateEarly = "certificate-early",
+    CertificateExpires = "certificate-expires",
     CertificateSuperseded = "certificate-superseded",
     CharterFileOld = "charter-file-old",
     CharterSplit = "charter-split",

@@ -22,7 +22,8 @@ use super::Admin;
 use crate::desk::own_contacts;
 use crate::health::deletions::{DeletionFacts, open_deletions};
 use crate::health::{
-    self, ApiCertificate, Facts, SealingFacts, SharedKey, StoreFacts, TrafficCounters,
+    self, ApiCertificate, Facts, SealingFacts, SharedKey, StoreFacts, TlsCertificate,
+    TrafficCounters,
 };
 use crate::mesh::wall_ms;
 use crate::read::{BudgetReport, StoredLogs};
@@ -165,6 +166,9 @@ impl Admin {
             revoked: health::ListedToken::revoked(&config.api),
         };
 
+        let mut tls_certificates = self.subscriptions.client_certificates();
+        tls_certificates.extend(TlsCertificate::of_mesh(&config));
+
         Facts {
             at: wall(),
             node: replica.node,
@@ -190,6 +194,7 @@ impl Admin {
             network,
             shared_keys: self.shared_keys(),
             api_certificate: ApiCertificate::of(&config),
+            tls_certificates,
             certificates: configured_certificates(&config, &trust),
             received_certificates: trust.nodes().cloned().collect(),
             not_admitted: NotAdmitted::check(trust.charter(), &config.certificate).err(),

@@ -7,7 +7,8 @@ use vatra_site::Subscription;
 
 use super::Subscriptions;
 use super::connectors::{USE_READING_NODE, Update, not_found_error, successor};
-use crate::sink_trust::{SinkSummary, source_name};
+use crate::health::{CertificateUser, TlsCertificate};
+use crate::sink_trust::{Connector, SinkSummary, source_name};
 
 impl Subscriptions {
     /// Makes `caller` the creator of the sinks and sources of the token `token`, whose hash is `sha256`, except those that
@@ -67,6 +68,29 @@ impl Subscriptions {
         }
 
         Ok(kept)
+    }
+
+    /// Returns the client certificates of the sinks and sources that this node can decrypt.
+    pub(crate) fn client_certificates(&self) -> Vec<TlsCertificate> {
+        let site = self.context.site();
+        let mut certificates = Vec::new();
+        for (key, known) in site.read(|state| state.subscriptions.clone()) {
+            let inspection = self.connectors.inspect(&key, &known);
+            let Some(opened) = &inspection.opened else {
+                continue;
+            };
+
+            let name = source_name(&key).unwrap_or(&key).to_owned();
+            let (user, pem) = match opened.connector() {
+                Connector::Sink(sink) => (CertificateUser::Sink(name), &sink.certificate),
+                Connector::Source(source) => (CertificateUser::Source(name), &source.certificate),
+            };
+            if let Some(validity) = pem.as_deref().and_then(vatra_config::certificate_validity) {
+                certificates.push(TlsCertificate { user, validity });
+            }
+        }
+
+        certificates
     }
 
     /// Returns the sinks and sources that the token with the hash `sha256` has created at any node, with their keys.

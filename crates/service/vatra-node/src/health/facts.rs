@@ -59,6 +59,8 @@ pub(crate) struct Facts {
     pub shared_keys: Vec<SharedKey>,
     /// The API's TLS certificate, if TLS is enabled.
     pub api_certificate: Option<ApiCertificate>,
+    /// The other TLS certificates that the node presents. Those of sinks and sources are omitted for a stopped node.
+    pub tls_certificates: Vec<TlsCertificate>,
     /// The configured certificates: this node's first, then those of its peers.
     pub certificates: Vec<NodeCertificate>,
     /// Certificates received from other nodes, which may be newer than the configured ones.
@@ -194,6 +196,33 @@ impl ApiCertificate {
             file: tls.files().certificate.clone(),
             validity: tls.validity(),
             error: tls.error(),
+        })
+    }
+}
+
+/// A TLS certificate that the node presents to another system.
+#[derive(Clone, Debug)]
+pub(crate) struct TlsCertificate {
+    pub user: CertificateUser,
+    /// Start and end of the validity period.
+    pub validity: (WallMs, WallMs),
+}
+
+/// What presents a [`TlsCertificate`].
+#[derive(Clone, Debug)]
+pub(crate) enum CertificateUser {
+    /// The listener of `[mesh.tls]`.
+    Mesh,
+    Sink(String),
+    Source(String),
+}
+
+impl TlsCertificate {
+    pub(crate) fn of_mesh(config: &NodeConfig) -> Option<TlsCertificate> {
+        let tls = config.mesh.fallback.as_ref()?.tls.as_ref()?;
+        Some(TlsCertificate {
+            user: CertificateUser::Mesh,
+            validity: tls.certificate.validity()?,
         })
     }
 }

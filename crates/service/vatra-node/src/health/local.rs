@@ -8,7 +8,8 @@ use vatra_protocol::charter::AdmitError;
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 
 use super::{
-    Code, Facts, FindingExt, Findings, IncarnationInfo, STARTUP_GRACE_MS, SharedKey, finding,
+    CertificateUser, Code, Facts, FindingExt, Findings, IncarnationInfo, STARTUP_GRACE_MS,
+    SharedKey, TlsCertificate, finding,
 };
 
 /// Free space below which the disk counts as nearly full.
@@ -19,7 +20,7 @@ const FREE_BYTES_CRITICAL: u64 = 64 << 20;
 const QUEUE_LENGTH_HIGH: u64 = 10_000;
 /// Age below which an incarnation counts as recent, in milliseconds.
 const RECENT_INCARNATION_MS: u64 = 24 * 3_600_000;
-/// Remaining validity at which the API certificate should be renewed, in milliseconds.
+/// Remaining validity at which a TLS certificate should be renewed, in milliseconds.
 const CERTIFICATE_RENEWAL_MS: u64 = 14 * 24 * 3_600_000;
 /// Number of incarnations within [`RECENT_INCARNATION_MS`] that indicates a recurring problem.
 const RECENT_INCARNATIONS_MAX: usize = 4;
@@ -34,6 +35,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_traffic(facts, findings);
     check_configuration(facts, findings);
     check_api_certificate(facts, findings);
+    for certificate in &facts.tls_certificates {
+        check_tls_certificate(certificate, facts.at, findings);
+    }
 }
 
 /// Reports a node that the current charter does not admit. A node that was disconnected before receiving the newer
@@ -393,15 +397,12 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
         findings.add(finding(severity, Code::ApiCertificate, message, remedy));
     }
 
-    let Some((begins, expires)) = certificate.validity else {
+    let Some(remaining_ms) = certificate
+        .validity
+        .and_then(|it| time_to_renew(it, facts.at))
+    else {
         return;
     };
-    let remaining_ms = expires.0.saturating_sub(facts.at.0);
-
-    // For short-lived certificates, warn only in the last quarter of the validity period.
-    if remaining_ms > CERTIFICATE_RENEWAL_MS.min(expires.0.saturating_sub(begins.0) / 4) {
-        return;
-    }
 
     let (severity, message) = if remaining_ms == 0 {
         (
@@ -427,6 +428,45 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
         message,
         remedy,
     ));
+}
+
+/// Reports an expiring certificate of the mesh, a sink or a source. What then fails has its own finding.
+fn check_tls_certificate(certificate: &TlsCertificate, now: WallMs, findings: &mut Findings) {
+    let Some(remaining_ms) = time_to_renew(certificate.validity, now) else {
+        return;
+    };
+
+    let (user, remedy) = match &certificate.user {
+        CertificateUser::Mesh => (
+            "[mesh.tls]".to_owned(),
+            "renew the certificate and replace the file; the node reloads it automatically",
+        ),
+        CertificateUser::Sink(name) => (
+            format!("sink {name}"),
+            "repeat its `vatra sink add` with the renewed --client-cert and with --replace",
+        ),
+        CertificateUser::Source(name) => (
+            format!("source {name}"),
+            "repeat its `vatra source add` with the renewed --client-cert and with --replace",
+        ),
+    };
+    let state = match remaining_ms {
+        0 => "has expired".to_owned(),
+        _ => format!("expires in {}", format_minutes(remaining_ms / 60_000)),
+    };
+
+    let message = format!("the TLS certificate of {user} {state}");
+    findings.add(finding(Warning, Code::CertificateExpires, message, remedy).about(user));
+}
+
+/// Returns the rest of the `validity` of a certificate in milliseconds, if it should be renewed at `now`.
+fn time_to_renew(validity: (WallMs, WallMs), now: WallMs) -> Option<u64> {
+    let (begins, expires) = validity;
+    let remaining_ms = expires.0.saturating_sub(now.0);
+
+    // For short-lived certificates, warn only in the last quarter of the validity period.
+    let notice_ms = CERTIFICATE_RENEWAL_MS.min(expires.0.saturating_sub(begins.0) / 4);
+    (remaining_ms <= notice_ms).then_some(remaining_ms)
 }
 
 fn check_configuration(facts: &Facts, findings: &mut Findings) {

@@ -12,8 +12,8 @@ use vatra_runtime::maintenance::{self, StoppedStore};
 use vatra_store::{OpenError, StoreLock};
 
 use super::{
-    ApiCertificate, Code, Facts, NodePaths, SealingFacts, StoreFacts, TrafficCounters, diagnose,
-    finding, old_copies,
+    ApiCertificate, Code, Facts, NodePaths, SealingFacts, StoreFacts, TlsCertificate,
+    TrafficCounters, diagnose, finding, old_copies,
 };
 
 /// Time within which a stopping node releases its store after closing its API.
@@ -181,6 +181,7 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         has_no_peers: config.has_no_peers(),
         shared_keys: Vec::new(),
         api_certificate: ApiCertificate::of(&config),
+        tls_certificates: Vec::from_iter(TlsCertificate::of_mesh(&config)),
         certificates: [own].into_iter().chain(peers).collect(),
         received_certificates: stored.certificates,
         not_admitted: stored.not_admitted,

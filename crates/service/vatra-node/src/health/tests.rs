@@ -126,6 +126,7 @@ fn healthy() -> Facts {
         unapplied: Ok(Vec::new()),
         shared_keys: Vec::new(),
         api_certificate: None,
+        tls_certificates: Vec::new(),
         suspect_clock: None,
         hlc_time: ago(5),
         contacts: Vec::new(),
@@ -190,6 +191,31 @@ fn api_certificate_expiry_is_reported_in_advance() {
         |facts| facts.api_certificate = Some(lost.clone()),
         &[(Critical, Code::ApiCertificate)],
     );
+}
+
+#[test]
+fn every_other_certificate_is_reported_in_advance() {
+    let day = 24 * 3_600_000;
+    let users = [
+        CertificateUser::Mesh,
+        CertificateUser::Sink("pager".to_owned()),
+        CertificateUser::Source("feed".to_owned()),
+    ];
+
+    for user in users {
+        let with_days_left = |days: u64| {
+            let validity = (WallMs(NOW.0 - 300 * day), WallMs(NOW.0 + days * day));
+            let user = user.clone();
+            move |facts: &mut Facts| {
+                let user = user.clone();
+                facts.tls_certificates = vec![TlsCertificate { user, validity }];
+            }
+        };
+
+        check(with_days_left(15), &[]);
+        check(with_days_left(13), &[(Warning, Code::CertificateExpires)]);
+        check(with_days_left(0), &[(Warning, Code::CertificateExpires)]);
+    }
 }
 
 fn fork(key: NodeKey, settled: bool) -> ForkStatus {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use vatra_api_types::IssueSeverity::{Note, Warning};
-use vatra_config::{ApiConfig, TokenConfig};
+use vatra_config::{ApiConfig, TokenConfig, TokenRole};
 use vatra_protocol::WallMs;
 use vatra_site::Unconfirmed;
 
@@ -131,8 +131,19 @@ fn check_expiry(facts: &Facts, findings: &mut Findings) {
 
         let verb = if now < expires { "expires" } else { "expired" };
         let message = format!("token {:?} {verb} at {expires}", token.name);
-        let remedy = "give its client a new token from `vatra token add`, and remove this one";
+        let remedy = renewal_advice(token);
         findings.add(finding(severity, Code::TokenExpiry, message, remedy).about(&token.name));
+    }
+}
+
+/// Returns how `token` is renewed without stopping what depends on it.
+fn renewal_advice(token: &TokenConfig) -> &'static str {
+    if token.role == TokenRole::Admin {
+        "add another admin token, and use it to run `vatra token remove --keep` on this one; without --keep, the sinks and \
+         sources that this one has created pause"
+    } else {
+        "remove it, add a token under the same name, and give that to its client; under another name, the client loses its \
+         subscriptions"
     }
 }
 
