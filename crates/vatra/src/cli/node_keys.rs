@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
+use vatra_api_types::SinkCreator;
+use vatra_api_types::routes::{ListSources, ListSubscriptions};
 use vatra_config::{NodeConfig, PeerDiscovery};
 use vatra_founding::signing_request::{
     DraftRevocation, NodeToCertify, SigningRequest, kept_entries,
@@ -18,6 +20,7 @@ use vatra_protocol::charter::{Charter, OwnRevocation, Revocation};
 use vatra_runtime::maintenance;
 use vatra_runtime::maintenance::replace_key;
 
+use super::api::Api;
 use super::charter::{CharterHolder, IF_OUTDATED, RevocationPlan, RevokedNode, plan_revocation};
 use super::exit::Exit;
 use super::input;
@@ -214,7 +217,9 @@ pub(super) fn revoke(
         );
     }
 
-    let (voided, warnings) = plan.impact(&target.connect()?)?;
+    let api = target.connect()?;
+    let (voided, mut warnings) = plan.impact(&api)?;
+    warnings.extend(pause_warnings(&plan, &api));
     let mut summary = json!({
         "key": key,
         "node": plan.revocation.name,
@@ -275,6 +280,45 @@ pub(super) fn revoke(
     }
 
     Ok(exit)
+}
+
+/// Returns a warning for each sink and source that the revocation pauses, as far as the queried node knows them.
+///
+/// A failure to list them is only a warning too, because the revocation of a stolen key must not wait.
+fn pause_warnings(plan: &RevocationPlan, api: &Api) -> Vec<String> {
+    let Some(revoked) = plan.certificates.first().map(|it| it.certificate()) else {
+        return Vec::new();
+    };
+
+    let mut warnings = Vec::new();
+    let mut add = |kind: &str, name: &str, creator: &SinkCreator| {
+        if creator.node == revoked.node {
+            warnings.push(print::sanitize(&format!(
+                "{kind} {name} will pause, because it was added on {}; unless that node was stolen, first add it again on a \
+                 remaining node with `vatra {kind} add --replace`",
+                creator.node
+            )));
+        }
+    };
+
+    let subscriptions = api.call(ListSubscriptions {});
+    for subscription in subscriptions.iter().flat_map(|list| &list.items) {
+        // An audit sink is never paused.
+        if let Some(sink) = subscription.sink.as_ref().filter(|it| !it.audit) {
+            add("sink", &subscription.name, &sink.created_by);
+        }
+    }
+    let sources = api.call(ListSources {});
+    for source in sources.iter().flat_map(|list| &list.items) {
+        add("source", &source.name, &source.created_by);
+    }
+
+    if let Some(error) = subscriptions.err().or(sources.err()) {
+        warnings.push(format!(
+            "the sinks and sources that were added on that node will pause, but could not be listed: {error}"
+        ));
+    }
+    warnings
 }
 
 /// Fails if the queried node may be missing entries of the node being revoked, because the revocation would retract
