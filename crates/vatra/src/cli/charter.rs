@@ -254,7 +254,11 @@ fn new(args: &NewArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
         }
     };
     for path in &args.members {
-        draft.add(&PublicMember::read(path)?, MemberRole::Member)?;
+        // A request from a listed member changes its name, address or keys, but not its role.
+        let member = PublicMember::read(path)?;
+        let listed = draft.members().iter().find(|it| it.code == member.code);
+        let role = listed.map_or(MemberRole::Member, |it| it.role);
+        draft.add(&member, role)?;
     }
 
     record_heads(&mut draft, target);
