@@ -24,6 +24,7 @@ use vatra_schema::view::ContactView;
 
 use self::fields::ContactFields;
 use super::alert::short_minutes;
+use super::api::Api;
 use super::api::join_pages;
 use super::audience::To;
 use super::exit::{Exit, usage};
@@ -195,37 +196,70 @@ fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     }
 
     let mut results = Vec::new();
+    let mut warnings = found.warnings;
     for body in drafts {
         let name = body.name.clone();
         let phones = Vec::from_iter(body.phones.iter().map(|phone| phone.number.clone()));
-        let (result, id) = if args.dry_run {
+        let (result, written) = if args.dry_run {
             ("not added", None)
         } else {
-            let written = api.call(CreateContact { key: None, body })?;
-            let result = if written.created {
-                "added"
-            } else if written.changed {
-                "updated"
-            } else {
-                "exists"
-            };
-            (result, Some(written.id))
+            import_card(&api, body)?
         };
+
+        match &written {
+            None if !args.dry_run => {
+                let warning = format!("{name} is skipped, because this contact was erased");
+                print::warning(&print::sanitize(&warning));
+                warnings.push(warning);
+            }
+            // This is no warning, because the same command must go on succeeding after a change of membership.
+            Some(written) if !written.without_key.is_empty() => {
+                let members = print::flat(&written.without_key);
+                print::note(&print::sanitize(&format!(
+                    "{name} cannot be read by {members}"
+                )));
+            }
+            _ => {}
+        }
+
+        let id = written.map(|it| it.id);
         results.push(json!({"result": result, "name": name, "phones": phones, "id": id}));
     }
 
     if out.is_json() {
-        out.json(&json!({"items": results, "warnings": found.warnings}))?;
+        out.json(&json!({"items": results, "warnings": warnings}))?;
     } else {
         let columns = ["result", "name", "phones"];
         let row = |result: &Value| columns.map(|name| print::flat(&result[name])).to_vec();
         out.table(&columns, results.iter().map(row).collect())?;
     }
-    Ok(if found.warnings.is_empty() {
+    Ok(if warnings.is_empty() {
         Exit::Success
     } else {
         Exit::Partial
     })
+}
+
+/// Writes the contact of a card, and returns a word for the outcome. There is no result if the contact was erased.
+fn import_card(
+    api: &Api,
+    body: ContactDraft,
+) -> anyhow::Result<(&'static str, Option<WriteResult>)> {
+    let written = match api.call(CreateContact { key: None, body }) {
+        Err(vatra_client::Error::Rejected(problem)) if problem.kind == "gone" => {
+            return Ok(("skipped", None));
+        }
+        result => result?,
+    };
+
+    let outcome = if written.created {
+        "added"
+    } else if written.changed {
+        "updated"
+    } else {
+        "exists"
+    };
+    Ok((outcome, Some(written)))
 }
 
 /// Applies the minimum TLP label and the audience in `args` to a draft from a vCard, and validates the result.
