@@ -74,6 +74,7 @@ mod reload;
 mod restarts;
 mod revocations;
 mod round_trips;
+mod routine;
 mod sealing;
 mod search;
 mod secrecy;
