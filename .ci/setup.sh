@@ -6,7 +6,7 @@
 # Every build needs the compiler's packages. The script continues if it cannot install those in the arguments.
 source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
-required=(gcc libc6-dev make pkg-config)
+required=(gcc libc6-dev make)
 optional=("$@")
 
 missing_required=()
@@ -19,7 +19,7 @@ is_installed() {
 
 find_missing() {
   if ! command -v dpkg-query >/dev/null; then
-    for tool in gcc make pkg-config; do
+    for tool in gcc make; do
       command -v "$tool" >/dev/null || missing_required+=("$tool")
     done
     return
