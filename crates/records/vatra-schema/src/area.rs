@@ -2,13 +2,16 @@
 //!
 //! Coordinates stay decimal text, so that all nodes derive identical views and an export repeats the source's digits.
 
-use std::collections::BTreeMap;
+mod countries;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::FieldError;
-use vatra_protocol::text::excerpt;
+use vatra_protocol::text::{excerpt, truncate};
 
+pub use self::countries::countries_of;
 use crate::alert_elements::{Element, Keyed};
 use crate::check::{self, CheckResult};
 use crate::fields::ELEMENTS_MAX;
@@ -20,6 +23,14 @@ pub const SHAPE_BYTES_MAX: usize = 48 * 1024;
 pub const POLYGONS_MAX: usize = 1000;
 /// Maximum radius of a circle in kilometres: half the circumference of the Earth.
 const RADIUS_KM_MAX: f64 = 20_040.0;
+/// Separator of the names of an area that consists of several.
+pub const NAME_SEPARATOR: &str = "; ";
+/// Maximum length of the names in a [`summary`], in characters.
+const SUMMARY_CHARS_MAX: usize = 150;
+/// Start of the scheme in which Environment Canada gives the state of a threat area: `issued`, `continued` or `ended`.
+const THREAT_STATE_SCHEME: &str = "layer:EC-MSC-SMC:DLC:";
+/// End of the scheme of its forecast zones.
+const ZONE_SCHEME: &str = ":CLC";
 
 /// Affected area: the union of its subdivisions, polygons and circles. Coordinates are WGS 84 decimal degrees.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -44,6 +55,59 @@ pub struct Area {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<Circle>", length(max = ELEMENTS_MAX))]
     pub circles: Vec<String>,
+}
+
+impl Area {
+    /// Returns the countries in which the area lies, or `None` if it can be anywhere. See [`countries_of`].
+    #[must_use]
+    pub fn countries(&self) -> Option<BTreeSet<&str>> {
+        countries_of(&self.codes, &self.geocodes)
+    }
+
+    /// Removes the codes that show a country, so that the area can be anywhere.
+    pub fn forget_countries(&mut self) {
+        self.codes.clear();
+        self.geocodes
+            .retain(|scheme, _| !countries::shows_country(scheme));
+    }
+
+    /// Returns whether this is only the outline of a storm, which Environment Canada draws across the zones of a warning.
+    #[must_use]
+    pub fn is_threat_area(&self) -> bool {
+        let schemes = || self.geocodes.keys();
+        schemes().any(|it| it.starts_with(THREAT_STATE_SCHEME))
+            && !schemes().any(|it| it.ends_with(ZONE_SCHEME))
+    }
+}
+
+/// Returns the first names of `areas` in about 150 characters, as in `Delta; Upland and 3 more`, or `None` if there are none.
+///
+/// `translations` has other names by their original ones.
+#[must_use]
+pub fn summary(areas: &[Area], translations: Option<&BTreeMap<String, String>>) -> Option<String> {
+    // The name of a threat area says nothing about its place.
+    let has_zones = areas.iter().any(|area| !area.is_threat_area());
+
+    let mut names = Vec::new();
+    for area in areas.iter().filter(|it| !has_zones || !it.is_threat_area()) {
+        let translated = translations.and_then(|it| it.get(&area.description));
+        names.extend(
+            translated
+                .unwrap_or(&area.description)
+                .split(NAME_SEPARATOR),
+        );
+    }
+
+    let (first, others) = names.split_first()?;
+    let mut text = truncate(first, SUMMARY_CHARS_MAX);
+    for (index, name) in others.iter().enumerate() {
+        let longer = format!("{text}{NAME_SEPARATOR}{name}");
+        if longer.chars().count() > SUMMARY_CHARS_MAX {
+            return Some(format!("{text} and {} more", others.len() - index));
+        }
+        text = longer;
+    }
+    Some(text)
 }
 
 impl Element for Area {
@@ -202,5 +266,32 @@ mod tests {
             !text.contains("areas") && !text.contains("source_status"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn summary_has_the_first_names_and_counts_the_others() {
+        let named = |description: &str| Area {
+            description: description.to_owned(),
+            ..Area::default()
+        };
+        let threat = Area {
+            geocodes: BTreeMap::from([(format!("{THREAT_STATE_SCHEME}1.1"), Vec::new())]),
+            ..named("new active threat area")
+        };
+        let long = "x".repeat(140);
+
+        let few = [named("Delta; Upland"), threat, named("Київ")];
+        let english = BTreeMap::from([("Київ".to_owned(), "Kyiv".to_owned())]);
+        assert_eq!(
+            summary(&few, Some(&english)).unwrap(),
+            "Delta; Upland; Kyiv"
+        );
+
+        let many = [named(&format!("{long}; Delta; Upland")), named("Coast")];
+        assert_eq!(
+            summary(&many, None).unwrap(),
+            format!("{long}; Delta and 2 more")
+        );
+        assert_eq!(summary(&[], None), None);
     }
 }

@@ -1,10 +1,12 @@
 //! Keywords: the exact values by which an index selects alerts where their summaries cannot.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use vatra_protocol::exercise::Exercise;
 use vatra_protocol::{Audience, MemberCode};
 
+use crate::area::Area;
 use crate::view::AlertView;
 
 /// A property of an alert. Its text form is the term that an index stores.
@@ -12,7 +14,7 @@ use crate::view::AlertView;
 pub enum Keyword {
     /// The alert has this external ID.
     ExternalId(String),
-    /// The alert names this country (ISO 3166-1 alpha-2), or one of its subdivisions.
+    /// The alert names this country (ISO 3166-1 alpha-2), or has an area in it.
     Place(String),
     /// The alert may concern countries that it does not name.
     Anywhere,
@@ -43,7 +45,7 @@ impl Keyword {
     /// Returns the keywords of `alert`. Some may occur twice.
     #[must_use]
     pub fn of_alert(alert: &AlertView) -> Vec<Keyword> {
-        let areas = Vec::from_iter(alert.areas.iter().map(|area| &area.codes[..]));
+        let areas = Vec::from_iter(alert.areas.iter().map(Area::countries));
         let mut keywords = Keyword::of_places(&alert.countries, &areas);
 
         keywords.extend(alert.external_id.clone().map(Keyword::ExternalId));
@@ -62,18 +64,15 @@ impl Keyword {
         keywords
     }
 
-    /// Returns the keywords for an alert's `countries`, and for the ISO 3166-2 codes of each of its `areas`.
+    /// Returns the keywords for an alert's `countries`, and for [those](Area::countries) of each of its `areas`.
     #[must_use]
-    pub fn of_places(countries: &[String], areas: &[&[String]]) -> Vec<Keyword> {
+    pub fn of_places(countries: &[String], areas: &[Option<BTreeSet<&str>>]) -> Vec<Keyword> {
         let mut keywords = Vec::from_iter(countries.iter().cloned().map(Keyword::Place));
-        for code in areas.iter().copied().flatten() {
-            if let Some(country) = code.get(..2) {
-                keywords.push(Keyword::Place(country.to_owned()));
-            }
+        for country in areas.iter().flatten().flatten() {
+            keywords.push(Keyword::Place((*country).to_owned()));
         }
 
-        // An area without a code can be anywhere.
-        let has_unknown_area = areas.is_empty() || areas.iter().any(|codes| codes.is_empty());
+        let has_unknown_area = areas.is_empty() || areas.contains(&None);
         if countries.is_empty() && has_unknown_area {
             keywords.push(Keyword::Anywhere);
         }

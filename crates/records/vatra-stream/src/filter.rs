@@ -14,6 +14,7 @@ use thiserror::Error;
 use vatra_protocol::exercise::Exercise;
 use vatra_protocol::text::excerpt;
 use vatra_protocol::{Class, MemberCode};
+use vatra_schema::area::countries_of;
 use vatra_schema::change::RecordKind;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 pub use vatra_schema::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
@@ -489,6 +490,8 @@ struct ViewFields<'a> {
 struct AreaFields {
     #[serde(default)]
     codes: Vec<String>,
+    #[serde(default)]
+    geocodes: BTreeMap<String, Vec<String>>,
 }
 
 /// The fields of a member's response that show whether its acknowledgement is current.
@@ -501,7 +504,8 @@ struct ResponseFields {
 
 impl ViewFields<'_> {
     fn places(&self) -> Vec<Keyword> {
-        let areas = Vec::from_iter(self.areas.iter().map(|area| &area.codes[..]));
+        let areas = self.areas.iter();
+        let areas = Vec::from_iter(areas.map(|area| countries_of(&area.codes, &area.geocodes)));
         Keyword::of_places(&self.countries, &areas)
     }
 

@@ -19,7 +19,7 @@ use crate::words::normalize;
 
 /// Name of the analyser. It is part of the schema, so raising its number rebuilds existing indexes. Raise it with every
 /// change to the terms of a document.
-pub(crate) const ANALYZER: &str = "vatra-4";
+pub(crate) const ANALYZER: &str = "vatra-5";
 
 pub(crate) const KEY_NAME: &str = "key";
 pub(crate) const VERSION_NAME: &str = "version";

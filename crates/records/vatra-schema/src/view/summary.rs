@@ -233,7 +233,7 @@ impl Summary {
                 (&alert.external_id, &alert.title, &alert.body),
                 (
                     &alert.countries,
-                    Vec::from_iter(alert.areas.iter().map(|area| &area.codes)),
+                    Vec::from_iter(alert.areas.iter().map(|area| area.countries())),
                 ),
                 (
                     &alert.instruction,

@@ -40,11 +40,17 @@ pub(super) fn read(
 
     // Vatra exports the affected countries as an area of this name.
     let countries = Vec::from_iter(collector.countries);
+    let area_count = collector.areas.len();
     collector.areas.retain(|name, area| {
         *name != countries.join(", ") || !area.polygons.is_empty() || !area.circles.is_empty()
     });
-    for country in &countries {
-        builder.add_country(country);
+
+    // An alert with countries concerns no others, so they would hide an area whose country is not among them.
+    let is_exported = collector.areas.len() < area_count;
+    if is_exported || collector.areas.values().all(has_iso_code) {
+        for country in &countries {
+            builder.add_country(country);
+        }
     }
 
     for name in blocks(&warning.infos).filter_map(|area| text(area, "areaDesc")) {
@@ -58,6 +64,13 @@ pub(super) fn read(
         "polygons, circles or codes were invalid; see the source.",
     );
     builder.areas = collector.areas.into_values().map(normalise).collect();
+}
+
+fn has_iso_code(area: &Area) -> bool {
+    let is_iso = |(scheme, values): (&String, &Vec<String>)| {
+        values.iter().any(|value| iso_code(scheme, value).is_some())
+    };
+    !area.codes.is_empty() || area.geocodes.iter().any(is_iso)
 }
 
 /// Sorts the parts of an area, so that a reissue that lists them in another order is not a material change.

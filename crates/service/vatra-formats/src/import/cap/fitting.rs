@@ -1,7 +1,7 @@
 //! Reduction of a warning's areas to the size of an alert. Detail goes first, and coverage only as a last resort.
 
 use vatra_schema::alert_elements::write_element;
-use vatra_schema::area::{Area, POLYGONS_MAX, SHAPE_BYTES_MAX};
+use vatra_schema::area::{Area, NAME_SEPARATOR, POLYGONS_MAX, SHAPE_BYTES_MAX};
 use vatra_schema::fields::{ELEMENTS_MAX, LINE_CHARS_MAX};
 
 use super::hull;
@@ -44,6 +44,13 @@ pub(in crate::import) fn fit_areas(
         ));
     }
 
+    // Neither step may hide a part of the warning from a filter for its country.
+    for (area, parts) in areas.iter_mut().zip(all.chunks(group_size)) {
+        if !covers_countries(area, parts) {
+            area.forget_countries();
+        }
+    }
+
     let available = bytes_max
         .saturating_sub(other_bytes(&mut areas))
         .min(SHAPE_BYTES_MAX);
@@ -74,10 +81,20 @@ pub(in crate::import) fn fit_areas(
     FittedAreas { areas, omissions }
 }
 
+/// Returns whether `area` can be anywhere, or has every country in which one of its `parts` can be.
+fn covers_countries(area: &Area, parts: &[Area]) -> bool {
+    let Some(countries) = area.countries() else {
+        return true;
+    };
+
+    let is_covered = |part: &Area| part.countries().is_some_and(|it| it.is_subset(&countries));
+    parts.iter().all(is_covered)
+}
+
 fn combine(areas: &[Area]) -> Area {
     let names = Vec::from_iter(areas.iter().map(|area| area.description.as_str()));
     let mut union = Area {
-        description: single_line(&names.join("; "), LINE_CHARS_MAX).text,
+        description: single_line(&names.join(NAME_SEPARATOR), LINE_CHARS_MAX).text,
         ..Area::default()
     };
 
@@ -134,4 +151,32 @@ fn other_bytes(areas: &mut [Area]) -> usize {
         area.polygons = polygons;
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fitting_loses_no_country_and_no_doubt() {
+        let area = |codes: Vec<String>| Area {
+            description: "Zone".to_owned(),
+            geocodes: [("EMMA_ID".to_owned(), codes)].into(),
+            ..Area::default()
+        };
+        let countries = |all: &[Area], count_max, bytes_max| {
+            let fitted = fit_areas(all, count_max, bytes_max).areas;
+            fitted[0].countries().map(|it| it.len())
+        };
+
+        let lithuania = area(vec!["LT001".to_owned()]);
+        let poland = area(vec!["PL001".to_owned()]);
+        assert_eq!(countries(&[lithuania.clone(), poland], 1, 1000), Some(2));
+        assert_eq!(countries(&[lithuania, Area::default()], 1, 1000), None);
+
+        let mut codes = Vec::from_iter((0..500).map(|number| format!("LT{number:03}")));
+        assert_eq!(countries(&[area(codes.clone())], 1, 1000), Some(1));
+        codes.push("PL001".to_owned());
+        assert_eq!(countries(&[area(codes)], 1, 1000), None);
+    }
 }
