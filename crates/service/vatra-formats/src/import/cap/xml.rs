@@ -21,6 +21,10 @@ const NAMES_MAX: usize = 64;
 const DECLARATION_BYTES_MAX: usize = 256;
 /// Maximum length of the parser's message in an error, in characters.
 const MESSAGE_CHARS_MAX: usize = 200;
+/// The HTML elements that separate words.
+const HTML_BLOCKS: [&str; 11] = [
+    "br", "div", "h1", "h2", "h3", "h4", "li", "p", "td", "th", "tr",
+];
 
 /// A place in a document. Lines and columns start at 1, and columns count characters.
 #[derive(Clone, Copy, Debug)]
@@ -210,14 +214,26 @@ pub(super) fn children<'a, 'i>(
         .filter(move |child| child.is_element() && child.tag_name().name() == name)
 }
 
-/// Returns the trimmed text directly inside an element, or `None` if it is blank.
+/// Returns the trimmed text of an element and its descendants, or `None` if it is blank.
+///
+/// CAP allows no markup in a text, but some senders use HTML. Its blocks become lines.
 pub(super) fn content(element: Node<'_, '_>) -> Option<String> {
-    let text = String::from_iter(
-        element
-            .children()
-            .filter(Node::is_text)
-            .filter_map(|part| part.text()),
-    );
+    let is_block = |node: Node<'_, '_>| {
+        let name = node.tag_name().name();
+        HTML_BLOCKS.iter().any(|it| it.eq_ignore_ascii_case(name))
+    };
+
+    let mut text = String::new();
+    for node in element.descendants().skip(1) {
+        let starts_line = is_block(node) || node.prev_sibling().is_some_and(is_block);
+        if starts_line && !text.ends_with('\n') {
+            text.push('\n');
+        }
+        if node.is_text() {
+            text.push_str(node.text().unwrap_or_default());
+        }
+    }
+
     match text.trim() {
         "" => None,
         trimmed => Some(trimmed.to_owned()),
