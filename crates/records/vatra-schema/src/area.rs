@@ -98,12 +98,16 @@ pub fn summary(areas: &[Area], translations: Option<&BTreeMap<String, String>>) 
         );
     }
 
+    // An import cuts a long list of names, so their number is not known.
+    let is_cut = names.iter().any(|name| name.ends_with('…'));
+
     let (first, others) = names.split_first()?;
     let mut text = truncate(first, SUMMARY_CHARS_MAX);
     for (index, name) in others.iter().enumerate() {
         let longer = format!("{text}{NAME_SEPARATOR}{name}");
         if longer.chars().count() > SUMMARY_CHARS_MAX {
-            return Some(format!("{text} and {} more", others.len() - index));
+            let bound = if is_cut { "at least " } else { "" };
+            return Some(format!("{text} and {bound}{} more", others.len() - index));
         }
         text = longer;
     }
@@ -291,6 +295,10 @@ mod tests {
         assert_eq!(
             summary(&many, None).unwrap(),
             format!("{long}; Delta and 2 more")
+        );
+        assert_eq!(
+            summary(&[named(&format!("{long}; Delta; Upl…"))], None).unwrap(),
+            format!("{long}; Delta and at least 1 more")
         );
         assert_eq!(summary(&[], None), None);
     }

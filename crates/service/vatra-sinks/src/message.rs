@@ -8,11 +8,15 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use vatra_protocol::text::floor_char_boundary;
 use vatra_protocol::{Position, RecordId, WallMs};
+use vatra_schema::area;
 use vatra_schema::enums::Handling;
 use vatra_schema::event::{DeliveredType, EventType};
 use vatra_stream::EncodedEvent;
 
 use crate::keys::Key;
+
+/// Start of the line that names the areas of an alert.
+pub(crate) const AREAS_PREFIX: &str = "Areas: ";
 
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
 const THIN_FIELDS: [&str; 11] = [
@@ -88,10 +92,15 @@ impl Message {
             .filter(|_| data.contains_key("expired"))
             .map(Value::to_string);
 
+        let mut areas = None;
         if data.contains_key("audience") && !whole {
             data.retain(|field, _| THIN_FIELDS.contains(&field.as_str()));
             data.insert("thin".to_owned(), json!(true));
         } else {
+            // A large record may lose its areas below.
+            let all_areas = data.get("areas").and_then(|it| Vec::deserialize(it).ok());
+            areas = area::summary(&all_areas.unwrap_or_default(), None);
+
             let is_large = !whole && encoded.view().len() > limits.with_indicators;
             if is_large && data.remove("indicators").is_some() {
                 mark_omitted(data, "indicators");
@@ -119,6 +128,7 @@ impl Message {
             envelope: Envelope {
                 event,
                 delivered_type: Some(delivered_type),
+                areas,
             },
             expired_at,
             was_retracted: false,
@@ -263,6 +273,8 @@ pub(crate) struct Envelope {
     pub(crate) event: Value,
     /// The type of `event`, if that is about a record.
     delivered_type: Option<DeliveredType>,
+    /// The first names of the record's areas, if the receiver may know them.
+    pub(crate) areas: Option<String>,
 }
 
 impl Envelope {
@@ -271,6 +283,7 @@ impl Envelope {
         Envelope {
             event,
             delivered_type: None,
+            areas: None,
         }
     }
 

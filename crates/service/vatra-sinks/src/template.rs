@@ -21,6 +21,7 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 const NAME: &str = "body";
 
 const SLACK: &str = r#"{"text": {{ headline ~ ": " ~ (data.title or data.name or "see the node for details")|chat
+    ~ ("\nAreas: " ~ areas|chat if areas else "")
     ~ ("\n> " ~ data.body|chat if data.body else "")
     ~ ("\n> Recommended action: " ~ data.instruction|chat if data.instruction else "")
     ~ "\nFor full details, run `vatra alert show " ~ event.subject ~ "`" }} }"#;
@@ -124,7 +125,7 @@ impl Template {
             .unwrap_or_default();
         let context = json!({
             "event": message.event, "data": message.event["data"], "headline": message.headline(), "node": self.node,
-            "time": time.0 / 1000,
+            "time": time.0 / 1000, "areas": message.areas,
         });
 
         let mut body = Body(Vec::new());

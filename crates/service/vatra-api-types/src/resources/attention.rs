@@ -188,6 +188,9 @@ pub struct AttentionItem {
     pub sealed: bool,
     /// Title of the alert, in English if it has a current translation.
     pub title: String,
+    /// The first names of the alert's areas, followed by the number of the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub areas: Option<String>,
     /// The member that asks, or that must be called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberCode>,
@@ -296,6 +299,7 @@ impl AttentionItem {
             handling: Vec::new(),
             sealed: false,
             title: String::new(),
+            areas: None,
             member: None,
             text: None,
             previous_severity: None,

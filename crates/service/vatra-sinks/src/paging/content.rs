@@ -12,10 +12,12 @@ use super::recipients::Recipient;
 use super::schedule::{Action, Notice};
 use crate::SinkConfig;
 use crate::defang::defang;
-use crate::message::{Envelope, with_restrictions};
+use crate::message::{AREAS_PREFIX, Envelope, with_restrictions};
 
 /// Maximum length of a message in characters. It fits PagerDuty's 1,024 characters, and ntfy's 4,096 bytes in any script.
 const MESSAGE_CHARS_MAX: usize = 900;
+/// Length in characters below which the line with the areas is not shortened to make room for the instruction.
+const AREAS_CHARS_MIN: usize = 70;
 /// Maximum number of different reasons that the closing of a shared page gives.
 const REASONS_MAX: usize = 3;
 
@@ -49,6 +51,15 @@ impl Composer {
                 .map(|(_, by)| format!("> by {by}")),
         );
         lines.retain(|line| !line.is_empty());
+
+        if let Some(areas) = item.as_ref().and_then(|item| item.areas.as_ref()) {
+            let used = defang(&lines.join("\n")).chars().count() + 1;
+            let room = MESSAGE_CHARS_MAX.saturating_sub(used).max(AREAS_CHARS_MIN);
+
+            // The line follows the headline and the title. Its prefix keeps a name from imitating another page.
+            let line = truncate(&format!("{AREAS_PREFIX}{areas}"), room);
+            lines.insert(lines.len().min(2), line);
+        }
 
         let message = truncate(&defang(&lines.join("\n")), MESSAGE_CHARS_MAX);
 
@@ -249,6 +260,7 @@ impl Composer {
         item.calls.retain(|call| call.tlp <= self.config.tlp);
         for call in &mut item.calls {
             call.title.clear();
+            call.areas = None;
             call.key.clear();
             call.handling.clear();
         }
@@ -261,6 +273,7 @@ impl Composer {
             key: item.topic().to_owned(),
             handling: Vec::new(),
             title: String::new(),
+            areas: None,
             text: None,
             diff: Vec::new(),
             ..item

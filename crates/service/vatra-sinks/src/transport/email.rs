@@ -15,7 +15,7 @@ use self::relay::Relay;
 use crate::config::SinkConfig;
 use crate::defang::defang;
 use crate::evidence::Reply;
-use crate::message::Message;
+use crate::message::{AREAS_PREFIX, Message};
 use crate::people;
 use crate::report::{Failure, Report, failure_of};
 use crate::transport::connect::Endpoint;
@@ -335,6 +335,9 @@ fn compose(message: &Message) -> Content {
     };
 
     let mut paragraphs = vec![heading];
+    if let Some(areas) = &message.areas {
+        paragraphs.push(format!("{AREAS_PREFIX}{areas}"));
+    }
     if message.field("end_reason") == Some("member_removed") {
         paragraphs.push(format!(
             "This record ended because {} was removed from the federation.",

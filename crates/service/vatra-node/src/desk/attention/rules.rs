@@ -10,6 +10,7 @@ use vatra_api_types::{AttentionAction, AttentionItem, AttentionKind};
 use vatra_config::AttentionConfig;
 use vatra_projection::views::RecordEntry;
 use vatra_protocol::{MemberCode, Sha256, WallMs};
+use vatra_schema::area;
 use vatra_schema::enums::{AlertStatus, Assistance, Severity};
 use vatra_schema::observable::{Observable, defang};
 use vatra_schema::response_elements::Answered;
@@ -732,6 +733,9 @@ impl Rules<'_> {
         let is_quiet_call = action == AttentionAction::Call
             && (is_relayed || self.is_cleared(&format!("{ATTEMPT_PREFIX}{key}")));
 
+        let text = alert.preferred_text();
+        let translation = text.lang.and_then(|lang| alert.translations.get(lang));
+
         let mut item = AttentionItem {
             alert: Some(alert.id),
             code: alert.code.clone(),
@@ -741,7 +745,8 @@ impl Rules<'_> {
             tlp: alert.tlp,
             handling: alert.handling.clone(),
             sealed: alert.audience.is_some(),
-            title: alert.preferred_text().title.to_owned(),
+            title: text.title.to_owned(),
+            areas: area::summary(&alert.areas, translation.map(|it| &it.areas)),
             member,
             ..AttentionItem::new(kind, key, alert.owner, alert.modified_at.to_ms())
         };
