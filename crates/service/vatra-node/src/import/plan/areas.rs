@@ -4,10 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_schema::area::Area;
+use vatra_schema::area::{Area, NAME_SEPARATOR};
 
-/// Separator of the names of an area that consists of several.
-const SEPARATOR: &str = "; ";
 /// The key of [`Area::codes`] among the schemes of geocodes.
 const SUBDIVISIONS: &str = "ISO 3166-2";
 
@@ -21,7 +19,25 @@ pub(super) fn are_equal(one: &[Area], other: &[Area]) -> bool {
     one.len() == other.len() && one.iter().all(|area| other.contains(area))
 }
 
-/// Returns what remains of `areas` after an all-clear for `cleared`. An all-clear without areas leaves nothing.
+/// Returns what remains of a warning for `areas` after an all-clear for `cleared`.
+///
+/// A [threat area](Area::is_threat_area) never matches its own ending, and its towns are those of the zones. It therefore
+/// ends together with the last zone, and its own ending ends no zone.
+pub(super) fn after_all_clear(areas: &[Area], cleared: &[Area]) -> Vec<Area> {
+    let has_zone = |areas: &[Area]| areas.iter().any(|area| !area.is_threat_area());
+
+    if has_zone(areas) && !cleared.is_empty() && !has_zone(cleared) {
+        return areas.to_vec();
+    }
+
+    let remaining = subtract(areas, cleared);
+    if has_zone(areas) && !has_zone(&remaining) {
+        return Vec::new();
+    }
+    remaining
+}
+
+/// Returns the parts of `areas` that are not in `cleared`. If that has no areas, it applies everywhere.
 pub(super) fn subtract(areas: &[Area], cleared: &[Area]) -> Vec<Area> {
     if cleared.is_empty() {
         return Vec::new();
@@ -29,7 +45,7 @@ pub(super) fn subtract(areas: &[Area], cleared: &[Area]) -> Vec<Area> {
 
     let mut places = Places::default();
     for area in cleared {
-        places.names.extend(area.description.split(SEPARATOR));
+        places.names.extend(area.description.split(NAME_SEPARATOR));
         places
             .shapes
             .extend(area.polygons.iter().chain(&area.circles));
@@ -55,7 +71,7 @@ impl Places<'_> {
     fn remainder_of(&self, area: &Area) -> Option<Area> {
         let names = Vec::from_iter(
             area.description
-                .split(SEPARATOR)
+                .split(NAME_SEPARATOR)
                 .filter(|name| !self.names.contains(name)),
         );
         let mut rest = area.clone();
@@ -105,7 +121,7 @@ impl Places<'_> {
             rest.circles.clone_from(&area.circles);
         }
         if !names.is_empty() {
-            rest.description = names.join(SEPARATOR);
+            rest.description = names.join(NAME_SEPARATOR);
         }
         Some(rest)
     }
@@ -146,6 +162,28 @@ mod tests {
         assert_eq!(subtract(&warned, &[area("Both", &["Z1", "Z2"])]), []);
         assert_eq!(subtract(&warned, &[]), []);
         assert!(!overlap(&warned, &[area("Delta", &["Z9"])]));
+    }
+
+    #[test]
+    fn threat_area_ends_only_with_the_last_zone() {
+        let coded = |name: &str, scheme: &str, code: &str| {
+            let towns = ("profile:CAP-CP:Location:0.3", "3599001");
+            let geocodes = [(scheme, code), towns].map(|(k, v)| (k.to_owned(), vec![v.to_owned()]));
+            Area {
+                description: name.to_owned(),
+                geocodes: geocodes.into(),
+                ..Area::default()
+            }
+        };
+        let zone = |code| coded(code, "layer:EC-MSC-SMC:1.0:CLC", code);
+        let threat = |state| coded(state, "layer:EC-MSC-SMC:DLC:1.1", state);
+
+        let warned = [zone("west"), zone("east"), threat("issued")];
+        let cleared = [threat("ended"), zone("west"), zone("east")];
+        assert_eq!(after_all_clear(&warned, &cleared), []);
+        assert_eq!(after_all_clear(&warned, &cleared[..2]), warned[1..]);
+        assert_eq!(after_all_clear(&warned, &cleared[..1]), warned);
+        assert_eq!(after_all_clear(&warned[2..], &cleared), warned[2..]);
     }
 
     #[test]

@@ -138,7 +138,11 @@ impl Relative<'_> {
             1 => Vec::new(),
             _ => self.alert.writers.clone(),
         };
+
+        // Whoever was told of a warning must learn as fast that it is lowered or over. Mail and chat omit the class `bulk`.
+        let class = draft.class.unwrap_or(draft.severity.class());
         AlertDraft {
+            class: Some(class.min(self.alert.class)),
             external_id: self.alert.external_id.clone(),
             writers,
             ..draft
@@ -405,7 +409,7 @@ impl Planner<'_> {
             let mut change = amendment(&alert);
 
             if is_all_clear {
-                change.areas = areas::subtract(&alert.areas, &draft.areas);
+                change.areas = areas::after_all_clear(&alert.areas, &draft.areas);
             }
 
             let replaces_text = ended.len() == 1
@@ -424,11 +428,7 @@ impl Planner<'_> {
                     fields: &["timeline", "areas"],
                 });
             } else if replaces_text {
-                // The end of a warning must travel as fast as the warning.
-                let version = AlertDraft {
-                    class: Some(alert.class),
-                    ..relative.continue_with(draft.clone())
-                };
+                let version = relative.continue_with(draft.clone());
                 plan.steps.push(Step::Publish(Box::new(version)));
             } else {
                 change.source_status = draft.source_status;
@@ -536,7 +536,7 @@ fn overtaken_by<'a>(
             continue;
         }
 
-        let remaining = areas::subtract(&draft.areas, &later.alert.areas);
+        let remaining = areas::after_all_clear(&draft.areas, &later.alert.areas);
         if remaining.is_empty() {
             return Some(later);
         }
