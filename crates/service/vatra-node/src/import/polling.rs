@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use vatra_api_types::{ImportCounts, SourceConfig, SourceKind};
+use vatra_api_types::{DocumentFormat, ImportCounts, SourceConfig, SourceKind};
 use vatra_formats::origin::federation_id;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
@@ -40,6 +40,8 @@ impl Sources {
     ) {
         let name = source_name(&key).unwrap_or(&key);
         let interval = Duration::from_secs(config.effective_interval_seconds().into());
+        let has_warnings =
+            config.kind == SourceKind::Cap || config.format == Some(DocumentFormat::Cap);
 
         loop {
             // The schedule continues across restarts and failovers. The bound guards against a wrong clock.
@@ -76,7 +78,9 @@ impl Sources {
             self.log_poll(&intake, result.is_ok());
 
             intake.report.generation = generation;
-            intake.report.finish(&result, interval, wall());
+            intake
+                .report
+                .finish(&result, interval, has_warnings, wall());
             intake.save(&cursor).await;
 
             // A server that has sent its index, or has asked for a pause, would treat a sibling no better.

@@ -127,6 +127,7 @@ impl Report {
         &mut self,
         result: &Result<(), PollError>,
         interval: Duration,
+        has_warnings: bool,
         now: WallMs,
     ) {
         let delay = match result {
@@ -149,8 +150,8 @@ impl Report {
                     .saturating_mul(2_u32.saturating_pow(self.failures));
                 self.failures = self.failures.saturating_add(1);
 
-                // One broken document must not delay the new ones.
-                let backoff_max = if error.is_partial {
+                // One broken document must not delay the new ones, and a public warning can be over within minutes.
+                let backoff_max = if error.is_partial || has_warnings {
                     interval
                 } else {
                     interval.max(BACKOFF_MAX)
@@ -172,7 +173,7 @@ mod tests {
     fn failures_back_off_up_to_a_bound() {
         let mut report = Report::default();
         let mut delay_seconds = |result: Result<(), PollError>| {
-            report.finish(&result, Duration::from_secs(300), WallMs(0));
+            report.finish(&result, Duration::from_secs(300), false, WallMs(0));
             report.next_poll.unwrap().0 / 1000
         };
 
@@ -193,6 +194,27 @@ mod tests {
     }
 
     #[test]
+    fn feed_of_warnings_backs_off_only_to_its_interval() {
+        let mut report = Report::default();
+        let mut error = PollError::temporary("down");
+        let mut delay_seconds = |error: &PollError| {
+            report.finish(
+                &Err(error.clone()),
+                Duration::from_secs(60),
+                true,
+                WallMs(0),
+            );
+            report.next_poll.unwrap().0 / 1000
+        };
+
+        let delays = Vec::from_iter((0..5).map(|_| delay_seconds(&error)));
+        assert_eq!(delays, [15, 30, 60, 60, 60]);
+
+        error.retry_after = Some(Duration::from_secs(600));
+        assert_eq!(delay_seconds(&error), 600);
+    }
+
+    #[test]
     fn report_fits_into_site_state() {
         let mut report = Report::default();
         let text = "\"\\\nї".repeat(1_000);
@@ -209,6 +231,7 @@ mod tests {
         report.finish(
             &Err(PollError::temporary(&text)),
             Duration::from_secs(1),
+            false,
             WallMs(0),
         );
         assert!(
