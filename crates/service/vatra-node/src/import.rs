@@ -5,6 +5,7 @@
 
 mod alarm_watch;
 mod alarms;
+mod chains;
 mod disclosure;
 mod inbox;
 mod intake;

@@ -32,6 +32,8 @@ pub struct Document {
     pub(crate) versions: BTreeMap<u64, u64>,
     /// Whether every item of the document could be identified.
     pub(crate) is_complete: bool,
+    /// The size of the download.
+    pub(crate) size_bytes: usize,
 }
 
 impl Document {
@@ -84,6 +86,7 @@ impl Document {
                 is_repeat: false,
                 versions,
                 is_complete,
+                size_bytes: bytes.len(),
             })
         })
         .await

@@ -1,10 +1,11 @@
 //! One poll of a source: comparison of its listing with the inventory.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use vatra_api_types::{DocumentFormat, SourceConfig, SourceKind};
 use vatra_formats::identity::fingerprint;
 use vatra_formats::import::cap::LINKED_MESSAGE;
@@ -31,11 +32,23 @@ const FAILING_TIME_MAX: Duration = Duration::from_secs(30);
 const CONSECUTIVE_ERRORS_MAX: usize = 50;
 /// Interval between checkpoints during a long poll.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum time for which a downloaded CAP message waits for those that may end its warning.
+const BATCH_TIME_MAX: Duration = Duration::from_secs(19);
+/// Size in bytes from which a batch of such messages is applied at once.
+const BATCH_BYTES_MAX: usize = 16 << 20;
 /// The ID of the document at the source's own URL.
 const INLINE: u64 = 0;
 
 /// The recipient of what a poll downloads.
 pub trait Consumer: Send {
+    /// Returns the indexes of `documents`, which were downloaded together, in the order in which to apply them.
+    fn order(
+        &mut self,
+        documents: &[&Document],
+    ) -> impl Future<Output = Result<Vec<usize>, PollError>> + Send {
+        std::future::ready(Ok(Vec::from_iter(0..documents.len())))
+    }
+
     /// Applies the items of a document durably. After an error, the poll ends and the next one offers them again.
     fn apply(&mut self, document: Document) -> impl Future<Output = Result<(), PollError>> + Send;
 
@@ -70,6 +83,23 @@ pub struct Source {
     pub(crate) config: Arc<SourceConfig>,
     defaults: Arc<ImportDefaults>,
     pub(crate) fetcher: Fetcher,
+}
+
+/// The documents that were downloaded, but not yet passed to the consumer.
+struct Batch {
+    /// See [`Source::scope`].
+    scope: u64,
+    is_list: bool,
+    downloads: Vec<Download>,
+    /// The time at which they must be passed on, if there are any.
+    deadline: Option<Instant>,
+}
+
+/// A `version` of the document `id`.
+struct Download {
+    document: Document,
+    id: u64,
+    version: u64,
 }
 
 impl Source {
@@ -244,8 +274,14 @@ impl Source {
             }
         }
 
+        let batch = self.batch();
+        let inline = |document| Download {
+            document,
+            id: INLINE,
+            version: 0,
+        };
         if !self.is_list() {
-            return self.deliver(document, INLINE, 0, inventory, consumer).await;
+            return batch.deliver(inline(document), inventory, consumer).await;
         }
 
         // A refused item has no version, and is reported again.
@@ -258,54 +294,18 @@ impl Source {
 
         // When a list is divided further, the new shards must receive their values before the old ones lose them.
         document.items.reverse();
-        self.deliver(document, INLINE, 0, inventory, consumer)
-            .await?;
+        batch.deliver(inline(document), inventory, consumer).await?;
         inventory.refreshed_at = now;
         Ok(())
     }
 
-    /// Passes the changed items of `document` to the consumer, and then records it as `version` of the document `id`.
-    async fn deliver(
-        &self,
-        mut document: Document,
-        id: u64,
-        version: u64,
-        inventory: &mut Inventory,
-        consumer: &mut impl Consumer,
-    ) -> Result<(), PollError> {
-        let mut items = std::mem::take(&mut document.versions);
-        let mark = Mark {
+    fn batch(&self) -> Batch {
+        Batch {
             scope: self.scope(),
-            link: id,
-            version: if items.len() == 1 { version } else { 0 },
-        };
-        document.mark = Some(mark.encode());
-
-        if let Some(known) = inventory.documents.get(&id) {
-            let is_changed = |item: &Imported| {
-                let id = fingerprint(&item.external_id);
-                known
-                    .items
-                    .get(&id)
-                    .is_none_or(|old| *old == 0 || items.get(&id) != Some(old))
-            };
-
-            // The consumer needs all shards of a list to tell whether it was truncated.
-            if !self.is_list() {
-                document.items.retain(is_changed);
-            }
-
-            // An unreadable item may be any of the earlier ones.
-            if !document.is_complete {
-                for (item, version) in &known.items {
-                    items.entry(*item).or_insert(*version);
-                }
-            }
+            is_list: self.is_list(),
+            downloads: Vec::new(),
+            deadline: None,
         }
-
-        consumer.apply(document).await?;
-        inventory.record(id, version, items);
-        Ok(())
     }
 
     /// Returns the entries to download, those with the fewest failed attempts first.
@@ -342,6 +342,7 @@ impl Source {
         let mut saved_at = Instant::now();
         let mut answered_at = Instant::now();
         let mut consecutive_errors = 0;
+        let mut batch = self.batch();
 
         for entry in self.changed_entries(listing, cursor.epoch, inventory) {
             if saved_at.elapsed() >= CHECKPOINT_INTERVAL {
@@ -350,10 +351,19 @@ impl Source {
             }
 
             let version = entry.version ^ cursor.epoch;
-            let error = match self.read_entry(entry).await {
+            let download = self.read_entry(entry);
+            let error = match batch.wait_for(download, inventory, consumer).await? {
                 Ok(document) => {
-                    self.deliver(document, entry.id, version, inventory, consumer)
-                        .await?;
+                    batch.push(Download {
+                        document,
+                        id: entry.id,
+                        version,
+                    });
+
+                    // Only a warning can be ended by a later document.
+                    if self.config.kind != SourceKind::Cap || batch.is_complete() {
+                        batch.deliver_all(inventory, consumer).await?;
+                    }
                     answered_at = Instant::now();
                     consecutive_errors = 0;
                     continue;
@@ -367,7 +377,8 @@ impl Source {
 
             // Each document can postpone the source only once, or it would block all later ones.
             if known.attempts == 1 && error.retry_after.is_some() {
-                return Err(error.about(entry.name()));
+                result = Err(error.about(entry.name()));
+                break;
             }
 
             if known.permanent_errors >= ATTEMPTS_MAX {
@@ -387,6 +398,7 @@ impl Source {
             }
         }
 
+        batch.deliver_all(inventory, consumer).await?;
         result
     }
 
@@ -405,6 +417,104 @@ impl Source {
         // Only the listing can say that the item of a listed document is gone.
         document.is_complete &= !document.items.is_empty();
         Ok(document)
+    }
+}
+
+impl Batch {
+    fn push(&mut self, download: Download) {
+        self.downloads.push(download);
+        self.deadline.get_or_insert(Instant::now() + BATCH_TIME_MAX);
+    }
+
+    fn is_complete(&self) -> bool {
+        let sizes = self.downloads.iter().map(|it| it.document.size_bytes);
+        sizes.sum::<usize>() >= BATCH_BYTES_MAX
+            || self.deadline.is_some_and(|it| it <= Instant::now())
+    }
+
+    /// Returns the result of `download`, and delivers the batch meanwhile if its deadline comes first.
+    async fn wait_for<T>(
+        &mut self,
+        download: impl Future<Output = T>,
+        inventory: &mut Inventory,
+        consumer: &mut impl Consumer,
+    ) -> Result<T, PollError> {
+        let Some(deadline) = self.deadline else {
+            return Ok(download.await);
+        };
+
+        let mut download = pin!(download);
+        if let Ok(result) = timeout_at(deadline, &mut download).await {
+            return Ok(result);
+        }
+
+        let (delivered, result) = tokio::join!(self.deliver_all(inventory, consumer), download);
+        delivered.map(|()| result)
+    }
+
+    /// Delivers all documents in the order that the consumer chooses.
+    async fn deliver_all(
+        &mut self,
+        inventory: &mut Inventory,
+        consumer: &mut impl Consumer,
+    ) -> Result<(), PollError> {
+        self.deadline = None;
+        let downloads = std::mem::take(&mut self.downloads);
+        let documents = Vec::from_iter(downloads.iter().map(|it| &it.document));
+        let order = consumer.order(&documents).await?;
+
+        let mut downloads = Vec::from_iter(downloads.into_iter().map(Some));
+        for download in order.into_iter().filter_map(|it| downloads[it].take()) {
+            self.deliver(download, inventory, consumer).await?;
+        }
+        Ok(())
+    }
+
+    /// Passes the changed items of `download` to the consumer, and then records its version.
+    async fn deliver(
+        &self,
+        download: Download,
+        inventory: &mut Inventory,
+        consumer: &mut impl Consumer,
+    ) -> Result<(), PollError> {
+        let Download {
+            mut document,
+            id,
+            version,
+        } = download;
+        let mut items = std::mem::take(&mut document.versions);
+        let mark = Mark {
+            scope: self.scope,
+            link: id,
+            version: if items.len() == 1 { version } else { 0 },
+        };
+        document.mark = Some(mark.encode());
+
+        if let Some(known) = inventory.documents.get(&id) {
+            let is_changed = |item: &Imported| {
+                let id = fingerprint(&item.external_id);
+                known
+                    .items
+                    .get(&id)
+                    .is_none_or(|old| *old == 0 || items.get(&id) != Some(old))
+            };
+
+            // The consumer needs all shards of a list to tell whether it was truncated.
+            if !self.is_list {
+                document.items.retain(is_changed);
+            }
+
+            // An unreadable item may be any of the earlier ones.
+            if !document.is_complete {
+                for (item, version) in &known.items {
+                    items.entry(*item).or_insert(*version);
+                }
+            }
+        }
+
+        consumer.apply(document).await?;
+        inventory.record(id, version, items);
+        Ok(())
     }
 }
 

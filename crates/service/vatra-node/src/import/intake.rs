@@ -20,6 +20,7 @@ use vatra_schema::view::AlertView;
 use vatra_site::StreamPosition;
 use vatra_sources::{Absence, Consumer, Cursor, Document, Inventory, PollError};
 
+use super::chains::Link;
 use super::inbox::Proposal;
 use super::pipeline::{Import, Mode, Provenance};
 use super::plan::{ABSENT, Doubt};
@@ -44,6 +45,14 @@ pub(super) struct Intake<'a> {
 }
 
 impl Consumer for Intake<'_> {
+    async fn order(&mut self, documents: &[&Document]) -> Result<Vec<usize>, PollError> {
+        let link = |it: &&Document| Link::new(it.items.iter().filter_map(Lineage::of_imported));
+        let links = Vec::from_iter(documents.iter().map(link));
+
+        let import = self.begin(self.provenance(None));
+        import.order_of(&links).await.map_err(store_error)
+    }
+
     async fn apply(&mut self, document: Document) -> Result<(), PollError> {
         let provenance = self.provenance(document.mark);
         let mut import = self.begin(provenance.clone());

@@ -28,6 +28,7 @@ use vatra_schema::keyword::{Keyword, KeywordCondition};
 use vatra_schema::view::AlertView;
 
 use super::alarm_watch::AlarmWatch;
+use super::chains::Link;
 use super::plan::{
     Doubt, INDICATOR_RESTRICTED, INDICATORS, Plan, Planner, RESTRICTED, Step, related_items,
 };
@@ -81,7 +82,7 @@ pub(super) struct Import<'a> {
     /// Finds the alerts that the items relate to.
     pub(super) reader: RecordReader,
     pub(super) provenance: Provenance,
-    mode: Mode,
+    pub(super) mode: Mode,
     /// The audiences that existing items keep.
     pub(super) keep: Keep,
     pub(super) report: ImportReport,
@@ -167,20 +168,27 @@ impl Imports {
 }
 
 impl Import<'_> {
-    /// Imports `items` in order. Fails if the cause of a refusal is the node and not the item.
+    /// Imports `items` in order, except for [chains](super::chains) of warnings. Fails if the cause of a refusal is the node and not the item.
     pub(super) async fn run(&mut self, mut items: Vec<ImportItem>) -> Result<(), ServiceError> {
         self.report_disclosures(&mut items).await?;
 
+        for item in &mut items {
+            if let ItemContent::Alert(draft) = &mut item.content {
+                draft.external_id = Some(item.external_id.clone());
+            }
+        }
+
+        let links = Vec::from_iter(items.iter().map(Link::of_item));
+        let order = self.order_of(&links).await?;
+        let mut items = Vec::from_iter(items.into_iter().map(Some));
+
         let mut wave: Vec<ImportItem> = Vec::new();
         let mut wave_items = BTreeSet::new();
-        for mut item in items {
+        for item in order.into_iter().filter_map(|index| items[index].take()) {
             if let ItemContent::Catalogue(ItemCatalogue { released, listed }) = item.content {
                 self.report_delisted(item.external_id, released, listed)
                     .await?;
                 continue;
-            }
-            if let ItemContent::Alert(draft) = &mut item.content {
-                draft.external_id = Some(item.external_id.clone());
             }
 
             // Messages without a common reference can still belong to one warning.

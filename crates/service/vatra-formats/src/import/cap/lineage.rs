@@ -9,6 +9,8 @@ use vatra_schema::alert_elements::TimelineEntry;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::view::AlertView;
 
+use crate::{Imported, ImportedItem};
+
 /// What a message is to an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -108,6 +110,17 @@ impl<'a> Lineage<'a> {
             draft.source_modified?,
             draft.timeline.iter(),
         )
+    }
+
+    /// Returns the lineage of an importer's item, or `None` if it is not a valid CAP message.
+    #[must_use]
+    pub fn of_imported(item: &'a Imported) -> Option<Lineage<'a>> {
+        let Ok(ImportedItem::Alert(draft)) = &item.result else {
+            return None;
+        };
+
+        let sent = item.source_modified.or(draft.source_modified)?;
+        Lineage::new(&item.external_id, sent, draft.timeline.iter())
     }
 
     /// Returns the lineage of an alert, or `None` if it was not imported from CAP.
