@@ -18,6 +18,7 @@ mod scenarios;
 mod sinks;
 mod sources;
 mod subscribers;
+mod warnings;
 
 use std::ops::Range;
 use std::time::Duration;

@@ -73,6 +73,8 @@ pub(crate) struct Message {
     pub(crate) headline: String,
     /// The record in an event.
     pub(crate) data: Value,
+    /// The whole text of a post or a mail.
+    pub(crate) text: String,
 }
 
 #[derive(Clone)]
@@ -346,6 +348,7 @@ impl Message {
             id: None,
             headline: headline.to_owned(),
             data: Value::Null,
+            text: String::new(),
         }
     }
 
@@ -363,7 +366,10 @@ impl Message {
         let post: Value = serde_json::from_str(json).unwrap();
         let text = post["text"].as_str().unwrap();
         let (_, record) = text.trim_end_matches('`').rsplit_once(' ').unwrap();
-        Message::new(record, text.lines().next().unwrap())
+        Message {
+            text: text.to_owned(),
+            ..Message::new(record, text.lines().next().unwrap())
+        }
     }
 
     fn from_mail(mail: &str, mailbox: &'static str) -> Message {
@@ -374,6 +380,7 @@ impl Message {
         Message {
             mailbox,
             id: Some(header(&unfolded, "Message-ID").to_owned()),
+            text: mail.replace("=\r\n", ""),
             ..Message::new(record, header(&unfolded, "Subject"))
         }
     }

@@ -21,7 +21,7 @@ use crate::receivers::read_until;
 use crate::{advance, in_paused_time, within};
 
 /// Runs one test at a time. All sources of a process share a parser, and paused time does not wait for another test.
-fn alone_in_paused_time(test: impl Future<Output = ()>) {
+pub(crate) fn alone_in_paused_time(test: impl Future<Output = ()>) {
     static TURN: Mutex<()> = Mutex::new(());
 
     let _turn = TURN.lock();
