@@ -1,8 +1,8 @@
 //! Writes to this member's roster.
 
-use vatra_api_types::{IfMatch, ServiceError, WriteResult};
+use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
-use vatra_protocol::RecordId;
+use vatra_protocol::{Audience, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_schema::draft::{ContactDraft, ContactPatch, Patched, SetPatch};
 use vatra_schema::enums::{ContactStatus, Tlp};
@@ -32,13 +32,45 @@ impl Records {
 
         let external_id = contact.draft.external_id.as_deref();
         let key = external_id.map(|id| ItemKey::of_contact(self.context.member, id));
-        let (_, left_out) = self
-            .resolve_item_audience(caller, &mut contact.draft.audience, key)
+        let (audience, left_out) = self
+            .resolve_item_audience(caller, &mut contact.draft.audience, key.clone())
             .await?;
+        if let Some(key) = &key {
+            self.check_not_erased(key, audience.as_ref()).await?;
+        }
 
         let mut written = self.write_contact(caller, contact, tlp).await?;
         written.without_key.extend(left_out);
         Ok(written)
+    }
+
+    /// Refuses a new contact for `audience` if the same person was erased under another one.
+    async fn check_not_erased(
+        &self,
+        key: &ItemKey,
+        audience: Option<&Audience>,
+    ) -> Result<(), ServiceError> {
+        if self
+            .catalog
+            .unchecked_summary(key.record(audience))
+            .is_some()
+        {
+            return Ok(());
+        }
+
+        for used in self.context.origins().keys.own_audiences() {
+            if self
+                .catalog
+                .has_own_tombstone(key.record(Some(&used)))
+                .await?
+            {
+                let error = ServiceError::new(ServiceErrorKind::Gone, "this contact was erased");
+                return Err(error
+                    .with_field("external_id")
+                    .with_remedy("add it without an external id"));
+            }
+        }
+        Ok(())
     }
 
     /// Creates or updates `contact`, whose audience is resolved.
