@@ -46,8 +46,7 @@ pub(super) struct Intake<'a> {
 
 impl Consumer for Intake<'_> {
     async fn order(&mut self, documents: &[&Document]) -> Result<Vec<usize>, PollError> {
-        let link = |it: &&Document| Link::new(it.items.iter().filter_map(Lineage::of_imported));
-        let links = Vec::from_iter(documents.iter().map(link));
+        let links = Vec::from_iter(documents.iter().map(|it| Link::of_document(&it.items)));
 
         let import = self.begin(self.provenance(None));
         import.order_of(&links).await.map_err(store_error)

@@ -23,7 +23,7 @@ pub(crate) fn entries(node: &NodeHandle, dating: Dating) -> Vec<ArchiveEntry> {
         dating,
         predicate: &|_| true,
         newest_first: false,
-        limit: 100,
+        limit: 1_000,
     })
 }
 

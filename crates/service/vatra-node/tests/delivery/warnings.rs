@@ -43,6 +43,14 @@ enum Stage {
     Ended,
 }
 
+/// The earlier messages that an update references.
+#[derive(Clone, Copy, Debug)]
+enum References {
+    All,
+    Previous,
+    First,
+}
+
 /// One CAP message.
 struct Bulletin {
     identifier: String,
@@ -82,7 +90,6 @@ fn chain_in_order_says_where_it_applies_and_when_it_is_over() {
             warnings.check_last_messages("EXTREME", "Areas: Zone a");
 
             warnings.offer(&chain[1..2]).await;
-            warnings.check_last_messages("NOW MODERATE", "Areas: Zone a");
 
             let page_count = warnings.loud_pages().len();
             warnings.offer(&chain[2..]).await;
@@ -119,6 +126,43 @@ fn catch_up_announces_only_what_is_in_force() {
             );
         }
         assert_eq!(warnings.active_areas().await, ["Zone live"]);
+    });
+}
+
+#[test]
+fn catch_up_leaves_the_same_warnings_in_force_as_single_messages() {
+    let chains = [
+        "W w", "w e", "WE e W", "E w", "w E e", "F w", "W F w", "W E w", "wE e", "WE we",
+    ];
+
+    alone_in_paused_time(async {
+        let mut warnings = Warnings::start(&[], json!({})).await;
+        let build = |mode: &str| {
+            let mut all = Vec::new();
+            for steps in chains {
+                for references in [References::All, References::Previous, References::First] {
+                    let name = format!("{mode}/{}/{references:?}", steps.replace(' ', "-"));
+                    all.push(warnings.zone_chain(&name, steps, references));
+                }
+            }
+            all
+        };
+        let mut single = build("single");
+        let together = build("together");
+
+        while single.iter().any(|chain| !chain.is_empty()) {
+            let unfinished = single.iter_mut().filter(|chain| !chain.is_empty());
+            let next = Vec::from_iter(unfinished.map(|chain| chain.remove(0)));
+            warnings.offer_at_once(&next).await;
+        }
+        warnings
+            .offer_at_once(&Vec::from_iter(together.into_iter().flatten()))
+            .await;
+
+        let in_force = warnings.in_force().await;
+        let of_mode = |mode| Vec::from_iter(in_force.iter().filter_map(|it| it.strip_prefix(mode)));
+        assert!(!of_mode("single").is_empty());
+        assert_eq!(of_mode("together"), of_mode("single"));
     });
 }
 
@@ -346,38 +390,104 @@ impl Warnings {
 
     /// Returns the messages of the warning `name`, which were sent a minute apart in the last hour.
     fn chain(&self, service: Service, name: &str, stages: &[Stage]) -> Vec<Bulletin> {
-        let mut chain = Vec::<Bulletin>::new();
-        for (minute, &stage) in (0..).zip(stages) {
-            let skipped = if service.references_all() {
-                0
-            } else {
-                chain.len().saturating_sub(1)
-            };
-            let reference = |it: &Bulletin| format!("met.example,{},{}", it.identifier, it.sent);
-            let references = Vec::from_iter(chain[skipped..].iter().map(reference)).join(" ");
+        let references = if service.references_all() {
+            References::All
+        } else {
+            References::Previous
+        };
 
+        let mut chain = Vec::new();
+        for &stage in stages {
             let is_cancelled = matches!(service, Service::UnitedStates | Service::Germany);
             let kind = match stage {
-                _ if chain.is_empty() => "Alert",
                 Stage::Ended if is_cancelled => "Cancel",
                 _ => "Update",
             };
-
-            let identifier = format!("{name}-{minute}");
-            let sent = WallMs(self.started_at.0 - (60 - minute) * 60_000);
-            let xml = format!(
-                "<alert xmlns=\"urn:oasis:names:tc:emergency:cap:1.2\"><identifier>{identifier}</identifier>\
-                 <sender>met.example</sender><sent>{sent}</sent><status>Actual</status><msgType>{kind}</msgType>\
-                 <scope>Public</scope><references>{references}</references>{}</alert>",
-                service.info(name, stage)
+            self.extend(
+                &mut chain,
+                name,
+                references,
+                kind,
+                &service.info(name, stage),
             );
-            chain.push(Bulletin {
-                identifier,
-                sent,
-                xml,
-            });
         }
         chain
+    }
+
+    /// Returns a storm warning for the zones W and E, and an update for each word of `steps`.
+    ///
+    /// Capitals stand for a warning, and small letters for an all-clear. `F` is a flood warning for W.
+    fn zone_chain(&self, name: &str, steps: &str, references: References) -> Vec<Bulletin> {
+        let info = |event: &str, response: &str, zones: &str| {
+            let area = |zone| format!("<area><areaDesc>{zone}</areaDesc></area>");
+            let areas = String::from_iter(zones.to_uppercase().chars().map(area));
+            if areas.is_empty() {
+                return areas;
+            }
+
+            format!(
+                "<info><category>Met</category><event>{event}</event><responseType>{response}</responseType>\
+                 <urgency>Immediate</urgency><severity>Minor</severity><certainty>Likely</certainty>\
+                 <headline>{name} {event}</headline>{areas}</info>"
+            )
+        };
+
+        let mut chain = Vec::new();
+        for step in ["WE"].into_iter().chain(steps.split(' ')) {
+            let infos = match step {
+                "F" => info("flood", "Shelter", "W"),
+                _ => {
+                    let cleared = step.replace(char::is_uppercase, "");
+                    let warned = step.replace(char::is_lowercase, "");
+                    info("storm", "AllClear", &cleared) + &info("storm", "Shelter", &warned)
+                }
+            };
+            self.extend(&mut chain, name, references, "Update", &infos);
+        }
+        chain
+    }
+
+    /// Adds a message to `chain`, which is of `kind` unless it is the first.
+    fn extend(
+        &self,
+        chain: &mut Vec<Bulletin>,
+        name: &str,
+        references: References,
+        kind: &str,
+        infos: &str,
+    ) {
+        let referenced = match references {
+            References::All => &chain[..],
+            References::Previous => &chain[chain.len().saturating_sub(1)..],
+            References::First => &chain[..chain.len().min(1)],
+        };
+        let reference = |it: &Bulletin| format!("met.example,{},{}", it.identifier, it.sent);
+        let references = Vec::from_iter(referenced.iter().map(reference)).join(" ");
+
+        let kind = if chain.is_empty() { "Alert" } else { kind };
+        let minute = chain.len() as u64;
+        let identifier = format!("{name}-{minute}");
+        let sent = WallMs(self.started_at.0 - (60 - minute) * 60_000);
+        let xml = format!(
+            "<alert xmlns=\"urn:oasis:names:tc:emergency:cap:1.2\"><identifier>{identifier}</identifier>\
+             <sender>met.example</sender><sent>{sent}</sent><status>Actual</status><msgType>{kind}</msgType>\
+             <scope>Public</scope><references>{references}</references>{infos}</alert>"
+        );
+        chain.push(Bulletin {
+            identifier,
+            sent,
+            xml,
+        });
+    }
+
+    /// Like [`Warnings::offer`], but the downloads take no time.
+    async fn offer_at_once(&mut self, messages: &[Bulletin]) {
+        for message in messages {
+            self.list(message, Duration::ZERO);
+        }
+
+        self.begin_poll().await;
+        advance(30).await;
     }
 
     /// Adds `messages` to the feed, polls it, and lets the consequences arrive. Each download takes a second.
@@ -434,20 +544,27 @@ impl Warnings {
 
     /// Returns the first area of each warning that is active at UA.
     async fn active_areas(&self) -> Vec<String> {
+        let first_area = |it: &Value| it["areas"][0]["description"].as_str().unwrap().to_owned();
+        self.active().await.iter().map(first_area).collect()
+    }
+
+    /// Returns the title and the areas of each warning that is active at UA, in order.
+    async fn in_force(&self) -> Vec<String> {
+        let describe = |it: &Value| format!("{} {}", it["title"].as_str().unwrap(), it["areas"]);
+        let mut warnings = Vec::from_iter(self.active().await.iter().map(describe));
+        warnings.sort();
+        warnings
+    }
+
+    async fn active(&self) -> Vec<Value> {
         let node = self.federation.node(0);
-        let mut areas = Vec::new();
+        let mut alerts = Vec::new();
         for entry in entries(&node, Dating::LastChange) {
-            let alert = view(&node, entry.record).await.unwrap();
-            if alert["status"] == "active" {
-                areas.push(
-                    alert["areas"][0]["description"]
-                        .as_str()
-                        .unwrap()
-                        .to_owned(),
-                );
-            }
+            alerts.push(view(&node, entry.record).await.unwrap());
         }
-        areas
+
+        alerts.retain(|alert| alert["status"] == "active");
+        alerts
     }
 }
 

@@ -216,7 +216,14 @@ impl Planner<'_> {
         if !is_applied && let Some(later) = overtaken_by(&mut draft, message, &successors) {
             // The message is stored only if it is the link between a later one and an earlier one that may yet arrive.
             if replaced.is_empty() {
-                if later.lineage.has_references_of(message) || self.is_erased(message) {
+                // An all-clear ends only the areas that it names, whereas this update has ended all others.
+                let is_all_clear =
+                    later.lineage.role_of(later.lineage.first()) == Some(Role::AllClear);
+                let is_update = message.ids().count() > 1;
+                let is_link =
+                    !later.lineage.has_references_of(message) || (is_all_clear && is_update);
+
+                if !is_link || self.is_erased(message) {
                     return Err(ServiceError::new(
                         ServiceErrorKind::Gone,
                         "a later message has replaced or ended this warning",
