@@ -23,7 +23,6 @@ import {
 import {
   ApiError,
   NetworkError,
-  fetchAll,
   isStaleWrite,
   messageOf,
   request,
@@ -31,6 +30,13 @@ import {
 import { areasSection } from './areas.js';
 import { attachmentsSection } from './attachments.js';
 import { alertAttention } from './attention-list.js';
+import {
+  NO_HISTORY,
+  commentsOf,
+  indicatorsVersion,
+  loadHistory,
+  withEvent,
+} from './changes.js';
 import { commentThread } from './comments.js';
 import { conflictsSection, mergedNotice } from './conflicts.js';
 import { formatAuthor, formatList, label, rich, t } from '../lib/i18n.js';
@@ -59,8 +65,7 @@ export function openAlert(main, { id = '', parameters }) {
   let etag = null;
   /** @type {Api<'Reach'> | null} */
   let reach = null;
-  /** @type {Api<'HistoryItem'>[]} */
-  let history = [];
+  let history = NO_HISTORY;
   /** @type {Api<'RelatedAlerts'> | null} */
   let related = null;
   /**
@@ -76,7 +81,12 @@ export function openAlert(main, { id = '', parameters }) {
   let showsOriginal = false;
   let isClosed = false;
   let isLoading = false;
-  let isStale = false;
+  /**
+   * What the next load must do besides requesting the reach, or null if none is due. With an `event`, it may not need to
+   * request the alert.
+   * @type {{ isFull: boolean, isChanged: boolean, event: Alert | null } | null}
+   */
+  let pending = null;
   let hasFailed = false;
   let replyTo = parameters.get('reply');
 
@@ -159,37 +169,66 @@ export function openAlert(main, { id = '', parameters }) {
     },
   };
 
-  async function load() {
-    if (isLoading) {
-      isStale = true;
-      return;
-    }
+  function loadAll() {
+    pending = { isFull: true, isChanged: true, event: null };
+    load();
+  }
 
+  /** @param {Alert | null} event The alert in the latest event, if the change is known from one. */
+  function loadChange(event) {
+    // An earlier reason to request the alert still applies.
+    const needsRequest = pending?.isChanged && !pending.event;
+    pending = {
+      isFull: pending?.isFull ?? false,
+      isChanged: true,
+      event: needsRequest ? null : event,
+    };
+    load();
+  }
+
+  function loadReach() {
+    pending ??= { isFull: false, isChanged: false, event: null };
+    load();
+  }
+
+  /**
+   * Returns the current alert and its ETag, from `event` if that suffices.
+   * @param {Alert | null} event
+   */
+  async function currentAlert(event) {
+    const merged = event && etag && withEvent(required(alert), event);
+    if (merged) return { data: merged, etag };
+
+    const view = await request('GET', '/alerts/{id}', { id });
+    return { data: withDefaults(view.data), etag: view.etag };
+  }
+
+  async function load() {
+    if (isLoading || !pending) return;
+
+    const { isFull, isChanged, event } = pending;
+    pending = null;
     isLoading = true;
     try {
-      const [view, delivery, changes, comments] = await Promise.all([
-        request('GET', '/alerts/{id}', { id }),
+      // The history is read afterwards, so that it has every change to the indicators that the ETag covers.
+      const view = isChanged ? await currentAlert(event) : null;
+      const [delivery, changes] = await Promise.all([
         request('GET', '/alerts/{id}/reach', { id }),
-        fetchAll('/alerts/{id}/history', { id }),
-        request('GET', '/alerts/{id}/comments', { id }),
+        view ? loadHistory(id, isFull ? NO_HISTORY : history) : history,
       ]);
 
-      alert = withDefaults(view.data);
-      if (view.etag !== etag) refreshRelated();
-      etag = view.etag;
       reach = delivery.data;
       history = changes;
       hasFailed = false;
-      thread.setComments(comments.data.items);
 
-      if (alert.audience && alert.supersedes?.length) {
-        // This request fails for a new recipient, which does not have the previous version.
-        formerRecipients = await request('GET', '/alerts/{id}', {
-          id: alert.supersedes[0],
-        }).then(
-          ({ data }) => removedRecipients(data, view.data),
-          () => [],
-        );
+      if (view) {
+        const isNewVersion = view.etag !== etag;
+        alert = view.data;
+        etag = view.etag;
+        thread.setComments(commentsOf(alert));
+
+        if (isNewVersion) refreshRelated();
+        if (isNewVersion || isFull) await loadFormerRecipients(view.data);
       }
 
       if (isClosed) return;
@@ -217,10 +256,30 @@ export function openAlert(main, { id = '', parameters }) {
       isLoading = false;
     }
 
-    if (isStale && !isClosed) {
-      isStale = false;
+    if (isClosed) return;
+
+    // Whatever the failed load was about is still missing.
+    if (hasFailed && pending) {
+      loadAll();
+    } else {
       load();
     }
+  }
+
+  /** @param {Alert} current */
+  async function loadFormerRecipients(current) {
+    if (!current.audience || !current.supersedes?.length) return;
+
+    // This request fails for a new recipient, which does not have the previous version.
+    formerRecipients = await request('GET', '/alerts/{id}', {
+      id: current.supersedes[0],
+    }).then(
+      ({ data }) => removedRecipients(data, current),
+      error => {
+        if (error instanceof ApiError && error.status < 500) return [];
+        throw error;
+      },
+    );
   }
 
   /** @type {() => void} */
@@ -243,6 +302,7 @@ export function openAlert(main, { id = '', parameters }) {
   function renderNotFound() {
     alert = undefined;
     etag = null;
+    history = NO_HISTORY;
 
     setChildren(
       main,
@@ -319,7 +379,7 @@ export function openAlert(main, { id = '', parameters }) {
     areas.update(alert);
     attachments.update(alert, etag, canWrite());
     thread.render(alert);
-    indicators.update(etag, canWrite());
+    indicators.update(etag, indicatorsVersion(history.items), canWrite());
     patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
     detailsForm.hidden = readOnlyReason(alert) !== null;
 
@@ -327,7 +387,7 @@ export function openAlert(main, { id = '', parameters }) {
       sidebar,
       h('div', deliverySection(alert, reach)),
       relatedSection(alert, related),
-      h('div', historySection(history)),
+      h('div', historySection(history.items)),
       detailsSection(alert),
     );
   }
@@ -397,7 +457,7 @@ export function openAlert(main, { id = '', parameters }) {
       toast(isStaleWrite(error) ? t('conflicts.stale') : messageOf(error));
     }
 
-    load();
+    loadChange(null);
   }
 
   /**
@@ -422,14 +482,22 @@ export function openAlert(main, { id = '', parameters }) {
     const isDelivering = reach?.members.some(
       ({ member, delivered }) => !delivered && !isUnreachable(member),
     );
-    const needsRetry = changes.isStatus && (hasFailed || isDelivering);
-    if (
-      changes.alerts.has(id) ||
-      changes.isReloaded ||
-      needsRetry ||
-      (changes.isReach && isDelivering)
+    const event = changes.alerts.get(id);
+    const needsRetry = hasFailed && (changes.isStatus || event !== undefined);
+
+    // An event without content means that the alert was erased, retracted or relabelled.
+    const isWithheld = event === null;
+    const hasNewPredecessor = changes.alerts.has(alert?.supersedes?.[0] ?? '');
+    if (changes.isReloaded || needsRetry || isWithheld || hasNewPredecessor) {
+      loadAll();
+    } else if (event) {
+      loadChange(event);
+    } else if (
+      isDelivering &&
+      !hasFailed &&
+      (changes.isStatus || changes.isReach)
     ) {
-      load();
+      loadReach();
     }
 
     if (changes.isStatus || changes.isClaims || changes.attention) render();
@@ -456,7 +524,7 @@ export function openAlert(main, { id = '', parameters }) {
   }
 
   render();
-  load();
+  loadAll();
 
   return {
     get title() {

@@ -75,6 +75,8 @@ export function indicatorTable(currentAlert) {
   let canCorrect = false;
   /** The ETag of the rows, which lags behind the alert's while they load. A correction applies only to that version. */
   let shownEtag = /** @type {string | null} */ (null);
+  /** The latest ETag of the alert. */
+  let currentEtag = shownEtag;
 
   const count = h('small');
   const status = h('p', { class: 'notice', role: 'status' });
@@ -278,25 +280,32 @@ export function indicatorTable(currentAlert) {
   }
 
   /**
-   * Renders the table. Loads all pages if the alert has changed, or if the last attempt did not get every indicator.
+   * Renders the table. Loads all pages if they may have changed, or if the last attempt did not get every indicator.
    * @param {string | null} etag
+   * @param {string} changes Identifies the changes to the alert that can affect its indicators.
    * @param {boolean} isWriter
    */
-  async function update(etag, isWriter) {
+  async function update(etag, changes, isWriter) {
     canCorrect = isWriter;
+    currentEtag = etag;
 
     const {
       id,
       indicators = [],
       indicators_total: total,
-      responses,
+      status: alertStatus,
+      expired,
     } = currentAlert();
-    const reports = Object.values(responses).flatMap(it => it.sightings ?? []);
-    const wanted = `${etag} ${total} ${reports.length}`;
+
+    // An alert can also end without a change.
+    const wanted = `${etag !== null} ${changes} ${alertStatus} ${expired}`;
     const isComplete =
       !problem && all.length >= total && all.every(item => item.listings);
     const isFresh = isComplete && now() - loadedAt < LISTINGS_MAX_AGE_MS;
-    if (wanted === version && (isLoading || isFresh)) return render();
+    if (wanted === version && (isLoading || isFresh)) {
+      if (!isLoading) shownEtag = etag;
+      return render();
+    }
 
     version = wanted;
     problem = '';
@@ -317,7 +326,7 @@ export function indicatorTable(currentAlert) {
       problem = t('indicators.loadFailed', { reason: result });
     } else {
       all = result;
-      shownEtag = etag;
+      shownEtag = currentEtag;
     }
 
     isLoading = false;

@@ -112,6 +112,7 @@ export function stop() {
   state.onCall = [];
   state.attentionError = null;
   state.exercises = null;
+  state.streamCursor = null;
 }
 
 /** @param {AbortSignal} signal */
@@ -193,6 +194,7 @@ async function followStream(signal) {
         // Load the snapshot after the stream has opened, so that no change is missed between the two.
         if (cursor === null || event.type === 'vatra.reset') {
           state.alerts.clear();
+          state.streamCursor = event.cursor ?? null;
           await Promise.all([
             loadContacts(signal),
             loadClaims(),
@@ -209,6 +211,7 @@ async function followStream(signal) {
         lastEventAt = performance.now();
         applyEvent(event);
         cursor = event.cursor ?? cursor;
+        state.streamCursor = cursor;
       }
     } catch (error) {
       // Report any failure, because the user must know that updates have stopped. The loop then retries.

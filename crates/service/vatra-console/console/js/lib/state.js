@@ -16,6 +16,8 @@ const state = {
   offlineSince: /** @type {number | null} */ (null),
   /** The reason why the event stream is failing, or null. */
   streamError: /** @type {string | null} */ (null),
+  /** The cursor of the last event of the stream. */
+  streamCursor: /** @type {string | null} */ (null),
   // These two are loaded at sign-in, before any view opens.
   status: /** @type {Api<'Status'>} */ ({}),
   charter: /** @type {Api<'CharterStatus'>} */ ({}),
