@@ -106,6 +106,20 @@ fn two_duty_desks_use_console_in_browser() -> anyhow::Result<()> {
 }
 
 #[test]
+fn open_alert_page_equals_a_fresh_one() -> anyhow::Result<()> {
+    // The script restarts a node, so it runs the nodes itself.
+    let lab = Lab::empty(3, None)?;
+    let binary = lab.binary().display().to_string();
+    let base_port = lab.addresses(0).0.port().to_string();
+    let seed = std::env::var("CONSOLE_SEED").unwrap_or_else(|_| "1".to_owned());
+
+    if let Some(mut page) = browser_command("live_page.py", &[&binary, &base_port, &seed], &[]) {
+        run(&mut page)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let Some(mut desks) = browser_command("incident.py", &[], &[lab.client(0), lab.client(1)])
