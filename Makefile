@@ -132,6 +132,12 @@ bench-peers: ## Benchmark against NATS JetStream, on bad links and on loopback. 
 	@PATH="$(abspath $(OUT))/nats/bin:$$PATH" $(OUT)/release/vatra-chaos bench --scenario links --runs 3
 	@PATH="$(abspath $(OUT))/nats/bin:$$PATH" $(OUT)/release/vatra-chaos bench --nats --runs 3 $(BENCH_ARGS)
 
+bench-incident: ## Benchmark the consoles of a desk on a large incident. BASE=COMMIT adds a column for that version.
+	@$(SCRIPTS)/install-tools.sh browser
+	$(BUILD_RELEASE) --bin vatra
+	@$(ENVIRONMENT) "$$VATRA_CLIENT_TOOLS/python" -B chaos-tests/browser/large_incident.py 9900 /usr/bin/chromium /usr/bin/chromedriver \
+		$(OUT)/release/vatra $(if $(BASE),"$$($(MAKE) --silent --no-print-directory build-base)")
+
 bench-compare: build-base ## Benchmark against the optimised build of BASE=COMMIT in alternating runs. BENCH_ARGS="--scenario throughput".
 	@$(SCRIPTS)/setup.sh nftables
 	$(BUILD_RELEASE)
