@@ -86,7 +86,9 @@ export function indicatorsVersion(items) {
 
   // Any edit restarts the default lifetime of the indicators, whose end is shown to the minute.
   const edits = items.filter(item => item.section === 'core');
-  const minutes = edits.map(item => item.at.slice(0, 'YYYY-MM-DDThh:mm'.length));
+  const minutes = edits.map(item =>
+    item.at.slice(0, 'YYYY-MM-DDThh:mm'.length),
+  );
 
   const changes = items.filter(hasEffect);
   return `${changes.length} ${changes.at(-1)?.change} ${minutes.sort().at(-1)}`;
