@@ -575,6 +575,8 @@ async fn respond(
     let mut connection = BufReader::new(stream);
     let request = read_until(&mut connection, "\r\n\r\n").await?;
     let (body, delay) = &documents[request.split(' ').nth(1).unwrap()];
+
+    // This is the duration of the download, in paused time. No check waits for it.
     sleep(*delay).await;
 
     let length = body.len();
