@@ -22,6 +22,7 @@ import {
   listingText,
 } from './indicators.js';
 import { pagedTable } from '../lib/paged-table.js';
+import { throttled } from '../lib/throttle.js';
 import { now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
@@ -285,12 +286,11 @@ export function indicatorTable(currentAlert) {
    * @param {string} changes Identifies the changes to the alert that can affect its indicators.
    * @param {boolean} isWriter
    */
-  async function update(etag, changes, isWriter) {
+  function update(etag, changes, isWriter) {
     canCorrect = isWriter;
     currentEtag = etag;
 
     const {
-      id,
       indicators = [],
       indicators_total: total,
       status: alertStatus,
@@ -317,10 +317,18 @@ export function indicatorTable(currentAlert) {
     }
     render();
 
-    if (!isLoading || !etag) return;
+    if (isLoading && etag) requestLoad();
+  }
 
-    const result = await fetchIndicators(id).catch(messageOf);
-    if (version !== wanted) return;
+  // A heal brings dozens of changes within seconds, and each load can be megabytes.
+  const requestLoad = throttled(load, { pauseMs: 2000, factor: 2 });
+
+  async function load() {
+    if (isAbandoned() || !isLoading) return;
+
+    const requested = version;
+    const result = await fetchIndicators(currentAlert().id).catch(messageOf);
+    if (isAbandoned() || version !== requested) return;
 
     if (typeof result === 'string') {
       problem = t('indicators.loadFailed', { reason: result });
@@ -331,6 +339,12 @@ export function indicatorTable(currentAlert) {
 
     isLoading = false;
     render();
+  }
+
+  /** Returns whether the page is closed or has lost its alert. If the alert returns, its indicators are loaded again. */
+  function isAbandoned() {
+    if (!element.isConnected) version = '';
+    return !element.isConnected;
   }
 
   return { element, update };
