@@ -263,7 +263,10 @@ fn failing_red_sinks_reveal_only_that_they_fail() -> Result<()> {
     }
 
     assert!(!has_seen(&pages, "secretword"));
-    assert!(!site.lab.node(0).log()?.contains("secretword"));
+
+    let log = site.lab.node(0).log()?;
+    assert!(log.contains("status=422"), "{log}");
+    assert!(!log.contains("secretword"));
     assert!(!site.run(0, "audit export")?.contains("(421)"));
     Ok(())
 }

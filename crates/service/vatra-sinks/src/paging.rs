@@ -256,9 +256,11 @@ impl Pager {
                 }
                 Err(reason) => {
                     is_delivered = false;
-                    self.sink.recorder.start_failure(self.sink.reply());
+
+                    let reply = self.sink.reply();
+                    self.sink.recorder.start_failure(reply);
                     if self.errors.record_failure(&reason) {
-                        tracing::error!("failed to deliver a page");
+                        tracing::error!(status = reply.status, "failed to deliver a page");
                     }
                 }
             }

@@ -322,15 +322,20 @@ impl<'a> Run<'a> {
 
     /// Reports the sink as failing, until the receiver accepts a message.
     fn report_failure(&mut self, refusal: &Refusal) {
+        let reply = self.sink.reply();
         self.progress.send_modify(|progress| {
             if progress.report.record_failure(&refusal.reason) {
-                tracing::warn!("failed to deliver event to sink receiver");
+                // The reason is restricted to the sink's clearance, because it can name a host or a mailbox.
+                tracing::warn!(
+                    status = reply.status,
+                    "failed to deliver event to sink receiver"
+                );
             }
         });
 
         // A rejection may concern only this record, and then has its own line.
         if refusal.answer != Answer::Rejected {
-            self.sink.recorder.start_failure(self.sink.reply());
+            self.sink.recorder.start_failure(reply);
         }
     }
 
