@@ -119,7 +119,12 @@ impl Federation {
 
     /// sources.md, "Add a source". Its names now stand for one more member.
     fn replace_source(&mut self) -> Result<()> {
-        self.add_source(" --replace")
+        let warnings = self.add_source(" --replace")?;
+        ensure!(warnings.contains("the new readers get none"), "{warnings}");
+
+        let warnings = self.add_source(" --replace")?;
+        ensure!(warnings.is_empty(), "{warnings}");
+        Ok(())
     }
 
     /// sealing.md, "Sealing keys".

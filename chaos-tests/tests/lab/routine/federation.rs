@@ -431,14 +431,21 @@ impl Federation {
         let pager = format!("pager --attention urgent{options}");
         self.add_webhook(self.ua(), &self.pagers["UA"], &pager)?;
         self.add_webhook(self.ua(), &self.webhook, &format!("siem-hook{options}"))?;
-        self.add_source(&options)
+        self.add_source(&options).map(drop)
     }
 
-    pub(super) fn add_source(&self, options: &str) -> Result<()> {
+    /// Adds the source, and returns the command's warnings.
+    pub(super) fn add_source(&self, options: &str) -> Result<String> {
         let url = &self.list.url;
         let add = "source add document list --format list --unlabelled-tlp amber --to @all";
         let add = format!("{add} --url {url}/list{options}");
-        self.wait("the source", || self.lab.run(self.ua(), &add).map(|_| true))
+
+        let mut warnings = String::new();
+        self.wait("the source", || {
+            warnings = self.lab.run(self.ua(), &add)?.stderr;
+            Ok(true)
+        })?;
+        Ok(warnings)
     }
 
     pub(super) fn add_pager(&mut self, node: usize) -> Result<()> {

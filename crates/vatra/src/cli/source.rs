@@ -111,16 +111,7 @@ fn format_parser() -> impl TypedValueParser<Value = DocumentFormat> {
 
 pub(crate) fn run(command: SourceCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
-        SourceCommand::Add(args) => {
-            let added = api.call(request(*args)?)?;
-            out.json_or_line(
-                &added,
-                &format!(
-                    "{} is added; `vatra source list` shows its progress",
-                    added.name
-                ),
-            )?;
-        }
+        SourceCommand::Add(args) => add(*args, api, out)?,
         SourceCommand::List => match &api.call(ListSources {})?.items[..] {
             items if out.is_json() => out.json(&items)?,
             [] => out.line("no sources")?,
@@ -136,6 +127,41 @@ pub(crate) fn run(command: SourceCommand, api: &Api, out: &mut Printer) -> anyho
     }
 
     Ok(Exit::Success)
+}
+
+fn add(args: AddArgs, api: &Api, out: &mut Printer) -> anyhow::Result<()> {
+    let sources = api.call(ListSources {})?.items;
+    let replaced = sources.into_iter().find(|item| item.name == args.name);
+
+    let added = api.call(request(args)?)?;
+    let name = &added.name;
+    out.json_or_line(
+        &added,
+        &format!("{name} is added; `vatra source list` shows its progress"),
+    )?;
+
+    let is_list = matches!(
+        added.format,
+        Some(DocumentFormat::List | DocumentFormat::Csv)
+    );
+    if is_list && replaced.is_some_and(|replaced| is_widened(&replaced, &added)) {
+        print::warning(
+            "the new readers get none of this list's values, because a list keeps its audience; \
+             add the source under another name, remove this one, and cancel its alerts",
+        );
+    }
+
+    Ok(())
+}
+
+/// Returns whether `added` has all readers of `replaced`, and at least one more.
+fn is_widened(replaced: &SourceStatus, added: &SourceStatus) -> bool {
+    match (&replaced.audience, &added.audience) {
+        (Some(before), Some(after)) => {
+            before.len() < after.len() && before.iter().all(|member| after.contains(member))
+        }
+        _ => false,
+    }
 }
 
 fn request(args: AddArgs) -> anyhow::Result<PutSource> {
