@@ -138,6 +138,18 @@ tests:
         eval_time: 0m
         exp_samples: [{labels: '{alertname="VatraIsolated", severity="critical", instance="pl-1", code="isolated"}', value: 1}]
 
+  - name: a wrong clock fires only its own rule, at once and until the clock is corrected
+    interval: 1m
+    input_series:
+      - {series: 'up{job="vatra", instance="pl-1"}', values: '1x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="clock", severity="critical"}', values: '1x20 stale'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 0m
+        exp_samples: &clock [{labels: '{alertname="VatraWrongClock", severity="critical", instance="pl-1", code="clock"}', value: 1}]
+      - {expr: *firing, eval_time: 20m, exp_samples: *clock}
+      - {expr: *firing, eval_time: 22m, exp_samples: []}
+
   - name: a stopped pager or sink is critical, and other gaps in delivery are warnings
     interval: 1m
     input_series:
