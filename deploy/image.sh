@@ -2,7 +2,7 @@
 # Builds dist/vatra_VERSION_ARCH.image.tar for `docker load` and `podman load`. Run by `make image` after `make dist`.
 # The image contains the packaged binary and its shared libraries, and no shell.
 #
-# The build is reproducible: the same package and the same installed libraries produce a byte-identical image.
+# The same package and the same installed libraries are intended to produce a byte-identical image.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 umask 022

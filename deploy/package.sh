@@ -8,7 +8,7 @@
 #   vatra-VERSION-*.whl      the Python client
 #   SHA256SUMS               checksums of these files
 #
-# The build is reproducible: the same commit and toolchain produce byte-identical files. All timestamps are set to the
+# The same commit and toolchain are intended to produce byte-identical files. All timestamps are therefore set to the
 # commit time, and the binary contains no paths from the build host.
 source "$(dirname "${BASH_SOURCE[0]}")/../.ci/environment.sh"
 umask 022
