@@ -23,8 +23,11 @@ pub const FLASH_ENTRY_CHANGES_MAX: usize = 8;
 /// Maximum total size of the changes in an urgent entry, in bytes. A single change may be larger.
 pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
 /// Maximum total size of the changes that are batched into one entry of another class, in bytes. It bounds the time for
-/// which one entry occupies a slow link without the receiver seeing progress. A single change may be larger.
+/// which one entry occupies a slow link without the receiver seeing progress. A single change may be larger, and short
+/// ones count with their estimated size after compression.
 pub const BATCH_ENTRY_BYTES_MAX: usize = 48 * 1024;
+/// Maximum size in bytes of a change that is too short to compress well by itself.
+const SHORT_CHANGE_BYTES_MAX: usize = 2 * 1024;
 
 /// Returns whether an urgent entry holds about as many changes as it can, as those of an import do.
 #[must_use]
@@ -97,6 +100,7 @@ struct Group {
     class: Class,
     key: Option<Arc<ContentKey>>,
     changes: Vec<Vec<u8>>,
+    /// The sum of [`Group::counted_bytes`] over the changes.
     bytes: usize,
     /// For each change, the index of its publication and its index within that publication.
     calls: Vec<(usize, usize)>,
@@ -113,7 +117,21 @@ impl Group {
         }
     }
 
-    fn can_add(&self, class: Class, key: Option<KeyRef>, bytes: usize) -> bool {
+    /// Returns how much a change of `len` bytes counts against the size limit.
+    ///
+    /// Short changes compress better in a longer batch, and to three fifths at most even if they are mostly hashes. Sealed
+    /// changes do not compress.
+    fn counted_bytes(&self, len: usize) -> usize {
+        let is_urgent = matches!(self.class, Class::Flash | Class::FollowUp);
+        if is_urgent || self.key.is_some() || len > SHORT_CHANGE_BYTES_MAX {
+            len
+        } else {
+            (3 * len).div_ceil(5)
+        }
+    }
+
+    fn can_add(&self, class: Class, key: Option<KeyRef>, len: usize) -> bool {
+        let bytes = self.counted_bytes(len);
         let (changes_max, bytes_max) = match class {
             Class::Flash | Class::FollowUp => (FLASH_ENTRY_CHANGES_MAX, FLASH_ENTRY_BYTES_MAX),
             _ => (ENTRY_CHANGES_MAX, BATCH_ENTRY_BYTES_MAX),
@@ -304,7 +322,7 @@ impl Replica {
                     self.sign_group(now, full, &mut signed);
                 }
 
-                group.bytes += change.len();
+                group.bytes += group.counted_bytes(change.len());
                 group.changes.push(change);
                 group.calls.push((call, index));
             }

@@ -25,6 +25,8 @@ enum Content {
     Reports,
     /// The same, published during an outage.
     Backlog,
+    /// Minor alerts with short texts, published at once. They share the longest entries.
+    Import,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,9 +99,13 @@ impl Mesh {
                     ops.push(self.world.create_op(author, &draft));
                 }
             }
-            Content::Reports | Content::Backlog => {
-                for _ in 0..2 * bytes / REPORT.digits {
-                    draft["body"] = json!(self.rng.hex_digits(REPORT.digits));
+            Content::Reports | Content::Backlog | Content::Import => {
+                let Alert { digits, .. } = match content {
+                    Content::Import => ROUTINE,
+                    _ => REPORT,
+                };
+                for _ in 0..2 * bytes / digits {
+                    draft["body"] = json!(self.rng.hex_digits(digits));
                     ops.push(self.world.create_op(author, &draft));
                 }
             }
@@ -212,6 +218,11 @@ fn indicators_cross_twice() {
 #[test]
 fn burst_of_reports_crosses_twice() {
     assert_two_copies(Content::Reports, &[(MB, 128), (4 * MB, 1_000)]);
+}
+
+#[test]
+fn import_crosses_twice() {
+    assert_two_copies(Content::Import, &[(MB / 2, 128)]);
 }
 
 #[test]

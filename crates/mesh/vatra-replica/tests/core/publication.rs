@@ -121,6 +121,31 @@ fn large_changes_respect_entry_and_change_limits() {
 }
 
 #[test]
+fn only_changes_that_compress_share_a_longer_batch() {
+    let audience = vec!["UA".parse().unwrap()].try_into().unwrap();
+    let readers = Readers::with_keys(&audience, |_| Some(vatra_seal::public_key(&[1; 32])));
+
+    for (readers, expected) in [(None, 79), (Some(Arc::new(readers)), 48)] {
+        let mut node = Node::new(0);
+        // Sealing adds 32 bytes.
+        let len = if readers.is_some() { 1024 - 32 } else { 1024 };
+        node.act([Input::Publish {
+            token: 0,
+            readers,
+            class: Class::Routine,
+            changes: vec![vec![1; len]; 200],
+        }]);
+
+        let sizes = node
+            .entries
+            .values()
+            .map(|entry| entry.header().changes_len);
+        let largest_kib = sizes.max().unwrap().div_ceil(1024);
+        assert_eq!(largest_kib, expected);
+    }
+}
+
+#[test]
 fn higher_reported_own_height_starts_new_log() {
     let mut node = Node::new(0);
     node.publish(Class::Routine, 2);
