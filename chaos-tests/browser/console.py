@@ -523,14 +523,14 @@ def indicators_from_paste_to_search(ua, lt):
     ua.check_accessibility("the indicator table")
     lt.find(".indicators tr", "second[.]example\nFalse positive")
 
-    click(ua, '[aria-label="Correct: 10[.]1[.]2[.]3"]')
+    click(ua, '[aria-label="Correct: 10[.]1[.]2[.]3"]:enabled')
     ua.check_accessibility("the correction dialog")
     ua.find("dialog textarea").send_keys(Keys.CONTROL, "a", Keys.NULL, "google.com")
     click(ua, "dialog [type=checkbox]")
     ua.find("dialog button", "Save").click()
     lt.find(".indicators tr", "google[.]com\nWarninglist")
 
-    click(ua, '[aria-label="Correct: google[.]com"]')
+    click(ua, '[aria-label="Correct: google[.]com"]:enabled')
     ua.find("dialog button", "Remove").click()
     lt.find(".indicators h2", "3")
 

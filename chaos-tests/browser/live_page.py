@@ -25,6 +25,20 @@ return text.split(/[\n\t]/).map(line => line.trim()).filter(line => line && !/\b
 ORDERED_TEXT = (
     "return [...document.querySelectorAll('main ol')].map(list => list.innerText)"
 )
+# Holds back each load that has the given indicator, until the test calls the function that it has added to `heldLoads`.
+HOLD_LOADS = """
+const [value] = arguments;
+window.heldLoads = [];
+window.directFetch = window.fetch;
+window.fetch = async (url, options) => {
+  const response = await directFetch(url, options);
+  const isHeld = String(url).includes('/indicators') && (await response.clone().text()).includes(value);
+  if (isHeld) await new Promise(release => heldLoads.push(release));
+  return response;
+};
+"""
+RELEASE_LOADS = "heldLoads.splice(0).forEach(release => release())"
+CORRECT = '.indicators [aria-label^="Correct"]'
 
 numbers = itertools.count()
 
@@ -100,10 +114,28 @@ def correct_indicator():
     wait_for_replication()
     compare()
 
-    opened.activate('.indicators [aria-label^="Correct"]')
+    opened.activate(f"{CORRECT}:enabled")
     opened.click("dialog [type=checkbox]")
     opened.click("dialog button", "Save")
     opened.gone("dialog[open]")
+
+
+def overtake_load():
+    """Checks that a load is shown although a later change has overtaken it, and that its rows cannot be corrected."""
+    (loaded,) = indicators(1)
+    opened.run(HOLD_LOADS, loaded["value"])
+    ua.call("PATCH", path, {"indicators": {"add": [loaded]}})
+    opened.until("a load", lambda: opened.run("return heldLoads.length"))
+
+    ua.call("PATCH", path, {"indicators": {"add": indicators(1)}})
+    opened.find(".indicators h2", str(ua.get(path)["indicators_total"]))
+
+    opened.run(RELEASE_LOADS)
+    opened.find(".indicators tr", loaded["value"].replace(".", "[.]"))
+    opened.find(".indicators .notice", "Loading")
+    opened.gone(f"{CORRECT}:enabled")
+
+    opened.run(f"window.fetch = directFetch; {RELEASE_LOADS}")
 
 
 def wait_for_replication():
@@ -163,7 +195,7 @@ with contextlib.ExitStack() as stack:
 
     steps = [comment, edit, change_indicators] * 2
     steps += [report_false_positive, correct_indicator, heal, raise_label]
-    steps += [quarantine, restart]
+    steps += [quarantine, restart, overtake_load]
     generator.shuffle(steps)
     for step in steps:
         print(step.__name__)

@@ -141,8 +141,9 @@ export function indicatorTable(currentAlert) {
     /**
      * @param {string} action
      * @param {() => void} onclick
+     * @param {boolean} [disabled]
      */
-    const button = (action, onclick) =>
+    const button = (action, onclick, disabled = false) =>
       h(
         'button',
         {
@@ -150,6 +151,7 @@ export function indicatorTable(currentAlert) {
           'aria-label': `${action}: ${value}`,
           'data-iid': item.iid,
           onclick,
+          disabled,
         },
         action,
       );
@@ -216,8 +218,10 @@ export function indicatorTable(currentAlert) {
           ),
         canCorrect &&
           shownEtag !== null &&
-          button(t('indicators.correct'), () =>
-            openIndicatorDialog(currentAlert(), shownEtag, item),
+          button(
+            t('indicators.correct'),
+            () => openIndicatorDialog(currentAlert(), shownEtag, item),
+            isOutdated(),
           ),
       ),
     ];
@@ -255,6 +259,11 @@ export function indicatorTable(currentAlert) {
     );
   }
 
+  /** Returns whether the rows are older than the alert, so that the node would refuse a correction. */
+  function isOutdated() {
+    return shownEtag !== currentEtag;
+  }
+
   function render(isNewList = false) {
     const alert = currentAlert();
     const missing = alert.indicators_total - all.length;
@@ -271,7 +280,7 @@ export function indicatorTable(currentAlert) {
     }
 
     if (isLoading) {
-      patch(status, missing > 0 && t('indicators.loading'));
+      patch(status, (missing > 0 || isOutdated()) && t('indicators.loading'));
     } else {
       patch(
         status,
@@ -327,17 +336,20 @@ export function indicatorTable(currentAlert) {
     if (isAbandoned() || !isLoading) return;
 
     const requested = version;
+    const requestedEtag = currentEtag;
     const result = await fetchIndicators(currentAlert().id).catch(messageOf);
-    if (isAbandoned() || version !== requested) return;
+    if (isAbandoned() || !isLoading) return;
 
-    if (typeof result === 'string') {
-      problem = t('indicators.loadFailed', { reason: result });
-    } else {
+    // An overtaken load is shown too. On a slow link, steady changes would otherwise freeze the table.
+    const isLatest = version === requested;
+    if (typeof result !== 'string') {
       all = result;
-      shownEtag = currentEtag;
+      shownEtag = isLatest ? currentEtag : requestedEtag;
+    } else if (isLatest) {
+      problem = t('indicators.loadFailed', { reason: result });
     }
 
-    isLoading = false;
+    isLoading = !isLatest;
     render();
   }
 
