@@ -144,23 +144,23 @@ fn add(args: AddArgs, api: &Api, out: &mut Printer) -> anyhow::Result<()> {
         added.format,
         Some(DocumentFormat::List | DocumentFormat::Csv)
     );
-    if is_list && replaced.is_some_and(|replaced| is_widened(&replaced, &added)) {
+    if is_list && replaced.is_some_and(|replaced| has_new_readers(&replaced, &added)) {
         print::warning(
-            "the new readers get none of this list's values, because a list keeps its audience; \
-             add the source under another name, remove this one, and cancel its alerts",
+            "if this list was published without them, the new readers get none of its values, \
+             because a list keeps its audience. In that case, add the source under another name, \
+             remove this one, and cancel its alerts instead of readdressing them",
         );
     }
 
     Ok(())
 }
 
-/// Returns whether `added` has all readers of `replaced`, and at least one more.
-fn is_widened(replaced: &SourceStatus, added: &SourceStatus) -> bool {
+/// Returns whether `added` has a reader that `replaced` lacks. Everybody reads a source without an audience.
+fn has_new_readers(replaced: &SourceStatus, added: &SourceStatus) -> bool {
     match (&replaced.audience, &added.audience) {
-        (Some(before), Some(after)) => {
-            before.len() < after.len() && before.iter().all(|member| after.contains(member))
-        }
-        _ => false,
+        (Some(before), Some(after)) => after.iter().any(|member| !before.contains(member)),
+        (Some(_), None) => true,
+        (None, _) => false,
     }
 }
 
