@@ -119,8 +119,8 @@ impl Group {
 
     /// Returns how much a change of `len` bytes counts against the size limit.
     ///
-    /// Short changes compress better in a longer batch, and to three fifths at most even if they are mostly hashes. Sealed
-    /// changes do not compress.
+    /// Short changes compress better in a longer batch, typically to less than three fifths even if they are mostly
+    /// hashes. Sealed changes do not compress. Urgent ones count in full, because their limit bounds a delay.
     fn counted_bytes(&self, len: usize) -> usize {
         let is_urgent = matches!(self.class, Class::Flash | Class::FollowUp);
         if is_urgent || self.key.is_some() || len > SHORT_CHANGE_BYTES_MAX {
