@@ -617,6 +617,23 @@ fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
 }
 
 #[test]
+fn list_refused_for_other_readers_is_not_to_be_readdressed() -> Result<()> {
+    let lab = Lab::first_running(&["UA", "LT", "PL"])?;
+    let server = Server::start()?;
+    server.put("/list", "45.13.1.7\n");
+
+    let url = format!("{}/list", server.url);
+    let options = "--format list --unlabelled-tlp amber --to";
+    add(&lab, "document", &url, &format!("{options} LT"))?;
+    let status = add(&lab, "document", &url, &format!("{options} PL"))?;
+
+    let reason = text(&status["problems"][0], "reason");
+    assert!(reason.ends_with("cancel its alerts"), "{status}");
+    assert!(!reason.contains("readdress"), "{status}");
+    Ok(())
+}
+
+#[test]
 fn document_postpones_its_source_only_once() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;

@@ -27,6 +27,10 @@ const SOURCE_DATE_AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 /// Time since its last edit after which a polled list is refreshed when it is delivered unchanged: one day.
 const LIST_REFRESH_AGE_MS: u64 = 24 * 3_600_000;
 
+/// Remedy for a polled list whose source has other readers, or a lower label, than its alerts.
+const POLLED_LIST_REMEDY: &str =
+    "add the source under another name, remove this one, and cancel its alerts";
+
 /// Request to create an alert.
 #[derive(Clone, Debug)]
 pub struct NewAlert {
@@ -210,6 +214,7 @@ impl Records {
         check_not_reserved(&alert)?;
 
         let tlp = alert.draft.tlp;
+        let is_polled = is_polled_list(&alert.draft);
         let op = create_op(member, alert)?;
 
         let mut label_audit = None;
@@ -236,8 +241,13 @@ impl Records {
         }
 
         if let LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } = &op {
-            self.check_not_widened(caller, create, tlp, cache)?;
+            match self.check_not_widened(caller, create, tlp, cache) {
+                // A readdressed copy would keep blocking the values that the list drops later.
+                Err(error) if is_polled => return Err(error.with_remedy(POLLED_LIST_REMEDY)),
+                result => result?,
+            }
         }
+
         Ok(CheckedOp {
             op,
             label_audit,
@@ -383,15 +393,17 @@ fn widening_error(
             .with_remedy("use the same label and audience, or remove that contact first");
     }
 
-    let detail = format!(
-        "alert {record} has this external id with tlp {label} and the audience {members}; only readdressing can add \
-         readers or lower the label"
-    );
+    let detail =
+        format!("alert {record} has this external id with tlp {label} and the audience {members}");
     ServiceError::forbidden(detail)
         .with_field("audience")
         .with_remedy(format!(
-            "use the same audience, or run `vatra alert readdress {record}`"
+            "use the same label and audience, or run `vatra alert readdress {record}`"
         ))
+}
+
+fn is_polled_list(draft: &AlertDraft) -> bool {
+    draft.source.is_some() && draft.external_id.as_deref().is_some_and(is_list)
 }
 
 fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, ServiceError> {
@@ -408,8 +420,7 @@ fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, Service
     }
 
     // By delivering a list again, its source confirms the values, which have no dates of their own.
-    let external_id = alert.draft.external_id.as_deref();
-    if alert.draft.source.is_some() && external_id.is_some_and(is_list) {
+    if is_polled_list(&alert.draft) {
         options.refresh_before = Some(WallMs(wall().0.saturating_sub(LIST_REFRESH_AGE_MS)));
     }
 
