@@ -120,7 +120,7 @@ impl Federation {
     /// sources.md, "Add a source". Its names now stand for one more member.
     fn replace_source(&mut self) -> Result<()> {
         let warnings = self.add_source(" --replace")?;
-        ensure!(warnings.contains("the new readers get none"), "{warnings}");
+        ensure!(warnings.contains("keeps its audience"), "{warnings}");
 
         let warnings = self.add_source(" --replace")?;
         ensure!(warnings.is_empty(), "{warnings}");

@@ -617,19 +617,25 @@ fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
 }
 
 #[test]
-fn list_refused_for_other_readers_is_not_to_be_readdressed() -> Result<()> {
+fn list_with_another_label_or_audience_is_to_be_renamed() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT", "PL"])?;
     let server = Server::start()?;
     server.put("/list", "45.13.1.7\n");
 
     let url = format!("{}/list", server.url);
-    let options = "--format list --unlabelled-tlp amber --to";
-    add(&lab, "document", &url, &format!("{options} LT"))?;
-    let status = add(&lab, "document", &url, &format!("{options} PL"))?;
+    let options = "--format list --unlabelled-tlp";
+    add(&lab, "document", &url, &format!("{options} amber --to LT"))?;
 
-    let reason = text(&status["problems"][0], "reason");
-    assert!(reason.ends_with("cancel its alerts"), "{status}");
-    assert!(!reason.contains("readdress"), "{status}");
+    for changed in ["green --to LT", "amber --to PL"] {
+        let status = add(&lab, "document", &url, &format!("{options} {changed}"))?;
+        let reason = text(&status["problems"][0], "reason");
+        assert!(reason.ends_with("cancel its alerts"), "{changed}: {status}");
+    }
+
+    let narrowed =
+        format!("source add document feed --url {url} {options} amber --to UA --replace");
+    let warning = lab.run(0, &narrowed)?.stderr;
+    assert!(warning.contains("cancel its alerts"), "{warning}");
     Ok(())
 }
 

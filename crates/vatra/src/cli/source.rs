@@ -144,24 +144,15 @@ fn add(args: AddArgs, api: &Api, out: &mut Printer) -> anyhow::Result<()> {
         added.format,
         Some(DocumentFormat::List | DocumentFormat::Csv)
     );
-    if is_list && replaced.is_some_and(|replaced| has_new_readers(&replaced, &added)) {
+    if is_list && replaced.is_some_and(|replaced| replaced.audience != added.audience) {
         print::warning(
-            "if this list was published without them, the new readers get none of its values, \
-             because a list keeps its audience. In that case, add the source under another name, \
-             remove this one, and cancel its alerts instead of readdressing them",
+            "a published list keeps its audience, so its alerts may miss the new readers, or stay \
+             active without following the list. Add the source under another name, remove this \
+             one, and cancel its alerts, which `vatra alert list --each` shows",
         );
     }
 
     Ok(())
-}
-
-/// Returns whether `added` has a reader that `replaced` lacks. Everybody reads a source without an audience.
-fn has_new_readers(replaced: &SourceStatus, added: &SourceStatus) -> bool {
-    match (&replaced.audience, &added.audience) {
-        (Some(before), Some(after)) => after.iter().any(|member| !before.contains(member)),
-        (Some(_), None) => true,
-        (None, _) => false,
-    }
 }
 
 fn request(args: AddArgs) -> anyhow::Result<PutSource> {

@@ -7,6 +7,7 @@ use vatra_api_types::{
     ServiceErrorKind, WriteResult,
 };
 use vatra_core::local::LocalError;
+use vatra_formats::identity::is_list;
 use vatra_formats::import::OWN_ALERT;
 use vatra_formats::{Imported, ImportedItem, ProblemCause};
 use vatra_protocol::MemberCode;
@@ -128,7 +129,12 @@ impl ItemName {
 
         if !label.is_empty() {
             let problem = "kept the stricter tlp, because an import cannot lower a label";
-            let remedy = "to lower a label, an operator runs `vatra alert readdress`";
+            let remedy = if is_list(&self.external_id) {
+                "a readdressed list gets no updates; if it is polled, add the source under another \
+                 name, remove this one, and cancel its alerts"
+            } else {
+                "to lower a label, an operator runs `vatra alert readdress`"
+            };
             report
                 .problems
                 .push(self.notice(NoticeKind::Kept, problem, Some(remedy)));

@@ -397,9 +397,9 @@ fn widening_error(
         format!("alert {record} has this external id with tlp {label} and the audience {members}");
     ServiceError::forbidden(detail)
         .with_field("audience")
-        .with_remedy(format!(
-            "use the same label and audience, or run `vatra alert readdress {record}`"
-        ))
+        .with_remedy(
+            "use the same label and audience, or make a copy that gets no updates with `vatra alert readdress`",
+        )
 }
 
 fn is_polled_list(draft: &AlertDraft) -> bool {
