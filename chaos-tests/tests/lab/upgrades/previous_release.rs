@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs};
+use std::time::Duration;
+use std::{env, fs, thread};
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::clients::{run, source_path, tools_dir};
@@ -35,6 +36,10 @@ const NODES: [usize; 5] = [0, 1, 2, LT, PL];
 /// The title of every alert that is erased.
 const ERASED: &str = "erasedmarker";
 
+/// Age at which a delivered edit no longer counts as recent, and is not repaired. Two timers of one second each settle it
+/// (ADR 0120), and no status shows when they have.
+const SETTLED_AGE: Duration = Duration::from_secs(5);
+
 #[test]
 fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     let Some(previous) = env::var_os(PREVIOUS_VARIABLE) else {
@@ -58,6 +63,7 @@ fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     federation.receivers.start()?;
     let consumed = federation.use_clients(&new, 0)?;
     federation.check_sinks()?;
+    thread::sleep(SETTLED_AGE);
     federation.receivers.stop()?;
     let tickets_before = federation.tickets.len();
 
