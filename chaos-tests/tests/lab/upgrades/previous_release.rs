@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use chaos_tests::clients::{run, source_path, tools_dir};
@@ -36,9 +35,9 @@ const NODES: [usize; 5] = [0, 1, 2, LT, PL];
 /// The title of every alert that is erased.
 const ERASED: &str = "erasedmarker";
 
-/// Age at which a delivered edit no longer counts as recent, and is not repaired. Two timers of one second each settle it
-/// (ADR 0120), and no status shows when they have.
-const SETTLED_AGE: Duration = Duration::from_secs(5);
+/// Number of checkpoints after which a delivered edit is settled (ADR 0120). A checkpoint settles what the siblings have
+/// offered before it, and they make offers as often as a sink saves checkpoints. The third is a margin.
+const CHECKPOINTS_TO_SETTLE: usize = 3;
 
 #[test]
 fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
@@ -63,7 +62,7 @@ fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     federation.receivers.start()?;
     let consumed = federation.use_clients(&new, 0)?;
     federation.check_sinks()?;
-    thread::sleep(SETTLED_AGE);
+    federation.settle_deliveries()?;
     federation.receivers.stop()?;
     let tickets_before = federation.tickets.len();
 
@@ -325,6 +324,39 @@ impl Federation {
             "the subscription has lost its position"
         );
         Ok(())
+    }
+
+    /// Waits until the edits that the sinks have delivered are no longer recent, so that no repair sends them again.
+    ///
+    /// No status shows that. Each further alert causes a checkpoint, which shows as a new cursor.
+    fn settle_deliveries(&mut self) -> Result<()> {
+        for _ in 0..CHECKPOINTS_TO_SETTLE {
+            let before = self.saved_cursors()?;
+            let id = self.publish(0, &routine("Checkpoint", "green"))?;
+            self.written.open.push(id);
+            self.check_sinks()?;
+
+            self.site.wait("a checkpoint of every sink", || {
+                let after = self.saved_cursors()?;
+                Ok(before.iter().zip(&after).all(|(old, new)| old != new))
+            })?;
+        }
+
+        Ok(())
+    }
+
+    /// Returns the saved cursor of each sink that receives every alert.
+    fn saved_cursors(&self) -> Result<Vec<String>> {
+        let listed = self.site.lab.json(0, "sink list")?;
+
+        let mut cursors = Vec::new();
+        for name in SINKS.into_iter().chain(["cleared"]) {
+            let sink = elements(&listed).find(|sink| sink["name"] == name);
+            let sink = sink.with_context(|| format!("no sink {name} in {listed}"))?;
+            cursors.push(text(sink, "cursor"));
+        }
+
+        Ok(cursors)
     }
 
     /// Returns how often the receiver of each sink has seen the alert `id`.
