@@ -33,7 +33,7 @@ use crate::error::{Context, catch_panic};
 use crate::index_pages::index_pages;
 use crate::key_ring::KeyState;
 use crate::newer;
-use crate::pending::{ChangeLocation, PendingChange, section_of};
+use crate::pending::{self, ChangeLocation, PendingChange, section_of};
 use crate::quarantine::Quarantine;
 use crate::views::{
     AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, has_position,
@@ -674,12 +674,12 @@ impl Projector {
             None => round.out.hidden.push(record),
         }
 
-        // A raise returns in this rebuild if its cutoff was lifted while the record was queued.
-        if let Some(now) = payload.now
-            && state.has_pending_rows
-        {
-            let label = MissingDependency::Label(now.tlp);
-            round.out.backlog.insert((record, label), true);
+        // Logs are released one by one, so this rebuild can restore what the changes of an earlier log wait for. The
+        // later scan of its log then finds only duplicates, which wake nothing.
+        if view.is_some() && state.has_pending_rows {
+            for awaited in pending::dependencies_of(&round.snapshot, record)? {
+                round.out.backlog.insert(awaited, true);
+            }
         }
 
         tracing::debug!(%record, shown = view.is_some(), "rebuilt record without the changes of a revoked key");
