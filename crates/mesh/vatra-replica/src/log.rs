@@ -218,7 +218,7 @@ impl LogState {
     }
 
     /// Returns whether the head is unknown pending a store lookup after a fork or revocation.
-    fn is_unresolved(&self) -> bool {
+    pub(crate) fn is_unresolved(&self) -> bool {
         self.fork.as_ref().is_some_and(|fork| !fork.is_scanned) || self.unresolved_end().is_some()
     }
 

@@ -157,6 +157,8 @@ pub(crate) struct Peers {
     pub(crate) deferred_charters: BTreeMap<NodeKey, MonoMs>,
     /// The latest unreadable part of a charter that nothing authenticates. It is kept only while its sender is linked.
     pub(crate) unread_charter: Option<crate::UnreadCharter>,
+    /// Whether a cutoff has removed logs that the peers may still expect from this node.
+    pub(crate) has_dropped_logs: bool,
     /// The next request ID. IDs are shared by all links, so that a late response from a closed link cannot match a
     /// newer request.
     next_request: u32,

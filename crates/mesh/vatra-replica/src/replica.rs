@@ -317,6 +317,7 @@ impl Replica {
     fn run_timers(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.review_uplinks(now, effects);
         self.send_deferred_charters(now, effects);
+        self.announce_dropped_logs(now, effects);
         self.gossiper().run_schedule(now, effects);
         if self.peers.deadline().is_some_and(|due| due <= now.mono) {
             let due_peers = self.peers.due_now(now);

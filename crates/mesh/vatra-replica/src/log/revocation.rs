@@ -95,9 +95,15 @@ impl Replica {
         let Some(end) = self.trust.charter().log_end(writer, log) else {
             return;
         };
+
+        let was_announced = self.logs.durable_height(log) > 0;
         if !self.logs.end_at(log, &end) {
             return;
         }
+
+        // The peers of later links get a frontier anyway.
+        let has_peers = self.linked_peers().next().is_some();
+        self.peers.has_dropped_logs |= was_announced && end.height() == 0 && has_peers;
 
         self.writes
             .retain_of(log, |entry| end.covers(entry.header().seq, entry.hash()));

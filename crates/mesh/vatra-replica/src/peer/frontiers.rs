@@ -205,6 +205,10 @@ impl Replica {
             self.peers.send_resume(peer, effects);
         }
 
+        if !is_partial {
+            self.forget_dropped_logs(peer, &theirs);
+        }
+
         for (log, head) in &theirs.0 {
             self.fork_exchange()
                 .compare_heads(now, peer, *log, head.height, head.head, effects);
@@ -235,6 +239,41 @@ impl Replica {
 
         self.fetch.invalidate_plan();
         Ok(())
+    }
+
+    /// Forgets the heights that `peer` has reported for unknown logs which its `frontier` no longer lists.
+    ///
+    /// A cutoff ends all logs of a key, but this node cannot tell who wrote a log of which it has no entry. It would ask
+    /// for each class of each such log in vain.
+    fn forget_dropped_logs(&mut self, peer: NodeKey, frontier: &Frontier) {
+        let Some(state) = self.peers.get_mut(&peer) else {
+            return;
+        };
+
+        let mut dropped = Vec::from_iter(state.heights.iter().map(|(log, _)| *log));
+        dropped.retain(|log| !frontier.0.contains_key(log) && self.logs.get(log).is_none());
+        for log in &dropped {
+            state.heights.lower(log, 0);
+        }
+
+        for log in dropped {
+            self.fetch.log_changed(log);
+            self.fetcher().clear_behind(&log);
+        }
+    }
+
+    /// Sends our frontier to all peers if a cutoff has removed whole logs from it, which no announcement can express.
+    pub(crate) fn announce_dropped_logs(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        // An unresolved log is missing from the frontier too, but only until its lookup has finished.
+        if !self.peers.has_dropped_logs || self.logs.iter().any(|(_, it)| it.is_unresolved()) {
+            return;
+        }
+
+        self.peers.has_dropped_logs = false;
+        for peer in Vec::from_iter(self.linked_peers()) {
+            self.peers
+                .send_frontier(now, peer, self.logs.frontier(), effects);
+        }
     }
 
     /// Requests the frontiers of the next idle peers whose advertised hash differs from ours, or that have sent none.
