@@ -23,6 +23,7 @@ use vatra_protocol::{
     CheckedEntry, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, NodeKey, Seq,
     WallMs,
 };
+use vatra_replica::branches::LocalPinsByLog;
 use vatra_replica::{Batch, CheckedFork, LogRow};
 use vatra_store::engine::{Direction, DiskImage, Engine, KeyRange};
 use vatra_store::{Commit, Fence, MemoryDisk, MemoryFence, ReadOnlyReason, Space, Store};
@@ -50,6 +51,8 @@ pub struct Image {
     pub hlc: Hlc,
     /// The node's charter in force, if it revokes any key. Not part of the disk contents: each start sets it again.
     revoking_charter: Option<Arc<Charter>>,
+    /// The node's local pins in force, which each start sets again too. The S11 checker verifies them.
+    local_pins: LocalPinsByLog,
     removals: removals::Removals,
 }
 
@@ -324,8 +327,15 @@ impl Disk {
             })
     }
 
-    /// Applies the revocations of `charter` to the durable contents.
-    pub fn apply_charter(&mut self, charter: &Charter) {
+    /// Returns whether `pins` have already been applied to the durable contents.
+    #[must_use]
+    pub fn has_pins(&self, pins: &LocalPinsByLog) -> bool {
+        self.durable.local_pins == *pins
+    }
+
+    /// Applies the revocations of `charter` and the node's local `pins` to the durable contents.
+    pub fn apply_charter(&mut self, charter: &Charter, pins: LocalPinsByLog) {
+        self.durable.local_pins = pins;
         self.durable.revoking_charter =
             charter.has_revocations().then(|| Arc::new(charter.clone()));
     }
@@ -398,9 +408,11 @@ impl Image {
     #[must_use]
     pub fn forked_head(&self, log: &LogId, trunk: Head) -> Option<Head> {
         let fork = self.fork_below_end(log)?;
+        let has_ended = self.cutoff_of(log).is_some();
         let strays: BTreeSet<_> = self
             .stray_keys(log, fork.seq)
             .filter(|(seq, hash)| self.covers(log, *seq, *hash))
+            .filter(|(seq, _)| !has_ended || !self.is_pruned(log, *seq))
             .collect();
         Some(Head {
             height: trunk.height,
@@ -408,8 +420,17 @@ impl Image {
         })
     }
 
-    /// Returns the end that a revocation sets for `log`, or `None` if its key is not revoked.
+    /// Returns the entries of `log` that are valid, or `None` if its key is not revoked.
     pub(crate) fn end_of(&self, log: &LogId) -> Option<LogEnd> {
+        let cutoff = self.cutoff_of(log)?;
+        match self.local_pins.get(log) {
+            Some(pins) if pins.cutoff == cutoff => Some(pins.end.clone()),
+            _ => Some(cutoff),
+        }
+    }
+
+    /// Returns the end that the charter sets for `log`, or `None` if its key is not revoked.
+    pub(crate) fn cutoff_of(&self, log: &LogId) -> Option<LogEnd> {
         self.revoking_charter
             .as_ref()?
             .log_end(*self.origins.get(log)?, log)
@@ -504,7 +525,11 @@ impl Image {
     }
 
     /// Returns the log's rows from the sequence number `from`, and all its strays.
-    fn entries_from(&self, log: &LogId, from: u64) -> impl Iterator<Item = &Arc<CheckedEntry>> {
+    pub(crate) fn entries_from(
+        &self,
+        log: &LogId,
+        from: u64,
+    ) -> impl Iterator<Item = &Arc<CheckedEntry>> {
         let main = self.entries.range((*log, from)..=(*log, u64::MAX));
         main.map(|(_, entry)| entry).chain(self.strays_of(log))
     }

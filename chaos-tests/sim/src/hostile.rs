@@ -77,6 +77,7 @@ acts! {
     ForgeErasure "forge_erasure" "Signs erasures of random changes of its own member and of others"
     ForgeCheckpoint "forge_checkpoint" "Signs checkpoints that prune the active alerts of its own member and of others"
     CertifyNode "certify_node" "Publishes as new nodes, certified with its member's first root key even after that key has been replaced"
+    Backdate "backdate" "Uses the revoked and rotated keys of all nodes to sign other entries with numbers below their cutoffs"
 }
 
 impl Act {
@@ -332,6 +333,7 @@ impl World {
             Act::WriteOthers => self.write_others(node, hostile),
             Act::WrongCertificates => self.send_wrong_certificates(node, hostile),
             Act::ClaimNodes => return self.claim_nodes(node),
+            Act::Backdate => return self.backdate(node, hostile),
             Act::WriteOn => self.keep_writing(node, hostile),
             Act::ForgeErasure => self.forge_erasure(node, hostile),
             Act::ForgeCheckpoint => self.forge_checkpoint(node, hostile),

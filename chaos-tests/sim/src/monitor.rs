@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vatra_protocol::LogId;
+
 use crate::checks::s1_acknowledged::EntryKey;
 use crate::checks::{
     l1_local_writes, l3_no_storm, l4_recovery, o1_corruption, p9_priority, r1_memory, r2_disk,
@@ -33,6 +35,8 @@ pub struct Monitor {
     pub evidence: Vec<BTreeSet<EntryKey>>,
     /// S11: the cutoffs that removals and root key replacements were meant to make.
     pub cutoffs: Vec<s11_revocation::IntendedCutoff>,
+    /// S11: the logs for which a cutoff was drafted.
+    pub retired: BTreeMap<LogId, s11_revocation::RetiredLog>,
     /// S13: what clients requested and nodes acknowledged.
     pub intents: s13_deletion::Intents,
     /// S8: one subscriber per node.

@@ -195,7 +195,9 @@ impl Node {
             boot,
         });
 
-        self.disk.apply_charter(core.replica().trust().charter());
+        let replica = core.replica();
+        self.disk
+            .apply_charter(replica.trust().charter(), replica.local_pins());
         self.disk.adopt_removals(&core, setup);
         if setup.views {
             self.listing = Listing::load(core.views()).ok();
@@ -228,19 +230,18 @@ impl Node {
         self.core.as_ref().map(NodeCore::replica)
     }
 
-    /// Applies the core's current charter to the disk model and the oracle. Returns the number of newly retracted
-    /// entries.
+    /// Applies the core's current charter and local pins to the disk model and the oracle. Returns the number of newly
+    /// retracted entries.
     pub(crate) fn apply_charter(&mut self, setup: &Setup) -> usize {
-        let Some(charter) = self
-            .replica()
-            .map(|replica| replica.trust().charter().clone())
-        else {
+        let Some(replica) = self.replica() else {
             return 0;
         };
+        let charter = replica.trust().charter().clone();
+        let pins = replica.local_pins();
 
         let before = self.disk.durable().past_end().count();
-        if !self.disk.has_applied(&charter) {
-            self.disk.apply_charter(&charter);
+        if !self.disk.has_applied(&charter) || !self.disk.has_pins(&pins) {
+            self.disk.apply_charter(&charter, pins);
             if !setup.has_bug(Bug::RevokedStaysVisible) {
                 self.recompute_oracle(setup);
             }
@@ -381,12 +382,18 @@ impl Node {
     /// Returns whether a quarantine rule withholds `entry`.
     pub(crate) fn withholds(&self, entry: &CheckedEntry) -> bool {
         let header = entry.header();
-        let Some((member, key)) = self.disk.durable().origin(&header.log) else {
+        let disk = self.disk.durable();
+        let Some((member, key)) = disk.origin(&header.log) else {
             return false;
         };
 
+        // A rule keeps sequence numbers, and the origin can fork its log at any of them, so it keeps no stray.
+        let is_stray = disk
+            .strays
+            .contains_key(&(header.log, header.seq.0, entry.hash()));
         self.quarantine.iter().any(|(origin, rule)| {
-            origin.includes(member, key) && !rule.kept.contains(header.log, header.seq)
+            origin.includes(member, key)
+                && (is_stray || !rule.kept.contains(header.log, header.seq))
         })
     }
 

@@ -174,7 +174,7 @@ fn fork_finding(client: &Client) -> anyhow::Result<Value> {
     Ok(client.finding("fork")?.unwrap_or_default())
 }
 
-/// A federation in which a revoked key of UA has a branch that its cutoff does not pin. Only LT and PL run.
+/// A federation in which PL has stored a branch of a revoked key of UA, which the cutoff does not pin. Only LT and PL run.
 struct RetiredKey {
     lab: Lab,
     /// The IDs of the alerts before the fork, at it and after it on the branch of the cutoff, and on the other branch.
@@ -182,57 +182,68 @@ struct RetiredKey {
     genuine: [String; 2],
     forged: String,
     log: String,
-    /// The value of `--keep` that the finding recommends.
-    below_fork: String,
+    /// The fork point.
+    fork: u64,
 }
 
 impl RetiredKey {
+    /// Returns once PL has retracted its branch by itself, and both nodes report the fork.
     fn start() -> anyhow::Result<RetiredKey> {
         let (mut lab, [before, forged, at_fork, after_fork]) = forked_lab()?;
         lab.start(LT)?;
         vatra(&lab, &format!("{REVOKE} --force"))?;
         lab.start(PL)?;
-        for node in [LT, PL] {
-            lab.wait_until(SECONDS_MAX, "the critical finding", || {
+
+        // LT has the whole log, so it never stores the other branch.
+        let retracted = BTreeSet::from([&*before, &*forged]);
+        for (node, expected) in [(PL, retracted), (LT, BTreeSet::new())] {
+            lab.wait_until(SECONDS_MAX, "the warning", || {
                 let finding = fork_finding(lab.client(node))?;
                 let records = elements(&finding["records"]);
                 let named = BTreeSet::from_iter(records.filter_map(Value::as_str));
-                let changed = BTreeSet::from([&*before, &*forged, &*at_fork]);
-                Ok(finding["severity"] == "critical" && named == changed)
+                Ok(finding["severity"] == "warning" && named == expected)
             })?;
         }
 
-        // One entry of the other branch is enough for the finding.
-        lab.wait_until(SECONDS_MAX, "the whole branch", || {
-            Ok(lab.client(LT).digest()? == lab.client(PL).digest()?)
-        })?;
-
-        let finding = fork_finding(lab.client(LT))?;
-        let remedy = text(&finding, "remedy");
-        let (_, keep) = remedy.split_once("--keep ").context("no remedy")?;
-        Ok(RetiredKey {
-            log: text(&finding, "subject"),
-            below_fork: keep.split('`').next().unwrap_or_default().to_owned(),
+        let status = lab.client(PL).status()?;
+        let key = RetiredKey {
+            log: text(&status["forks"][0], "log"),
+            fork: status["forks"][0]["seq"].as_u64().context("no fork")?,
             lab,
             before,
             genuine: [at_fork, after_fork],
             forged,
-        })
+        };
+
+        key.expect_shown(&[&key.before, &key.genuine[0], &key.genuine[1]])?;
+        for node in [LT, PL] {
+            let alert = key.lab.client(node).alert(&key.genuine[0])?;
+            assert_ne!(alert["forked"], true, "only one branch is valid");
+        }
+        Ok(key)
+    }
+
+    /// Waits until both nodes show exactly these alerts of UA.
+    fn expect_shown(&self, shown: &[&String]) -> anyhow::Result<()> {
+        for node in [LT, PL] {
+            self.lab.wait_until(SECONDS_MAX, "the alerts of UA", || {
+                let alerts = self.lab.client(node).alerts("owner=UA")?;
+                let ids = BTreeSet::from_iter(alerts.iter().map(|alert| text(alert, "id")));
+                Ok(ids.iter().eq(BTreeSet::from_iter(shown.iter().copied())))
+            })?;
+        }
+        self.lab.wait_converged(&[LT, PL], SECONDS_MAX).map(drop)
     }
 
     /// Waits until the finding has ended at both nodes, and they show exactly these alerts of UA.
     fn expect_resolved(&self, shown: &[&String]) -> anyhow::Result<()> {
         for node in [LT, PL] {
-            let client = self.lab.client(node);
             self.lab
                 .wait_until(SECONDS_MAX, "the end of the finding", || {
-                    let alerts = client.alerts("owner=UA")?;
-                    let ids = BTreeSet::from_iter(alerts.iter().map(|alert| text(alert, "id")));
-                    Ok(fork_finding(client)?.is_null()
-                        && ids.iter().eq(BTreeSet::from_iter(shown.iter().copied())))
+                    Ok(fork_finding(self.lab.client(node))?.is_null())
                 })?;
         }
-        self.lab.wait_converged(&[LT, PL], SECONDS_MAX).map(drop)
+        self.expect_shown(shown)
     }
 
     /// Installs an epoch that the subcommand `edit` of `vatra charter` has drafted. Returns the command's warnings.
@@ -248,39 +259,39 @@ impl RetiredKey {
 }
 
 #[test]
-fn unpinned_branch_is_retracted_with_keep_and_never_accepted_by_a_plain_revocation()
--> anyhow::Result<()> {
-    let key = RetiredKey::start()?;
+fn unpinned_branch_stays_retracted_until_keep_ends_the_finding() -> anyhow::Result<()> {
+    let mut key = RetiredKey::start()?;
     let plain = vatra(&key.lab, &format!("{REVOKE} --force")).expect_err("it changes nothing");
     assert!(
         format!("{plain:#}").contains("already revoked"),
         "{plain:#}"
     );
 
-    // The pinned end of the log shows which branch is genuine.
-    let logs = key.lab.client(LT).read("/api/v1/logs")?;
-    let mut logs = logs["logs"].as_array().context("no logs")?.iter();
-    let last = &logs.find(|log| log["log"] == key.log).context("no log")?["ranges"][0]["last"];
+    key.lab.node_mut(PL).stop()?;
+    vatra(&key.lab, "node rebuild --dir @pl-1")?;
+    vatra(&key.lab, "fsck --dir @pl-1")?;
+    key.lab.start(PL)?;
+    let genuine = [&key.before, &key.genuine[0], &key.genuine[1]];
+    key.expect_shown(&genuine)?;
 
-    let output = vatra(
-        &key.lab,
-        &format!("{REVOKE} --force --keep {}:{last}", key.log),
-    )?;
-    assert!(output.stderr.contains(&key.forged), "{}", output.stderr);
-    key.expect_resolved(&[&key.before, &key.genuine[0], &key.genuine[1]])
+    // The remedy also works at a node that has refused the branch.
+    let remedy = text(&fork_finding(key.lab.client(LT))?, "remedy");
+    let (_, keep) = remedy.split_once("`--keep ").context("no remedy")?;
+    let keep = keep.split('`').next().unwrap_or_default();
+    vatra(&key.lab, &format!("{REVOKE} --force --keep {keep}"))?;
+    key.expect_resolved(&genuine)
 }
 
 #[test]
-fn unpinned_branch_outlasts_the_removal_of_its_member_until_the_log_is_cut_below_it()
+fn unpinned_branch_is_reported_after_the_removal_of_its_member_until_the_log_is_cut_below_it()
 -> anyhow::Result<()> {
     let key = RetiredKey::start()?;
     key.amend("removal", "remove DRAFT UA")?;
-    assert_eq!(fork_finding(key.lab.client(LT))?["severity"], "critical");
+    assert_eq!(fork_finding(key.lab.client(LT))?["severity"], "warning");
+    key.expect_shown(&[&key.before, &key.genuine[0], &key.genuine[1]])?;
 
-    let warnings = key.amend(
-        "cut",
-        &format!("revoke DRAFT ua-1 --keep {}", key.below_fork),
-    )?;
+    let cut = format!("revoke DRAFT ua-1 --keep {}:{}", key.log, key.fork - 1);
+    let warnings = key.amend("cut", &cut)?;
     for part in ["ALSO THE GENUINE ENTRIES", &key.genuine[1]] {
         assert!(warnings.contains(part), "{warnings}");
     }
@@ -288,12 +299,10 @@ fn unpinned_branch_outlasts_the_removal_of_its_member_until_the_log_is_cut_below
 }
 
 #[test]
-fn unpinned_branch_is_accepted_on_request() -> anyhow::Result<()> {
+fn unpinned_branch_is_restored_everywhere_on_request() -> anyhow::Result<()> {
     let key = RetiredKey::start()?;
-    let output = vatra(
-        &key.lab,
-        &format!("{REVOKE} --force --keep {}:all", key.log),
-    )?;
+    let at_pl = REVOKE.replace("@lt-1", "@pl-1");
+    let output = vatra(&key.lab, &format!("{at_pl} --force --keep {}:all", key.log))?;
     assert!(
         output.stderr.contains("ACCEPTS SEVERAL BRANCHES"),
         "{}",
@@ -304,9 +313,7 @@ fn unpinned_branch_is_accepted_on_request() -> anyhow::Result<()> {
     key.expect_resolved(&all)?;
 
     // A cut at the fork keeps only one of its entries.
-    let (_, below) = key.below_fork.split_once(':').context("no number")?;
-    let fork = below.parse::<u64>()? + 1;
-    let cut = format!("{REVOKE} --dry-run --keep {}:{fork}", key.log);
+    let cut = format!("{REVOKE} --dry-run --keep {}:{}", key.log, key.fork);
     let warnings = vatra(&key.lab, &cut)?.stderr;
     assert!(warnings.contains("AN ACCEPTED BRANCH"), "{warnings}");
 

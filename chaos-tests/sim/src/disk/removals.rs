@@ -115,8 +115,9 @@ impl Image {
         });
 
         let pruned = self.pruned_of(log).unwrap_or(&nothing);
-        let stored = cutoff::ranges_of(*log, head, later.collect(), pruned);
-        match self.end_of(log) {
+        let fork_seq = self.forks.get(log).map(|fork| fork.seq);
+        let stored = cutoff::ranges_of(*log, head, later.collect(), fork_seq, pruned);
+        match self.cutoff_of(log) {
             Some(end) => stored.without_new_pins(&end),
             None => stored,
         }

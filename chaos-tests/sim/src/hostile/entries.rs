@@ -8,8 +8,8 @@ use vatra_protocol::entry::Slot;
 use vatra_protocol::keys::LABEL_ENTRY;
 use vatra_protocol::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
 use vatra_protocol::{
-    ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Lane, LogId, Realm, RecordId,
-    Secret, Seq,
+    ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, ForkProof, Hlc, Lane, LogId,
+    MemberCode, Realm, RecordId, Secret, Seq, SignedHeader,
 };
 use vatra_schema::change::{Initiator, Seen};
 use vatra_schema::{Change, Edit, SectionId};
@@ -24,6 +24,16 @@ struct NextEntry {
     seq: u64,
     prev: EntryHash,
     hlc: Hlc,
+}
+
+/// Returns the encoded create of a new alert of `member`.
+fn craft_alert_of(member: MemberCode, hostile: &mut HostileNode) -> Vec<u8> {
+    hostile.count += 1;
+    let number = 1_000_000 + hostile.count;
+    match workload::alert(&mut hostile.rng, member, Class::Routine, number) {
+        LocalOp::Create { create, .. } => Change::Create(*create).encode(),
+        other => unreachable!("expected a create operation, got {other:?}"),
+    }
 }
 
 impl World {
@@ -66,17 +76,7 @@ impl World {
     }
 
     fn craft_alert(&mut self, node: usize, hostile: &mut HostileNode) -> Vec<u8> {
-        hostile.count += 1;
-        let member = self.nodes[node].site.member;
-        match workload::alert(
-            &mut hostile.rng,
-            member,
-            Class::Routine,
-            1_000_000 + hostile.count,
-        ) {
-            LocalOp::Create { create, .. } => Change::Create(*create).encode(),
-            other => unreachable!("expected a create operation, got {other:?}"),
-        }
+        craft_alert_of(self.nodes[node].site.member, hostile)
     }
 
     fn sign_crafted(
@@ -111,10 +111,14 @@ impl World {
     }
 
     fn send_crafted_entries(&mut self, node: usize, to: usize, entries: &[&Entry]) {
+        self.send_entries_of(node, to, self.own_descriptor(node), entries);
+    }
+
+    fn send_entries_of(&mut self, node: usize, to: usize, log: LogDescriptor, entries: &[&Entry]) {
         let runs = Run::of(entries).into_iter().collect();
         let message = Message::Entries(EntriesFrame {
             request: None,
-            logs: vec![self.own_descriptor(node)],
+            logs: vec![log],
             runs,
             newer_runs: Vec::new(),
         });
@@ -179,6 +183,64 @@ impl World {
 
         let plain: Vec<&Entry> = chain.iter().map(|entry| entry.entry()).collect();
         self.send_crafted_entries(node, peer, &plain);
+    }
+
+    /// Signs a branch below the cutoff of a retired key. Sends it to one peer, and sometimes its fork proof to all.
+    pub(super) fn backdate(&mut self, node: usize, hostile: &mut HostileNode) {
+        let logs = Vec::from_iter(self.monitor.retired.iter());
+        let Some(&(&log, retired)) = hostile.rng.pick(&logs) else {
+            return;
+        };
+        let mut rivals = Vec::from_iter(retired.drafted.values());
+        rivals.retain(|entry| entry.header().seq > Seq(0));
+        let (Some(&genuine), Some(site)) = (hostile.rng.pick(&rivals), &retired.site) else {
+            return;
+        };
+
+        let genuine = genuine.clone();
+        let member = site.member;
+        let descriptor = retired.descriptor.clone();
+        let secret = Secret::from_seed(&site.secret).with_scheme(self.setup.scheme());
+        let mut next = NextEntry {
+            log,
+            seq: genuine.header().seq.0,
+            prev: genuine.header().prev,
+            hlc: genuine.header().hlc,
+        };
+        if hostile.rng.permille(300) {
+            next.prev = EntryHash([1; 32]);
+        }
+
+        let mut branch = Vec::new();
+        for _ in 0..hostile.rng.between(1, 3) {
+            let change = craft_alert_of(member, hostile);
+            let entry = self.sign_crafted(&secret, &next, vec![change]);
+            next.seq += 1;
+            next.prev = entry.hash();
+            branch.push(entry);
+        }
+        if let Some(retired) = self.monitor.retired.get_mut(&log) {
+            retired.forged.extend(branch.iter().map(|it| it.hash()));
+        }
+
+        let mut peers = self.peers_of(node);
+        peers.retain(|peer| self.is_up(node, *peer));
+        let Some(&target) = hostile.rng.pick(&peers) else {
+            return;
+        };
+
+        let plain = Vec::from_iter(branch.iter().map(|entry| entry.entry()));
+        self.send_entries_of(node, target, descriptor.clone(), &plain);
+        self.tally.count_fault(Act::Backdate.name());
+
+        if hostile.rng.permille(300) {
+            let first = SignedHeader::of(genuine.entry());
+            let proof = ForkProof::new(descriptor, first, SignedHeader::of(plain[0]));
+            for peer in peers {
+                let message = Message::Fork(Box::new(proof.clone()));
+                self.send_raw(node, peer, Lane::Control, message);
+            }
+        }
     }
 
     /// Sends an entry `by` sequence numbers beyond the head of the node's log.

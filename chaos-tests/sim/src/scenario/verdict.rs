@@ -416,8 +416,8 @@ pub const INVARIANTS: &[Invariant] = &[
     ),
     invariant(
         "S11",
-        "revocation: entries outside the cutoff of a revoked key are not visible",
-        "effective changes against the cutoffs of their logs",
+        "revocation: a revoked key adds nothing to what its cutoff keeps",
+        "stored and effective entries against the cutoffs of their logs, and against what the drafters held",
     ),
     invariant(
         "S12",

@@ -13,7 +13,7 @@ use vatra_replica::{Batch, Input, Now};
 use vatra_store::ReadOnlyReason;
 
 use crate::checks::p9_priority::Rank;
-use crate::checks::{o4_no_panic, p2_durability, s5_forks, s7_labels};
+use crate::checks::{o4_no_panic, p2_durability, s5_forks, s7_labels, s11_revocation};
 use crate::disk::Keep;
 use crate::injected_bugs::Bug;
 use crate::network::Frame;
@@ -173,6 +173,10 @@ impl World {
             }
         }
 
+        for violation in s11_revocation::check_batch(self, index, &batch) {
+            self.violation(violation);
+        }
+
         self.monitor.overtaking.on_commit(index, signed);
         self.nodes[index].disk.write(batch);
         let outputs = self.execute_early_outputs(index, outputs);
@@ -192,6 +196,10 @@ impl World {
         let Some(batch) = self.nodes[index].sync(&self.setup) else {
             return;
         };
+
+        if batch.charter.is_some() {
+            self.apply_cutoffs(index);
+        }
 
         let key = self.nodes[index].key();
         for entry in &batch.entries {
@@ -313,14 +321,19 @@ impl World {
                     self.close_connection(index, to);
                 }
                 Output::TrustChanged => {
-                    let retracted = self.nodes[index].apply_charter(&self.setup);
-                    self.tally.count_faults("retracted", retracted as u64);
-                    self.remember_evidence(index);
+                    self.apply_cutoffs(index);
                     self.close_unadmitted(index);
                 }
                 Output::Event(event) => self.record_replica_event(index, event),
             }
         }
+    }
+
+    /// Brings the node's disk model in line with the charter and the local pins of its core.
+    fn apply_cutoffs(&mut self, index: usize) {
+        let retracted = self.nodes[index].apply_charter(&self.setup);
+        self.tally.count_faults("retracted", retracted as u64);
+        self.remember_evidence(index);
     }
 
     /// Handles the response to a local write, and checks that an acknowledged entry is durable.

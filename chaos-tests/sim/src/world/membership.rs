@@ -225,6 +225,10 @@ impl World {
             self.violation(violation);
         }
 
+        for log in logs {
+            self.record_retired_log(via, log);
+        }
+
         self.with_statements(via, cutoff)
     }
 
@@ -253,7 +257,7 @@ impl World {
     }
 
     /// Returns all nodes of the member of `node`, including that node.
-    fn nodes_of_member(&self, node: usize) -> Vec<usize> {
+    pub(crate) fn nodes_of_member(&self, node: usize) -> Vec<usize> {
         (0..self.nodes.len())
             .filter(|other| self.nodes[*other].site.member == self.nodes[node].site.member)
             .collect()

@@ -16,6 +16,12 @@ fn world_under_attack(seed: u64, acts: &[Act]) -> World {
     world.run_for(1_000);
     world.publish(NODES - 1, Class::Routine);
     world.work_for(10, 50);
+    if acts.contains(&Act::Backdate) {
+        world.publish(1, Class::Routine);
+        world.run_for(5_000);
+        assert!(world.rotate_key(1), "seed {seed}: no key is retired");
+    }
+
     world.make_hostile(NODES - 1, acts);
     world.work_for(15, 150);
 

@@ -42,6 +42,9 @@ pub const UNKNOWN_LOGS_MAX: usize = 4096;
 pub const PREDECESSORS_MAX: usize = 64;
 /// Maximum number of strays (entries at or after the fork point) kept per log. The first to arrive are kept.
 pub const STRAYS_MAX: usize = 10_000;
+/// Maximum number of strays stored per ended log. Void strays, and those that the cutoff's hash chain names, can exceed
+/// [`STRAYS_MAX`].
+pub const STORED_STRAYS_MAX: usize = 3 * STRAYS_MAX;
 /// Maximum number of strays listed in one message.
 pub const MESSAGE_STRAYS_MAX: usize = 4096;
 /// Maximum number of strays in one request.

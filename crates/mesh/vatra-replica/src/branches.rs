@@ -2,11 +2,47 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_protocol::Seq;
+use bincode::{Decode, Encode};
 use vatra_protocol::charter::LogEnd;
 use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::{LogId, Seq};
 
 use crate::AheadRow;
+
+/// What the hash chain has decided about the branches of one ended log at this node (ADR 0130).
+///
+/// It is stored with the charter, but never signed or sent, and it applies only while the charter sets the same cutoff.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LocalPins {
+    /// The end that the charter sets.
+    pub cutoff: LogEnd,
+    /// That end, with a pin wherever the chain names another entry than a stored one.
+    pub end: LogEnd,
+    /// Whether several branches remain valid at a number that neither the cutoff nor the chain decides.
+    pub is_undecided: bool,
+}
+
+/// The local pins of all ended logs that have pins or undecided branches.
+pub type LocalPinsByLog = BTreeMap<LogId, LocalPins>;
+
+impl LocalPins {
+    /// Returns the sequence numbers that only the chain pins, in ascending order.
+    pub fn numbers(&self) -> impl Iterator<Item = u64> {
+        let pinned = self.end.pins().iter().map(|pin| pin.seq);
+        pinned
+            .filter(|seq| !self.cutoff.is_pinned(*seq))
+            .map(|seq| seq.0)
+    }
+}
+
+/// A branch of an ended log that its cutoff does not name, and that has no effect at this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RefusedBranch {
+    /// The first sequence number of the branch.
+    pub seq: u64,
+    /// Whether the hash chain proves that the valid entry with that number is the genuine one. Pruning breaks the chain.
+    pub is_proven: bool,
+}
 
 /// Returns the numbers at which `rows` has several entries, or one that an entry with the next number does not name.
 pub fn ambiguous(rows: impl IntoIterator<Item = AheadRow>) -> BTreeSet<u64> {

@@ -148,6 +148,8 @@ pub struct RestoredLog {
     pub fork: Option<ForkProof>,
     /// Entries at or after the fork point.
     pub strays: Vec<AheadRow>,
+    /// What the hash chain had decided about the fork, according to [`Batch::local_pins`].
+    pub local_pins: Option<crate::branches::LocalPins>,
 }
 
 /// An action that the driver must perform. Effects must be performed in order; one flush emits at most one `Persist`.
@@ -249,8 +251,10 @@ pub struct Batch {
     pub forks: Vec<CheckedFork>,
     /// Rows of the logs whose contiguous height or descriptor changed.
     pub logs: Vec<(LogId, LogRow)>,
-    /// The encoded charter, if a newer one was installed.
+    /// The encoded charter, if a newer one was installed or the local pins have changed.
     pub charter: Option<Vec<u8>>,
+    /// The local pins of all logs, which replace the stored ones. They are present only together with `charter`.
+    pub local_pins: crate::branches::LocalPinsByLog,
     /// The complete erasure and pruning state, if it has changed.
     pub removals: Option<vatra_protocol::erasure::ErasureLedger>,
     /// A new incarnation, with its start time and the reason for it.

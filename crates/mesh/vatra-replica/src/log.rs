@@ -1,11 +1,13 @@
 //! In-memory state of each log: its contiguous prefix, the entries beyond gaps, and which of them are durable.
 
 mod append;
+mod chain;
 mod erasure;
 mod fork;
 mod gaps;
 mod growth;
 mod quota;
+mod retired;
 mod revocation;
 mod truncation;
 
@@ -25,7 +27,7 @@ use crate::input::Batch;
 use crate::trust::CheckedLog;
 pub(crate) use append::InsertOutcome;
 pub use fork::CheckedFork;
-pub(crate) use fork::Fork;
+pub(crate) use fork::{Fork, StrayId, stored_max};
 pub use quota::{OriginUsage, QuotaExceeded};
 
 /// The persistent metadata of a log.
@@ -426,7 +428,7 @@ impl Logs {
                 });
             }
 
-            is_unsaved || fork.is_some()
+            is_unsaved || fork.is_some() || state.fork.as_ref().is_some_and(|it| it.is_judged_again)
         });
 
         let is_open = |state: &LogState| state.is_unsaved() || state.unsaved_fork().is_some();
@@ -481,11 +483,11 @@ impl Logs {
 
             let stray = (header.seq.0, entry.hash());
             if batch.strays.contains(&entry.hash()) {
+                forked.insert(header.log);
                 if let Some(fork) = &mut state.fork
                     && fork.mark_durable(stray)
                 {
                     strays.push((header.log, stray));
-                    forked.insert(header.log);
                 }
             } else if let Some(ahead) = state.ahead.get_mut(&header.seq.0)
                 && ahead.hash == stray.1
@@ -522,6 +524,7 @@ impl Logs {
             if let Some(fork) = &mut state.fork {
                 fork.discard_unsaved();
             }
+            state.judge_strays();
         }
     }
 

@@ -45,7 +45,7 @@ pub enum Reject {
     /// Entries have a header or a certificate of a later version.
     #[error("{0}; upgrade this node")]
     Newer(vatra_protocol::wire::NewerFormat),
-    /// An entry was written by an observer, or with a revoked key after its last valid entry.
+    /// An entry was written by an observer, or with a revoked key and is not among the entries that its cutoff keeps.
     #[error("entry {seq} of log {log} was written by an observer or with a revoked key")]
     NotEntitled { log: LogId, seq: u64 },
     /// A fork proof is invalid.

@@ -16,7 +16,7 @@ use crate::fork::HeaderQuery;
 use crate::gossip::Gossip;
 use crate::identity::Identity;
 use crate::input::{Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
-use crate::log::{Fork, Logs};
+use crate::log::{Fork, Logs, stored_max};
 use crate::peer::Peers;
 use crate::refusals::Refusals;
 use crate::trust::Trust;
@@ -135,6 +135,7 @@ impl Replica {
         }
 
         replica.leave_ended_term(&mut Vec::new());
+        replica.review_ended_forks(now);
         replica.recount_usage();
         let has_written = replica.next_seq().0 > 0;
         let has_others = replica
@@ -181,7 +182,16 @@ impl Replica {
                 let fork_seq = proof
                     .check(id, &checked.public)
                     .map_err(|source| Reject::Fork { log: id, source })?;
-                Some(Fork::restored(fork_seq, proof, &log.strays))
+
+                // Void entries must not take the place of valid ones.
+                let cutoff = self.trust.charter().log_end(checked.writer(), &id);
+                let mut strays = log.strays;
+                if let Some(cutoff) = &cutoff {
+                    strays.retain(|row| cutoff.covers(Seq(row.seq), row.hash));
+                }
+                strays.truncate(stored_max(cutoff.is_some()));
+
+                Some(Fork::restored(fork_seq, proof, &strays).with_saved_pins(log.local_pins))
             }
             None => None,
         };

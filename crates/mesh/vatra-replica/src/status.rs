@@ -144,10 +144,12 @@ pub struct LogStatus {
     pub ahead: usize,
     /// The fork point, if the origin has equivocated.
     pub forked: Option<u64>,
-    /// Number of entries at or after the fork point.
+    /// Number of valid entries at or after the fork point.
     pub strays: usize,
     /// The first sequence number at which the log has [branches that its cutoff does not pin](crate::branches::unpinned).
     pub unpinned_fork: Option<u64>,
+    /// The first branch that the cutoff does not name, and that has no effect at this node.
+    pub refused_branch: Option<crate::branches::RefusedBranch>,
 }
 
 /// The delivery state of an entry: the nodes that are known to have it.
@@ -358,6 +360,7 @@ impl Replica {
             forked: state.fork.as_ref().map(|fork| fork.seq),
             strays: state.fork.as_ref().map_or(0, crate::log::Fork::stray_count),
             unpinned_fork: state.unpinned_fork(),
+            refused_branch: state.refused_branch(),
         };
         logs.map(status).collect()
     }

@@ -167,6 +167,7 @@ impl Replica {
         }
 
         let publications = self.stage_publications(now, effects);
+        self.review_ended_forks(now);
         self.begin_batch(publications, effects);
     }
 
@@ -201,6 +202,7 @@ impl Replica {
 
         let removals = self.logs.take_removals();
         let (logs, forks) = self.logs.unsaved();
+        let local_pins = self.writes.charter.is_some().then(|| self.local_pins());
         let writes = &mut self.writes;
         let charter = writes.charter.take();
         let is_empty =
@@ -247,6 +249,7 @@ impl Replica {
             forks,
             logs,
             charter,
+            local_pins: local_pins.unwrap_or_default(),
             removals,
             incarnation,
             hlc: identity.latest_hlc(),

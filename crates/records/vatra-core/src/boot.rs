@@ -175,6 +175,11 @@ impl NodeCore {
         )?;
         projector.crash_marker = config.crash_marker;
 
+        // The stored pins are outdated after an upgrade, and if the node directory has a newer charter.
+        if replica.has_staged_charter() {
+            projector.apply_unstored_charter(replica.trust().charter(), replica.local_pins());
+        }
+
         let disk = NodeDisk::new(store, fence, pending_start, now.wall, config.disk_observer);
         let mut core = NodeCore::new(me, replica, projector, disk, config.metrics);
         core.backlog.recovery.saved = recovery.clone();
@@ -452,6 +457,7 @@ pub fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
     let mut corrupt_tails = BTreeSet::new();
     let mut forks = strays::forks(reader)?;
     let snapshot = reader.snapshot()?;
+    let mut local_pins = strays::local_pins(&snapshot);
     for (log, bytes) in page.rows {
         let mut row: LogRow = codec::decode(&bytes, "log row")?;
         let fork = forks.remove(&log);
@@ -476,6 +482,7 @@ pub fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
             ahead,
             fork: fork.map(|fork| fork.proof),
             strays: beyond,
+            local_pins: local_pins.remove(&log),
         });
     }
 

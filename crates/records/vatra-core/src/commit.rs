@@ -63,7 +63,8 @@ impl NodeCore {
             .any(|effect| matches!(effect, Effect::TrustChanged));
         if is_trust_changed && self.replica.has_staged_charter() {
             let charter = self.replica.trust().charter();
-            self.projector.apply_unstored_charter(charter);
+            let pins = self.replica.local_pins();
+            self.projector.apply_unstored_charter(charter, pins);
         }
 
         // Handle the other effects only now, so that nothing is sent or acknowledged before the commit.

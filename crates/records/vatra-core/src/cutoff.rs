@@ -23,7 +23,8 @@ pub fn stored_ranges(
     pruned: &Pruned,
 ) -> Result<LogEnd, CoreError> {
     let rows = stored_rows(reader, log, head.height)?;
-    Ok(ranges_of(log, head, rows, pruned))
+    let fork_seq = strays::forks(reader)?.get(&log).map(|fork| fork.seq);
+    Ok(ranges_of(log, head, rows, fork_seq, pruned))
 }
 
 /// Returns the stored entries of `log` on all branches, from the sequence number `from` or from the first stray.
@@ -41,8 +42,8 @@ pub fn stored_rows(reader: &Reader, log: LogId, from: u64) -> Result<Vec<AheadRo
 }
 
 /// Returns the pins that keep only the branch which leads to the entry `last`, as far down as `rows` shows its chain.
-pub fn branch_to(last: PinnedEntry, rows: &[AheadRow]) -> Vec<PinnedEntry> {
-    let ambiguous = branches::ambiguous(rows.iter().copied());
+pub fn branch_to(last: PinnedEntry, rows: &[AheadRow], fork_seq: u64) -> Vec<PinnedEntry> {
+    let ambiguous = numbers_to_pin(rows, Some(fork_seq));
     let prevs = BTreeMap::from_iter(rows.iter().map(|row| ((row.seq, row.hash), row.prev)));
 
     let mut pins = Vec::new();
@@ -66,8 +67,15 @@ pub fn branch_to(last: PinnedEntry, rows: &[AheadRow]) -> Vec<PinnedEntry> {
 
 /// Returns the ranges that consist of the entries up to `head` and the `later` ones.
 ///
-/// All entries are pinned at the end of each range, and wherever they are [ambiguous](branches::ambiguous).
-pub fn ranges_of(log: LogId, head: Head, mut later: Vec<AheadRow>, pruned: &Pruned) -> LogEnd {
+/// All entries are pinned at the end of each range, at the fork point, and wherever they are
+/// [ambiguous](branches::ambiguous).
+pub fn ranges_of(
+    log: LogId,
+    head: Head,
+    mut later: Vec<AheadRow>,
+    fork_seq: Option<u64>,
+    pruned: &Pruned,
+) -> LogEnd {
     later.sort_by_key(|row| row.seq);
 
     let mut ranges = Vec::new();
@@ -108,10 +116,20 @@ pub fn ranges_of(log: LogId, head: Head, mut later: Vec<AheadRow>, pruned: &Prun
     }
 
     let end = LogEnd::from_iter(ranges);
-    let ambiguous = branches::ambiguous(later.iter().copied());
+    let ambiguous = numbers_to_pin(&later, fork_seq);
     let pinned = later.iter().filter(|row| ambiguous.contains(&row.seq));
     end.with_pins(pinned.map(|row| PinnedEntry {
         seq: Seq(row.seq),
         hash: row.hash,
     }))
+}
+
+/// Returns the ambiguous numbers of `rows`, and the fork point.
+///
+/// A node may store only one branch, because it has refused the other or has yet to receive it. Its cutoff must still
+/// show that the fork is decided.
+fn numbers_to_pin(rows: &[AheadRow], fork_seq: Option<u64>) -> BTreeSet<u64> {
+    let mut numbers = branches::ambiguous(rows.iter().copied());
+    numbers.extend(fork_seq);
+    numbers
 }

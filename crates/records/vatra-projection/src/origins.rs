@@ -11,12 +11,14 @@ use vatra_protocol::charter::{Charter, LogEnd, Writer};
 use vatra_protocol::erasure::{ChangeRef, DeletionProgress, ErasureLedger};
 use vatra_protocol::wire::LogDescriptor;
 use vatra_protocol::{LogId, MemberCode, NodeKey, RecordId, WallMs, codec};
+use vatra_replica::branches::{LocalPins, LocalPinsByLog};
 use vatra_replica::{CheckedFork, LogRow};
 use vatra_store::{Snapshot, StreamRow};
 
 use crate::error::Result;
 use crate::key_ring::KeyRing;
 use crate::quarantine::Quarantine;
+use crate::strays;
 
 /// The node that writes a log.
 #[derive(Clone, Debug)]
@@ -54,6 +56,8 @@ pub struct Origins {
     forks: RwLock<Arc<BTreeMap<LogId, u64>>>,
     /// The current charter, if it contains any cutoff.
     revoking_charter: RwLock<Option<Arc<Charter>>>,
+    /// What the hash chains have decided about the forks of ended logs.
+    local_pins: RwLock<LocalPinsByLog>,
     /// The quarantine rules, if the store has ever had any.
     quarantine: RwLock<Option<Arc<Quarantine>>>,
     erasure_ledger: RwLock<ErasureLedger>,
@@ -72,6 +76,7 @@ impl Origins {
         }
         let origins = Origins::default();
         origins.add(&rows);
+        origins.set_local_pins(strays::local_pins(snapshot));
         Ok(origins)
     }
 
@@ -166,6 +171,30 @@ impl Origins {
         }
     }
 
+    /// Replaces the local pins of all logs.
+    pub(crate) fn set_local_pins(&self, pins: LocalPinsByLog) {
+        *self.local_pins.write() = pins;
+    }
+
+    /// Returns the local pins of `log`, if it has any under its present cutoff.
+    pub fn local_pins(&self, log: &LogId) -> Option<LocalPins> {
+        self.pins_under(log, &self.cutoff_of(log)?)
+    }
+
+    fn pins_under(&self, log: &LogId, cutoff: &LogEnd) -> Option<LocalPins> {
+        let all = self.local_pins.read();
+        all.get(log).filter(|pins| pins.cutoff == *cutoff).cloned()
+    }
+
+    /// Returns whether several branches of the forked `log` may be in effect. A cutoff can leave only one.
+    pub(crate) fn has_valid_branches(&self, log: &LogId) -> bool {
+        let is_undecided = self.local_pins(log).is_some_and(|pins| pins.is_undecided);
+        is_undecided
+            || self
+                .end_of(log)
+                .is_none_or(|end| end.first_kept_fork().is_some())
+    }
+
     /// Returns the charter if it has ever removed or demoted `member`, and so may affect the views of its records.
     pub(crate) fn charter_if_left(&self, member: MemberCode) -> Option<Arc<Charter>> {
         let charter = self.revoking_charter.read();
@@ -195,8 +224,18 @@ impl Origins {
         *self.quarantine.write() = rules.map(Arc::new);
     }
 
-    /// Returns the point at which a cutoff ends `log`, or `None` if no cutoff applies to it.
+    /// Returns the valid entries of `log`, or `None` if no cutoff applies to it.
+    ///
+    /// The result includes this node's local pins, so it must not become part of a charter.
     pub fn end_of(&self, log: &LogId) -> Option<LogEnd> {
+        let cutoff = self.cutoff_of(log)?;
+        match self.pins_under(log, &cutoff) {
+            Some(pins) => Some(pins.end),
+            None => Some(cutoff),
+        }
+    }
+
+    fn cutoff_of(&self, log: &LogId) -> Option<LogEnd> {
         let charter = self.revoking_charter.read().clone()?;
         charter.log_end(self.get(log)?.writer(), log)
     }

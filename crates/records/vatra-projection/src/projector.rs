@@ -370,7 +370,7 @@ impl Projector {
         if let Some(charter) = &batch.charter {
             let charter = Charter::decode(charter)
                 .context("failed to decode a charter that was already verified")?;
-            self.removal_work.retraction.awaits_charter = true;
+            self.apply_unstored_charter(&charter, batch.local_pins.clone());
             self.apply_charter(&charter, &round.snapshot)?;
         }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::limits::STORED_STRAYS_MAX;
 use vatra_protocol::quarantine::{KeptEntries, QuarantineRules, QuarantinedOrigin};
 use vatra_protocol::{LogId, MemberCode, Seq, codec};
 use vatra_schema::change::ActorId;
@@ -142,7 +142,7 @@ impl Views {
         let mut count = 0;
         for log in self.origins.logs_of(origin) {
             count += snapshot
-                .strays(log, PageLimits::rows(STRAYS_MAX))?
+                .strays(log, PageLimits::rows(STORED_STRAYS_MAX))?
                 .rows
                 .len() as u64;
 

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 
 use vatra_protocol::entry::{HEADER_LEN, SIGNED_HEADER_LEN};
 use vatra_protocol::fork::{ForkProof, SignedHeader, stray_log};
-use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::limits::STORED_STRAYS_MAX;
 use vatra_protocol::{EntryHash, LogId, Seq, codec};
+use vatra_replica::branches::LocalPinsByLog;
 use vatra_replica::{AheadRow, CheckedFork};
-use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader, Snapshot, StrayRow};
+use vatra_store::{MetaKey, PAGE_ROWS_MAX, PageLimits, ReadError, Reader, Snapshot, StrayRow};
 
 use crate::Result;
 use crate::entry_codec::unpack_header;
@@ -21,6 +22,16 @@ use crate::error::Context;
 const FORK_PREFIX: &[u8] = b"fork/";
 /// Maximum number of bytes that a scan reads per page.
 const PAGE_BYTES: usize = 16 << 20;
+
+/// Meta key of the local pins of all logs.
+pub(crate) const LOCAL_PINS: MetaKey = MetaKey::new("local pins");
+
+/// Reads the local pins. An unreadable row counts as empty, because the replica derives the pins from the strays again.
+pub fn local_pins(snapshot: &Snapshot) -> LocalPinsByLog {
+    let row = snapshot.meta(LOCAL_PINS).ok().flatten();
+    row.and_then(|row| codec::decode(&row, "the local pins").ok())
+        .unwrap_or_default()
+}
 
 /// Returns the index row that stores the proof of `fork`.
 pub fn fork_row(fork: &CheckedFork) -> (Vec<u8>, Option<Vec<u8>>) {
@@ -81,7 +92,7 @@ pub fn listed(reader: &Reader, log: LogId) -> Result<Vec<AheadRow>> {
     let page = reader.strays(
         log,
         PageLimits {
-            rows_max: STRAYS_MAX,
+            rows_max: STORED_STRAYS_MAX,
             bytes_max: PAGE_BYTES,
         },
     )?;

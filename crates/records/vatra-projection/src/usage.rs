@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use vatra_protocol::charter::charged_bytes;
 use vatra_protocol::entry::SIGNED_HEADER_LEN;
 use vatra_protocol::fork::stray_log;
-use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::limits::STORED_STRAYS_MAX;
 use vatra_protocol::{LogId, Seq, pack};
 use vatra_store::{Commit, PAGE_ROWS_MAX, PageLimits, ReadError, Snapshot};
 
@@ -134,7 +134,9 @@ fn measure(bytes: &[u8]) -> Option<(LogId, u64)> {
 fn count(snapshot: &Snapshot, log: LogId, mut from: u64, to: u64) -> Result<u64> {
     let charged = |bytes: &[u8]| measure(bytes).map_or(0, |(_, bytes)| bytes);
     let mut total = 0;
-    let strays = snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows;
+    let strays = snapshot
+        .strays(log, PageLimits::rows(STORED_STRAYS_MAX))?
+        .rows;
     let in_range = strays
         .iter()
         .filter(|stray| (from..to).contains(&stray.seq.0));

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use vatra_protocol::erasure::{ChangeRef, ErasedRange, Statement};
 use vatra_protocol::fork::stray_log;
-use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::limits::STORED_STRAYS_MAX;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::{ChangeId, Entry, EntryHash, LogId, Position, RecordId, Seq, WallMs};
 use vatra_record::{AuthoredChange, LocalEdits, Record};
@@ -47,9 +47,11 @@ use items::ItemCache;
 pub use items::{ListItem, RecordEntry, ResponseStatus};
 pub(crate) use stream_rows::{
     ALERT_RESTORED, CONTACT_RESTORED, FOLLOW_UP, RESTRICTION, doubt_of_row, earlier_summaries,
-    is_restriction, urgency_flag, urgent_class,
+    urgency_flag, urgent_class,
 };
-pub use stream_rows::{all_positions, event_kind, event_type, has_position, is_restoration};
+pub use stream_rows::{
+    all_positions, event_kind, event_type, has_position, is_restoration, is_restriction,
+};
 
 /// Capacity of the decoded-entry cache. Adjacent stream rows usually refer to the same entry.
 const ENTRY_CACHE_CAPACITY: usize = 8;
@@ -341,7 +343,7 @@ impl Views {
         Ok(Some(view))
     }
 
-    /// Returns whether an effective change of `record` lies past a fork.
+    /// Returns whether an effective change of `record` lies past a fork that has several valid branches.
     pub fn is_forked(&self, snapshot: &Snapshot, record: RecordId) -> Result<bool> {
         let forks = self.origins.forks();
         if forks.is_empty() {
@@ -354,12 +356,17 @@ impl Views {
             };
 
             // A stray's storage ID is never a known log ID.
-            let is_stray = || self.origins.get(&row.log).is_none();
-            let is_past_fork = forks
-                .get(&row.log)
-                .is_some_and(|location| row.seq.0 >= *location)
-                || is_stray();
-            if is_past_fork && !self.is_void(snapshot, &row)? {
+            let is_stray = self.origins.get(&row.log).is_none();
+            let is_past_fork = forks.get(&row.log).is_some_and(|seq| row.seq.0 >= *seq);
+            if !(is_stray || is_past_fork) || self.is_void(snapshot, &row)? {
+                continue;
+            }
+
+            let mut log = row.log;
+            if is_stray && let Ok(stray) = self.entry(snapshot, row.log, row.seq) {
+                log = stray.entry.header.log;
+            }
+            if self.origins.has_valid_branches(&log) {
                 return Ok(true);
             }
         }
@@ -411,7 +418,9 @@ impl Views {
         }
 
         for (log, end) in self.origins.revoked_logs() {
-            let strays = snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows;
+            let strays = snapshot
+                .strays(log, PageLimits::rows(STORED_STRAYS_MAX))?
+                .rows;
             if let Some(stray) = strays
                 .iter()
                 .find(|stray| stray_log(log, stray.hash) == row.log)
@@ -576,7 +585,7 @@ impl Views {
         };
         let stray = || {
             let strays = snapshot
-                .strays(change.log, PageLimits::rows(STRAYS_MAX))
+                .strays(change.log, PageLimits::rows(STORED_STRAYS_MAX))
                 .ok()?
                 .rows;
             strays
@@ -606,7 +615,9 @@ impl Views {
             .get(&log)
             .is_some_and(|fork_seq| seq.0 >= *fork_seq);
         let strays = if is_forked {
-            snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows
+            snapshot
+                .strays(log, PageLimits::rows(STORED_STRAYS_MAX))?
+                .rows
         } else {
             Vec::new()
         };

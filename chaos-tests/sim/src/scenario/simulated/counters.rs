@@ -144,6 +144,7 @@ pub const COUNTERS: &[Counter] = &[
     fault!("forge_erasure", "occurrences of this Byzantine act"),
     fault!("forge_checkpoint", "occurrences of this Byzantine act"),
     fault!("certify_node", "occurrences of this Byzantine act"),
+    fault!("backdate", "occurrences of this Byzantine act"),
     fault!("replaced_roots", "root keys that an epoch replaced"),
     fault!("rotated_keys", "node keys that were rotated"),
     fault!("quarantines", "quarantines that a node began"),

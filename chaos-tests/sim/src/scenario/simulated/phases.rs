@@ -58,9 +58,9 @@ impl Simulation {
         self.check_all();
 
         if convergence.all_time.is_some() {
-            self.world
-                .violations
-                .extend(checks::s13_deletion::everywhere(&self.world));
+            let mut found = checks::s13_deletion::everywhere(&self.world);
+            found.extend(checks::s11_revocation::everywhere(&self.world));
+            self.world.violations.extend(found);
         }
 
         convergence

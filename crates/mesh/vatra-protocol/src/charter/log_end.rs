@@ -174,6 +174,14 @@ impl LogEnd {
         lengths.fold(rivals.count() as u64, u64::saturating_add)
     }
 
+    /// Returns how many sequence numbers are kept from `first` on.
+    pub fn count_from(&self, first: Seq) -> u64 {
+        let later = self.ranges.iter().filter(|range| range.last >= first);
+        later
+            .map(|range| (range.last.0 - range.first.max(first).0).saturating_add(1))
+            .fold(0, u64::saturating_add)
+    }
+
     /// Returns the sequence number below which every entry is valid, whatever its hash.
     pub fn first_restricted(&self) -> Seq {
         let first_pin = self.pins.first().filter(|_| self.prefix().is_some());

@@ -228,7 +228,7 @@ impl Replica {
                 self.fork_exchange()
                     .step(now, log, peer, from, ours.copied(), effects)
             {
-                self.accept_fork(fork, effects);
+                self.accept_own_conflict(fork, effects);
             }
         }
     }
@@ -324,7 +324,7 @@ impl Replica {
                 seq: fork_seq,
                 proof,
             };
-            self.accept_fork(fork, effects);
+            self.accept_own_conflict(fork, effects);
         }
 
         // Suspects at or after the fork point are now strays. Any suspect below it duplicates a stored entry.
@@ -337,8 +337,24 @@ impl Replica {
         self.retry_entries(now, strays, effects);
     }
 
+    /// Handles a fork that a stored entry of this node is part of.
+    ///
+    /// Even a deep one is recorded unless the log is complete, because the stored entry may be the forged one.
+    fn accept_own_conflict(&mut self, fork: CheckedFork, effects: &mut Vec<Effect>) {
+        let state = self.logs.get(&fork.log);
+        if !state.is_some_and(|state| state.is_deep_fork(fork.seq) && state.is_complete()) {
+            return self.accept_fork(fork, effects);
+        }
+
+        let reject = Reject::NotEntitled {
+            log: fork.log,
+            seq: fork.seq,
+        };
+        effects.push(Effect::Event(Event::Rejected { peer: None, reject }));
+    }
+
     /// Records a verified fork. The log ends there permanently, unless an earlier fork is found later.
-    pub(crate) fn accept_fork(&mut self, fork: CheckedFork, effects: &mut Vec<Effect>) {
+    fn accept_fork(&mut self, fork: CheckedFork, effects: &mut Vec<Effect>) {
         if !self.logs.set_fork(&fork.log, fork.seq, fork.proof) {
             return;
         }
@@ -364,7 +380,12 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         self.register_log(log)?;
-        self.accept_fork(fork, effects);
+
+        // A deep fork would keep the later entries of an ended log from every node that lacks them.
+        let state = self.logs.get(&fork.log);
+        if !state.is_some_and(|state| state.is_deep_fork(fork.seq)) {
+            self.accept_fork(fork, effects);
+        }
         Ok(())
     }
 

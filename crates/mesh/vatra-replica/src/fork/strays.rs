@@ -12,7 +12,7 @@ use vatra_protocol::{EntryHash, Head, LogId, MonoMs, NodeKey};
 
 use super::ForkExchange;
 use crate::input::{Effect, Now, Reject};
-use crate::log::{Fork, LogState, Logs};
+use crate::log::{Fork, Logs, StrayId};
 use crate::peer::Peers;
 
 /// Time for which new strays are batched before they are announced, in milliseconds.
@@ -29,8 +29,6 @@ const PROVE_EVERY_MS: u64 = 60_000;
 /// Maximum number of in-flight stray requests per peer.
 const WANTS_PER_PEER: usize = 4;
 
-type Stray = (u64, EntryHash);
-
 /// Whether a list names all strays of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Listing {
@@ -38,11 +36,11 @@ enum Listing {
     Partial,
 }
 
-/// Stray reconciliation state for all peers and logs.
+/// StrayId reconciliation state for all peers and logs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StraySync {
     /// Durable strays that have not been announced. An empty set announces only the log's new hashes.
-    unannounced: BTreeMap<LogId, BTreeSet<Stray>>,
+    unannounced: BTreeMap<LogId, BTreeSet<StrayId>>,
     announce_at: Option<MonoMs>,
     /// State per peer and log. Only locally forked logs are tracked, which bounds the size per link.
     peers: BTreeMap<(NodeKey, LogId), PeerStrayState>,
@@ -70,14 +68,14 @@ struct PeerStrayState {
 struct StrayWant {
     peer: NodeKey,
     log: LogId,
-    items: BTreeSet<Stray>,
+    items: BTreeSet<StrayId>,
     since: MonoMs,
 }
 
 impl ForkExchange<'_> {
     fn send_announcements(&mut self, effects: &mut Vec<Effect>) {
         for (log, items) in std::mem::take(&mut self.forks.strays.unannounced) {
-            let items: Vec<Stray> = items.into_iter().collect();
+            let items: Vec<StrayId> = items.into_iter().collect();
             let lists = self.lists(&log, Listing::Partial, &items);
             for (peer, _) in self.peers.greeted() {
                 let messages = lists.iter().cloned().map(Message::StrayList);
@@ -90,7 +88,7 @@ impl ForkExchange<'_> {
     }
 
     /// Splits `items` into as many `StrayList` messages as needed, and at least one.
-    fn lists(&self, log: &LogId, listing: Listing, items: &[Stray]) -> Vec<StrayList> {
+    fn lists(&self, log: &LogId, listing: Listing, items: &[StrayId]) -> Vec<StrayList> {
         let Some(state) = self.logs.get(log) else {
             return Vec::new();
         };
@@ -143,7 +141,7 @@ impl ForkExchange<'_> {
         }
 
         with_peer.last_served = Some(now.mono);
-        let items: Vec<Stray> = fork.durable_strays().copied().collect();
+        let items: Vec<StrayId> = fork.durable_strays().copied().collect();
         let messages = self
             .lists(&log, Listing::Complete, &items)
             .into_iter()
@@ -206,7 +204,10 @@ impl ForkExchange<'_> {
         }
 
         let log = list.log;
-        let Some(fork) = self.logs.get(&log).and_then(|state| state.fork.as_ref()) else {
+        let Some(state) = self.logs.get(&log) else {
+            return Ok(());
+        };
+        let Some(fork) = &state.fork else {
             return Ok(());
         };
         if !fork.is_scanned || fork.is_full() || list.fork_point < fork.seq {
@@ -220,16 +221,8 @@ impl ForkExchange<'_> {
         }
 
         let ours = fork.set();
-        let trunk = self.logs.get(&log).and_then(LogState::complete_trunk_hash);
-
-        let covers = |stray: &Stray| {
-            self.logs
-                .get(&log)
-                .is_some_and(|state| state.covers(stray.0, stray.1))
-        };
-        let is_missing =
-            |stray: &&Stray| stray.0 >= fork.seq && !fork.contains(stray) && covers(stray);
-        let missing: Vec<Stray> = list.items.iter().filter(is_missing).copied().collect();
+        let trunk = state.complete_trunk_hash();
+        let missing = state.wanted_strays(&list.items);
         let free = self.unrequested(peer, log, &missing);
 
         self.forks
@@ -268,7 +261,7 @@ impl ForkExchange<'_> {
     /// Returns the strays in `missing` that may be requested from `peer`.
     ///
     /// An open request for a stray blocks another, unless it went to a peer with more stalls.
-    fn unrequested(&self, peer: NodeKey, log: LogId, missing: &[Stray]) -> Vec<Stray> {
+    fn unrequested(&self, peer: NodeKey, log: LogId, missing: &[StrayId]) -> Vec<StrayId> {
         let strays = &self.forks.strays;
         let stalls = |peer: NodeKey| {
             strays
@@ -277,7 +270,7 @@ impl ForkExchange<'_> {
                 .map_or(0, |with_peer| with_peer.stalls)
         };
         let stalls_max = stalls(peer);
-        let is_requested = |stray: &Stray| {
+        let is_requested = |stray: &StrayId| {
             strays.wants.values().any(|want| {
                 want.log == log && want.items.contains(stray) && stalls(want.peer) <= stalls_max
             })
@@ -295,7 +288,7 @@ impl ForkExchange<'_> {
         now: Now,
         peer: NodeKey,
         log: LogId,
-        items: &[Stray],
+        items: &[StrayId],
         effects: &mut Vec<Effect>,
     ) {
         let under_way = self
@@ -333,7 +326,7 @@ impl ForkExchange<'_> {
         peer: NodeKey,
         request: u32,
         log: LogId,
-        items: Vec<Stray>,
+        items: Vec<StrayId>,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         if items.len() > WANT_STRAYS_MAX {
@@ -348,7 +341,7 @@ impl ForkExchange<'_> {
             .get(&log)
             .and_then(|state| state.fork.as_ref())
             .filter(|fork| fork.is_scanned);
-        let is_stored = |item: &Stray| fork.is_some_and(|fork| fork.contains_durable(item));
+        let is_stored = |item: &StrayId| fork.is_some_and(|fork| fork.contains_durable(item));
         let items = items.into_iter().filter(is_stored).collect();
         effects.push(Effect::ServeStrays {
             peer,
@@ -377,14 +370,11 @@ impl ForkExchange<'_> {
         let Some(state) = self.logs.get(&want.log) else {
             return true;
         };
-        let Some(fork) = state.fork.as_ref() else {
+        if state.fork.is_none() {
             return true;
-        };
+        }
 
-        let is_served = |stray: &Stray| {
-            fork.contains(stray) || stray.0 < fork.seq || !state.covers(stray.0, stray.1)
-        };
-        let is_served = want.items.iter().all(is_served);
+        let is_served = state.wanted_strays(&want.items).is_empty();
         let with_peer = self.forks.strays.peer_state(peer, want.log);
         with_peer.stalls = if is_served {
             0
@@ -504,7 +494,7 @@ impl ForkExchange<'_> {
 
 impl StraySync {
     /// Schedules an announcement after a log gained a stray, or its fork point or trunk changed.
-    pub(crate) fn announce(&mut self, now: Now, log: LogId, stray: Option<Stray>) {
+    pub(crate) fn announce(&mut self, now: Now, log: LogId, stray: Option<StrayId>) {
         self.unannounced.entry(log).or_default().extend(stray);
         self.announce_at.get_or_insert(now.mono.plus(ANNOUNCE_MS));
     }
@@ -524,7 +514,7 @@ impl StraySync {
         }
     }
 
-    /// Resets the backoff once the store accepts writes again, so that dropped strays are requested promptly.
+    /// Resets the backoff, so that strays which this node could not store earlier are requested promptly.
     pub(crate) fn reset_backoff(&mut self) {
         let tried = self
             .peers

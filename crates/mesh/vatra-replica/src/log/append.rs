@@ -146,6 +146,7 @@ impl Logs {
         }
 
         state.skip_pruned_end();
+        state.judge_strays();
         state.update_fork_head();
         waiting
     }
@@ -157,10 +158,8 @@ impl LogState {
         let seq = header.seq.0;
         let hash = entry.hash();
 
-        if let Some(fork) = &mut self.fork
-            && seq >= fork.seq
-        {
-            return fork.insert(entry);
+        if self.fork.as_ref().is_some_and(|fork| seq >= fork.seq) {
+            return self.insert_stray(entry);
         }
         if self.is_pruned(seq) {
             return Ok(InsertOutcome::Duplicate);
@@ -289,6 +288,7 @@ impl LogState {
 
         self.fork = Some(Fork::proved(fork_seq, proof, self.fork.take()));
         self.end_at_fork();
+        self.judge_strays();
         self.ahead.retain(|seq, _| *seq < fork_seq);
         self.closing.retain(|seq| *seq < fork_seq);
         self.broken = self.broken.filter(|broken| *broken < fork_seq);

@@ -115,6 +115,7 @@ impl Logs {
                 .ahead
                 .retain(|seq, _| !state.removals.pruned.has_entry(*log, *seq));
             state.close_gap();
+            state.judge_strays();
             if let Some(fork) = &mut state.fork {
                 fork.invalidate_head();
             }

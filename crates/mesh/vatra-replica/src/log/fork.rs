@@ -1,19 +1,24 @@
 //! State of a forked log: a trunk that ends at the fork point, and a bounded set of strays that peers compare by hash.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use vatra_protocol::charter::LogEnd;
 use vatra_protocol::fork::fork_head;
-use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::limits::{STORED_STRAYS_MAX, STRAYS_MAX};
 use vatra_protocol::{CheckedEntry, EntryHash, ForkProof, LogId, Seq};
 
+use super::chain::Chain;
 use super::{AheadRow, InsertOutcome};
-use crate::branches;
+use crate::branches::{self, LocalPins};
 use crate::input::Reject;
 
 /// Maximum number of entries buffered while the store is scanned for the strays of a new fork.
 const WAITING_MAX: usize = 64;
+
+/// The sequence number and hash of a stray.
+pub(crate) type StrayId = (u64, EntryHash);
 
 /// A fork with a verified proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +44,15 @@ pub(crate) struct Fork {
     pub(crate) seq: u64,
     pub(crate) proof: ForkProof,
     /// Entries at or after the fork point, by sequence number and hash.
-    strays: BTreeMap<(u64, EntryHash), Stray>,
+    strays: BTreeMap<StrayId, Stray>,
+    /// The strays that the chain excludes. They are neither compared nor served, but return if the cutoff changes.
+    void: BTreeSet<StrayId>,
+    /// The hash chain below the cutoff, if the log has ended.
+    pub(super) chain: Option<Chain>,
+    /// The local pins that were last stored or staged.
+    saved_pins: Option<LocalPins>,
+    /// Whether the chain or its verdicts have changed since `saved_pins` was computed.
+    pub(super) is_judged_again: bool,
     /// Whether the proof is durable.
     pub(crate) is_saved: bool,
     /// Whether the store has been scanned for entries at or after the fork point that predate the proof.
@@ -59,42 +72,47 @@ impl Fork {
     /// Creates the state for a newly proved fork. `before` is the previously known fork at a higher sequence number, if
     /// any.
     pub(crate) fn proved(fork_seq: u64, proof: ForkProof, before: Option<Fork>) -> Fork {
-        let scanned_from = before
-            .as_ref()
-            .map_or(u64::MAX, |before| before.scanned_from);
-        let (strays, waiting) = before
-            .map(|before| (before.strays, before.waiting))
-            .unwrap_or_default();
+        let earlier = match before {
+            Some(before) => before,
+            None => Fork {
+                scanned_from: u64::MAX,
+                ..Fork::restored(fork_seq, proof.clone(), &[])
+            },
+        };
+
         Fork {
             seq: fork_seq,
             proof,
-            strays,
             is_saved: false,
             is_scanned: false,
-            scanned_from,
-            waiting,
             head: None,
             set: None,
+            ..earlier
         }
     }
 
     /// Creates the state for a fork that was read from the store.
     pub(crate) fn restored(fork_seq: u64, proof: ForkProof, strays: &[AheadRow]) -> Fork {
-        let strays = strays.iter().take(STRAYS_MAX).map(durable).collect();
-        let waiting = Vec::new();
-        let head = None;
-        let set = None;
         Fork {
             seq: fork_seq,
             proof,
-            strays,
+            strays: strays.iter().map(durable).collect(),
+            void: BTreeSet::new(),
+            chain: None,
+            saved_pins: None,
+            is_judged_again: false,
             is_saved: true,
             is_scanned: true,
             scanned_from: fork_seq,
-            waiting,
-            head,
-            set,
+            waiting: Vec::new(),
+            head: None,
+            set: None,
         }
+    }
+
+    /// Returns this fork with the local pins that were read from the store.
+    pub(crate) fn with_saved_pins(self, saved_pins: Option<LocalPins>) -> Fork {
+        Fork { saved_pins, ..self }
     }
 
     /// Adds an entry at or after the fork point as a stray, or buffers it until the scan finishes.
@@ -115,7 +133,7 @@ impl Fork {
 
         // Keep only the first strays, so that a malicious origin cannot fill the disk. A full set is no longer
         // reconciled with peers.
-        if self.is_full() {
+        if !self.has_room_for(&stray) {
             return Err(Reject::Full {
                 what: "strays of a log",
                 limit: STRAYS_MAX,
@@ -129,7 +147,86 @@ impl Fork {
                 is_durable: false,
             },
         );
+
+        if let Some(chain) = &mut self.chain {
+            self.is_judged_again = true;
+            if chain.names(&stray) {
+                let lowest = chain.follow(stray, |id| self.strays.get(id).map(|it| it.prev));
+                self.judge_numbers(lowest..=stray.0);
+            }
+        }
+
         Ok(InsertOutcome::Stray)
+    }
+
+    /// Returns whether a new `stray` of an ended log must not be stored. `is_complete` is called only if that decides.
+    pub(super) fn refuses(&self, stray: &StrayId, is_complete: impl FnOnce() -> bool) -> bool {
+        let Some(chain) = &self.chain else {
+            return false;
+        };
+        if chain.excludes(stray) {
+            return true;
+        }
+
+        !chain.names(stray) && self.has_number(stray.0) && is_complete()
+    }
+
+    /// Decides which strays are void under a new `chain`, which is `None` if the log has not ended.
+    pub(super) fn judge(&mut self, mut chain: Option<Chain>) {
+        if let Some(chain) = &mut chain {
+            if let Some(saved) = &self.saved_pins {
+                chain.keep(saved);
+            }
+            chain.follow_all(|id| self.strays.get(id).map(|it| it.prev));
+        }
+
+        self.chain = chain;
+        self.judge_numbers(0..=u64::MAX);
+        self.is_judged_again |= self.local_pins() != self.saved_pins;
+    }
+
+    /// Brings the verdicts on the strays with these `numbers` in line with the chain.
+    fn judge_numbers(&mut self, numbers: RangeInclusive<u64>) {
+        let mut has_changed = false;
+        for stray in self.strays.range(ids_of(numbers)).map(|(id, _)| id) {
+            has_changed |= match &mut self.chain {
+                Some(chain) if chain.excludes(stray) => {
+                    chain.note_stored(stray);
+                    self.void.insert(*stray)
+                }
+                _ => self.void.remove(stray),
+            };
+        }
+
+        if has_changed {
+            self.is_judged_again = true;
+            self.invalidate_set();
+        }
+    }
+
+    /// Returns what the chain has decided, or `None` if the cutoff alone says which strays are valid.
+    pub(super) fn local_pins(&self) -> Option<LocalPins> {
+        let chain = self.chain.as_ref()?;
+        let is_undecided = self.first_unpinned().is_some();
+        if !is_undecided && chain.first_contested().is_none() {
+            return None;
+        }
+
+        Some(LocalPins {
+            cutoff: chain.cutoff.clone(),
+            end: chain.end(),
+            is_undecided,
+        })
+    }
+
+    /// Records that the current local pins are about to be stored. Returns whether they differ from the previous ones.
+    pub(super) fn save_pins(&mut self) -> bool {
+        let pins = self.local_pins();
+        let has_changed = pins != self.saved_pins;
+
+        self.saved_pins = pins;
+        self.is_judged_again = false;
+        has_changed
     }
 
     /// Returns the number of headers to scan: the last trunk entry, and the entries from the fork point that no earlier
@@ -145,7 +242,7 @@ impl Fork {
 
     /// Adds the entries found by the scan as strays, and returns the entries that were buffered meanwhile.
     pub(crate) fn finish_scan(&mut self, stored: &[AheadRow]) -> Vec<Arc<CheckedEntry>> {
-        let capacity = STRAYS_MAX.saturating_sub(self.strays.len());
+        let capacity = stored_max(self.chain.is_some()).saturating_sub(self.strays.len());
         self.strays.extend(
             stored
                 .iter()
@@ -163,18 +260,19 @@ impl Fork {
     pub(crate) fn end_at(&mut self, end: &LogEnd) {
         self.strays
             .retain(|(seq, hash), _| end.covers(Seq(*seq), *hash));
+        self.void.retain(|stray| self.strays.contains_key(stray));
         self.waiting
             .retain(|entry| end.covers(entry.header().seq, entry.hash()));
         self.invalidate_set();
     }
 
-    /// Marks a stray as durable. Returns whether it was known and not durable before.
-    pub(crate) fn mark_durable(&mut self, stray: (u64, EntryHash)) -> bool {
-        match self.strays.get_mut(&stray) {
+    /// Marks a stray as durable. Returns whether it is valid, and was known and not durable before.
+    pub(crate) fn mark_durable(&mut self, id: StrayId) -> bool {
+        match self.strays.get_mut(&id) {
             Some(stray) if !stray.is_durable => {
                 stray.is_durable = true;
                 self.invalidate_set();
-                true
+                !self.void.contains(&id)
             }
             _ => false,
         }
@@ -183,50 +281,86 @@ impl Fork {
     /// Drops the buffered entries and the strays that are not durable.
     pub(crate) fn discard_unsaved(&mut self) {
         self.strays.retain(|_, stray| stray.is_durable);
+        self.void.retain(|stray| self.strays.contains_key(stray));
         self.waiting.clear();
         self.invalidate_head();
     }
 
-    pub(crate) fn contains(&self, stray: &(u64, EntryHash)) -> bool {
+    /// Returns whether a stray is stored or staged, even if it is void.
+    pub(crate) fn contains(&self, stray: &StrayId) -> bool {
         self.strays.contains_key(stray)
     }
 
-    /// Returns the durable strays, ordered by sequence number and hash.
-    pub(crate) fn durable_strays(&self) -> impl Iterator<Item = &(u64, EntryHash)> {
-        self.strays
-            .iter()
+    /// Returns whether a valid stray has the sequence number `seq`.
+    pub(super) fn has_number(&self, seq: u64) -> bool {
+        self.valid_strays(seq..=seq).next().is_some()
+    }
+
+    fn valid_strays(
+        &self,
+        numbers: RangeInclusive<u64>,
+    ) -> impl Iterator<Item = (&StrayId, &Stray)> {
+        let strays = self.strays.range(ids_of(numbers));
+        strays.filter(|(id, _)| !self.void.contains(id))
+    }
+
+    /// Returns the valid strays that are durable, ordered by sequence number and hash.
+    pub(crate) fn durable_strays(&self) -> impl Iterator<Item = &StrayId> {
+        self.valid_strays(0..=u64::MAX)
             .filter(|(_, stray)| stray.is_durable)
             .map(|(id, _)| id)
     }
 
-    /// Returns the first sequence number at which the strays have [branches that `end` does not pin](branches::unpinned).
-    pub(crate) fn first_unpinned(&self, end: &LogEnd) -> Option<u64> {
-        let rows = self.strays.iter().map(|(&(seq, hash), stray)| AheadRow {
+    /// Returns the first sequence number at which an ended log has valid [branches without a pin](branches::unpinned).
+    pub(super) fn first_unpinned(&self) -> Option<u64> {
+        let cutoff = &self.chain.as_ref()?.cutoff;
+        let rows = self.valid_strays(0..=u64::MAX);
+        let rows = rows.map(|(&(seq, hash), stray)| AheadRow {
             seq,
             hash,
             prev: stray.prev,
         });
-        branches::first_unpinned(self.seq, &Vec::from_iter(rows), end)
+        branches::first_unpinned(self.seq, &Vec::from_iter(rows), cutoff)
     }
 
     /// Returns a durable stray at the fork point whose `prev` is not `trunk`. Such a stray proves an earlier fork.
     pub(crate) fn unchained_stray(&self, trunk: EntryHash) -> Option<EntryHash> {
-        let first = (self.seq, EntryHash::ZERO)..(self.seq.saturating_add(1), EntryHash::ZERO);
         let unchained = self
-            .strays
-            .range(first)
+            .valid_strays(self.seq..=self.seq)
             .find(|(_, stray)| stray.is_durable && stray.prev != trunk);
         unchained.map(|((_, hash), _)| *hash)
     }
 
-    /// Returns whether the stray limit has been reached.
+    /// Returns whether the limit of strays has been reached, even for those that the chain names.
     pub(crate) fn is_full(&self) -> bool {
-        self.strays.len() >= STRAYS_MAX
+        !self.has_room_for_any() && !self.has_room_for_named()
     }
 
-    /// Returns whether a stray is durable.
-    pub(crate) fn contains_durable(&self, stray: &(u64, EntryHash)) -> bool {
-        self.strays.get(stray).is_some_and(|stray| stray.is_durable)
+    /// Returns whether the limits allow `stray` to be stored.
+    pub(super) fn has_room_for(&self, stray: &StrayId) -> bool {
+        let is_named = self.chain.as_ref().is_some_and(|chain| chain.names(stray));
+        self.has_room_for_any() || (is_named && self.has_room_for_named())
+    }
+
+    fn has_room_for_any(&self) -> bool {
+        // The last part of the capacity is reserved for the strays that the chain names.
+        self.stray_count() < STRAYS_MAX && self.strays.len() < STORED_STRAYS_MAX - STRAYS_MAX
+    }
+
+    /// Returns whether the genuine strays fit, however many others a retired key has signed.
+    fn has_room_for_named(&self) -> bool {
+        let Some(chain) = &self.chain else {
+            return false;
+        };
+
+        let is_short = chain.cutoff.count_from(Seq(self.seq)) < STRAYS_MAX as u64;
+        is_short && self.strays.len() < STORED_STRAYS_MAX
+    }
+
+    /// Returns whether a stray is valid and durable.
+    pub(crate) fn contains_durable(&self, stray: &StrayId) -> bool {
+        let is_durable = self.strays.get(stray).is_some_and(|stray| stray.is_durable);
+        is_durable && !self.void.contains(stray)
     }
 
     /// Returns the entries buffered until the scan finishes.
@@ -234,8 +368,9 @@ impl Fork {
         self.waiting.iter()
     }
 
+    /// Returns the number of valid strays.
     pub(crate) fn stray_count(&self) -> usize {
-        self.strays.len()
+        self.strays.len() - self.void.len()
     }
 
     /// Recomputes any invalidated hashes. `trunk` is the hash of the last contiguous trunk entry.
@@ -274,7 +409,21 @@ impl Fork {
     }
 }
 
-fn durable(row: &AheadRow) -> ((u64, EntryHash), Stray) {
+/// Returns the maximum number of stored strays that a log keeps in memory.
+pub(crate) fn stored_max(has_ended: bool) -> usize {
+    if has_ended {
+        STORED_STRAYS_MAX
+    } else {
+        STRAYS_MAX
+    }
+}
+
+/// Returns the range of all strays with these sequence `numbers`.
+fn ids_of(numbers: RangeInclusive<u64>) -> RangeInclusive<StrayId> {
+    (*numbers.start(), EntryHash::ZERO)..=(*numbers.end(), EntryHash([0xff; 32]))
+}
+
+fn durable(row: &AheadRow) -> (StrayId, Stray) {
     (
         (row.seq, row.hash),
         Stray {

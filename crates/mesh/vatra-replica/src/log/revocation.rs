@@ -52,6 +52,9 @@ impl Replica {
             self.end_log(&log);
         }
 
+        // The charter may pin strays that this node has refused so far.
+        self.forks.strays.reset_backoff();
+
         self.recount_usage();
         for log in &reopened {
             self.forks

@@ -46,6 +46,7 @@ impl Logs {
                 }
                 _ => Head::EMPTY,
             };
+            state.judge_strays();
             state.lower_head(head);
             reopened.insert(*log);
         }
@@ -100,11 +101,6 @@ impl LogState {
     /// Returns whether no revocation invalidates the entry with this sequence number and hash.
     pub(crate) fn covers(&self, seq: u64, hash: EntryHash) -> bool {
         self.cutoff().is_none_or(|end| end.covers(Seq(seq), hash))
-    }
-
-    /// Returns the first sequence number at which the log has branches that its cutoff does not pin.
-    pub(crate) fn unpinned_fork(&self) -> Option<u64> {
-        self.fork.as_ref()?.first_unpinned(self.cutoff()?)
     }
 
     /// Returns the last valid sequence number while its store lookup is pending.
@@ -165,6 +161,7 @@ impl LogState {
         if end.gaps().next().is_some() {
             self.close_gap();
         }
+        self.judge_strays();
         self.update_fork_head();
     }
 

@@ -229,6 +229,7 @@ fn partially_written_batch_is_announced() {
         ahead: vec![],
         fork: None,
         strays: vec![],
+        local_pins: None,
     });
 
     effects.clear();

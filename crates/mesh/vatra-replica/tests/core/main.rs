@@ -21,6 +21,7 @@ mod publication;
 mod quotas;
 mod rate_limits;
 mod repair;
+mod retired_keys;
 mod revocation;
 mod signed_additions;
 mod status;

@@ -10,10 +10,11 @@ use vatra_protocol::{CheckedEntry, EntryHash, Frontier, Head, LogId, Seq, Signed
 use vatra_replica::{Effect, Event, Input, Reject};
 
 use crate::equivocator::*;
+use crate::retired_keys::in_effect;
 use crate::support::*;
 
 /// Extends `charter` with an epoch that revokes the equivocator's key after the entry `last`.
-fn with_revocation(charter: &Charter, last: Option<&CheckedEntry>) -> Charter {
+pub(crate) fn with_revocation(charter: &Charter, last: Option<&CheckedEntry>) -> Charter {
     let last_valid: Vec<_> = last
         .map(|entry| (log(), entry.header().seq, entry.hash()))
         .into_iter()
@@ -47,7 +48,17 @@ fn apply(node: &mut Node, delivery: &Delivery<'_>) {
 /// The final state of a node: the fork point, its frontier and the hashes of its valid entries.
 type Verdict = (Option<u64>, Frontier, BTreeSet<EntryHash>);
 
-fn verdict(node: &mut Node, valid: &BTreeSet<EntryHash>) -> Verdict {
+/// Returns the entry with the hash `last`, and those of `entries` that its chain leads to.
+fn ancestors(entries: &[CheckedEntry], mut last: Option<EntryHash>) -> BTreeSet<EntryHash> {
+    let mut found = BTreeSet::new();
+    while let Some(entry) = entries.iter().find(|entry| Some(entry.hash()) == last) {
+        found.insert(entry.hash());
+        last = Some(entry.header().prev);
+    }
+    found
+}
+
+fn verdict(node: &mut Node) -> Verdict {
     node.run_for(500);
     let status = node.replica.status(node.now);
     let forked = status
@@ -55,11 +66,7 @@ fn verdict(node: &mut Node, valid: &BTreeSet<EntryHash>) -> Verdict {
         .iter()
         .find(|status| status.log == log())
         .and_then(|status| status.forked);
-    (
-        forked,
-        node.replica.frontier(),
-        node.stored().intersection(valid).copied().collect(),
-    )
+    (forked, node.replica.frontier(), in_effect(node))
 }
 
 /// Asserts that every permutation of `entries` and the revoking charter yields the same verdict, with and without
@@ -73,16 +80,7 @@ fn check(
     proof: Option<&ForkProof>,
 ) -> Verdict {
     let charter = with_revocation(fresh().replica.trust().charter(), last);
-    let is_valid = |entry: &&CheckedEntry| {
-        last.is_some_and(|last| {
-            entry.header().seq < last.header().seq || entry.hash() == last.hash()
-        })
-    };
-    let valid: BTreeSet<EntryHash> = entries
-        .iter()
-        .filter(is_valid)
-        .map(CheckedEntry::hash)
-        .collect();
+    let valid = ancestors(entries, last.map(CheckedEntry::hash));
     let mut all: Vec<Delivery<'_>> = entries.iter().map(Delivery::Entry).collect();
     all.push(Delivery::Charter(&charter));
 
@@ -110,18 +108,18 @@ fn check(
                 }
             }
 
-            let found = verdict(&mut node, &valid);
+            let found = verdict(&mut node);
             let expected = first.get_or_insert_with(|| found.clone());
             assert_eq!(found, *expected, "{case}: {order:?}, restart {restart}");
             assert_eq!(
                 found.2, valid,
-                "{case}: {order:?}: all valid entries are stored"
+                "{case}: {order:?}: exactly the valid entries are in effect"
             );
 
             if restart {
                 let mut node = node.restarted(0);
                 assert_eq!(
-                    verdict(&mut node, &valid),
+                    verdict(&mut node),
                     *expected,
                     "{case}: {order:?}: the verdict survives a restart"
                 );
@@ -169,7 +167,7 @@ fn revoked_log_ends_at_last_valid_entry_in_any_order() {
 
 #[test]
 #[ignore = "slow"]
-fn fork_below_revocation_keeps_valid_entries_of_both_branches() {
+fn fork_below_revocation_keeps_the_branch_of_the_named_entry() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
     let a = chain(1, root[0].hash(), &["a1", "a2"]);
     let b = chain(1, root[0].hash(), &["b1", "b2"]);
@@ -180,16 +178,7 @@ fn fork_below_revocation_keeps_valid_entries_of_both_branches() {
         Some(&a[1]),
         None,
     );
-    assert_eq!(
-        forked,
-        Some(1),
-        "b2 is invalid, because the revocation names a2"
-    );
-    assert_eq!(
-        stored.len(),
-        4,
-        "b2 is invalid, because the revocation names a2"
-    );
+    assert_eq!((forked, stored.len()), (Some(1), 3));
 }
 
 /// Nodes that know of the revocation reject the conflicting entry. A node that stored it earlier proves the fork to the
@@ -612,11 +601,7 @@ mod trees {
             let end = newest
                 .log_end(writer_of(EQUIVOCATOR), &log())
                 .expect("key is revoked");
-            let valid: BTreeSet<EntryHash> = all
-                .iter()
-                .filter(|e| end.covers(e.header().seq, e.hash()))
-                .map(CheckedEntry::hash)
-                .collect();
+            let valid = ancestors(&all, end.last().map(|(_, hash)| hash));
 
             let proof = {
                 let mut node = fresh();
@@ -676,14 +661,14 @@ mod trees {
                     node.run_for(500);
                 }
 
-                let found = verdict(&mut node, &valid);
-                prop_assert_eq!(&found.2, &valid, "all valid entries are stored");
+                let found = verdict(&mut node);
+                prop_assert_eq!(&found.2, &valid, "exactly the valid entries are in effect");
                 let expected = first.get_or_insert_with(|| found.clone());
                 prop_assert_eq!(&found, &*expected);
 
                 let mut restarted = node.restarted(0);
                 prop_assert_eq!(
-                    verdict(&mut restarted, &valid),
+                    verdict(&mut restarted),
                     found,
                     "the verdict survives a restart"
                 );
@@ -692,7 +677,7 @@ mod trees {
     }
 }
 
-fn writer_of(node: u8) -> vatra_protocol::charter::Writer {
+pub(crate) fn writer_of(node: u8) -> vatra_protocol::charter::Writer {
     vatra_protocol::charter::Writer {
         member: code(node),
         key: key(node),

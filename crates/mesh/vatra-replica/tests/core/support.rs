@@ -205,6 +205,7 @@ pub(crate) struct Node {
     pub(crate) forks: BTreeMap<LogId, CheckedFork>,
     /// The stored charter, if the replica has written one.
     pub(crate) charter: Option<Vec<u8>>,
+    pub(crate) local_pins: vatra_replica::branches::LocalPinsByLog,
     /// The incarnations that the replica has written to disk.
     pub(crate) opened: Vec<Incarnation>,
     pub(crate) writes_fail: bool,
@@ -244,6 +245,7 @@ impl Node {
             strays: BTreeMap::new(),
             forks: BTreeMap::new(),
             charter: None,
+            local_pins: BTreeMap::new(),
             opened: Vec::new(),
             writes_fail: false,
             next_token: 1,
@@ -312,7 +314,10 @@ impl Node {
             };
         }
 
-        self.charter = batch.charter.clone().or(self.charter.take());
+        if batch.charter.is_some() {
+            self.charter = batch.charter.clone();
+            self.local_pins = batch.local_pins.clone();
+        }
         self.opened
             .extend(batch.incarnation.map(|(incarnation, ..)| incarnation));
         self.rows
@@ -404,6 +409,7 @@ impl Node {
             strays,
             forks,
             charter,
+            local_pins: self.local_pins.clone(),
             opened,
             writes_fail: false,
             next_token,
@@ -445,6 +451,7 @@ impl Node {
                 ahead,
                 fork: fork.map(|fork| fork.proof.clone()),
                 strays: strays.into_iter().chain(beside).collect(),
+                local_pins: self.local_pins.get(log).cloned(),
             }
         };
         self.rows.iter().map(restored).collect()

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_protocol::erasure::DeletionProgress;
-use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::limits::STORED_STRAYS_MAX;
 use vatra_protocol::{CheckedEntry, LogId, RecordId, Seq, SeqRange};
 use vatra_schema::{Change, RecordKind, record_id};
 use vatra_store::{PageLimits, ReadError, Snapshot, StreamRow};
@@ -191,7 +191,9 @@ impl Projector {
             .last;
         let is_forked = self.views.origins.forks().contains_key(&log);
         let strays = if is_forked {
-            snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows
+            snapshot
+                .strays(log, PageLimits::rows(STORED_STRAYS_MAX))?
+                .rows
         } else {
             Vec::new()
         };

@@ -13,9 +13,10 @@ use std::sync::Arc;
 
 use vatra_protocol::charter::{Charter, LogEnd};
 use vatra_protocol::fork::stray_log;
-use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::limits::STORED_STRAYS_MAX;
 use vatra_protocol::{ChangeId, EntryHash, LogId, RecordId, Seq, codec};
 use vatra_record::{MissingDependency, Record, may_restrict};
+use vatra_replica::branches::LocalPinsByLog;
 use vatra_schema::view::Summary;
 use vatra_schema::{Change, RecordKind};
 use vatra_store::{Commit, PageLimits, ReadError, Snapshot, StreamRow};
@@ -182,7 +183,7 @@ impl LogScan {
         number: u32,
     ) -> Result<Option<(LogId, Seq)>> {
         let limits = PageLimits {
-            rows_max: STRAYS_MAX,
+            rows_max: STORED_STRAYS_MAX,
             bytes_max: SCAN_BYTES_MAX,
         };
         let strays = snapshot.strays(log, limits)?.rows;
@@ -293,9 +294,10 @@ impl Projector {
         Ok(())
     }
 
-    /// Applies to the views a charter that cannot be stored yet. Its events follow when a batch contains it.
-    pub fn apply_unstored_charter(&mut self, charter: &Charter) {
+    /// Applies to the views a charter and local pins that are not stored yet. Their events follow when a batch has them.
+    pub fn apply_unstored_charter(&mut self, charter: &Charter, pins: LocalPinsByLog) {
         self.removal_work.retraction.awaits_charter = true;
+        self.views.origins.set_local_pins(pins);
         self.views.origins.apply_charter(charter);
         self.views.clear_item_cache();
     }

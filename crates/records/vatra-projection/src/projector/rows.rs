@@ -17,7 +17,7 @@ use crate::near_limit;
 use crate::newer;
 use crate::pending;
 use crate::rows::{DELETION_PROGRESS, ERASURE_LEDGER, IncarnationRow, STATE};
-use crate::strays::fork_row;
+use crate::strays::{LOCAL_PINS, fork_row};
 use crate::views::{EditedRecord, FLAG_EDITED, FLAG_PENDING};
 
 /// Number of entries by which a log must grow before its row is rewritten.
@@ -164,6 +164,9 @@ impl Projector {
         // Write the charter with the first chunk, because the entries were validated against it.
         if let Some(charter) = &round.batch.charter {
             commit.meta.push((MetaKey::CHARTER, charter.clone()));
+
+            let pins = codec::encode(&round.batch.local_pins);
+            commit.meta.push((LOCAL_PINS, pins));
         }
         if let Some(ledger) = &out.erasure_ledger {
             commit.meta.push((ERASURE_LEDGER, ledger.encode()));

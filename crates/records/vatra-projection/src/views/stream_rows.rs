@@ -80,7 +80,7 @@ pub(crate) fn doubt_of_row(row: &StreamRow) -> Option<Doubt> {
 }
 
 /// Returns whether only the label or the ending of the change of `row` was applied.
-pub(crate) fn is_restriction(row: &StreamRow) -> bool {
+pub fn is_restriction(row: &StreamRow) -> bool {
     row.kind & RESTRICTION != 0
 }
 

@@ -36,7 +36,7 @@ pub struct LogHead {
     /// Those of the pinned entries that lead to the requested entry. Present only if `seq` was given.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub branch: Vec<PinnedEntry>,
-    /// First sequence number at which the log has valid branches that its cutoff does not pin.
+    /// First sequence number at which the log has branches that its cutoff does not pin.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unpinned_fork: Option<Seq>,
     /// First sequence number that this site withholds. Present only while the log's writer is in quarantine.

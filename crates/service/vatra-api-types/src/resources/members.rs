@@ -137,6 +137,20 @@ pub struct ForkStatus {
     /// have signed one of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unpinned_seq: Option<u64>,
+    /// The first branch that the cutoff of the ended log does not name, and that has no effect at this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refused: Option<RefusedBranch>,
+}
+
+/// A branch of an ended log that this node has refused or retracted.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RefusedBranch {
+    /// First sequence number of the branch.
+    pub seq: u64,
+    /// Last sequence number that the cutoff keeps.
+    pub last_seq: u64,
+    /// Whether the hash chain proves that the branch in effect is the genuine one. Pruning breaks that chain.
+    pub proven: bool,
 }
 
 /// A suppressed change, which is stored but not applied.

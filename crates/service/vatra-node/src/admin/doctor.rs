@@ -92,6 +92,11 @@ impl Admin {
                     {
                         changed.ids.retain(|id| records.row(*id).is_some());
                         facts.forked_records.insert(fork.log, changed.ids);
+                    } else if !is_restricted
+                        && let Ok(mut changed) = admin.logs.count_retracted(fork.log)
+                    {
+                        changed.ids.retain(|id| records.has_shown(*id));
+                        facts.forked_records.insert(fork.log, changed.ids);
                     }
                 }
 

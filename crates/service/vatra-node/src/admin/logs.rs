@@ -159,6 +159,10 @@ fn head(
         None => None,
     };
 
+    // `--keep` decides about a refused branch as about a valid one.
+    let refused = status.refused_branch.map(|branch| branch.seq);
+    let unpinned = status.unpinned_fork.into_iter().chain(refused).min();
+
     Ok(Some(LogHead {
         log: status.log,
         node: status.origin,
@@ -172,7 +176,7 @@ fn head(
         ranges: stored.ranges().to_vec(),
         pins: stored.branch_pins().collect(),
         branch,
-        unpinned_fork: status.unpinned_fork.map(Seq),
+        unpinned_fork: unpinned.map(Seq),
         withheld_from: None,
         statements: Vec::new(),
         void_statements: Vec::new(),
@@ -211,7 +215,7 @@ fn entry_with_branch(
 
         let rivals = rows.iter().filter(|row| row.seq == seq.0);
         if let Some(hash) = rivals.map(|row| row.hash).find(is_valid) {
-            return Ok((hash, branch_to(PinnedEntry { seq, hash }, &rows)));
+            return Ok((hash, branch_to(PinnedEntry { seq, hash }, &rows, fork)));
         }
     }
 

@@ -43,7 +43,7 @@ pub(crate) struct Facts {
     pub store: StoreFacts,
     /// Logs that are known to be forked.
     pub forks: Vec<ForkStatus>,
-    /// Records that the caller sees and that the unpinned branches of each ended log have changed. The list may be partial.
+    /// Records of the caller that the unpinned or retracted branches of each ended log have changed. The list may be partial.
     pub forked_records: BTreeMap<LogId, Vec<RecordId>>,
     /// Entries from revoked keys that are kept as evidence.
     pub revoked: Vec<RevokedEntries>,

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
 use vatra_api_types::{
-    Finding, ForkStatus, LinkDownCause, MemberStatus, NodeStatus, Reachability, SuppressionStatus,
+    Finding, ForkStatus, LinkDownCause, MemberStatus, NodeStatus, Reachability, RefusedBranch,
+    SuppressionStatus,
 };
 use vatra_config::is_sibling;
 use vatra_projection::incarnations::REVEALED;
 use vatra_protocol::certificate::NodeCertificate;
 use vatra_protocol::limits::STRAYS_MAX;
-use vatra_protocol::{LogId, MemberCode};
+use vatra_protocol::{LogId, MemberCode, RecordId};
 use vatra_runtime::maintenance::revoked::RevokedEntries;
 
 use super::{Code, Facts, FindingExt, Findings, IncarnationInfo, finding};
@@ -335,6 +336,8 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
         if fork.ended {
             if let Some(seq) = fork.unpinned_seq {
                 findings.add(unpinned_branch(facts, fork, seq));
+            } else if let Some(branch) = fork.refused {
+                findings.add(refused_branch(facts, fork, branch));
             } else if is_full(fork) {
                 findings.add(incomplete_branches(fork));
             }
@@ -448,11 +451,7 @@ fn unpinned_branch(facts: &Facts, fork: &ForkStatus, seq: u64) -> Finding {
         ));
     }
     if !records.is_empty() {
-        let named = records
-            .iter()
-            .take(LISTED_RECORDS_MAX)
-            .map(ToString::to_string);
-        let named = Vec::from_iter(named).join(", ");
+        let named = list_records(&records);
         message.push_str(&format!("; the records that they change include {named}"));
     }
 
@@ -471,6 +470,60 @@ fn unpinned_branch(facts: &Facts, fork: &ForkStatus, seq: u64) -> Finding {
         records,
         ..finding(Critical, Code::Fork, message, remedy).about(log)
     }
+}
+
+/// Returns the finding about the ended log of `fork`, which has a `branch` that has no effect at this node.
+fn refused_branch(facts: &Facts, fork: &ForkStatus, branch: RefusedBranch) -> Finding {
+    let ForkStatus {
+        log,
+        node,
+        name,
+        member,
+        ..
+    } = fork;
+    let RefusedBranch { seq, last_seq, .. } = branch;
+    let cause = format!(
+        "a clone or a thief has used a retired key of {member}/{name}: its ended log {log} has a branch at entry {seq} \
+         that its cutoff does not name"
+    );
+    let revoke = format!("`vatra node revoke {node} --keep {log}:all`");
+
+    if !branch.proven {
+        let message = format!(
+            "{cause}; this node has kept the branch that it received first, but a later entry is pruned, so it cannot \
+             prove that this is the genuine one"
+        );
+        let remedy = format!(
+            "compare `vatra digest` with {member}, and let a node that differs fetch its store again; {member} then runs \
+             {revoke} at a node that shows its genuine alerts; for a removed member, use `vatra charter revoke` instead"
+        );
+        return finding(Critical, Code::Fork, message, remedy).about(log);
+    }
+
+    let records = facts.forked_records.get(log).cloned().unwrap_or_default();
+    let mut message = format!("{cause}; that branch has no effect at this node");
+    if !records.is_empty() {
+        let named = list_records(&records);
+        message.push_str(&format!(", which has retracted its changes to {named}"));
+    }
+
+    let remedy = format!(
+        "ask {member} by telephone whether a clone of the host wrote the records that any node names in this finding, \
+         and notify everyone who acted on forged ones; if they are genuine, {member} restores them with {revoke} at such \
+         a node; otherwise it uses `--keep {log}:{last_seq}`, which ends this finding; for a removed member, use `vatra \
+         charter revoke` instead; this finding names at most {LISTED_RECORDS_MAX} records, and none that you could not read"
+    );
+
+    Finding {
+        records,
+        ..finding(Warning, Code::Fork, message, remedy).about(log)
+    }
+}
+
+/// Returns the IDs of the first of `records`, separated by commas.
+fn list_records(records: &[RecordId]) -> String {
+    let listed = records.iter().take(LISTED_RECORDS_MAX);
+    Vec::from_iter(listed.map(ToString::to_string)).join(", ")
 }
 
 /// Returns the incarnation that followed the one containing this node's forked log, or the latest incarnation if there

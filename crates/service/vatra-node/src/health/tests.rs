@@ -231,6 +231,7 @@ fn fork(key: NodeKey, settled: bool) -> ForkStatus {
         settled,
         ended: false,
         unpinned_seq: None,
+        refused: None,
     }
 }
 
@@ -873,6 +874,18 @@ fn fork_of_an_ended_log_is_critical_until_its_branches_are_pinned() {
         facts.forks[0].strays = 10_000;
     };
     check(too_long, &[(Warning, Code::Fork)]);
+
+    for (proven, severity) in [(true, Warning), (false, Critical)] {
+        let refused = |facts: &mut Facts| {
+            facts.forks = ended(None);
+            facts.forks[0].refused = Some(vatra_api_types::RefusedBranch {
+                seq: 4,
+                last_seq: 9,
+                proven,
+            });
+        };
+        check(refused, &[(severity, Code::Fork)]);
+    }
 }
 
 #[test]

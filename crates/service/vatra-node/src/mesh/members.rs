@@ -216,6 +216,16 @@ impl MeshView {
             let settled = current(log.origin)
                 .zip(forked)
                 .is_some_and(|(current, forked)| current != forked);
+
+            let end = self.context.origins().end_of(&log.log);
+            let last = end.as_ref().and_then(|end| end.last());
+            let refused = log.refused_branch.zip(last);
+            let refused = refused.map(|(branch, (last_seq, _))| vatra_api_types::RefusedBranch {
+                seq: branch.seq,
+                last_seq: last_seq.0,
+                proven: branch.is_proven,
+            });
+
             Some(ForkStatus {
                 log: log.log,
                 node: log.origin,
@@ -224,8 +234,9 @@ impl MeshView {
                 seq,
                 strays: log.strays as u64,
                 settled,
-                ended: self.context.origins().end_of(&log.log).is_some(),
+                ended: end.is_some(),
                 unpinned_seq: log.unpinned_fork,
+                refused,
             })
         });
         forks.collect()

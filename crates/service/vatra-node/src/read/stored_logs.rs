@@ -35,6 +35,8 @@ enum Selection {
     Range { hash: Option<EntryHash> },
     /// Those with these sequence numbers. The count lists every record that they change, even by a response.
     Branches(BTreeSet<u64>),
+    /// Like `Branches`, but the void entries instead of the valid ones.
+    Retracted(BTreeSet<u64>),
 }
 
 /// Read access to log entries and their writers, without the means to project them into records.
@@ -92,8 +94,17 @@ impl StoredLogs {
         let end = self.origins.end_of(&log).unwrap_or_default();
         let numbers = branches::unpinned(stored_rows(&self.reader, log, from)?, &end);
 
-        let range = Seq(from)..Seq(numbers.last().map_or(from, |last| last.saturating_add(1)));
-        self.count_selected(log, range, &Selection::Branches(numbers))
+        self.count_selected(log, span_of(&numbers), &Selection::Branches(numbers))
+    }
+
+    /// Counts the changes in the stored entries of `log` that this node's local pins have made void.
+    pub(crate) fn count_retracted(&self, log: LogId) -> anyhow::Result<LogContents> {
+        let Some(pins) = self.origins.local_pins(&log) else {
+            return Ok(LogContents::default());
+        };
+
+        let numbers = BTreeSet::from_iter(pins.numbers());
+        self.count_selected(log, span_of(&numbers), &Selection::Retracted(numbers))
     }
 
     fn count_selected(
@@ -122,7 +133,7 @@ impl StoredLogs {
         entries.extend(strays.map(|stray| (stray_log(log, stray.hash), Seq(stray.seq))));
 
         entries.retain(|(_, seq)| range.contains(seq));
-        if let Selection::Branches(numbers) = selection {
+        if let Selection::Branches(numbers) | Selection::Retracted(numbers) = selection {
             entries.retain(|(_, seq)| numbers.contains(&seq.0));
         }
 
@@ -131,17 +142,21 @@ impl StoredLogs {
             let entry = self.views.entry(&snapshot, stored, seq)?;
             let is_other =
                 matches!(selection, Selection::Range { hash: Some(hash) } if *hash != entry.hash);
-            if entry.entry.header.is_announcement() || is_other {
+            let is_counted =
+                self.views.is_past_end(&entry) == matches!(selection, Selection::Retracted(_));
+            if entry.entry.header.is_announcement() || is_other || !is_counted {
                 continue;
             }
 
             for index in 0..entry.entry.header.change_count {
-                if self.views.is_past_end(&entry) || entry.is_dropped(index) {
+                if entry.is_dropped(index) {
                     continue;
                 }
 
                 let change = entry.change(index);
-                if let (Selection::Branches(_), Ok(change)) = (selection, &change) {
+                if let (Selection::Branches(_) | Selection::Retracted(_), Ok(change)) =
+                    (selection, &change)
+                {
                     ids.extend(changed_record(change));
                 }
 
@@ -164,6 +179,13 @@ impl StoredLogs {
         contents.ids = ids.into_iter().take(LISTED_IDS_MAX).collect();
         Ok(contents)
     }
+}
+
+/// Returns the shortest range that contains all `numbers`.
+fn span_of(numbers: &BTreeSet<u64>) -> Range<Seq> {
+    let first = numbers.first().copied().unwrap_or(0);
+    let end = numbers.last().map_or(0, |last| last.saturating_add(1));
+    Seq(first)..Seq(end)
 }
 
 /// Returns the existing record that `change` refers to.

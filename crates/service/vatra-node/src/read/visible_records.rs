@@ -131,6 +131,13 @@ impl<'a> VisibleRecords<'a> {
             .copied()
     }
 
+    /// Returns whether the caller sees a record, or may have seen it before it was retracted.
+    pub(crate) fn has_shown(&self, id: RecordId) -> bool {
+        let listing = self.lock_listing();
+        let row = listing.get_any(id);
+        row.is_some_and(|row| self.scope.has_shown_row(row))
+    }
+
     /// Visits all rows, newest first. `visit` runs under the listing's lock, so it must not block or read records.
     pub(crate) fn scan(&self, mut visit: impl FnMut(&ListRow)) {
         self.scan_before(None, |row| {

@@ -8,7 +8,7 @@ use vatra_projection::entry_codec::{unpack_entry, unpack_header};
 use vatra_protocol::certificate::{NodeCertificate, SignedCertificate};
 use vatra_protocol::charter::{Charter, LogEnd, Writer};
 use vatra_protocol::fork::stray_log;
-use vatra_protocol::limits::STRAYS_MAX;
+use vatra_protocol::limits::STORED_STRAYS_MAX;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::LogDescriptor;
 use vatra_protocol::{LogId, MemberCode, RecordId, Seq};
@@ -109,7 +109,7 @@ fn past_end(
     let strays = reader.strays(
         log,
         PageLimits {
-            rows_max: STRAYS_MAX,
+            rows_max: STORED_STRAYS_MAX,
             bytes_max: PAGE.bytes_max,
         },
     )?;

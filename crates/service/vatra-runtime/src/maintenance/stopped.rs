@@ -146,8 +146,21 @@ fn forks(logs: &[RestoredLog], charter: &Charter) -> Vec<ForkStatus> {
         let strays = log.strays.len() as u64;
         let settled = unforked_nodes.contains(&(origin.member, origin.key));
 
-        let end = charter.log_end(Writer::new(&origin, descriptor.incarnation), &id);
+        let cutoff = charter.log_end(Writer::new(&origin, descriptor.incarnation), &id);
+        let pins = log.local_pins.as_ref();
+        let pins = pins.filter(|pins| cutoff.as_ref() == Some(&pins.cutoff));
+        let end = pins.map(|pins| pins.end.clone()).or(cutoff);
         let unpinned = |end| branches::first_unpinned(seq, &log.strays, end);
+
+        // Only a running node follows the chain, so this is limited to the branches that it has retracted.
+        let refused = pins.and_then(|pins| {
+            Some(vatra_api_types::RefusedBranch {
+                seq: pins.numbers().next()?,
+                last_seq: pins.end.last()?.0.0,
+                proven: true,
+            })
+        });
+
         Some(ForkStatus {
             log: id,
             node: origin.key,
@@ -158,6 +171,7 @@ fn forks(logs: &[RestoredLog], charter: &Charter) -> Vec<ForkStatus> {
             settled,
             ended: end.is_some(),
             unpinned_seq: end.as_ref().and_then(unpinned),
+            refused,
         })
     };
     logs.iter().filter_map(fork).collect()

@@ -184,8 +184,8 @@ pub(super) fn branch_warning(log: &LogHead, end: &LogEnd) -> Option<String> {
         }
         if !end.is_pinned(seq) {
             return Some(format!(
-                "log {id} has a branch at entry {seq} that a retired key may have signed; it stays in effect, and \
-                 `vatra doctor` shows how to retract or accept it"
+                "log {id} has a branch at entry {seq} that a retired key may have signed; the cut does not decide \
+                 about it, and `vatra doctor` shows how to reject or accept it"
             ));
         }
         if end.pins_at(seq).len() == 1 {
