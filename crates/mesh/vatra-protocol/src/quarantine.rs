@@ -78,6 +78,29 @@ impl KeptEntries {
         }
     }
 
+    /// Returns these entries together with `more`.
+    ///
+    /// The result can exceed [`QUARANTINE_RANGES_MAX`], so it must not be sent to other nodes.
+    #[must_use]
+    pub fn with(&self, more: impl IntoIterator<Item = (LogId, Seq)>) -> KeptEntries {
+        let mut ranges = self.0.clone();
+        for (log, seq) in more {
+            ranges.push((log, SeqRange::new(seq.0, seq.0.saturating_add(1))));
+        }
+        ranges.sort_unstable();
+
+        let mut merged: Vec<(LogId, SeqRange)> = Vec::new();
+        for (log, range) in ranges {
+            match merged.last_mut() {
+                Some((last_log, last)) if *last_log == log && range.from <= last.to => {
+                    last.to = last.to.max(range.to);
+                }
+                _ => merged.push((log, range)),
+            }
+        }
+        KeptEntries(merged)
+    }
+
     /// Returns the kept entries below the given height of each log. A log without a height keeps none.
     #[must_use]
     pub fn below(&self, heights: &BTreeMap<LogId, u64>) -> KeptEntries {

@@ -19,19 +19,22 @@ use vatra_projection::rows::{
     DELETION_PROGRESS, IncarnationRow, SCHEMA, current_incarnation, stored_deletion_progress,
     stored_erasure_ledger, stored_state,
 };
+use vatra_projection::strays;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::Charter;
 use vatra_protocol::erasure::{DeletionProgress, ErasureLedger};
 use vatra_protocol::pack::Packer;
-use vatra_protocol::{Incarnation, InjectedScheme, NodeKey, WallMs};
+use vatra_protocol::{Incarnation, InjectedScheme, NodeKey, Position, Seq, WallMs};
+use vatra_replica::branches::LocalPinsByLog;
 use vatra_replica::{Batch, Trust, Workers};
 use vatra_schema::foreign::ForeignFormats;
 use vatra_seal::SealingKeys;
 use vatra_store::{Commit, Fence, MetaKey, Salvage, Space, Store};
 
-use self::inventory::{Found, Inventory};
+use self::inventory::{EntryKey, Found, Inventory};
 pub use self::loss::Loss;
 pub use self::retractions::RepeatedRetractions;
+use self::retractions::{StepEnds, Withdrawals};
 use crate::recovery::{RECOVERY, Recovery};
 use crate::retained::Retained;
 use crate::{CoreError, boot};
@@ -114,17 +117,17 @@ pub fn rebuild(
         None => Loss::default(),
     };
 
-    // The quarantine is applied first, so that the stream has no event of a withheld change.
-    if let Some(rules) = sources
+    // The quarantine, cutoffs and erasures are applied last, so that the stream has the withdrawals that consumers may
+    // still need. Only what no consumer has received is withheld from the start.
+    let rules = sources
         .stores()
-        .find_map(|source| Quarantine::read(source.reader()).ok()?)
-    {
+        .find_map(|source| Quarantine::read(source.reader()).ok()?);
+    if let Some(rules) = &rules {
         let mut commit = Commit::default();
-        rules.save(&mut commit);
+        inventory.without_shown(rules).save(&mut commit);
         store.commit(&commit)?;
     }
 
-    // Cutoffs and erasures are applied last, so that the stream has the withdrawals that consumers may still need.
     let founding = Charter::from_first_epoch(charter.epochs()[0].clone())
         .map_err(|_| CoreError::Inconsistent("invalid first epoch"))?;
     let placeholder = IncarnationRow {
@@ -164,21 +167,47 @@ pub fn rebuild(
         me,
         now,
     };
-    let entries = replay.add_entries(&inventory, &mut deletions, progress)?;
-    let views = replay.projector.views.clone();
-    let entries_end = views.reader.snapshot()?.last_position()?;
 
-    replay.apply_charter(&charter)?;
+    // An entry past a cutoff that has never taken effect needs no withdrawal, so it is stored after the charter.
+    let mut ordered = inventory.in_order_of_arrival();
+    let entries = ordered.len() as u64;
+    let is_evidence = |(key, _): &mut (&EntryKey, &Found<'_>)| {
+        let end = charter.log_end(inventory.logs[&key.log].writer(), &key.log);
+        end.is_some_and(|end| !end.covers(Seq(key.seq), key.hash)) && !inventory.was_shown(key)
+    };
+    let evidence = Vec::from_iter(ordered.extract_if(.., is_evidence));
+
+    let mut done = entries;
+    let mut advance = |count| {
+        done += count;
+        progress(done, 2 * entries);
+    };
+    replay.add_entries(&inventory, ordered, &mut deletions, &mut advance)?;
+
+    let entries_end = replay.last_position();
+    if let Some(rules) = rules {
+        replay
+            .projector
+            .write_quarantine(replay.store, rules, me, now)?;
+    }
+    let ends = StepEnds {
+        entries: entries_end,
+        quarantine: replay.last_position(),
+    };
+
+    replay.apply_charter(&charter, sources.local_pins())?;
+    replay.add_entries(&inventory, evidence, &mut deletions, &mut advance)?;
     replay.adopt_retractions(sources)?;
     replay.apply_erasures(inventory.ledger, &mut deletions)?;
 
     let mut commit = sources.local_rows();
+    if let Some(source) = sources.stores().next() {
+        let earlier = replay.repeat_restorations(source)?;
 
-    // Consumers may have been told of a restoration since a backup was taken, so a restore repeats every retraction.
-    if let (Some(present), None) = (sources.present, sources.backup) {
-        let source = present.reader().snapshot()?;
-        let rebuilt = views.reader.snapshot()?;
-        RepeatedRetractions::find(&views, &source, &rebuilt, entries_end)?.save(&mut commit);
+        // Consumers may have been told of a restoration since a backup was taken, so a restore repeats every retraction.
+        if sources.backup.is_none() {
+            RepeatedRetractions::find(&replay.projector.views, &earlier, ends)?.save(&mut commit);
+        }
     }
 
     commit.meta.push((DELETION_PROGRESS, deletions.encode()));
@@ -230,6 +259,17 @@ impl<'a> Sources<'a> {
 
         ledger.apply_charter(charter);
         ledger
+    }
+
+    fn local_pins(self) -> LocalPinsByLog {
+        let snapshot = self
+            .stores()
+            .next()
+            .map(|source| source.reader().snapshot());
+        match snapshot {
+            Some(Ok(snapshot)) => strays::local_pins(&snapshot),
+            _ => LocalPinsByLog::new(),
+        }
     }
 
     fn deletion_progress(self) -> DeletionProgress {
@@ -332,15 +372,14 @@ struct Replay<'a> {
 }
 
 impl Replay<'_> {
-    /// Stores and applies all entries, without their deleted changes. Returns their number.
+    /// Stores and applies the `ordered` entries, without their deleted changes. `advance` receives the size of each batch.
     fn add_entries(
         &mut self,
         inventory: &Inventory<'_>,
+        ordered: Vec<(&EntryKey, &Found<'_>)>,
         deletions: &mut DeletionProgress,
-        progress: &mut dyn FnMut(u64, u64),
-    ) -> Result<u64, CoreError> {
-        let ordered = inventory.in_order_of_arrival();
-        let total = ordered.len() as u64;
+        advance: &mut dyn FnMut(u64),
+    ) -> Result<(), CoreError> {
         let newest = ordered
             .iter()
             .rfind(|(_, found)| found.has_event())
@@ -401,16 +440,21 @@ impl Replay<'_> {
             self.projector
                 .write(self.store, &batch, self.me, self.now)?;
             self.projector.received.clear();
-            progress(2 * total - rest.len() as u64, 2 * total);
+            advance(batch.entries.len() as u64);
         }
 
-        Ok(total)
+        Ok(())
     }
 
-    /// Retracts the entries that `charter` has made void, and ends the records of removed members.
-    fn apply_charter(&mut self, charter: &Charter) -> Result<(), CoreError> {
+    /// Retracts the entries that `charter` and the local pins have made void, and ends the records of removed members.
+    fn apply_charter(
+        &mut self,
+        charter: &Charter,
+        local_pins: LocalPinsByLog,
+    ) -> Result<(), CoreError> {
         let batch = Batch {
             charter: Some(charter.encode()),
+            local_pins,
             ..self.empty_batch()
         };
         Ok(self
@@ -429,9 +473,18 @@ impl Replay<'_> {
         Ok(())
     }
 
+    /// Repeats the restorations in the stream of `source`, because the replay shows their records as never withdrawn.
+    fn repeat_restorations(&mut self, source: &Salvage) -> Result<Withdrawals, CoreError> {
+        let earlier = Withdrawals::read(&self.projector.views, &source.reader().snapshot()?)?;
+        let restored = Vec::from_iter(earlier.restored());
+        self.projector
+            .write_restorations(self.store, &restored, self.now)?;
+        Ok(earlier)
+    }
+
     /// Hides the records that are erased but not yet deleted.
     fn apply_erasures(
-        mut self,
+        &mut self,
         ledger: ErasureLedger,
         deletions: &mut DeletionProgress,
     ) -> Result<(), CoreError> {
@@ -457,6 +510,10 @@ impl Replay<'_> {
         let found = self.projector.views.origins.deletion_progress();
         deletions.suspended.extend(&found.suspended);
         Ok(())
+    }
+
+    fn last_position(&self) -> Position {
+        Position(self.store.next_position().0 - 1)
     }
 
     fn empty_batch(&self) -> Batch {

@@ -4,19 +4,22 @@ use std::collections::BTreeSet;
 
 use vatra_protocol::{NodeKey, Position, RecordId, WallMs};
 use vatra_replica::Batch;
+use vatra_schema::RecordKind;
 use vatra_store::{Commit, Snapshot, Store, StreamRow};
 use vatra_stream::EventType;
 
 use crate::error::Context;
+use crate::expiry;
 use crate::projector::Projector;
+use crate::quarantine::Quarantine;
 use crate::sealed::is_masked;
 use crate::views::exports::Residue;
-use crate::views::{event_type, has_position};
+use crate::views::{ALERT_RESTORED, CONTACT_RESTORED, event_type, has_position};
 use crate::{ProjectionError, Result};
 
 /// Maximum number of commits for one batch and its follow-up work.
 const COMMITS_MAX: usize = 100_000;
-/// Number of stream rows whose retractions are adopted in one commit.
+/// Number of stream rows whose retractions or restorations are adopted in one commit.
 const ADOPTED_ROWS_MAX: usize = 128;
 
 impl Projector {
@@ -60,6 +63,77 @@ impl Projector {
         Err(ProjectionError::corrupt(
             "follow-up work for a batch did not terminate",
         ))
+    }
+
+    /// Replaces the quarantine rules, and withholds or releases the stored entries accordingly.
+    ///
+    /// # Errors
+    /// Fails like [`Projector::write`].
+    pub fn write_quarantine(
+        &mut self,
+        store: &mut Store,
+        rules: Quarantine,
+        me: NodeKey,
+        now: WallMs,
+    ) -> Result<()> {
+        let Some(change) = self.change_quarantine(rules)? else {
+            return Ok(());
+        };
+        store
+            .commit(&change.commit)
+            .context("failed to write to the store")?;
+        self.after_quarantine_change(change);
+
+        let scans = Batch {
+            hlc: self.state.hlc,
+            ..Batch::default()
+        };
+        self.write(store, &scans, me, now)
+    }
+
+    /// Commits the notice that a record is restored, for each of `records` that is visible.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read or written.
+    pub fn write_restorations(
+        &self,
+        store: &mut Store,
+        records: &[RecordId],
+        now: WallMs,
+    ) -> Result<()> {
+        for records in records.chunks(ADOPTED_ROWS_MAX) {
+            let snapshot = self.views.reader.snapshot()?;
+            let watermark = expiry::watermark(&snapshot)?;
+            let mut commit = Commit::default();
+
+            for &record in records {
+                let (Some(id), Some(view)) =
+                    (snapshot.id(record)?, self.views.view(&snapshot, record)?)
+                else {
+                    continue;
+                };
+                let Some(latest) = snapshot.stream_row(id.latest)? else {
+                    continue;
+                };
+
+                let kind = match view.kind() {
+                    RecordKind::Contact => CONTACT_RESTORED,
+                    RecordKind::Alert | RecordKind::Part => ALERT_RESTORED,
+                };
+                commit.stream.push(StreamRow {
+                    position: Position(store.next_position().0 + commit.stream.len() as u64),
+                    kind: kind | StreamRow::NOTICE,
+                    summary: expiry::summary(&view, watermark).to_bytes(),
+                    before: None,
+                    received: now,
+                    ..latest
+                });
+            }
+
+            self.write_rows(store, commit)?;
+        }
+
+        Ok(())
     }
 
     /// Commits the expiry notices that are due at `now`.
@@ -118,17 +192,24 @@ impl Projector {
                 commit.stream.push(row);
             }
 
-            if !commit.is_empty() {
-                self.views.origins.mask(&mut commit);
-                store
-                    .commit(&commit)
-                    .context("failed to write to the store")?;
-            }
+            self.write_rows(store, commit)?;
 
             match page.last {
                 Some(last) if page.has_more => after = last,
                 _ => return Ok(()),
             }
         }
+    }
+
+    /// Commits stream rows that no entry has produced, unless there are none.
+    fn write_rows(&self, store: &mut Store, mut commit: Commit) -> Result<()> {
+        if !commit.is_empty() {
+            self.views.origins.mask(&mut commit);
+            store
+                .commit(&commit)
+                .context("failed to write to the store")?;
+        }
+
+        Ok(())
     }
 }

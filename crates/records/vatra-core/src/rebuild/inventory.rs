@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_projection::entry_codec::{PACKED_ENTRY_BYTES_MAX, packed_entry_len, unpack_entry};
+use vatra_projection::quarantine::Quarantine;
 use vatra_projection::{incarnations, strays};
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::MemberRole;
 use vatra_protocol::entry::ENTRY_VERSION;
 use vatra_protocol::erasure::ErasureLedger;
-use vatra_protocol::fork::{ForkProof, SignedHeader};
+use vatra_protocol::fork::{ForkProof, SignedHeader, stray_log};
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::LogDescriptor;
 use vatra_protocol::{
@@ -19,6 +20,7 @@ use vatra_schema::Change;
 use vatra_store::{FenceState, FileSpan, PageLimits, Reader, Salvage, Space, StreamRow};
 
 use super::Sources;
+use super::retractions::shows_change;
 use crate::CoreError;
 
 /// Row and byte limits of each read.
@@ -38,6 +40,8 @@ pub(super) struct Inventory<'a> {
     pub(super) entries: BTreeMap<EntryKey, Found<'a>>,
     /// Entries whose rows are intact, but which are invalid or belong to no admitted log.
     pub(super) rejected: BTreeSet<(LogId, Seq)>,
+    /// The entries that have taken effect in any source, by storage ID. `None` if a stream is damaged.
+    shown: Option<BTreeSet<(LogId, Seq)>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,6 +119,7 @@ impl<'a> Inventory<'a> {
             ledger,
             entries: BTreeMap::new(),
             rejected: BTreeSet::new(),
+            shown: Some(BTreeSet::new()),
         }
     }
 
@@ -200,7 +205,13 @@ impl<'a> Inventory<'a> {
             arrivals
                 .entry((row.log, row.seq))
                 .or_insert((row.received, row.position));
+            if let Some(shown) = self.shown.as_mut().filter(|_| shows_change(row)) {
+                shown.insert((row.log, row.seq));
+            }
         })?;
+        if source.damaged().contains(&Space::Stream) {
+            self.shown = None;
+        }
 
         // The backup was read first, but consumers have followed this store. What only the backup has reaches them now.
         if !arrivals.is_empty() {
@@ -391,6 +402,40 @@ impl<'a> Inventory<'a> {
         let in_place = branches
             .find(|(_, found)| matches!(found.place, Place::Row(stored) if stored == key.log));
         key.seq >= self.fork_point(&key.log) && in_place.is_none_or(|(other, _)| other != key)
+    }
+
+    /// Returns whether consumers may have received a change of an entry.
+    pub(super) fn was_shown(&self, key: &EntryKey) -> bool {
+        // The sources may have stored an entry of a forked log in different places.
+        let places = [key.log, stray_log(key.log, key.hash)];
+        let is_in =
+            |shown: &BTreeSet<_>| places.iter().any(|it| shown.contains(&(*it, Seq(key.seq))));
+        self.shown.as_ref().is_none_or(is_in)
+    }
+
+    /// Returns `rules` with an exception for every entry that consumers may have received before they applied.
+    pub(super) fn without_shown(&self, rules: &Quarantine) -> Quarantine {
+        let mut rules = rules.clone();
+        for (origin, rule) in &mut rules.0 {
+            let mut shown = Vec::new();
+            for key in self.entries.keys() {
+                let writer = &self.logs[&key.log].certificate;
+                if !origin.includes(writer.member, writer.key) || !self.was_shown(key) {
+                    continue;
+                }
+
+                let stored = if self.is_stray(key) {
+                    stray_log(key.log, key.hash)
+                } else {
+                    key.log
+                };
+                shown.push((stored, Seq(key.seq)));
+            }
+
+            rule.kept = rule.kept.with(shown);
+        }
+
+        rules
     }
 
     /// Returns the row of each log that has entries or a fork.

@@ -47,7 +47,7 @@ enum RowRole {
     Received,
     /// The retraction of a change that the subscriber has received, by a statement or a cutoff.
     Retraction,
-    /// Such a retraction that a rebuild has moved to the end of the stream, with its original time.
+    /// A retraction or restoration that a rebuild has moved to the end of the stream, with its original time.
     RepeatedRetraction(WallMs),
     /// A notice that a record is restored. The received changes in its commit are repetitions.
     Restoration,
@@ -56,11 +56,9 @@ enum RowRole {
 }
 
 impl RowRole {
-    fn of(row: &StreamRow, is_received: bool, repeated: &RepeatedRetractions) -> RowRole {
+    fn of(row: &StreamRow, is_received: bool) -> RowRole {
         if !is_received {
             RowRole::Missed
-        } else if let Some(at) = repeated.first_stored_at(row.position) {
-            RowRole::RepeatedRetraction(at)
         } else if event_type(row.kind).is_some_and(EventType::is_retraction) {
             RowRole::Retraction
         } else if !row.is_notice() {
@@ -485,7 +483,22 @@ impl EventProvider for NodeEvents {
             let page = snapshot.stream_after(at, PAGE_ROWS)?;
             for row in page.rows.iter().filter(|row| row.position <= to) {
                 // A replay may coalesce a missed event into any later one of its record.
-                let is_received = !missed_records.contains(&row.record) && self.covers(&parts, row);
+                let follows_missed = missed_records.contains(&row.record);
+                let is_received = !follows_missed && self.covers(&parts, row);
+
+                if let Some(first_at) = repeated.first_stored_at(row.position)
+                    && !follows_missed
+                {
+                    // A cursor covers no withheld entry. A later one that agrees with the row therefore shows that
+                    // the subscriber has followed that quarantine or its release.
+                    let is_later = frontier.expired_to.is_some_and(|to| to > first_at);
+                    if !is_later || is_received != is_restoration(row) {
+                        let role = RowRole::RepeatedRetraction(first_at);
+                        missed.add(row.position, row.received, role);
+                    }
+                    continue;
+                }
+
                 if !is_received {
                     missed_records.insert(row.record);
                 }
@@ -506,7 +519,7 @@ impl EventProvider for NodeEvents {
                     }
                 }
 
-                let role = RowRole::of(row, is_received, &repeated);
+                let role = RowRole::of(row, is_received);
                 missed.add(row.position, row.received, role);
             }
 

@@ -28,7 +28,7 @@ pub(crate) fn entries(node: &NodeHandle, dating: Dating) -> Vec<ArchiveEntry> {
 }
 
 /// Returns the number of current and withdrawn indicators of `alert` that a consumer with `clearance` gets.
-fn indicator_count(node: &NodeHandle, alert: RecordId, clearance: Tlp) -> usize {
+pub(crate) fn indicator_count(node: &NodeHandle, alert: RecordId, clearance: Tlp) -> usize {
     let entries = entries(node, Dating::LastRevision);
     let entry = entries.iter().find(|it| it.record == alert).unwrap();
 
@@ -48,7 +48,7 @@ fn indicator_count(node: &NodeHandle, alert: RecordId, clearance: Tlp) -> usize 
     count
 }
 
-fn domain(name: &str) -> Value {
+pub(crate) fn domain(name: &str) -> Value {
     json!({"iid": name, "value": format!("{name}.example")})
 }
 

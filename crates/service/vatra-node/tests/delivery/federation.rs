@@ -15,6 +15,8 @@ use tokio::sync::watch;
 use vatra_api_types::{FindingCode, IfMatch};
 use vatra_config::NodeConfig;
 use vatra_config::layout::{FENCE_FILE, SITE_STATE_FILE};
+use vatra_core::rebuild::{Sources, StoreOwner, rebuild};
+use vatra_formats::Formats;
 use vatra_founding::{LabPlan, Topology};
 use vatra_node::records::{NewAlert, OnExisting};
 use vatra_node::{Node, NodeHandle};
@@ -24,8 +26,8 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_runtime::threads::node_runtime::Platform;
 use vatra_schema::draft::{AlertDraft, AlertPatch};
-use vatra_store::MemoryDisk;
 use vatra_store::engine::DiskImage;
+use vatra_store::{Fence, MemoryDisk, Salvage, Store};
 use vatra_transport::{MemoryEndpoint, MemoryLink};
 
 use crate::receivers::{Behaviour, Kind, Receiver};
@@ -149,6 +151,33 @@ impl Federation {
             node.stop().await;
         }
         self.update_links();
+    }
+
+    /// Stops a node, and rebuilds its store as `vatra node rebuild` does.
+    pub(crate) async fn rebuild(&mut self, index: usize) {
+        self.stop(index).await;
+
+        let machine = &mut self.machines[index];
+        let config = NodeConfig::load(&machine.dir).unwrap();
+        let owner = StoreOwner {
+            certificate: &config.certificate,
+            charter: &config.charter,
+            scheme: None,
+            keys: config.sealing.keys.clone(),
+            crash_marker: Box::default(),
+            formats: &Formats,
+            workers: Default::default(),
+        };
+        let sources = Sources {
+            present: Some(&Salvage::open_memory(&machine.disk)),
+            backup: None,
+            fence: &Fence::load(&machine.dir.join(FENCE_FILE)).unwrap(),
+        };
+
+        let disk = MemoryDisk::new();
+        let mut store = Store::open_memory(&disk).unwrap();
+        rebuild(sources, &mut store, owner, wall(), &mut |_, _| ()).unwrap();
+        machine.disk = disk;
     }
 
     /// Lets `days` pass while all nodes are stopped, which costs no real time.

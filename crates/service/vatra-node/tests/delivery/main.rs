@@ -11,6 +11,7 @@ mod evidence;
 mod exports;
 mod federation;
 mod links;
+mod rebuilds;
 mod receivers;
 mod refusals;
 mod relays;
