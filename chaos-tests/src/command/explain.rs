@@ -34,7 +34,7 @@ const KEYS: &[(&str, &str)] = &[
     ),
     (
         "mesh.site_size",
-        "number of consecutive nodes that form one site, on real processes (default: 1)",
+        "number of consecutive nodes that form one site (default: 1)",
     ),
     (
         "mesh.observers",

@@ -179,6 +179,8 @@ pub enum SwarmKind {
     Unplug,
     Outage,
     Restore,
+    Quarantine,
+    Theft,
 }
 
 /// Selection of the core: the nodes that are healed in the liveness phase and must converge.

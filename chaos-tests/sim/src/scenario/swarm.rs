@@ -29,6 +29,9 @@ const CLONE_PERMILLE: u32 = 600;
 /// One seed in this many has a shared uplink, if its mesh is large enough.
 const UPLINK_ONE_IN: u64 = 10;
 
+/// One seed in this many has an incident: quarantines, usually with sites of two nodes, and sometimes a stolen key.
+const INCIDENT_ONE_IN: u64 = 7;
+
 /// The operations on records and keys that recur. They have their own schedule, so that they do not displace faults.
 const OPERATIONS: [SwarmKind; 4] = [
     SwarmKind::Import,
@@ -38,12 +41,13 @@ const OPERATIONS: [SwarmKind; 4] = [
 ];
 
 /// The kinds that occur only once per run, so that the federation does not run out of members.
-const ONCE: [SwarmKind; 5] = [
+const ONCE: [SwarmKind; 6] = [
     SwarmKind::Revoke,
     SwarmKind::Retention,
     SwarmKind::ReplaceRoot,
     SwarmKind::Leave,
     SwarmKind::Clone,
+    SwarmKind::Theft,
 ];
 
 /// The kinds of fault that recur. Their order determines which scenario a seed generates.
@@ -87,7 +91,7 @@ pub fn steps(swarm: &Swarm, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> 
     let end = Span(scenario.duration.0.saturating_sub(quiet.0));
     let mut steps = Vec::new();
     let faults = [&KINDS[..], &SITE_KINDS].concat();
-    for group in [&faults[..], &OPERATIONS] {
+    for group in [&faults[..], &OPERATIONS, &[SwarmKind::Quarantine]] {
         let kinds: Vec<SwarmKind> = swarm
             .kinds
             .iter()
@@ -195,7 +199,11 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
             restart_after,
         }),
         SwarmKind::Byz => {
-            let act = *rng.pick(&Act::ALL).unwrap_or(&Act::ALL[0]);
+            // Backdating needs a retired key, which only `SwarmKind::Theft` provides.
+            let mut acts = Act::ALL.to_vec();
+            acts.retain(|act| *act != Act::Backdate);
+
+            let act = *rng.pick(&acts).unwrap_or(&acts[0]);
             typical(Action::Byz { act, node })
         }
         SwarmKind::Rot => {
@@ -215,6 +223,11 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
             node: suspect(scenario, rng),
         }),
         SwarmKind::Clone => clone_and_retire(at, scenario, rng),
+        SwarmKind::Theft => retire_and_backdate(at, scenario, rng),
+        SwarmKind::Quarantine => match random_quarantine(scenario, rng) {
+            Some(quarantine) => typical(quarantine),
+            None => Vec::new(),
+        },
         SwarmKind::Retention => {
             let grace = rng.permille(700).then_some(spans(SECOND, 10 * SECOND));
             let period = spans(2 * SECOND, 15 * SECOND);
@@ -282,6 +295,42 @@ fn clone_and_retire(at: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step
         steps.push(step(later(11), None, Action::Leave { node: node() }));
     }
     steps
+}
+
+/// Generates the rotation of an honest node's key, after which a Byzantine node signs old numbers with it.
+fn retire_and_backdate(at: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
+    let byzantine = &scenario.mesh.byzantine;
+    let mut honest = scenario.mesh.nodes.clone();
+    honest.retain(|name| !byzantine.contains(name));
+    let (Some(victim), Some(thief)) = (rng.pick(&honest), rng.pick(byzantine)) else {
+        return Vec::new();
+    };
+
+    let rotate = Action::RotateKey {
+        node: Nodes::one(victim),
+    };
+    let backdate = Action::Byz {
+        act: Act::Backdate,
+        node: Nodes::one(thief),
+    };
+    let duration = Some(spans(2 * SECOND, 10 * SECOND));
+    vec![step(at, None, rotate), step(at, duration, backdate)]
+}
+
+/// Generates the quarantine of a random member at a node of another one. Returns `None` if there is only one member.
+fn random_quarantine(scenario: &Scenario, rng: &mut SimRng) -> Option<Action> {
+    let mut sites = Vec::from_iter(scenario.mesh.nodes.chunks(scenario.mesh.nodes_per_site()));
+    rng.shuffle(&mut sites);
+    let [ours, theirs, ..] = sites[..] else {
+        return None;
+    };
+
+    let backdate = rng.permille(750).then_some(spans(SECOND, 30 * SECOND));
+    Some(Action::Quarantine {
+        backdate,
+        node: Nodes::one(rng.pick(ours)?),
+        origin: Nodes::one(&theirs[0]),
+    })
 }
 
 /// Generates a jump of a minute, an hour or 400 days, in either direction.
@@ -432,8 +481,13 @@ pub fn scenario(seed: u64) -> Scenario {
     }
 
     let uplinks = random_uplinks(seed, &mesh);
+    let has_incident = seed % INCIDENT_ONE_IN == 2;
+    if has_incident {
+        add_incident(seed, &mut mesh, &mut kinds);
+    }
+
     let mut backends = vec![Backend::Sim];
-    if uplinks.is_empty() {
+    if uplinks.is_empty() && !has_incident {
         backends.push(Backend::Netns);
     }
 
@@ -458,6 +512,34 @@ pub fn scenario(seed: u64) -> Scenario {
         core: Core::default(),
         expect: Expect::default(),
         required_effects: Vec::new(),
+    }
+}
+
+/// Adds quarantines and erasures to a generated scenario, and where it allows them, sites of two nodes and a stolen key.
+fn add_incident(seed: u64, mesh: &mut Mesh, kinds: &mut Vec<SwarmKind>) {
+    // Use a separate random stream, so that these choices do not change the rest of the scenario.
+    let mut rng = SimRng::new(seed, "incident");
+
+    kinds.push(SwarmKind::Quarantine);
+    if !kinds.contains(&SwarmKind::Erase) && rng.permille(500) {
+        kinds.push(SwarmKind::Erase);
+    }
+    if mesh.nodes.len() >= 3 && rng.permille(800) {
+        mesh.site_size = Some(Count(2));
+    }
+
+    if !mesh.byzantine.is_empty() {
+        // A node that is fooled cannot recover without the hash chain, so these faults must not destroy it.
+        let destructive = [
+            SwarmKind::Retention,
+            SwarmKind::Rollback,
+            SwarmKind::Rot,
+            SwarmKind::Wipe,
+        ];
+        if rng.permille(700) {
+            kinds.retain(|kind| !destructive.contains(kind));
+            kinds.push(SwarmKind::Theft);
+        }
     }
 }
 

@@ -106,6 +106,8 @@ library!(
     revoked_key_passes "revoked-key",
     lost_node_passes "lost-node",
     stolen_key_passes "stolen-key",
+    hostile_backdates_passes "hostile-backdates",
+    incidents_passes "incidents",
     hostile_hollow_passes "hostile-hollow",
     hostile_claims_passes "hostile-claims",
     hostile_claims_heights_passes "hostile-claims-heights",

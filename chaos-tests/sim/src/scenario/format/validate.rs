@@ -144,7 +144,9 @@ impl Scenario {
         let work = &self.workload;
         let count = mesh.nodes.len() + mesh.observers.len();
         let swarm = self.swarm.as_ref();
-        let draws_hostile = swarm.is_some_and(|swarm| swarm.kinds.contains(&SwarmKind::Byz));
+        let draws_hostile = swarm.is_some_and(|swarm| {
+            swarm.kinds.contains(&SwarmKind::Byz) || swarm.kinds.contains(&SwarmKind::Theft)
+        });
         let has_time =
             (Span(1_000)..=DURATION_MAX).contains(&self.duration) && self.settle <= DURATION_MAX;
         let links = mesh.links.as_deref().unwrap_or_default();

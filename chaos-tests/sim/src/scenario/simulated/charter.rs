@@ -15,8 +15,12 @@ impl Simulation {
     /// Returns the node on which a new charter is installed: a running honest node other than `excluded`, if there is
     /// one.
     fn operator(&self, excluded: usize) -> usize {
-        let runs =
-            |node: &usize| *node != excluded && self.is_started(*node) && !self.is_hostile(*node);
+        let runs = |node: &usize| {
+            *node != excluded
+                && self.members[*node]
+                && self.is_started(*node)
+                && !self.is_hostile(*node)
+        };
         (0..self.names.len())
             .find(runs)
             .unwrap_or(excluded.min(self.names.len() - 1))
@@ -50,7 +54,7 @@ impl Simulation {
         self.world.start(node);
     }
 
-    /// Removes a member from the charter and stops its node. The last full member cannot leave.
+    /// Removes a member from the charter and stops its nodes. The last full member cannot leave.
     pub(super) fn leave(&mut self, node: usize) {
         if !self.members[node] {
             return;
@@ -73,7 +77,9 @@ impl Simulation {
             ));
         }
 
-        self.members[node] = false;
+        for sibling in self.world.nodes_of_member(node) {
+            self.members[sibling] = false;
+        }
         self.count("left", 1);
         self.world.remove_member(node, self.operator(node));
     }
@@ -82,7 +88,9 @@ impl Simulation {
     pub(super) fn replace_root(&mut self, node: usize) {
         if self.members[node] {
             self.world.replace_root(node, self.operator(node));
-            self.members[node] = self.world.is_honest(node);
+            for sibling in self.world.nodes_of_member(node) {
+                self.members[sibling] &= self.world.is_honest(sibling);
+            }
         }
     }
 

@@ -41,7 +41,11 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
         .map(|name| scenario.mesh.observers.contains(name))
         .collect();
 
-    let mut federation = Federation::with_founders("simulated", seed, names.len(), founders.max(1));
+    // Sites of several nodes have neither observers nor joiners, so otherwise each node is a member.
+    let site_size = scenario.mesh.nodes_per_site();
+    let member_count = names.len().div_ceil(site_size);
+    let founder_count = founders.div_ceil(site_size).max(1);
+    let mut federation = Federation::with_founders("simulated", seed, member_count, founder_count);
     if is_observer.iter().take(founders).any(|is| *is) {
         federation.next_epoch(|epoch| {
             for (member, is_observer) in epoch.members.iter_mut().zip(&is_observer) {
@@ -54,10 +58,19 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
         });
     }
 
-    let mut sites = federation.sites().to_vec();
+    let mut sites = Vec::new();
+    for node in 0..names.len() {
+        let member = node / site_size;
+        let index = if node % site_size == 0 {
+            member
+        } else {
+            federation.add_site(member)
+        };
+        sites.push(federation.sites()[index].clone());
+    }
 
     // A node cannot start with a charter that does not list it. Later joiners get the real charter when they join.
-    let full = Federation::new("simulated", seed, names.len());
+    let full = Federation::new("simulated", seed, member_count);
     for (index, site) in sites.iter_mut().enumerate() {
         let charter = if index < founders {
             federation.charter()

@@ -95,12 +95,12 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
         ));
     }
 
-    if scenario.mesh.nodes_per_site() > 1 {
-        return Err(unsupported_error(
-            "mesh.site_size",
-            "sites of several nodes",
-            PROCESS_BACKENDS,
-        ));
+    let mut actions = scenario.steps.iter().map(|step| &step.action);
+    let has_joiners = actions.any(|action| matches!(action, Action::Join { .. }));
+    let has_observers = !scenario.mesh.observers.is_empty();
+    if scenario.mesh.nodes_per_site() > 1 && (has_joiners || has_observers) {
+        let feature = "sites of several nodes together with observers or \"join\"";
+        return Err(unsupported_error("mesh.site_size", feature, &[]));
     }
 
     let swarm = scenario.swarm.as_ref();
