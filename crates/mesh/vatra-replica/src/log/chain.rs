@@ -106,9 +106,23 @@ impl Chain {
         }))
     }
 
-    /// Returns the lowest number at which the chain has made a stored entry void.
-    pub(super) fn first_contested(&self) -> Option<u64> {
-        self.contested.first().copied()
+    /// Returns whether the chain has made a stored entry void.
+    pub(super) fn is_contested(&self) -> bool {
+        !self.contested.is_empty()
+    }
+
+    /// Returns the lowest number at which the chain has made a stored entry void, although the cutoff has not decided
+    /// about it. A cutoff that pins one entry at the `fork_point` has rejected the branches that begin there.
+    pub(super) fn first_undecided(&self, fork_point: u64) -> Option<u64> {
+        if self.cutoff.pins_at(Seq(fork_point)).len() != 1 {
+            return self.contested.first().copied();
+        }
+
+        let mut decided = fork_point;
+        while self.contested.contains(&(decided + 1)) {
+            decided += 1;
+        }
+        self.contested.range(decided + 1..).next().copied()
     }
 
     fn contradicts(&self, stray: &StrayId) -> bool {

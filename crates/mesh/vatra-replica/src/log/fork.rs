@@ -208,7 +208,7 @@ impl Fork {
     pub(super) fn local_pins(&self) -> Option<LocalPins> {
         let chain = self.chain.as_ref()?;
         let is_undecided = self.first_unpinned().is_some();
-        if !is_undecided && chain.first_contested().is_none() {
+        if !is_undecided && !chain.is_contested() {
             return None;
         }
 

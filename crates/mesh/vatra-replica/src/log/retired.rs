@@ -128,7 +128,7 @@ impl LogState {
             return Some(RefusedBranch { seq, is_proven });
         }
 
-        let seq = chain.first_contested()?;
+        let seq = chain.first_undecided(fork.seq)?;
         Some(RefusedBranch {
             seq,
             is_proven: true,
