@@ -6,6 +6,7 @@ use chaos_tests::lab::{Lab, LabConfig, Start, text};
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
+use crate::cutoffs::vatra;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
 
 const UA: usize = 0;
@@ -412,5 +413,40 @@ fn operator_cannot_quarantine_without_clearance() -> Result<()> {
         )?
         .expect_status(403)?;
     }
+    Ok(())
+}
+
+#[test]
+fn rebuild_keeps_the_retraction_of_an_ending_that_passed_the_quarantine() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let genuine = lab.client(LT).publish(&alert("Genuine", "green"))?;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
+
+    let wait_for = |lab: &Lab, status: &str| {
+        lab.wait_until(SECONDS_MAX, status, || {
+            Ok(lab.client(UA).alert(&genuine.id)?["status"] == status)
+        })
+    };
+    lab.json(UA, "quarantine add LT")?;
+    lab.json(LT, &format!("alert cancel {}", genuine.id))?;
+    wait_for(&lab, "cancelled")?;
+
+    let keep = format!("--keep {}:{}", genuine.log, genuine.seq);
+    vatra(
+        &lab,
+        &format!("node revoke lt-1 --member @members/lt --dir @ua-1 --force {keep}"),
+    )?;
+    wait_for(&lab, "active")?;
+
+    lab.node_mut(UA).stop()?;
+    vatra(&lab, "node rebuild --dir @ua-1")?;
+    lab.start(UA)?;
+
+    let last = lab.client(UA).publish(&alert("Last", "green"))?.id;
+    let events = replayed(&lab, UA, &genuine.id, &last)?;
+    assert!(
+        events.iter().any(|kind| kind.ends_with("alert.retracted")),
+        "{events:?}"
+    );
     Ok(())
 }

@@ -173,7 +173,7 @@ pub fn rebuild(
     let entries = ordered.len() as u64;
     let is_evidence = |(key, _): &mut (&EntryKey, &Found<'_>)| {
         let end = charter.log_end(inventory.logs[&key.log].writer(), &key.log);
-        end.is_some_and(|end| !end.covers(Seq(key.seq), key.hash)) && !inventory.was_shown(key)
+        end.is_some_and(|end| !end.covers(Seq(key.seq), key.hash)) && !inventory.had_effect(key)
     };
     let evidence = Vec::from_iter(ordered.extract_if(.., is_evidence));
 
@@ -202,7 +202,12 @@ pub fn rebuild(
 
     let mut commit = sources.local_rows();
     if let Some(source) = sources.stores().next() {
-        let earlier = replay.repeat_restorations(source)?;
+        let views = &replay.projector.views;
+        let mut earlier = Withdrawals::read(views, &source.reader().snapshot()?)?;
+        if sources.backup.is_some() {
+            earlier.add_recovered(views, ends)?;
+        }
+        replay.repeat_restorations(&earlier)?;
 
         // Consumers may have been told of a restoration since a backup was taken, so a restore repeats every retraction.
         if sources.backup.is_none() {
@@ -473,13 +478,12 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Repeats the restorations in the stream of `source`, because the replay shows their records as never withdrawn.
-    fn repeat_restorations(&mut self, source: &Salvage) -> Result<Withdrawals, CoreError> {
-        let earlier = Withdrawals::read(&self.projector.views, &source.reader().snapshot()?)?;
+    /// Repeats the `earlier` restorations, because the replay shows their records as never withdrawn.
+    fn repeat_restorations(&mut self, earlier: &Withdrawals) -> Result<(), CoreError> {
         let restored = Vec::from_iter(earlier.restored());
         self.projector
             .write_restorations(self.store, &restored, self.now)?;
-        Ok(earlier)
+        Ok(())
     }
 
     /// Hides the records that are erased but not yet deleted.

@@ -40,8 +40,9 @@ pub(super) struct Inventory<'a> {
     pub(super) entries: BTreeMap<EntryKey, Found<'a>>,
     /// Entries whose rows are intact, but which are invalid or belong to no admitted log.
     pub(super) rejected: BTreeSet<(LogId, Seq)>,
-    /// The entries that have taken effect in any source, by storage ID. `None` if a stream is damaged.
-    shown: Option<BTreeSet<(LogId, Seq)>>,
+    /// The entries that have taken effect in any source, by storage ID, and whether more than a label or an ending has.
+    /// `None` if a stream is damaged.
+    shown: Option<BTreeMap<(LogId, Seq), bool>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,7 +120,7 @@ impl<'a> Inventory<'a> {
             ledger,
             entries: BTreeMap::new(),
             rejected: BTreeSet::new(),
-            shown: Some(BTreeSet::new()),
+            shown: Some(BTreeMap::new()),
         }
     }
 
@@ -205,8 +206,8 @@ impl<'a> Inventory<'a> {
             arrivals
                 .entry((row.log, row.seq))
                 .or_insert((row.received, row.position));
-            if let Some(shown) = self.shown.as_mut().filter(|_| shows_change(row)) {
-                shown.insert((row.log, row.seq));
+            if let Some(shown) = &mut self.shown {
+                *shown.entry((row.log, row.seq)).or_default() |= shows_change(row);
             }
         })?;
         if source.damaged().contains(&Space::Stream) {
@@ -404,13 +405,25 @@ impl<'a> Inventory<'a> {
         key.seq >= self.fork_point(&key.log) && in_place.is_none_or(|(other, _)| other != key)
     }
 
-    /// Returns whether consumers may have received a change of an entry.
-    pub(super) fn was_shown(&self, key: &EntryKey) -> bool {
+    /// Returns whether an entry may have taken effect. During a quarantine, only its label or its ending may have.
+    pub(super) fn had_effect(&self, key: &EntryKey) -> bool {
+        self.was_shown_as(key, |_| true)
+    }
+
+    /// Returns whether consumers may have received a whole change of an entry.
+    fn was_shown(&self, key: &EntryKey) -> bool {
+        self.was_shown_as(key, |is_whole| *is_whole)
+    }
+
+    fn was_shown_as(&self, key: &EntryKey, counts: fn(&bool) -> bool) -> bool {
+        let Some(shown) = &self.shown else {
+            return true;
+        };
+
         // The sources may have stored an entry of a forked log in different places.
-        let places = [key.log, stray_log(key.log, key.hash)];
-        let is_in =
-            |shown: &BTreeSet<_>| places.iter().any(|it| shown.contains(&(*it, Seq(key.seq))));
-        self.shown.as_ref().is_none_or(is_in)
+        let places = [key.log, stray_log(key.log, key.hash)].into_iter();
+        let mut effects = places.filter_map(|it| shown.get(&(it, Seq(key.seq))));
+        effects.any(counts)
     }
 
     /// Returns `rules` with an exception for every entry that consumers may have received before they applied.

@@ -67,6 +67,23 @@ impl Withdrawals {
         Ok(found)
     }
 
+    /// Counts as restored the retracted records that the rebuilt store of `views` does not retract. A backup can have
+    /// entries that were deleted under a statement which is void now.
+    pub(super) fn add_recovered(&mut self, views: &Views, ends: StepEnds) -> Result<(), ReadError> {
+        let mut recovered = self.retracted.clone();
+        visit_rows(views, &views.reader.snapshot()?, ends.entries, |row| {
+            if is_retraction(row) {
+                recovered.remove(&row.record);
+            }
+        })?;
+
+        for (record, retracted) in recovered {
+            let latest = retracted.into_values().max();
+            self.restored.extend(latest.map(|at| (record, at)));
+        }
+        Ok(())
+    }
+
     fn add(&mut self, row: &StreamRow, at: WallMs) {
         let record = row.record;
         if is_retraction(row) {
