@@ -510,7 +510,7 @@ fn refused_branch(facts: &Facts, fork: &ForkStatus, branch: RefusedBranch) -> Fi
     let remedy = format!(
         "ask {member} by telephone whether a clone of the host wrote the records that any node names in this finding, \
          and notify everyone who acted on forged ones; if they are genuine, {member} restores them with {revoke} at such \
-         a node; otherwise it uses `--keep {log}:{last_seq}`, which ends this finding; for a removed member, use `vatra \
+         a node; otherwise it uses `--keep {log}:{last_seq}`, which is final and ends this finding; for a removed member, use `vatra \
          charter revoke` instead; this finding names at most {LISTED_RECORDS_MAX} records, and none that you could not read"
     );
 

@@ -190,8 +190,8 @@ pub(super) fn branch_warning(log: &LogHead, end: &LogEnd) -> Option<String> {
         }
         if end.pins_at(seq).len() == 1 {
             return Some(format!(
-                "the cut keeps ONLY ONE BRANCH of log {id} at entry {seq}; to accept both, use --keep {id}:all at a \
-                 node that has received both"
+                "the cut keeps ONLY ONE BRANCH of log {id} at entry {seq}, which is final once it is signed; \
+                 accepting both needs --keep {id}:all instead, at a node that has received both"
             ));
         }
     }
