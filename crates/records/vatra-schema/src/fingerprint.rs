@@ -56,3 +56,60 @@ pub(crate) fn is_omitted(name: &str) -> bool {
             .get()
             .is_some_and(|names| names.iter().any(|omitted| omitted == name))
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::alert_elements::write_element;
+    use crate::brief::tests::alert;
+    use crate::enums::{AlertKind, Severity, Urgency};
+
+    /// `outdated` is part of a view, and so of the digest, but the fingerprint cannot see the code that computes it.
+    #[test]
+    fn what_outdates_an_acknowledgement_changes_only_with_the_projection_version() {
+        let original = alert(&json!({"external_id": "cap:1"}));
+        let answered = original.coverage();
+        let correction = original.correction_to("Wipers", original.body.as_deref());
+
+        let mut edits = vec![
+            json!({"title": "Wipers", "correction": correction}),
+            json!({"body": "In two grids.\n\nImport notes:\nAn area was left out."}),
+            json!({"title": "Worm", "body": null, "instruction": "Wait.", "revision": 2}),
+            json!({"areas": [{"description": "Rivne", "codes": ["UA-56"]}], "countries": ["UA"]}),
+            json!({"handling": ["pap:red"], "tlp": "red", "onset": null, "expires": "2027-01-05T00:00:00Z"}),
+            json!({"cancel_disputed": true, "conflicts": {"instruction": ["Disconnect.", "Wait."]}}),
+            json!({"status": "cancelled", "event": "Storm", "sectors": ["water"]}),
+        ];
+        for kind in AlertKind::ALL {
+            for severity in Severity::ALL {
+                for urgency in Urgency::ALL.iter().map(Some).chain([None]) {
+                    for class in ["flash", "bulk"] {
+                        edits.push(json!({"kind": kind, "severity": severity, "urgency": urgency, "class": class}));
+                    }
+                }
+            }
+        }
+
+        let mut hash = Sha256::new();
+        for mut edit in edits {
+            edit["external_id"] = "cap:1".into();
+            let view = alert(&edit);
+            hash.update(write_element(&view.coverage()));
+            hash.update([
+                view.attention_level() as u8,
+                view.has_changed_since(&answered).into(),
+            ]);
+        }
+
+        assert_eq!(
+            (
+                PROJECTION_VERSION,
+                hex::encode(&hash.finalize()[..8]).as_str()
+            ),
+            (8, "9dbe22452ffd3f08"),
+            "a change of `content_tag`, `attention_level` or `Answered` needs a new version, and a rebuild of every store"
+        );
+    }
+}

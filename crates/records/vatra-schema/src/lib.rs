@@ -63,6 +63,7 @@ pub mod change;
 pub mod file;
 pub mod part;
 
+pub mod brief;
 pub mod draft;
 pub mod event;
 pub mod foreign;

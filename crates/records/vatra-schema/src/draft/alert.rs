@@ -424,6 +424,7 @@ impl AlertDraft {
             tlp: Patched::To(tlp),
             status: Patched::Keep,
             minor: false,
+            made_at: None,
             class: set_if_some(class),
             event: set_if_some(event),
             body: set_if_some(body),

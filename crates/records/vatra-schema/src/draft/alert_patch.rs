@@ -14,6 +14,7 @@ use crate::alert_elements::{
 };
 use crate::alert_text::AlertText;
 use crate::area::Area;
+use crate::brief::{adds_restriction, is_brought_forward};
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};
 use crate::draft::ops::{Ops, check_fit, enum_value, split_edits, time_value};
@@ -143,6 +144,9 @@ pub struct AlertPatch {
     /// can do so.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub minor: bool,
+    /// Time of the edit, which tells whether the onset has passed. Set only by the node.
+    #[serde(skip)]
+    pub made_at: Option<WallMs>,
 }
 
 /// Fields that cannot be patched, each with the remedy to report.
@@ -321,7 +325,16 @@ impl AlertPatch {
                 "correction",
                 Some(view.correction_to(text.title, text.body)),
             );
-        } else if changes_wording || changes_orders {
+        }
+
+        // The content tag covers neither of these, so only the revision makes owners and older nodes notice them.
+        let is_stricter = adds_restriction(&view.handling, self.handling.added());
+        let onset = self.onset.as_new().copied();
+        let is_earlier = self
+            .made_at
+            .is_some_and(|now| is_brought_forward(view.onset, onset, now));
+
+        if (changes_wording && !self.minor) || changes_orders || is_stricter || is_earlier {
             ops.set("revision", Value::Int(view.revision.wrapping_add(1).into()));
         }
 
@@ -462,6 +475,7 @@ impl AlertPatch {
             related,
             actions,
             minor: _,
+            made_at: _,
         } = self;
 
         ops.patched("title", title, Value::Text);

@@ -8,6 +8,7 @@ use vatra_protocol::time::WallMs;
 use vatra_protocol::{FieldError, Sha256};
 
 use crate::alert_elements::{Element, write_element};
+use crate::brief::{Known, READ_TOPIC, is_written_topic};
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};
 use crate::draft::ops::{Ops, enum_value};
@@ -136,9 +137,10 @@ impl ResponseDraft {
         })
     }
 
-    /// Returns the operations that append the comment and clear the attention items, unless that has happened already.
+    /// Returns the operations that append the comment, clear the attention items and record what an acknowledgement has
+    /// made [`Known`], unless that has happened already.
     ///
-    /// Neither counts as a response to the current version of the alert, so [`into_ops`](Self::into_ops) omits them.
+    /// None counts as a response to the current version of the alert, so [`into_ops`](Self::into_ops) omits them.
     ///
     /// # Errors
     /// Returns an error if the addressee cannot read the alert, or `member` has reached [`COMMENTS_MAX`].
@@ -149,13 +151,28 @@ impl ResponseDraft {
         now: WallMs,
     ) -> Result<Vec<Op>, FieldError> {
         let cleared = |topic: &str| alert.responses.get(&member)?.cleared.get(topic);
+        let mut entries = self.cleared.clone();
+        if self.acknowledged.as_new().is_some() {
+            entries.push(Known::of(alert).to_cleared(Some(&alert.coverage())));
+        }
+
         let mut ops = Ops::default();
-        let changed = self
-            .cleared
-            .iter()
-            .filter(|(topic, value)| cleared(topic) != Some(value));
-        for (topic, value) in changed {
-            ops.element("cleared", topic.clone(), value);
+        for (topic, value) in &entries {
+            if cleared(topic) != Some(value) {
+                ops.element("cleared", topic.clone(), value);
+            }
+        }
+
+        // Whoever has read the whole alert knows the current values, and no longer those that the member wrote earlier.
+        let has_topic = |topic: &str| entries.iter().any(|(other, _)| other == topic);
+        if has_topic(READ_TOPIC)
+            && let Some(response) = alert.responses.get(&member)
+        {
+            for topic in response.cleared.keys() {
+                if is_written_topic(topic) && !has_topic(topic) {
+                    ops.remove("cleared", topic.clone());
+                }
+            }
         }
 
         // An acknowledgement covers the current content, so it replaces what was cleared earlier.

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use vatra_protocol::{Class, Sha256};
+use vatra_protocol::{Class, MemberCode, Sha256};
 
 use super::AlertView;
 use crate::alert_elements::write_element;
@@ -110,6 +110,16 @@ impl AlertView {
         }
     }
 
+    /// Returns the version that `member` has acknowledged.
+    #[must_use]
+    pub fn acknowledged_version(&self, member: MemberCode) -> Option<&Answered> {
+        let response = self.responses.get(&member)?;
+        response
+            .acknowledged
+            .as_ref()
+            .and(response.answered.as_ref())
+    }
+
     /// Returns whether the alert has had a material change since the version `answered`.
     #[must_use]
     pub fn has_changed_since(&self, answered: &Answered) -> bool {
@@ -148,7 +158,7 @@ impl AlertView {
     /// Returns the hash that the title and the body had before their minor corrections.
     ///
     /// A correction names its result, so it is void if a concurrent edit has led to another text.
-    fn uncorrected_wording(&self) -> String {
+    pub(crate) fn uncorrected_wording(&self) -> String {
         let current = self.wording_tag(&self.title, self.body.as_deref());
         match self
             .correction

@@ -8,6 +8,7 @@ use vatra_protocol::limits::SUMMARY_BYTES;
 use vatra_protocol::{Audience, Sha256};
 
 use super::AttentionLevel;
+use crate::alert_elements::write_element;
 use crate::change::{RecordKind, Withdrawal, WithdrawnAlert};
 use crate::enums::{AlertKind, AlertStatus, ContactStatus, Sector, Severity, Tlp};
 use crate::view::{AlertView, ContactView, Contents, PartView, Recency, View};
@@ -59,7 +60,7 @@ pub struct Summary {
     pub text_hash: u32,
     /// Hash of the set of members whose acknowledgement of the alert is up to date.
     pub ack_hash: u32,
-    /// Hash that changes with the material content of an alert.
+    /// Hash that changes with the material content of an alert, its restrictions and its disputed instructions.
     pub content_hash: u16,
     /// The attention that an alert demands.
     pub attention: AttentionLevel,
@@ -242,7 +243,7 @@ impl Summary {
                 ),
             )),
             ack_hash: hash_of(acknowledging_members(alert)),
-            content_hash: (hash_of((alert.revision, alert.content_tag())) & 0xffff) as u16,
+            content_hash: content_hash(alert),
             attention: alert.attention_level(),
             is_sealed: alert.audience.is_some(),
         }
@@ -454,6 +455,18 @@ impl Summary {
             is_sealed: status_flags & FLAG_SEALED != 0,
         })
     }
+}
+
+fn content_hash(alert: &AlertView) -> u16 {
+    let mut hash = hash_of((alert.revision, alert.content_tag()));
+
+    // Stored summaries of version 0.3.0 are compared with new ones, so other alerts keep their hash.
+    let orders = alert.conflicts.get("instruction");
+    if orders.is_some() || !alert.handling.is_empty() {
+        hash = hash_of((hash, &alert.handling, write_element(&orders)));
+    }
+
+    (hash & 0xffff) as u16
 }
 
 fn sector_bits(sectors: &[Sector]) -> u32 {
