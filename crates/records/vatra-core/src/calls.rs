@@ -579,7 +579,7 @@ impl NodeCore {
                 ..
             } => self.delete_now(record, statements, signature),
             LocalOp::Create { .. } | LocalOp::Upsert { .. } => {
-                self.evaluate_create(snapshot, record, op, options)
+                self.evaluate_create(now, snapshot, record, op, options)
             }
             _ => self.evaluate_edit(now, snapshot, record, op, options),
         }
@@ -604,6 +604,7 @@ impl NodeCore {
     /// Evaluates a create or an upsert, whose record may or may not exist.
     fn evaluate_create(
         &self,
+        now: Now,
         snapshot: &Snapshot,
         record: RecordId,
         op: LocalOp,
@@ -624,7 +625,7 @@ impl NodeCore {
         };
         let is_republished = self.check_tombstones(snapshot, record, create, view.as_ref())?;
         if !is_republished && let (Some(id), Some(view)) = (id, view) {
-            return self.create_existing(snapshot, op, id, &view, options);
+            return self.create_existing(now.wall, snapshot, op, id, &view, options);
         }
 
         match op {
@@ -642,10 +643,14 @@ impl NodeCore {
                 parts,
                 class,
                 ..
-            } if options.versions.is_none() => Ok(Outcome::Writes(Writes {
-                parts: parts.into_iter().map(Change::Create).collect(),
-                ..Writes::one(class, Change::Create(*create))
-            })),
+            } if options.versions.is_none() => {
+                let mut writes = Writes {
+                    parts: parts.into_iter().map(Change::Create).collect(),
+                    ..Writes::one(class, Change::Create(*create))
+                };
+                self.record_publication(&mut writes);
+                Ok(Outcome::Writes(writes))
+            }
             _ => Err(LocalError::NotFound(record)),
         }
     }
@@ -687,6 +692,7 @@ impl NodeCore {
 
                 if let Some(alert) = alert {
                     self.raise_versions(snapshot, alert, &mut writes)?;
+                    self.record_edit(&loaded, alert, options.versions.is_some(), &mut writes);
                 }
                 Ok(Outcome::Writes(writes))
             }

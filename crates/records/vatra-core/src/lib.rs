@@ -72,6 +72,7 @@ mod pruning;
 pub mod quarantine;
 mod quota;
 mod readdress;
+mod readings;
 pub mod rebuild;
 pub mod recovery;
 mod reemit;

@@ -395,7 +395,7 @@ impl LocalOp {
         };
 
         let (section, class, ops) = match (self, view) {
-            (LocalOp::PatchAlert { patch, .. }, View::Alert(alert)) => {
+            (LocalOp::PatchAlert { mut patch, .. }, View::Alert(alert)) => {
                 check_writer(member, &alert.writers)?;
                 if let Err(ended) = check_open(alert) {
                     // An ended alert can still be read, so its label must be able to rise.
@@ -406,6 +406,7 @@ impl LocalOp {
                 }
                 check_label(view, patch.tlp.as_new())?;
 
+                patch.made_at = Some(now);
                 let class = patch.class(alert);
                 let parts = if patch.indicators.is_keep() {
                     Vec::new()

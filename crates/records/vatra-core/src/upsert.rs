@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use vatra_protocol::{Class, FieldError, Position};
+use vatra_protocol::{Class, FieldError, Position, WallMs};
 use vatra_record::{Record, SourceChanges};
 use vatra_schema::alert_elements::{SourceState, write_element};
+use vatra_schema::brief::is_brought_forward;
 use vatra_schema::change::{Create, ISSUED_AT, IdSeed, Initiator, Op, TLP, Value, record_id};
 use vatra_schema::draft::{Placement, SOURCE_STATES, split_edits};
 use vatra_schema::enums::AlertKind;
@@ -27,6 +28,7 @@ impl NodeCore {
     /// Evaluates a create or upsert operation whose record already exists.
     pub(crate) fn create_existing(
         &self,
+        now: WallMs,
         snapshot: &Snapshot,
         op: LocalOp,
         id: IdRow,
@@ -61,6 +63,7 @@ impl NodeCore {
                 };
 
                 let mut writes = writes.classified(view);
+                revise_for_earlier_onset(alert, &mut writes, now);
                 self.raise_versions(snapshot, alert, &mut writes)?;
                 Ok(Outcome::Writes(writes))
             }
@@ -380,6 +383,32 @@ impl NodeCore {
     }
 }
 
+/// Raises the revision of `alert` if `writes` bring its onset forward, as a person's edit does. The content tag does not
+/// cover the onset.
+fn revise_for_earlier_onset(alert: &AlertView, writes: &mut Writes, now: WallMs) {
+    let is_earlier = |op: &Op| match op {
+        Op::Set {
+            field,
+            value: Value::Int(at),
+        } if field == "onset" => {
+            let onset = u64::try_from(*at).ok().map(WallMs);
+            is_brought_forward(alert.onset, onset, now)
+        }
+        _ => false,
+    };
+
+    for change in &mut writes.own {
+        if let Change::Edit(edit) = change
+            && edit.ops.iter().any(is_earlier)
+        {
+            edit.ops.push(Op::Set {
+                field: "revision".to_owned(),
+                value: Value::Int(alert.revision.wrapping_add(1).into()),
+            });
+        }
+    }
+}
+
 /// Returns whether `state` has the content of the version that the alert should show.
 fn is_current_state(alert: &AlertView, state: &SourceState) -> bool {
     let Some(newest) = alert.newest_source_state() else {
@@ -453,7 +482,7 @@ fn with_op(mut change: Change, op: &Op) -> Change {
     change
 }
 
-fn field_of(op: &Op) -> &str {
+pub(crate) fn field_of(op: &Op) -> &str {
     match op {
         Op::Set { field, .. } => field,
         Op::Add { set, .. } | Op::Remove { set, .. } => set,

@@ -152,7 +152,7 @@ fn is_source_controlled(schema: SectionSchema, field: &FieldKey<'_>) -> bool {
     !is_fixed
         && !matches!(
             field.name,
-            ISSUED_AT | MODIFIED_AT | TLP | "status" | "source_states"
+            ISSUED_AT | MODIFIED_AT | TLP | "status" | "source_states" | "revision"
         )
 }
 
