@@ -515,7 +515,7 @@ def mail():
     ]
     assert subjects == [
         ("TLP:GREEN SEVERE", "Мережа лежить"),
-        ("TLP:GREEN NOW EXTREME", "Slow mail"),
+        ("TLP:GREEN UPDATED EXTREME", "Slow mail"),
         ("TLP:GREEN CANCELLED", "Мережа лежить"),
     ], subjects
 

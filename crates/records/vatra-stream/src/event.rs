@@ -289,7 +289,7 @@ impl EncodedEvent {
         self.delivered_type.is_some_and(|it| it.change.is_none())
     }
 
-    /// Returns whether the change escalated the alert, changed its status or may have widened its readership.
+    /// Returns whether the change escalated the alert, or changed its status, a dispute or who may read it.
     pub fn is_significant(&self) -> bool {
         let Some(now) = &self.summary else {
             return true;
@@ -300,11 +300,15 @@ impl EncodedEvent {
                 || then.attention < now.attention
                 || then.class > now.class
         };
-        let is_wider = |then: &Summary| then.tlp > now.tlp || now.sectors & !then.sectors != 0;
-        let has_other_status =
-            |then: &Summary| then.status != now.status || (then.is_expired && !now.is_expired);
+        let has_other_readers =
+            |then: &Summary| then.tlp != now.tlp || now.sectors & !then.sectors != 0;
+        let has_other_status = |then: &Summary| {
+            then.status != now.status
+                || then.is_expired != now.is_expired
+                || then.cancel_disputed != now.cancel_disputed
+        };
         self.earlier()
-            .any(|then| is_escalated(then) || is_wider(then) || has_other_status(then))
+            .any(|then| is_escalated(then) || has_other_readers(then) || has_other_status(then))
     }
 
     /// See [`StoredEvent::is_notice`].

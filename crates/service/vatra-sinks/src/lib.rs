@@ -56,5 +56,5 @@ pub use config::{SinkConfig, SinkKind};
 pub use delivery::{Attempt, DEAD_LETTERS_MAX, Progress, Sink, SinkStopReason};
 pub use evidence::{Evidence, FailedMessages};
 pub use keys::MessageKeys;
-pub use paging::{Closing, DeskState, OpenPages, Outcome, PagedItem, Pager, PagerReport};
+pub use paging::{Closing, DeskState, OpenPages, Outcome, PagedItem, Pager, PagerReport, Told};
 pub use report::{Failure, FirstChanges, Report};

@@ -8,15 +8,12 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use vatra_protocol::text::floor_char_boundary;
 use vatra_protocol::{Position, RecordId, WallMs};
-use vatra_schema::area;
-use vatra_schema::enums::Handling;
+use vatra_schema::brief::{Brief, brief, marking};
+use vatra_schema::enums::Tlp;
 use vatra_schema::event::{DeliveredType, EventType};
 use vatra_stream::EncodedEvent;
 
 use crate::keys::Key;
-
-/// Start of the line that names the areas of an alert.
-pub(crate) const AREAS_PREFIX: &str = "Areas: ";
 
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
 const THIN_FIELDS: [&str; 11] = [
@@ -92,15 +89,11 @@ impl Message {
             .filter(|_| data.contains_key("expired"))
             .map(Value::to_string);
 
-        let mut areas = None;
-        if data.contains_key("audience") && !whole {
+        let is_withheld = data.contains_key("audience") && !whole;
+        if is_withheld {
             data.retain(|field, _| THIN_FIELDS.contains(&field.as_str()));
             data.insert("thin".to_owned(), json!(true));
         } else {
-            // A large record may lose its areas below.
-            let all_areas = data.get("areas").and_then(|it| Vec::deserialize(it).ok());
-            areas = area::summary(&all_areas.unwrap_or_default(), None);
-
             let is_large = !whole && encoded.view().len() > limits.with_indicators;
             if is_large && data.remove("indicators").is_some() {
                 mark_omitted(data, "indicators");
@@ -128,7 +121,7 @@ impl Message {
             envelope: Envelope {
                 event,
                 delivered_type: Some(delivered_type),
-                areas,
+                source: (!is_withheld).then(|| encoded.clone()),
             },
             expired_at,
             was_retracted: false,
@@ -179,17 +172,6 @@ impl Message {
         }
         parts.join(".")
     }
-}
-
-/// Returns a TLP `label` followed by the restrictions in `handling`, such as `TLP:GREEN PAP:RED`.
-pub(crate) fn with_restrictions(label: &str, handling: &[Handling]) -> String {
-    let mut text = label.to_owned();
-    for rule in handling {
-        text.push(' ');
-        text.push_str(&rule.as_str().to_uppercase());
-    }
-
-    text
 }
 
 pub(crate) fn is_edit(change: EventType) -> bool {
@@ -273,8 +255,8 @@ pub(crate) struct Envelope {
     pub(crate) event: Value,
     /// The type of `event`, if that is about a record.
     delivered_type: Option<DeliveredType>,
-    /// The first names of the record's areas, if the receiver may know them.
-    pub(crate) areas: Option<String>,
+    /// The event with the whole record, if the receiver may know that. A large record loses fields in `event`.
+    source: Option<Arc<EncodedEvent>>,
 }
 
 impl Envelope {
@@ -283,7 +265,7 @@ impl Envelope {
         Envelope {
             event,
             delivered_type: None,
-            areas: None,
+            source: None,
         }
     }
 
@@ -323,43 +305,64 @@ impl Envelope {
         self.delivered_type.is_some_and(|it| it.is_exercise)
     }
 
+    /// Returns what a person must know about the alert, unless the event has none or withholds its content.
+    ///
+    /// Nothing is reported as changed, because the receiver need not have got the previous event.
+    pub(crate) fn brief(&self) -> Option<Brief> {
+        let alert = serde_json::from_slice(self.source.as_ref()?.view()).ok()?;
+        Some(brief(&alert, None))
+    }
+
     /// Returns the label, restrictions, state, owner and code of the record, such as
     /// `TLP:GREEN PAP:RED SEVERE UA 108M-SBXH`. It has no free text.
-    pub(crate) fn headline(&self) -> String {
+    pub(crate) fn headline(&self, brief: Option<&Brief>) -> String {
         if let Some(headline) = self.field("headline") {
             return headline.to_owned();
         }
 
-        let field = |name| self.field(name).unwrap_or_default();
-        let change = self.delivered_type.map(|it| it.change);
-        let mut state = match (change, self.field("status")) {
-            (_, Some(status)) if status != "active" => status.to_owned(),
-            _ if self.is_expired() && !self.is_retraction() => "expired".to_owned(),
-            (Some(Some(EventType::AlertCreated | EventType::ContactCreated)), _) => {
-                field("severity").to_owned()
-            }
-            (Some(Some(change)), _) if is_edit(change) => format!("now {}", field("severity")),
-            (Some(None), _) => "no longer matches filter".to_owned(),
-            _ => self
+        let data = &self.event["data"];
+        let handling = Vec::deserialize(&data["handling"]).unwrap_or_default();
+        let label = Tlp::deserialize(&data["tlp"]).ok();
+
+        let mut words = Vec::from_iter(label.map(|tlp| marking(tlp, &handling)));
+        words.extend(self.is_exercise().then(|| "EXERCISE".to_owned()));
+        words.push(self.state().trim_end().to_uppercase());
+        words.extend(
+            brief
+                .filter(|it| it.is_disputed())
+                .map(|_| "DISPUTED".to_owned()),
+        );
+        for name in ["owner", "code"] {
+            words.extend(self.field(name).map(str::to_owned));
+        }
+
+        words.retain(|word| !word.is_empty());
+        words.join(" ")
+    }
+
+    /// Returns the state of the record. The type of the event names only a cause, such as a cancellation that is
+    /// disputed, so it is used only if there is no record.
+    fn state(&self) -> String {
+        let severity = self.field("severity").unwrap_or_default();
+        let has_left = self.delivered_type.is_some_and(|it| it.change.is_none());
+        let is_creation = matches!(
+            self.change(),
+            Some(EventType::AlertCreated | EventType::ContactCreated)
+        );
+
+        match self.field("status") {
+            Some(status) if status != "active" => status.to_owned(),
+            _ if self.is_expired() => "expired".to_owned(),
+            _ if has_left => "no longer matches filter".to_owned(),
+            _ if is_creation => severity.to_owned(),
+            Some(_) => format!("updated {severity}"),
+            None => self
                 .kind()
                 .rsplit('.')
                 .next()
                 .unwrap_or_default()
                 .to_owned(),
-        };
-        if self.is_exercise() {
-            state.insert_str(0, "exercise ");
         }
-
-        let handling = Vec::deserialize(&self.event["data"]["handling"]).unwrap_or_default();
-        let label = with_restrictions(self.attribute("dataclassification"), &handling);
-        let headline = format!(
-            "{label} {} {} {}",
-            state.to_uppercase(),
-            field("owner"),
-            field("code")
-        );
-        headline.trim().to_owned()
     }
 
     /// Returns a string field of the record.

@@ -16,7 +16,7 @@ use vatra_protocol::{RecordId, WallMs};
 use vatra_stream::Origin;
 use vatra_stream::clock::wall;
 
-pub use self::closing::{Closing, Outcome, PagedItem};
+pub use self::closing::{Closing, Outcome, PagedItem, Told};
 use self::content::Composer;
 pub(crate) use self::recipients::check_policy;
 use self::recipients::{BOTH, Recipient, recipients};
@@ -192,6 +192,9 @@ impl Pager {
             self.schedule.continue_after_cancellation(item);
             item.escalates &= !desk.is_observer;
         }
+        if !desk.is_partial {
+            self.schedule.review_endings(&desk.items, wall());
+        }
         desk.items.retain(|item| {
             item.urgent
                 || (wants_all && item.kind != AttentionKind::Corrected && item.tlp <= config.tlp)
@@ -211,8 +214,13 @@ impl Pager {
             // The officer may have acted on the page without acknowledging it, and then gets no item about the removal.
             let is_removed = closings.iter().any(|it| it.outcome == Outcome::Removed);
             notice.is_withdrawal = notice.is_announcement && notice.alerts.len() == 1 && is_removed;
+            notice.item = closings.iter().find_map(Closing::correction).cloned();
             notice.closings = closings;
             notice.may_name_people = desk.may_name_people;
+
+            if notice.item.is_none() && self.schedule.drop_if_closed(&notice) {
+                return true;
+            }
         }
 
         // An earlier failure is over, so a new one must be reported even if that has been cleared.

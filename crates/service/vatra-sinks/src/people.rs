@@ -33,8 +33,14 @@ pub(crate) async fn is_news(
     accepted: &MessageKeys,
 ) -> Result<bool, StreamError> {
     let event = &message.encoded;
-    if event.is_precaution() || event.class() == Some(Class::Bulk) {
+    if event.class() == Some(Class::Bulk) {
         return Ok(false);
+    }
+    if event.is_precaution() {
+        // A record can be restored in a state that the filter excludes. Its retraction must not be the last word.
+        let is_restored =
+            accepted.is_retracted(message.record) && !subscription.is_removed(message.record);
+        return Ok(is_restored && message.change().is_none());
     }
 
     // A repair tells people only of restored records, but then even with a minor edit.

@@ -22,8 +22,12 @@ const NAME: &str = "body";
 
 const SLACK: &str = r#"{"text": {{ headline ~ ": " ~ (data.title or data.name or "see the node for details")|chat
     ~ ("\nAreas: " ~ areas|chat if areas else "")
+    ~ ("\n" ~ period if period else "")
+    ~ ("\n" ~ dispute if dispute else "")
     ~ ("\n> " ~ data.body|chat if data.body else "")
     ~ ("\n> Recommended action: " ~ data.instruction|chat if data.instruction else "")
+    ~ ("\n> Other instruction: " ~ other_instructions|map("chat")|join("\n> Other instruction: ")
+        if other_instructions else "")
     ~ "\nFor full details, run `vatra alert show " ~ event.subject ~ "`" }} }"#;
 
 const SPLUNK_HEC: &str = r#"{"time": {{ time }}, "host": {{ node }}, "source": "vatra", "sourcetype": "_json", "event": {{ event }} }"#;
@@ -123,10 +127,18 @@ impl Template {
     pub(crate) fn render(&self, message: &Envelope) -> Result<String, String> {
         let time = serde_json::from_value::<WallMs>(message.event["recordedtime"].clone())
             .unwrap_or_default();
-        let context = json!({
-            "event": message.event, "data": message.event["data"], "headline": message.headline(), "node": self.node,
-            "time": time.0 / 1000, "areas": message.areas,
+        let brief = message.brief();
+        let mut context = json!({
+            "event": message.event, "data": message.event["data"], "headline": message.headline(brief.as_ref()),
+            "node": self.node, "time": time.0 / 1000,
         });
+        if let Some(brief) = &brief {
+            context["brief"] = json!(brief);
+            context["areas"] = json!(brief.areas);
+            context["period"] = json!(brief.period());
+            context["dispute"] = json!(brief.dispute());
+            context["other_instructions"] = brief.other_instructions().collect();
+        }
 
         let mut body = Body(Vec::new());
         let template = self.environment.get_template(NAME);
@@ -168,8 +180,7 @@ mod tests {
             .map_err(|it| it.problem)?;
         let event = json!({
             "subject": "ab", "recordedtime": "1970-01-01T00:01:00.000Z",
-            "dataclassification": "TLP:GREEN",
-            "data": {"title": TITLE, "body": "@all", "severity": "severe", "owner": "UA", "code": "108M", "handling": ["pap:red"]},
+            "data": {"tlp": "green", "title": TITLE, "body": "@all", "severity": "severe", "owner": "UA", "code": "108M", "handling": ["pap:red"]},
         });
         Ok(serde_json::from_str(&template.unwrap().render(&created(event))?).unwrap())
     }

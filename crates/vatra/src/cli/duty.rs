@@ -13,6 +13,7 @@ use vatra_api_types::{
 };
 use vatra_formats::export::tlp_label;
 use vatra_protocol::{MemberCode, RecordPrefix, Sha256, WallMs};
+use vatra_schema::brief::{Brief, marking};
 use vatra_schema::response_elements::attribution;
 
 use super::alert::short_minutes;
@@ -30,6 +31,8 @@ const LINES_MAX: usize = 25;
 const DETAIL_CHARS: usize = 400;
 /// Width of the title column in characters.
 const TITLE_CHARS: usize = 46;
+/// Maximum length of the areas in the table of incidents, in characters.
+const AREAS_CHARS: usize = 30;
 
 const OVERVIEW: ReadAttention = ReadAttention {
     unacknowledged: false,
@@ -321,18 +324,47 @@ fn attention_heading(attention: &Attention) -> String {
     }
 }
 
-/// Returns the detail of an item on one line, or on one for each member to call.
-fn detail_lines(item: &AttentionItem) -> Vec<String> {
-    let detail = item.detail();
-    if !item.calls.is_empty() {
-        return detail
-            .lines()
-            .map(|line| truncate(&print::sanitize(line), DETAIL_CHARS))
-            .collect();
+/// Returns `text` as one line that is safe to print.
+fn detail_line(text: &str) -> String {
+    let line = Vec::from_iter(text.split_whitespace()).join(" ");
+    truncate(&print::sanitize(&line), DETAIL_CHARS)
+}
+
+/// Returns the label, the restrictions, the severity, the place and the times of an alert on one line.
+fn circumstances(brief: &Brief) -> String {
+    let mut parts = vec![
+        marking(brief.tlp, &brief.handling),
+        brief.severity.to_string(),
+    ];
+    parts.extend(brief.place());
+    parts.extend(brief.period());
+    parts.join("; ")
+}
+
+/// Returns the lines that show an alert, with `text` as its current orders.
+pub(super) fn brief_lines(brief: &Brief, text: Option<&str>) -> Vec<String> {
+    let mut lines = vec![detail_line(&circumstances(brief))];
+    lines.extend(brief.dispute().map(str::to_owned));
+    lines.extend(text.map(detail_line));
+    for other in brief.other_instructions() {
+        lines.push(format!("Other instruction: {}", detail_line(other)));
     }
 
-    let line = print::sanitize(&Vec::from_iter(detail.split_whitespace()).join(" "));
-    Vec::from_iter((!line.is_empty()).then(|| truncate(&line, DETAIL_CHARS)))
+    lines
+}
+
+/// Returns the detail of an item: its alert or its text, or one line for each member to call, and then its diff.
+fn detail_lines(item: &AttentionItem) -> Vec<String> {
+    let detail = item.detail();
+    let mut lines = match &item.brief {
+        Some(brief) => brief_lines(brief, item.text.as_deref()),
+        None if item.calls.is_empty() => vec![detail_line(&detail)],
+        None => detail.lines().map(detail_line).collect(),
+    };
+
+    lines.push(detail_line(&item.diff_text()));
+    lines.retain(|line| !line.is_empty());
+    lines
 }
 
 /// Returns the command that closes an item.
@@ -386,13 +418,35 @@ fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
 
     out.line(&format!("\n{}", print::bold(&incidents_heading(duty))))?;
     let row = |alert: &DutyAlert| {
+        let mut remarks = remarks(alert, duty);
+        if let Some(brief) = &alert.brief {
+            remarks.extend(brief.is_disputed().then(|| "DISPUTED".to_owned()));
+            remarks.extend(
+                brief
+                    .handling
+                    .iter()
+                    .map(|rule| rule.as_str().to_uppercase()),
+            );
+            remarks.extend(
+                brief
+                    .areas
+                    .as_ref()
+                    .map(|areas| truncate(areas, AREAS_CHARS)),
+            );
+            remarks.extend(
+                brief
+                    .onset
+                    .map(|onset| format!("from {}", short_minutes(onset))),
+            );
+        }
+
         vec![
             state(alert).to_owned(),
             alert.owner.to_string(),
             short_minutes(alert.received_at),
             alert.code.clone(),
             truncate(&labelled(alert.tlp, &alert.title), TITLE_CHARS),
-            remarks(alert, duty).join("; "),
+            remarks.join("; "),
         ]
     };
     if !duty.incidents.is_empty() {
@@ -550,7 +604,14 @@ fn handover(duty: &DutyReport) -> String {
 }
 
 fn item_line(item: &AttentionItem) -> String {
-    match detail_lines(item).join("; ").as_str() {
+    // The handover shows an active alert above its items.
+    let detail = match &item.brief {
+        Some(brief) if brief.status.is_terminal() => detail_line(&item.detail()),
+        Some(_) => detail_line(&item.diff_text()),
+        None => detail_lines(item).join("; "),
+    };
+
+    match detail.as_str() {
         "" => item.headline(),
         detail => format!("{}: {}", item.headline(), escape_markdown(detail)),
     }
@@ -572,6 +633,11 @@ fn write_incident(page: &mut String, alert: &DutyAlert, duty: &DutyReport) {
         parts.join("; ")
     );
 
+    if let Some(brief) = alert.brief.as_ref().filter(|it| !it.status.is_terminal()) {
+        for line in brief_lines(brief, brief.instruction.as_deref()) {
+            let _ = writeln!(page, "  - {}", escape_markdown(&line));
+        }
+    }
     for item in &duty.attention.items {
         if item.alert == Some(alert.id) && item.kind != AttentionKind::New {
             let _ = writeln!(page, "  - {}", item_line(item));

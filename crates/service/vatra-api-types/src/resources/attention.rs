@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::{MemberCode, RecordId, WallMs};
+use vatra_schema::brief::{Brief, Difference};
 use vatra_schema::enums::{AlertStatus, Handling, Severity, Tlp};
 use vatra_schema::fields::ELEMENTS_MAX;
 use vatra_schema::string_schemas::Line;
@@ -42,7 +43,7 @@ pub struct WaitingDrafts {
 pub enum AttentionKind {
     /// Another member published an alert that needs an acknowledgement, or one of our systems an urgent one.
     New,
-    /// An alert has had a material change after we acknowledged or cleared it.
+    /// An alert differs from the state that we acknowledged or cleared.
     Changed,
     /// The owner has made a minor correction. The item is silent.
     Corrected,
@@ -204,9 +205,12 @@ pub struct AttentionItem {
     /// The fields that have changed or conflict, most important first, or `request` for an undelivered request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<String>,
-    /// Word diff of the first of `fields`, from the text that we last saw to the current one.
+    /// Word diff of the first text among `fields`, from the one that we last saw to the current one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diff: Vec<DiffSpan>,
+    /// The current state of the alert. Present if the item asks to acknowledge the alert or to settle a conflict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub brief: Option<Brief>,
     /// The first number on which to call `member`. Absent in the events of a sink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phone: Option<String>,
@@ -305,6 +309,7 @@ impl AttentionItem {
             previous_severity: None,
             fields: Vec::new(),
             diff: Vec::new(),
+            brief: None,
             phone: None,
             calls: Vec::new(),
         }
@@ -385,12 +390,7 @@ impl AttentionItem {
                 format!("New {severity} alert, since {}", self.status)
             }
             AttentionKind::New => format!("New {severity} alert"),
-            AttentionKind::Changed if self.previous_severity.is_some() => {
-                format!("Severity raised to {severity}")
-            }
-            AttentionKind::Changed => format!("Changed {}", self.fields.join(", "))
-                .trim_end()
-                .to_owned(),
+            AttentionKind::Changed => self.describe_changes(),
             AttentionKind::Corrected => "Minor correction".to_owned(),
             AttentionKind::Removed => {
                 "An alert that we responded to was erased, retracted or quarantined".to_owned()
@@ -425,25 +425,58 @@ impl AttentionItem {
         }
     }
 
-    /// Returns the diff, text or telephone number as plain text, in the notation of `git diff --word-diff`. May be empty.
+    /// Names every difference of a `changed` item. Without a brief, only the names of the fields are known.
+    fn describe_changes(&self) -> String {
+        let mut phrases = Vec::new();
+        if self.previous_severity.is_some() {
+            phrases.push(format!("Severity raised to {}", self.severity));
+        }
+
+        let mut fields = Vec::from_iter(self.fields.iter().map(String::as_str));
+        for difference in self.brief.iter().flat_map(|brief| &brief.changed) {
+            let phrase = match difference {
+                Difference::Dispute => "Instruction disputed",
+                Difference::Settlement => "Instruction settled",
+                Difference::KeptActive => "Confirmed as active",
+                Difference::Restriction => "Stricter restriction",
+                Difference::EarlierOnset => "Earlier onset",
+                Difference::Label => "New label",
+                Difference::LowerSeverity => "Severity lowered",
+                _ => continue,
+            };
+            phrases.push(phrase.to_owned());
+            fields.retain(|field| *field != difference.field());
+        }
+
+        if !fields.is_empty() {
+            phrases.push(format!("Changed {}", fields.join(", ")));
+        }
+        phrases.join("; ")
+    }
+
+    /// Returns the text or the telephone numbers as plain text. May be empty.
     #[must_use]
     pub fn detail(&self) -> String {
         if !self.calls.is_empty() {
             return self.call_lines().join("\n");
         }
 
+        let text = self.text.as_deref().unwrap_or_default();
+        match &self.phone {
+            Some(phone) => format!("Call {phone} {text}").trim_end().to_owned(),
+            None => text.to_owned(),
+        }
+    }
+
+    /// Returns the diff in the notation of `git diff --word-diff`. May be empty.
+    #[must_use]
+    pub fn diff_text(&self) -> String {
         let span = |span: &DiffSpan| match span {
             DiffSpan::Same(text) => text.clone(),
             DiffSpan::Removed(text) => format!("[-{text}-]"),
             DiffSpan::Added(text) => format!("{{+{text}+}}"),
         };
-        match &self.phone {
-            Some(phone) => format!("Call {phone} {}", self.text.as_deref().unwrap_or_default())
-                .trim_end()
-                .to_owned(),
-            None if self.diff.is_empty() => self.text.clone().unwrap_or_default(),
-            None => self.diff.iter().map(span).collect(),
-        }
+        self.diff.iter().map(span).collect()
     }
 
     /// Returns one line for each member in `calls`, with its number and the references to pass on.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::{Audience, MemberCode, NodeKey, RecordId, WallMs};
+use vatra_schema::brief::Brief;
 use vatra_schema::contact_elements::{Phone, Shift};
 use vatra_schema::enums::{Assessment, Severity, ShiftDuty, Tlp};
 use vatra_schema::string_schemas::Note;
@@ -221,6 +222,9 @@ pub struct DutyAlert {
     pub tlp: Tlp,
     /// Alert title.
     pub title: String,
+    /// The current state of the alert. Absent if this node cannot read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub brief: Option<Brief>,
     /// Time at which this node stored the alert.
     pub received_at: WallMs,
     /// Members that are not known to have received the alert.

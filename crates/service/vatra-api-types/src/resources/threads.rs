@@ -92,6 +92,8 @@ pub struct RelatedAlert {
     pub status: AlertStatus,
     pub severity: Severity,
     pub tlp: Tlp,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub handling: Vec<vatra_schema::enums::Handling>,
     pub title: String,
 }
 

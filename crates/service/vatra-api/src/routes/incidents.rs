@@ -9,8 +9,8 @@ use vatra_api_types::routes::{
     ListAttachments, ListComments, ListRelatedAlerts, ReadAttention, UploadAttachment,
 };
 use vatra_api_types::{
-    AcknowledgedAlerts, Attachments, Attention, CommentBody, Comments, IfMatch, Problem, Raw,
-    RelatedAlerts, WriteResult,
+    AcknowledgedAlerts, Attachments, Attention, CommentBody, Comments, Problem, Raw, RelatedAlerts,
+    WriteResult,
 };
 use vatra_node::desk::Selection;
 use vatra_node::records::{File, idempotent_nonce};
@@ -63,14 +63,9 @@ pub(crate) async fn clear(
     call: Call,
     ClearAttention { id, body }: ClearAttention,
 ) -> Handled<WriteResult> {
-    let draft = ResponseDraft::clearing(&body.keys)?;
-    Ok(Reply::json(
-        &call
-            .node()
-            .records()
-            .respond(&call.caller, id, draft, IfMatch::default())
-            .await?,
-    ))
+    let desk = call.node().desk();
+    let written = desk.clear_items(&call.caller, id, body.keys).await?;
+    Ok(Reply::json(&written))
 }
 
 pub(crate) async fn comments(call: Call, ListComments { id }: ListComments) -> Handled<Comments> {

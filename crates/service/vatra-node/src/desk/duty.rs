@@ -9,6 +9,7 @@ use vatra_projection::listing::ListRow;
 use vatra_protocol::WallMs;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
+use vatra_schema::brief::brief;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::Summary;
 
@@ -175,6 +176,7 @@ impl Desk {
             Vec::new()
         };
 
+        let alert = records.alert(row.record).ok().flatten();
         Ok(Some(DutyAlert {
             id: row.record,
             code: row.record.code(),
@@ -185,6 +187,7 @@ impl Desk {
             severity: summary.severity,
             tlp: summary.tlp,
             title: item.title.clone(),
+            brief: alert.map(|alert| brief(&alert, None)),
             received_at: records.corrected_arrival(row, item.received_at),
             missing,
             claim: self.claim_of(row.record),
@@ -203,6 +206,7 @@ impl Desk {
             severity: row.summary.severity,
             tlp: row.summary.tlp,
             title: UNREADABLE_TITLE.to_owned(),
+            brief: None,
             received_at: row.latest_at,
             missing: Vec::new(),
             claim: self.claim_of(row.record),

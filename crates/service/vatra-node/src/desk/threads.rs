@@ -115,6 +115,7 @@ fn related(records: &VisibleRecords<'_>, alert: &AlertView) -> anyhow::Result<Re
             status,
             severity,
             tlp,
+            handling,
             title,
             ..
         } = *other;
@@ -126,6 +127,7 @@ fn related(records: &VisibleRecords<'_>, alert: &AlertView) -> anyhow::Result<Re
             status,
             severity,
             tlp,
+            handling,
             title,
         });
     }

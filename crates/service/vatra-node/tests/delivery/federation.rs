@@ -34,8 +34,9 @@ use crate::receivers::{Behaviour, Kind, Receiver};
 use crate::{advance, within};
 
 pub(crate) struct Federation {
-    /// The nodes of the site, followed by that of the author.
+    /// The nodes of the site, followed by that of the author and any others.
     machines: Vec<Machine>,
+    site_size: usize,
     links: BTreeMap<(usize, usize), MemoryLink>,
     cuts: BTreeSet<(usize, usize)>,
     /// The running nodes of the site.
@@ -69,6 +70,11 @@ impl Federation {
 
     /// The first member has the site, and the second the author. The nodes of any others never run.
     pub(crate) async fn with_members(members: &[&str], size: usize) -> Federation {
+        Federation::with_nodes(members, size, size + 1).await
+    }
+
+    /// Runs the first `count` nodes of a federation in which each member has `size` of them.
+    pub(crate) async fn with_nodes(members: &[&str], size: usize, count: usize) -> Federation {
         // Each node synchronises a file every simulated second.
         let home = TempDir::new_in("/dev/shm")
             .or_else(|_| TempDir::new())
@@ -81,7 +87,7 @@ impl Federation {
             topology: Topology::Full,
         };
         let locations = plan.create(&home.path().join("lab"), wall()).unwrap();
-        let machines = locations.into_iter().take(size + 1).map(|it| Machine {
+        let machines = locations.into_iter().take(count).map(|it| Machine {
             dir: it.dir,
             disk: MemoryDisk::new(),
             running: None,
@@ -89,6 +95,7 @@ impl Federation {
 
         let mut federation = Federation {
             machines: machines.collect(),
+            site_size: size,
             links: BTreeMap::new(),
             cuts: BTreeSet::new(),
             site: watch::Sender::default(),
@@ -101,7 +108,7 @@ impl Federation {
     }
 
     pub(crate) fn site_size(&self) -> usize {
-        self.machines.len() - 1
+        self.site_size
     }
 
     pub(crate) fn node(&self, index: usize) -> NodeHandle {
@@ -229,6 +236,16 @@ impl Federation {
     pub(crate) fn isolate(&mut self, index: usize) {
         self.cuts.insert((index, self.site_size()));
         self.split(index);
+    }
+
+    /// Cuts the links between the nodes of `group` and all others.
+    pub(crate) fn partition(&mut self, group: &[usize]) {
+        for other in (0..self.machines.len()).filter(|it| !group.contains(it)) {
+            for &one in group {
+                self.cuts.insert((one.min(other), one.max(other)));
+            }
+        }
+        self.update_links();
     }
 
     fn update_links(&mut self) {

@@ -5,12 +5,14 @@
 
 #![expect(clippy::unwrap_used, reason = "this whole crate is a test")]
 
+mod beliefs;
 mod checks;
 mod disclosure;
 mod evidence;
 mod exports;
 mod federation;
 mod links;
+mod pages;
 mod rebuilds;
 mod receivers;
 mod refusals;

@@ -636,7 +636,7 @@ fn people_learn_that_an_expired_alert_is_active_again_and_of_its_next_expiry() {
             json!({"expires": wall().plus(6_000)}),
         )
         .await;
-        chat.expect(5, &alerts, "NOW SEVERE").await;
+        chat.expect(5, &alerts, "UPDATED SEVERE").await;
 
         chat.state().messages.clear();
         chat.expect(15, &alerts, "EXPIRED").await;

@@ -23,6 +23,17 @@ pub struct PagedItem {
     pub tlp: Option<Tlp>,
     /// A time at which it was open.
     pub open_at: WallMs,
+    /// What its urgent page has last said about its alert, if anything.
+    pub told: Option<Told>,
+}
+
+/// What a page has said about an alert.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Told {
+    /// The [tag](vatra_schema::brief::Brief::orders_tag) of the orders, or zero if it has said that the alert has ended.
+    pub orders_tag: u16,
+    /// The time at which it first said so.
+    pub since: WallMs,
 }
 
 /// What has become of an item, and who may know that.
@@ -54,6 +65,8 @@ pub enum Outcome {
     CallAttempted,
     /// Somebody has cleared the item.
     Cleared,
+    /// What the page has said no longer holds, and nobody has reacted to it. The item shows the alert as it is now.
+    Corrected(Box<AttentionItem>),
     /// The alert has this status now.
     Status(AlertStatus),
     /// The alert has expired.
@@ -85,6 +98,17 @@ impl PagedItem {
             member: item.member,
             tlp: Some(item.tlp),
             open_at: item.at.min(page_opened_at),
+            told: None,
+        }
+    }
+}
+
+impl Closing {
+    /// Returns the item that corrects what the page has said.
+    pub(super) fn correction(&self) -> Option<&AttentionItem> {
+        match &self.outcome {
+            Outcome::Corrected(item) => Some(item),
+            _ => None,
         }
     }
 }
@@ -111,6 +135,7 @@ impl fmt::Display for Outcome {
             Outcome::Called => f.write_str("The call was recorded or cleared"),
             Outcome::CallAttempted => f.write_str("The call is still to be made"),
             Outcome::Cleared => f.write_str("Cleared"),
+            Outcome::Corrected(_) => f.write_str("The alert is active as follows"),
             Outcome::Status(AlertStatus::Active) => f.write_str("The alert is active again"),
             Outcome::Status(status) => write!(f, "The alert was {status}"),
             Outcome::Expired => f.write_str("The alert has expired"),

@@ -4,6 +4,7 @@ use serde_json::json;
 use vatra_api_types::AttentionItem;
 use vatra_protocol::text::truncate;
 use vatra_protocol::{RecordId, Sha256, WallMs};
+use vatra_schema::brief::{AREAS_PREFIX, marking};
 use vatra_schema::enums::Tlp;
 use vatra_stream::Origin;
 
@@ -12,7 +13,7 @@ use super::recipients::Recipient;
 use super::schedule::{Action, Notice};
 use crate::SinkConfig;
 use crate::defang::defang;
-use crate::message::{AREAS_PREFIX, Envelope, with_restrictions};
+use crate::message::Envelope;
 
 /// Maximum length of a message in characters. It fits PagerDuty's 1,024 characters, and ntfy's 4,096 bytes in any script.
 const MESSAGE_CHARS_MAX: usize = 900;
@@ -34,33 +35,13 @@ impl Composer {
         let headline = self.headline(notice, item.as_ref());
 
         let mut lines = vec![headline.clone()];
-        if let Some(item) = &item {
-            lines.push(item.title.clone());
-
-            // A reader who has just woken up needs the current orders, and not a diff. They are quoted, so that they cannot
-            // imitate another page.
-            let text = if item.diff.is_empty() {
-                item.detail()
-            } else {
-                item.text.clone().unwrap_or_default()
-            };
-            lines.extend(text.lines().map(|line| format!("> {line}")));
+        match &item {
+            Some(item) => add_content(&mut lines, item),
+            None => lines.extend(
+                self.acknowledger(notice)
+                    .map(|(_, by)| format!("> by {by}")),
+            ),
         }
-        lines.extend(
-            self.acknowledger(notice)
-                .map(|(_, by)| format!("> by {by}")),
-        );
-        lines.retain(|line| !line.is_empty());
-
-        if let Some(areas) = item.as_ref().and_then(|item| item.areas.as_ref()) {
-            let used = defang(&lines.join("\n")).chars().count() + 1;
-            let room = MESSAGE_CHARS_MAX.saturating_sub(used).max(AREAS_CHARS_MIN);
-
-            // The line follows the headline and the title. Its prefix keeps a name from imitating another page.
-            let line = truncate(&format!("{AREAS_PREFIX}{areas}"), room);
-            lines.insert(lines.len().min(2), line);
-        }
-
         let message = truncate(&defang(&lines.join("\n")), MESSAGE_CHARS_MAX);
 
         let Notice {
@@ -214,7 +195,6 @@ impl Composer {
     ///
     /// Restrictions are taken from the `sendable` part of the item, so they appear only together with its content.
     fn headline(&self, notice: &Notice, sendable: Option<&AttentionItem>) -> String {
-        let handling = sendable.map_or(&[][..], |item| &item.handling);
         let reference = &notice.reference;
         let mut headline = match &notice.item {
             None if notice.action == Action::Test => {
@@ -226,17 +206,13 @@ impl Composer {
                 label_text(item.tlp),
                 item.headline()
             ),
-            Some(item) if item.tlp > self.config.tlp => format!(
-                "{} URGENT {reference} Open the console",
-                label_text(item.tlp)
-            ),
-            Some(item) => format!(
-                "{} {} {reference} {}: {}",
-                with_restrictions(&label_text(item.tlp), handling),
-                item.severity.as_str().to_uppercase(),
-                item.owner,
-                item.headline()
-            ),
+            Some(item) => match sendable {
+                Some(item) => content_headline(item, notice),
+                None => format!(
+                    "{} URGENT {reference} Open the console",
+                    label_text(item.tlp)
+                ),
+            },
         };
 
         if notice.others > 0 {
@@ -276,13 +252,73 @@ impl Composer {
             areas: None,
             text: None,
             diff: Vec::new(),
+            brief: None,
             ..item
         })
     }
 }
 
+/// Returns the first line of an event about an alert that the sink may know.
+fn content_headline(item: &AttentionItem, notice: &Notice) -> String {
+    let marking = marking(item.tlp, &item.handling);
+    let severity = item.severity.as_str().to_uppercase();
+    let subject = format!("{severity} {} {}", notice.reference, item.owner);
+
+    match notice.closings.iter().find(|it| it.correction().is_some()) {
+        Some(closing) => format!("{marking} CORRECTED {subject}: {}", closing.outcome),
+        None => format!("{marking} {subject}: {}", item.headline()),
+    }
+}
+
+/// Adds the title, the place, the times, the dispute and the orders of `item` to the `lines` of a page.
+///
+/// A reader who has just woken up needs the current orders, and not a diff. The areas are shortened first, and disputed
+/// orders then share the room equally. Each line starts with a fixed text, so that none can imitate another page.
+fn add_content(lines: &mut Vec<String>, item: &AttentionItem) {
+    lines.push(item.title.clone());
+    lines.retain(|line| !line.is_empty());
+    let place_index = lines.len();
+
+    let mut orders = vec![quoted(&item.detail())];
+    if let Some(brief) = &item.brief {
+        lines.extend(brief.period());
+        lines.extend(brief.dispute().map(str::to_owned));
+
+        let others = brief.other_instructions();
+        orders.extend(others.map(|text| format!("Other instruction:\n{}", quoted(text))));
+    }
+    orders.retain(|text| !text.is_empty());
+
+    let length = |text: &String| defang(text).chars().count() + 1;
+    let mut room = (MESSAGE_CHARS_MAX + 1).saturating_sub(lines.iter().map(length).sum());
+    if let Some(areas) = &item.areas {
+        let spare = room.saturating_sub(orders.iter().map(length).sum::<usize>() + 1);
+        let line = truncate(
+            &defang(&format!("{AREAS_PREFIX}{areas}")),
+            spare.max(AREAS_CHARS_MIN),
+        );
+        room = room.saturating_sub(length(&line));
+        lines.insert(place_index, line);
+    }
+
+    // A short order leaves its room to the longer ones.
+    let mut shortest_first = Vec::from_iter(&mut orders);
+    shortest_first.sort_by_key(|text| length(text));
+    let count = shortest_first.len();
+    for (index, text) in shortest_first.into_iter().enumerate() {
+        let share = room / (count - index);
+        *text = truncate(&defang(text), share.max(2) - 1);
+        room = room.saturating_sub(length(text));
+    }
+    lines.extend(orders);
+}
+
+fn quoted(text: &str) -> String {
+    Vec::from_iter(text.lines().map(|line| format!("> {line}"))).join("\n")
+}
+
 fn label_text(tlp: Tlp) -> String {
-    format!("TLP:{}", tlp.as_str().to_uppercase())
+    marking(tlp, &[])
 }
 
 #[cfg(test)]
@@ -290,7 +326,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use serde_json::Value;
-    use vatra_api_types::OnShift;
+    use vatra_api_types::{AttentionKind, OnShift};
     use vatra_protocol::NodeKey;
     use vatra_schema::enums::ShiftDuty;
 
@@ -383,6 +419,38 @@ mod tests {
                 json!([null, "+15550100"])
             ]
         );
+    }
+
+    #[test]
+    fn long_disputed_orders_share_the_room_after_the_times_and_the_dispute() {
+        let areas = "Otter Lake, ".repeat(20);
+        let brief = json!({
+            "status": "active", "severity": "extreme", "tlp": "green", "title": "Wiper", "onset": "2027-01-04T20:00:00Z",
+            "disputed_instructions": ["я".repeat(2_000)],
+        });
+        let item = AttentionItem {
+            title: "Wiper".to_owned(),
+            areas: Some(areas),
+            text: Some("ї".repeat(2_000)),
+            brief: serde_json::from_value(brief).unwrap(),
+            ..AttentionItem::new(
+                AttentionKind::Changed,
+                String::new(),
+                "UA".parse().unwrap(),
+                WallMs(0),
+            )
+        };
+
+        let mut lines = vec!["Headline".to_owned()];
+        add_content(&mut lines, &item);
+        let page = lines.join("\n");
+        assert!(page.chars().count() <= MESSAGE_CHARS_MAX, "{page}");
+        assert!(lines[2].chars().count() <= AREAS_CHARS_MIN, "{page}");
+        assert_eq!(lines[3], "From 2027-01-04 20:00 UTC");
+        assert!(lines[4].starts_with("DISPUTED"), "{page}");
+        for letter in ['ї', 'я'] {
+            assert!(page.matches(letter).count() > 300, "{page}");
+        }
     }
 
     #[test]

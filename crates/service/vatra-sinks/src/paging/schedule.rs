@@ -10,7 +10,7 @@ use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{RecordId, Sha256, WallMs};
 use vatra_schema::enums::{AlertStatus, ShiftDuty};
 
-use super::closing::{Closing, PagedItem};
+use super::closing::{Closing, Outcome, PagedItem, Told};
 use super::recipients::{BACKUP, BOTH, Officer, PRIMARY, Recipient};
 use crate::SinkConfig;
 
@@ -53,7 +53,7 @@ pub(super) struct Notice {
     /// The ID of the page, which is the same on every node.
     pub(super) page: String,
     pub(super) action: Action,
-    /// The most important item of the page.
+    /// The most important item of the page. A closing has one only if it corrects the page.
     pub(super) item: Option<AttentionItem>,
     /// The alerts of all its items. For a closing, they are those that it had last.
     pub(super) alerts: Vec<RecordId>,
@@ -92,6 +92,15 @@ pub(super) struct Page {
     opened_at: u64,
     /// The level and the version of the last delivered event. A version is too short to confirm a guessed text.
     sent: Option<(u64, u16)>,
+    /// The [`Told::orders_tag`] of the last event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    orders_tag: Option<u16>,
+    /// The alert that this tag describes, and the time of the first event that had it.
+    #[serde(skip)]
+    told: Option<(RecordId, u64)>,
+    /// Whether its closing has been delivered, so that only a correction remains to be sent.
+    #[serde(skip)]
+    is_closed: bool,
     #[serde(skip)]
     is_urgent: bool,
     #[serde(skip)]
@@ -168,6 +177,8 @@ pub(super) struct Schedule {
     /// The IDs of the open pages of the node that has taken over.
     pub(super) open_at_successor: BTreeSet<String>,
     pages: BTreeMap<String, Page>,
+    /// The pages whose closing has said that their alert has ended. The rate of pages bounds their number.
+    ended: BTreeMap<String, Page>,
     /// Who has been paged about each alert, and when. The rate of pages bounds its size.
     pub(super) informed: BTreeMap<RecordId, Informed>,
     /// The origin and the opening time of recently closed pages.
@@ -205,6 +216,7 @@ impl Schedule {
             may_open: true,
             open_at_successor: BTreeSet::new(),
             pages,
+            ended: BTreeMap::new(),
             informed: BTreeMap::new(),
             closed: Vec::new(),
             unsent: BTreeSet::new(),
@@ -308,6 +320,39 @@ impl Schedule {
         }
     }
 
+    /// Closes a page once more if it has reported an ending that the open `items` no longer show.
+    ///
+    /// Either somebody has acknowledged the ending, or it has been retracted. In that case, the desk knows the alert as it
+    /// is, and lists nothing, but whoever was paged believes that it is over.
+    pub(super) fn review_endings(&mut self, items: &[AttentionItem], WallMs(now): WallMs) {
+        for (id, mut page) in std::mem::take(&mut self.ended) {
+            let Some((alert, since)) = page.told else {
+                continue;
+            };
+
+            let mut about_alert = items.iter().filter(|item| item.alert == Some(alert));
+            if now.abs_diff(since) >= ACTING_MS || self.pages.contains_key(&id) {
+                continue;
+            } else if about_alert.any(|item| item.status.is_terminal()) {
+                self.ended.insert(id, page);
+            } else {
+                // A receiver would take an event with the time of the first opening for a duplicate.
+                page.opened_at = now;
+                page.sent = None;
+                self.pages.insert(id, page);
+            }
+        }
+    }
+
+    /// Forgets the page of `notice` if its closing has been delivered before, and returns whether it has.
+    pub(super) fn drop_if_closed(&mut self, notice: &Notice) -> bool {
+        let is_closed = self.page(notice).is_closed;
+        if is_closed {
+            self.pages.remove(&notice.page);
+        }
+        is_closed
+    }
+
     /// Returns those who must get `notice` because of an earlier event, even if their shift has ended.
     pub(super) fn earlier_recipients(
         &mut self,
@@ -321,6 +366,9 @@ impl Schedule {
 
         let informed = match (&notice.item, notice.alerts.first()) {
             (Some(item), _) if notice.action == Action::Opened => self.acting_on(item),
+            (Some(item), _) if notice.action == Action::Closed && item.urgent => {
+                item.alert.and_then(|alert| self.informed.get(&alert))
+            }
             (None, Some(alert)) if notice.is_withdrawal => self.informed.get(alert),
             _ => None,
         };
@@ -348,9 +396,24 @@ impl Schedule {
     /// Returns the items that the page of `notice` had last.
     pub(super) fn last_items(&mut self, notice: &Notice) -> Vec<PagedItem> {
         let page = self.page(notice);
+        let told = |since| {
+            let orders_tag = page.orders_tag?;
+            Some(Told {
+                orders_tag,
+                since: WallMs(since),
+            })
+        };
+
         if !page.is_inherited() {
-            return page.last_items.clone();
+            let mut items = page.last_items.clone();
+            if let Some((alert, since)) = page.told
+                && let Some(item) = items.iter_mut().find(|item| item.alert == Some(alert))
+            {
+                item.told = told(since);
+            }
+            return items;
         }
+        let told = told(notice.opened_at);
 
         // A report has no items, but it lists the alerts, and the ID of a page is a hash of its alert and topic.
         for &alert in self.informed.keys() {
@@ -368,6 +431,7 @@ impl Schedule {
                         member: None,
                         tlp: None,
                         open_at: WallMs(notice.opened_at),
+                        told,
                     }];
                 }
             }
@@ -389,6 +453,11 @@ impl Schedule {
         let page = self.page(notice);
         page.attempted_at = now;
         page.count_failure();
+
+        // A first attempt that has failed may have arrived.
+        if notice.action != Action::Closed && (is_delivered || page.sent.is_none()) {
+            page.note_orders(notice.item.as_ref(), now);
+        }
         if is_delivered {
             page.failures = 0;
             page.sent = Some((notice.level, notice.version));
@@ -402,7 +471,8 @@ impl Schedule {
         let is_over = notice.action == Action::Closed
             && (is_delivered || page.failures >= CLOSE_ATTEMPTS_MAX);
         if is_over && let Some(page) = self.pages.remove(&notice.page) {
-            self.closed.push((page.origin, page.opened_at));
+            self.closed.push((page.origin.clone(), page.opened_at));
+            self.keep_if_ended(notice, page, now);
         }
 
         for alert in &notice.alerts {
@@ -413,6 +483,21 @@ impl Schedule {
             informed.at = now;
             informed.is_shared &= is_shared;
             informed.officers.extend(&paged);
+        }
+    }
+
+    /// Keeps a `page` whose closing `notice` has said that its alert has ended, for [`Schedule::review_endings`].
+    fn keep_if_ended(&mut self, notice: &Notice, mut page: Page, now: u64) {
+        let is_ending = |closing: &&Closing| matches!(closing.outcome, Outcome::Status(status) if status.is_terminal());
+        let ending = notice.closings.iter().find(is_ending);
+
+        if let Some(alert) = ending.and_then(|closing| closing.alert)
+            && page.orders_tag.is_some()
+        {
+            page.orders_tag = Some(0);
+            page.told = Some((alert, now));
+            page.is_closed = true;
+            self.ended.insert(notice.page.clone(), page);
         }
     }
 
@@ -440,6 +525,7 @@ impl Schedule {
     /// they would otherwise stay open, while a successor opens the others again.
     pub(super) fn saved(&self, count_max: usize) -> BTreeMap<String, Page> {
         let mut pages = Vec::from_iter(self.pages.clone());
+        pages.retain(|(_, page)| !page.is_closed);
         pages.sort_by_key(|(_, page)| {
             let importance = (page.is_urgent, page.is_extreme, page.opened_at);
             Reverse((page.sent.is_some(), importance))
@@ -525,6 +611,18 @@ impl Page {
         self.failures = self.failures.saturating_add(1);
     }
 
+    /// Records what an event about `item` says, if it is urgent.
+    fn note_orders(&mut self, item: Option<&AttentionItem>, now: u64) {
+        let item = item.filter(|item| item.urgent);
+        let alert = item.and_then(|item| item.alert);
+        let orders_tag = item.and_then(|item| Some(item.brief.as_ref()?.orders_tag()));
+
+        if (orders_tag, alert) != (self.orders_tag, self.told.map(|(alert, _)| alert)) {
+            self.orders_tag = orders_tag;
+            self.told = alert.map(|alert| (alert, now));
+        }
+    }
+
     /// Returns whether the page comes from a saved report, and has had no item since.
     fn is_inherited(&self) -> bool {
         self.subjects.is_empty()
@@ -560,6 +658,7 @@ impl Page {
         }
 
         if let Some(first) = items.first() {
+            self.is_closed = false;
             self.alerts = items.iter().filter_map(|item| item.alert).collect();
             self.is_announcement = first.kind == AttentionKind::New && first.urgent;
             self.reference = reference_of(first);

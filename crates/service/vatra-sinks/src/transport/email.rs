@@ -10,12 +10,13 @@ use lettre::message::{Mailbox, SinglePart};
 use tokio::time::Instant;
 use vatra_protocol::FieldError;
 use vatra_schema::alert_text::AlertText;
+use vatra_schema::brief::Brief;
 
 use self::relay::Relay;
 use crate::config::SinkConfig;
 use crate::defang::defang;
 use crate::evidence::Reply;
-use crate::message::{AREAS_PREFIX, Message};
+use crate::message::Message;
 use crate::people;
 use crate::report::{Failure, Report, failure_of};
 use crate::transport::connect::Endpoint;
@@ -300,7 +301,8 @@ fn invalid_address(field: &str) -> FieldError {
 fn compose(message: &Message) -> Content {
     let data = &message.event["data"];
     let field = |name| message.field(name).unwrap_or_default();
-    let summary = message.headline();
+    let brief = message.brief();
+    let summary = message.headline(brief.as_ref());
     let title = message
         .field("title")
         .or(message.field("name"))
@@ -335,8 +337,10 @@ fn compose(message: &Message) -> Content {
     };
 
     let mut paragraphs = vec![heading];
-    if let Some(areas) = &message.areas {
-        paragraphs.push(format!("{AREAS_PREFIX}{areas}"));
+    if let Some(brief) = &brief {
+        paragraphs.extend(brief.place());
+        paragraphs.extend(brief.period());
+        paragraphs.extend(brief.dispute().map(str::to_owned));
     }
     if message.field("end_reason") == Some("member_removed") {
         paragraphs.push(format!(
@@ -350,6 +354,9 @@ fn compose(message: &Message) -> Content {
     }
     if let Some(instruction) = message.field("instruction") {
         paragraphs.push(format!("Recommended action: {instruction}"));
+    }
+    for instruction in brief.iter().flat_map(Brief::other_instructions) {
+        paragraphs.push(format!("Other instruction: {instruction}"));
     }
 
     let ending = match field("status") {

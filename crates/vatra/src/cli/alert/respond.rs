@@ -13,12 +13,13 @@ use vatra_api_types::{
     AcknowledgeItemsBody, AcknowledgedAlerts, AlertDetail, Attention, AttentionItem, IfMatch,
 };
 use vatra_protocol::RecordPrefix;
+use vatra_schema::brief::brief;
 use vatra_schema::draft::{AcknowledgementDraft, Patched, ResponseDraft};
 use vatra_schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
 
 use super::print_write_result;
 use crate::cli::api::Api;
-use crate::cli::duty::show_item;
+use crate::cli::duty::{brief_lines, show_item};
 use crate::cli::exit::Exit;
 use crate::cli::fields::{enum_parser, insert, json_object, url_or_object};
 use crate::cli::input;
@@ -137,8 +138,10 @@ pub(crate) fn acknowledge(
                 "acknowledged {} ({}, {}): {title}",
                 alert.code, alert.severity, alert.status
             ))?;
-            if let Some(instruction) = alert.preferred_text().instruction {
-                out.line(&format!("  {}", print::sanitize(instruction)))?;
+
+            let brief = brief(&alert, None);
+            for line in brief_lines(&brief, brief.instruction.as_deref()) {
+                out.line(&format!("  {line}"))?;
             }
         }
     }
@@ -244,15 +247,13 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
         && !out.is_json()
         && let Ok(AlertDetail { alert, .. }) = api.call(ReadAlert { id })
     {
-        let instruction = alert
-            .instruction
-            .as_deref()
-            .map(|text| format!("; instruction: {}", print::sanitize(text)));
+        let brief = brief(&alert, None);
+        let lines = brief_lines(&brief, brief.instruction.as_deref());
         print::note(&format!(
-            "the alert is {} and {}{}",
+            "the alert is {} and {}; {}",
             alert.severity,
             alert.status,
-            instruction.unwrap_or_default()
+            lines.join("; ")
         ));
     }
 

@@ -1,16 +1,18 @@
-//! One acknowledgement for all the alerts that were listed to an officer, in the versions that were listed.
+//! Acknowledgement and clearing of the alerts that were listed to an officer, in the versions that were listed.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::limits::ACKNOWLEDGED_ITEMS_MAX;
 use vatra_api_types::{
-    AcknowledgeItemsBody, AcknowledgedAlerts, SeenItem, ServiceError, ServiceErrorKind,
-    SkippedAlert,
+    AcknowledgeItemsBody, AcknowledgedAlerts, IfMatch, SeenItem, ServiceError, ServiceErrorKind,
+    SkippedAlert, WriteResult,
 };
 use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
+use vatra_schema::brief::{Known, READ_TOPIC};
 use vatra_schema::check;
+use vatra_schema::draft::ResponseDraft;
 
 use super::evaluation::removal_topic;
 use super::history::History;
@@ -74,6 +76,44 @@ impl Desk {
         }
 
         Ok(result)
+    }
+
+    /// Clears the items of the alert `id` that have these `keys`. If one of them shows the alert as it is now, that state
+    /// counts as read.
+    pub async fn clear_items(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        keys: Vec<String>,
+    ) -> Result<WriteResult, ServiceError> {
+        let mut draft = ResponseDraft::clearing(&keys)?;
+
+        let own = self.context.member;
+        let read_state = move |records: &VisibleRecords<'_>| {
+            let Some(alert) = records.alert(id)? else {
+                return Ok(None);
+            };
+
+            let read_history: &dyn Fn() -> History = &|| History::read(records, &alert);
+            let rules = Rules {
+                alert: &alert,
+                own,
+                received_at: alert.issued_at,
+                history: LazyCell::new(read_history),
+            };
+            let mut open = rules.changes().into_iter().chain(rules.conflict());
+            let is_read = open.any(|item| keys.contains(&item.key));
+            Ok(is_read.then(|| Known::of(&alert).to_cleared(alert.acknowledged_version(own))))
+        };
+        let reader = self.catalog.reader(caller);
+        if let Some(read) = reader.read_unaudited(read_state).await? {
+            draft.cleared.retain(|(topic, _)| topic != READ_TOPIC);
+            draft.cleared.push(read);
+        }
+
+        self.records
+            .respond(caller, id, draft, IfMatch::default())
+            .await
     }
 
     /// Makes one attempt, and returns the alerts that were edited during it.

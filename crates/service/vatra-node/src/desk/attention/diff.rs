@@ -5,9 +5,8 @@ use std::time::Duration;
 use similar::{ChangeTag, TextDiff};
 use vatra_api_types::DiffSpan;
 use vatra_protocol::text::truncate;
+use vatra_schema::brief::TEXT_CHARS_MAX;
 
-/// Maximum length of an item's text, in characters.
-const TEXT_CHARS_MAX: usize = 2_000;
 /// Maximum size of the start of a body, in characters and in lines. Every item of a long list may have one.
 const OPENING_CHARS_MAX: usize = 500;
 const OPENING_LINES_MAX: usize = 6;

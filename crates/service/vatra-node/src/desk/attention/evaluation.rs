@@ -10,8 +10,8 @@ use vatra_config::AttentionConfig;
 use vatra_formats::export::blocklist::Excess;
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{MemberCode, Position, RecordId, WallMs};
-use vatra_schema::enums::Tlp;
-use vatra_schema::view::AttentionLevel;
+use vatra_schema::enums::{Severity, Tlp};
+use vatra_schema::view::{AttentionLevel, Summary};
 use vatra_sinks::OpenPages;
 use vatra_stream::Filter;
 
@@ -48,11 +48,26 @@ pub(in crate::desk) struct Derived {
     responded_at: Option<WallMs>,
     /// The period in which it is valid by the clock of another member, its author, if it arrived as expired.
     missed_validity: Option<Range<WallMs>>,
+    /// The period in which its announcement is urgent although the alert is not, because its onset is near.
+    warning_period: Option<Range<WallMs>>,
     /// The name of its exercise.
     exercise: Option<String>,
 }
 
 impl Derived {
+    /// Returns whether `item` announces a warning, or a change of one, whose onset is near at the time `now`.
+    fn is_imminent(&self, item: &AttentionItem, now: WallMs) -> bool {
+        let mut changed = item.brief.iter().flat_map(|brief| &brief.changed);
+        let is_announcement = match item.kind {
+            AttentionKind::New => true,
+            AttentionKind::Changed => changed.any(|difference| difference.wakes()),
+            _ => false,
+        };
+
+        let period = self.warning_period.as_ref();
+        is_announcement && period.is_some_and(|period| period.contains(&now))
+    }
+
     /// Keeps only what an acknowledgement closes, and only while the exercise runs. The items of an exercise are not
     /// listed, so nobody could clear the others.
     fn limit_to_exercise(&mut self, exercises: &[ExerciseStatus]) {
@@ -162,12 +177,14 @@ impl Evaluation<'_> {
             let listed = attention.items.len();
             let mut has_held_item = false;
             for item in due {
-                let urgent = item.urgent && !self.is_expired(row, derived);
-                let item = AttentionItem {
-                    urgent,
-                    escalates: urgent && item.escalates,
-                    ..item.clone()
-                };
+                let mut item = item.clone();
+                if self.is_expired(row, derived) {
+                    item.set_urgent(false);
+                } else if derived.is_imminent(&item, self.now) {
+                    item.set_urgent(true);
+                }
+
+                let urgent = item.urgent;
                 if self.is_held(&item, derived) {
                     has_held_item = true;
                     held += usize::from(urgent && !item.exercise);
@@ -196,8 +213,9 @@ impl Evaluation<'_> {
                 }
             }
 
-            // The older alerts of such a queue have the same kinds of item.
-            let is_full = attention.items.len() == listed && !queue.has_activity && !has_held_item;
+            // The older alerts of such a queue have the same kinds of item. Among warnings, an older one may be imminent.
+            let is_uniform = !queue.has_activity && !may_be_imminent(&row.summary);
+            let is_full = attention.items.len() == listed && is_uniform && !has_held_item;
             Ok(if is_full {
                 Next::SkipQueue
             } else {
@@ -327,6 +345,7 @@ impl Evaluation<'_> {
             responded_at: None,
             missed_validity: missed_validity(&alert, rules.received_at)
                 .filter(|_| alert.owner != self.own),
+            warning_period: rules.warning_period(),
             exercise: alert.exercise.as_ref().map(|it| it.name.clone()),
         }))
     }
@@ -364,6 +383,7 @@ impl Evaluation<'_> {
             known_since: row.latest_at,
             responded_at: self.records.last_changed_by(row.record, self.own),
             missed_validity: None,
+            warning_period: None,
             exercise: None,
         }
     }
@@ -530,6 +550,12 @@ fn is_removal_cleared(
         Some(cause) => cleared.causes.contains(&cause),
         None => responded_at.is_none_or(|at| at <= cleared.at),
     }
+}
+
+/// Returns whether an alert may be a warning that becomes urgent before its onset.
+fn may_be_imminent(summary: &Summary) -> bool {
+    let is_active = !summary.status.is_terminal() && !summary.is_expired;
+    is_active && summary.attention == AttentionLevel::Normal && summary.severity >= Severity::Severe
 }
 
 fn is_change_of_place(item: &AttentionItem) -> bool {

@@ -1,10 +1,11 @@
 //! The writes to an alert that the attention rules need. A view shows neither who wrote a value nor that it was restored.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vatra_projection::views::{DecodedEntry, RecordEntry};
 use vatra_protocol::{Class, KeyId, LogId, MemberCode, Seq, WallMs};
+use vatra_schema::brief::{Difference, is_brought_forward};
 use vatra_schema::change::{Initiator, Op, SEVERITY, Value};
 use vatra_schema::enums::{Severity, Tlp, Urgency};
 use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS};
@@ -14,7 +15,8 @@ use crate::mesh::Heights;
 use crate::read::VisibleRecords;
 
 /// The fields that are read in addition to the material ones.
-const FIELDS: [&str; 8] = [
+const FIELDS: [&str; 9] = [
+    "onset",
     "severity",
     "urgency",
     "revision",
@@ -49,6 +51,22 @@ pub(super) struct Write {
 }
 
 impl Write {
+    /// Returns the difference that this write makes, if it is one of the [material](History::material_changes) ones.
+    pub(super) fn difference(&self) -> Difference {
+        match self.field.as_str() {
+            "instruction" => Difference::Instruction,
+            "title" => Difference::Title,
+            "body" => Difference::Body,
+            "areas" => Difference::Areas,
+            "countries" => Difference::Countries,
+            "severity" => Difference::HigherSeverity,
+            "urgency" => Difference::Urgency,
+            "handling" => Difference::Restriction,
+            "onset" => Difference::EarlierOnset,
+            _ => Difference::Revision,
+        }
+    }
+
     /// Returns whether a node with the `heights` has this write.
     pub(super) fn is_within(&self, heights: &Heights) -> bool {
         heights.get(&self.log).is_some_and(|it| *it > self.seq.0)
@@ -138,6 +156,7 @@ impl History {
                     Op::Add { set, key, .. } if set == "cleared" || set == "comments" => {
                         (format!("{set}:{key}"), Value::Null)
                     }
+                    Op::Add { set, key, .. } if set == "handling" => (set, Value::Text(key)),
                     // The order stands for the value, so that every such change differs from the previous one.
                     Op::Add { set, .. } | Op::Remove { set, .. }
                         if MATERIAL_FIELDS.contains(&set.as_str()) =>
@@ -179,8 +198,7 @@ impl History {
         writes
     }
 
-    /// Returns the writes of the material fields and the rises in severity or urgency, oldest first. Minor
-    /// corrections are omitted.
+    /// Returns the writes that outdate an acknowledgement, oldest first. Minor corrections are omitted.
     pub(super) fn material_changes(&self) -> Vec<&Write> {
         let corrections = self.changes("correction", None);
         let mut writes = Vec::from_iter(
@@ -204,21 +222,30 @@ impl History {
             }
         }
 
+        // Version 0.3.0 does not raise the revision for a restriction or an onset, and an upgrade must not page for those.
+        let revisions = Vec::from_iter(self.writes.iter().filter(|it| it.field == "revision"));
+        let is_revised = |write: &Write| revisions.iter().any(|it| it.order == write.order);
+
+        let restrictions = self.writes.iter().filter(|it| it.field == "handling");
+        writes.extend(restrictions.filter(|write| is_revised(write)));
+
+        let onset = |write: &Write| Some(WallMs(write.text.as_deref()?.parse().ok()?));
+        for pair in self.changes("onset", None).windows(2) {
+            if is_revised(pair[1]) && is_brought_forward(onset(pair[0]), onset(pair[1]), pair[1].at)
+            {
+                writes.push(pair[1]);
+            }
+        }
+
+        // A write that repeats a concurrent one is no change of its field, but it has still raised the revision.
+        for revision in revisions {
+            if writes.iter().all(|write| write.order != revision.order) {
+                writes.push(revision);
+            }
+        }
+
         writes.sort_by_key(|write| write.order);
         writes
-    }
-
-    /// Returns the order of the first material edit from revision `from` on that was concurrent with another member's.
-    ///
-    /// An edit increments the revision that its author saw, so such edits have the same number.
-    pub(super) fn first_concurrent_edit(&self, from: u32) -> Option<usize> {
-        let mut first_writes = HashMap::new();
-        let mut revisions = self.writes.iter().filter(|write| write.field == "revision");
-        revisions.find_map(|write| {
-            let number = write.text.as_deref()?.parse::<u32>().ok()?;
-            let first = first_writes.entry(number).or_insert(write);
-            (number >= from && first.member != write.member).then_some(first.order)
-        })
     }
 
     /// Returns the text that `field` had before the write `order`. If that is `current` again, returns the text that it

@@ -6,7 +6,7 @@ use std::cell::LazyCell;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use vatra_api_types::{AttentionAction, AttentionKind};
+use vatra_api_types::{AttentionAction, AttentionItem, AttentionKind};
 use vatra_schema::enums::{AlertStatus, Assistance};
 use vatra_schema::response_elements::attribution;
 use vatra_sinks::{Closing, Outcome, PagedItem};
@@ -76,8 +76,12 @@ impl Desk {
             history: LazyCell::new(read_history),
         };
 
-        let outcome = rules
-            .reaction_to(item)
+        let correction = rules
+            .correction_of(item)
+            .filter(|_| !row.summary.is_expired);
+        let outcome = correction
+            .map(|current| Outcome::Corrected(Box::new(current)))
+            .or_else(|| rules.reaction_to(item))
             .or_else(|| rules.end_of_cause(item, row.summary.is_expired))?;
         Some(Closing {
             alert: Some(id),
@@ -89,6 +93,39 @@ impl Desk {
 }
 
 impl Rules<'_> {
+    /// Returns the current state of an active alert, if the page of `item` has said something else, and neither a reaction
+    /// nor another page puts that right. The result is urgent if the page was wrong about the orders.
+    fn correction_of(&self, item: &PagedItem) -> Option<AttentionItem> {
+        let told = item.told?;
+        if self.alert.status.is_terminal() || self.changes().iter().any(|it| it.urgent) {
+            return None;
+        }
+
+        let cleared = format!("cleared:{}", item.topic);
+        let fields = [
+            "acknowledged",
+            &cleared,
+            "revision",
+            "instruction",
+            "status",
+        ];
+        let reaction = self.history.last_by(self.own, &fields);
+        if reaction.is_some_and(|write| write.at >= told.since && !self.is_news(write)) {
+            return None;
+        }
+
+        let key = format!("{}={}", item.topic, self.content_key());
+        let mut current = self.item(AttentionKind::Changed, key, None);
+        let has_other_orders = current.brief.as_ref()?.orders_tag() != told.orders_tag;
+        current.set_urgent(has_other_orders);
+
+        // The value is empty if a sibling has sent the page.
+        let is_undone = item.kind == AttentionKind::Changed
+            && !item.value.is_empty()
+            && !item.value.starts_with(&self.content_key());
+        (has_other_orders || is_undone).then_some(current)
+    }
+
     /// Returns what somebody at this member has done to close `item`.
     fn reaction_to(&self, item: &PagedItem) -> Option<Outcome> {
         let (_, action) = item.kind.rule(AlertStatus::Active);

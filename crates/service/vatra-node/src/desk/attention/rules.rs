@@ -5,13 +5,14 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use vatra_api_types::{AttentionAction, AttentionItem, AttentionKind};
 use vatra_config::AttentionConfig;
 use vatra_projection::views::RecordEntry;
 use vatra_protocol::{MemberCode, Sha256, WallMs};
-use vatra_schema::area;
-use vatra_schema::enums::{AlertStatus, Assistance, Severity};
+use vatra_schema::brief::{Brief, Difference, Known, brief};
+use vatra_schema::enums::{AlertStatus, Assistance, Severity, Urgency};
 use vatra_schema::observable::{Observable, defang};
 use vatra_schema::response_elements::Answered;
 use vatra_schema::view::{AlertView, AttentionLevel, MATERIAL_FIELDS, ResponseView};
@@ -22,6 +23,10 @@ use crate::mesh::Join;
 
 /// Maximum number of one member's open questions that are listed per alert. Earlier ones appear as these are cleared.
 const QUESTIONS_MAX: usize = 5;
+/// Time before its onset from which a warning with the urgency Future wakes the desk: one hour.
+const WARNING_LEAD_MS: u64 = 3_600_000;
+/// Time after which such a warning is too old for that, counted from its onset and from its latest version: 12 hours.
+const WARNING_AGE_MS_MAX: u64 = 12 * 3_600_000;
 /// Prefix under which the key of an item is stored when somebody has tried to make its call.
 pub(super) const ATTEMPT_PREFIX: &str = "attempted:";
 
@@ -55,20 +60,10 @@ impl Rules<'_> {
         if is_received && seen.is_none() {
             return Vec::from_iter(self.new_alert());
         }
-        if seen
-            .as_ref()
-            .is_some_and(|it| it.version == alert.version_tag())
-            && alert.end_reason.is_none()
-        {
-            return Vec::new();
-        }
 
         let mut items = Vec::from_iter(self.status_change());
         if !alert.status.is_terminal() {
-            items.extend(
-                self.material_change(seen.as_ref())
-                    .or_else(|| self.correction()),
-            );
+            items.extend(self.change(seen.as_ref()).or_else(|| self.correction()));
         }
 
         items
@@ -94,30 +89,56 @@ impl Rules<'_> {
             at = at.max(write.at);
         }
 
-        let mut item = self.item(
-            AttentionKind::New,
-            format!("new={}.{}", self.content_key(), alert.status),
-            None,
-        );
+        let mut key = format!("new={}.{}", self.content_key(), alert.status);
+        if self.has_unrevised_circumstances() {
+            key += &self.circumstances_key();
+        }
+
+        let mut item = self.item(AttentionKind::New, key, None);
         item.at = at;
-        item.text = self.instruction_or_opening();
         item.set_urgent(is_urgent);
         Some(item)
     }
 
+    /// Returns whether the alert has a dispute or an added restriction. Either can arrive without a higher revision.
+    fn has_unrevised_circumstances(&self) -> bool {
+        let is_restriction = |write: &&Write| write.difference() == Difference::Restriction;
+        brief(self.alert, None).is_disputed()
+            || (self.alert.revision > 0
+                && self.history.material_changes().iter().any(is_restriction))
+    }
+
     /// Returns the instruction, or else the start of the body.
-    fn instruction_or_opening(&self) -> Option<String> {
-        let text = self.alert.preferred_text();
-        if let Some(instruction) = text.instruction {
-            return Some(truncated(instruction));
+    fn instruction_or_opening(&self, brief: &Brief) -> Option<String> {
+        if brief.instruction.is_some() {
+            return brief.instruction.clone();
         }
 
-        opening(&self.alert.without_import_notes(text.body?))
+        let body = self.alert.preferred_text().body?;
+        opening(&self.alert.without_import_notes(body))
     }
 
     /// Returns whether the alert is urgent, or countermands a version that was.
     fn has_urgent_orders(&self) -> bool {
-        self.alert.is_urgent() || self.replaces_urgent_instruction(0)
+        self.alert.is_urgent() || self.replaces_urgent_orders()
+    }
+
+    /// Returns whether the alert is urgent, or ever was.
+    pub(super) fn was_urgent(&self) -> bool {
+        self.alert.is_urgent() || self.history.first_urgent_version(self.alert).is_some()
+    }
+
+    /// Returns the period in which a warning with the urgency Future counts as urgent for the desk.
+    pub(super) fn warning_period(&self) -> Option<Range<WallMs>> {
+        let alert = self.alert;
+        let is_deferred = alert.urgency == Some(Urgency::Future)
+            && alert.attention_level() == AttentionLevel::Normal
+            && alert.severity >= Severity::Severe;
+        let onset = alert.onset.filter(|_| is_deferred)?;
+
+        let start = WallMs(onset.0.saturating_sub(WARNING_LEAD_MS));
+        let latest = onset.max(alert.modified_at.to_ms()).max(self.received_at);
+        Some(start..latest.plus(WARNING_AGE_MS_MAX))
     }
 
     /// Returns whether a person at this member has ended the alert.
@@ -149,10 +170,10 @@ impl Rules<'_> {
         last.is_none_or(|write| write.member == self.own)
     }
 
-    /// Returns whether the alert was once urgent, and has got a new instruction since then and since the write `from`.
+    /// Returns whether the alert was once urgent, and has got new orders since then.
     ///
-    /// Whoever was paged about it may be following the old instruction, however low the severity is now.
-    fn replaces_urgent_instruction(&self, from: usize) -> bool {
+    /// Whoever was paged about it may be following the old ones, however low the severity is now.
+    fn replaces_urgent_orders(&self) -> bool {
         // Most alerts have never been edited, so their history need not be read.
         if self.alert.revision == 0 && self.alert.source_states.len() <= 1 {
             return false;
@@ -161,73 +182,117 @@ impl Rules<'_> {
             return false;
         };
 
-        let mut writes = self.history.changes("instruction", None).into_iter();
-        writes.any(|write| write.order > urgent && write.order >= from)
+        let mut writes = self.history.material_changes().into_iter();
+        writes.any(|write| write.order > urgent && write.difference().changes_orders())
     }
 
-    /// Returns the item for the material changes since `seen`, which the owner of a shared alert may lack.
-    fn material_change(&self, seen: Option<&Answered>) -> Option<AttentionItem> {
+    /// Returns the item for what differs from the state that we know. The owner of a shared alert may not have `seen` any.
+    fn change(&self, seen: Option<&Answered>) -> Option<AttentionItem> {
         let alert = self.alert;
-        if seen.is_some_and(|seen| !alert.has_changed_since(seen)) {
-            return None;
-        }
+        let known = Known::recorded(alert, self.own);
+        let mut changed = self.differences(known.as_ref());
 
-        // The history only describes the change. It can lack the write, for example after a revocation.
-        let writes = self.history.material_changes();
-        let last = writes.last();
+        // These have items of their own.
+        let is_writer = alert.writers.contains(&self.own);
+        changed.retain(|difference| match difference {
+            Difference::DisputedEnding => false,
+            Difference::Dispute => !is_writer,
+            _ => true,
+        });
 
-        // Our own later edit does not show that we have read a concurrent one, which need not raise the revision.
-        let older_revision = seen
-            .map(|seen| seen.revision)
-            .filter(|revision| *revision != alert.revision);
-        let concurrent = self
-            .history
-            .first_concurrent_edit(older_revision.unwrap_or(0));
-        if concurrent.is_none() && last.is_some_and(|write| !self.is_news(write)) {
-            return None;
-        }
-
-        let first_unseen = last
-            .map_or(0, |write| write.order)
-            .min(self.last_reaction() + 1)
-            .min(concurrent.unwrap_or(usize::MAX))
-            .max(1);
-        let unread = writes
+        let mut key = format!("changed={}", self.content_key());
+        if changed
             .iter()
-            .copied()
-            .filter(|write| write.order >= first_unseen && self.is_news(write));
-        let unread = Vec::from_iter(unread);
-        let is_changed = |field: &str| unread.iter().any(|write| write.field == field);
-        let mut item = self.item(
-            AttentionKind::Changed,
-            format!("changed={}", self.content_key()),
-            None,
-        );
-        self.describe_change(&mut item, first_unseen, &unread);
-
-        let mut earlier = Vec::from_iter(seen.map(|seen| seen.severity));
-        if is_changed("severity") {
-            earlier.extend(
-                self.history
-                    .text_before("severity", first_unseen, Some(alert.severity.as_str()))
-                    .and_then(Severity::find),
-            );
+            .any(|it| !it.wakes() || is_dispute(*it) || *it == Difference::Restriction)
+        {
+            key += &self.circumstances_key();
         }
-        item.previous_severity = earlier
-            .into_iter()
-            .find(|severity| *severity < alert.severity);
-        item.at = unread.last().map_or(item.at, |write| write.at);
 
-        let became_urgent = alert.is_urgent() && seen.is_some_and(|seen| !seen.urgent);
-        if is_changed("urgency") || (became_urgent && item.previous_severity.is_none()) {
-            item.fields.push("urgency".to_owned());
+        // The state says nothing about a change that was undone, or if an older node has made our acknowledgement.
+        let unread = self.unread_writes(seen);
+        if let Some(unread) = &unread
+            && !changed.iter().any(|difference| difference.wakes())
+        {
+            changed.extend(unread.iter().map(|write| write.difference()));
+        }
+
+        let previous_severity = self.previous_severity(known.as_ref(), seen, &changed);
+        changed.retain(|difference| *difference != Difference::HigherSeverity);
+        if previous_severity.is_some() {
+            changed.push(Difference::HigherSeverity);
+        } else if unread.is_some() && alert.is_urgent() && seen.is_some_and(|seen| !seen.urgent) {
+            changed.push(Difference::Urgency);
+        }
+        if unread.is_some() && !changed.iter().any(|difference| difference.wakes()) {
+            changed.push(Difference::Revision);
+        }
+        if changed.is_empty() || (unread.is_none() && self.is_cleared(&key)) {
+            return None;
         }
 
         // New orders that come with a lower severity or urgency still replace urgent ones.
-        let was_urgent =
-            seen.is_some_and(|seen| seen.urgent) || self.replaces_urgent_instruction(first_unseen);
-        item.set_urgent(alert.is_urgent() || was_urgent);
+        let wakes = changed.iter().any(|difference| difference.wakes());
+        let is_urgent = (wakes && (alert.is_urgent() || seen.is_some_and(|seen| seen.urgent)))
+            || (changed.iter().any(|it| it.changes_orders()) && self.was_urgent());
+
+        let unread = unread.unwrap_or_default();
+        let first_unread = unread.first().map_or(usize::MAX, |write| write.order);
+
+        let mut item = self.item(AttentionKind::Changed, key, None);
+        self.describe_change(&mut item, changed, known.as_ref(), first_unread);
+        item.previous_severity = previous_severity;
+        item.at = unread.last().map_or(item.at, |write| write.at);
+        item.set_urgent(is_urgent);
         Some(item)
+    }
+
+    fn differences(&self, known: Option<&Known>) -> Vec<Difference> {
+        known.map_or(Vec::new(), |known| known.differences(self.alert))
+    }
+
+    /// Returns the writes of others since our last reaction, or `None` if nobody awaits an acknowledgement of one.
+    ///
+    /// They only describe the change. The history can lack them, for example after a revocation.
+    fn unread_writes(&self, seen: Option<&Answered>) -> Option<Vec<&Write>> {
+        if seen.is_some_and(|seen| !self.alert.has_changed_since(seen)) {
+            return None;
+        }
+
+        let mut writes = self.history.material_changes();
+        let last = writes.last().copied();
+        if last.is_some_and(|write| !self.is_news(write)) {
+            return None;
+        }
+
+        // A write can be older than our reaction and still have arrived after it.
+        let last_order = last.map_or(0, |write| write.order);
+        let first = last_order.min(self.last_reaction() + 1).max(1);
+        writes.retain(|write| write.order >= first && self.is_news(write));
+        Some(writes)
+    }
+
+    /// Returns the severity from which the alert has risen, if that is among its `changed` facts.
+    fn previous_severity(
+        &self,
+        known: Option<&Known>,
+        seen: Option<&Answered>,
+        changed: &[Difference],
+    ) -> Option<Severity> {
+        let current = self.alert.severity;
+        if !changed.contains(&Difference::HigherSeverity) {
+            return None;
+        }
+
+        // If it is back at the known level, the rise began at the one in between.
+        let in_between = self
+            .history
+            .text_before("severity", usize::MAX, Some(current.as_str()));
+        let candidates = [
+            known.and_then(Known::severity),
+            seen.map(|seen| seen.severity),
+            in_between.and_then(Severity::find),
+        ];
+        candidates.into_iter().flatten().find(|it| *it < current)
     }
 
     fn correction(&self) -> Option<AttentionItem> {
@@ -238,50 +303,79 @@ impl Rules<'_> {
         }
 
         let mut item = self.open_item(AttentionKind::Corrected, key, write.member)?;
-        let mut corrected = Vec::from_iter(
-            MATERIAL_FIELDS
-                .iter()
-                .flat_map(|field| self.history.changes(field, None)),
-        );
-        corrected.retain(|other| other.order == write.order);
-        self.describe_change(&mut item, write.order, &corrected);
-        Some(AttentionItem {
-            at: write.at,
-            ..item
-        })
-    }
-
-    /// Sets the fields of `item` that the `unread` writes have changed, and the diff of the first since the write `order`.
-    fn describe_change(&self, item: &mut AttentionItem, order: usize, unread: &[&Write]) {
-        let alert = self.alert;
-        let last_of = |field: &str| unread.iter().rfind(|write| write.field == field);
-        item.fields = MATERIAL_FIELDS
-            .into_iter()
-            .filter(|field| last_of(field).is_some())
-            .map(str::to_owned)
-            .collect();
-        item.text = self.instruction_or_opening();
-
-        let body = alert
-            .body
-            .as_deref()
-            .map(|body| alert.without_import_notes(body));
-        let field = item.fields.first().map_or("", String::as_str);
-        let mut current = match field {
-            "instruction" => alert.instruction.as_deref(),
-            "title" => Some(alert.title.as_str()),
-            "body" => body.as_deref(),
-            _ => return,
-        };
-
-        // If we have edited the same field meanwhile, its current value may be our own.
-        let own = self.history.last_by(self.own, &[field]);
-        if own.is_some_and(|own| own.order >= order && !self.is_news(own)) {
-            current = last_of(field).and_then(|write| write.text.as_deref());
+        let mut corrected = Vec::new();
+        for field in MATERIAL_FIELDS {
+            let writes = self.history.changes(field, None).into_iter();
+            corrected.extend(
+                writes
+                    .filter(|it| it.order == write.order)
+                    .map(Write::difference),
+            );
         }
 
-        let earlier = self.history.text_before(field, order, current);
-        item.diff = word_diff(earlier.unwrap_or_default(), current.unwrap_or_default());
+        self.describe_change(&mut item, corrected, None, write.order);
+        item.at = write.at;
+        Some(item)
+    }
+
+    /// Gives `item` what has `changed`, and the diff of the first text among that. Its old value is the `known` one, or else
+    /// the one before the write `order`.
+    fn describe_change(
+        &self,
+        item: &mut AttentionItem,
+        mut changed: Vec<Difference>,
+        known: Option<&Known>,
+        order: usize,
+    ) {
+        changed.sort();
+        changed.dedup();
+        for difference in changed
+            .iter()
+            .filter(|it| **it != Difference::HigherSeverity)
+        {
+            if !item.fields.iter().any(|field| field == difference.field()) {
+                item.fields.push(difference.field().to_owned());
+            }
+        }
+
+        let alert = self.alert;
+        let body = alert.without_import_notes(alert.body.as_deref().unwrap_or_default());
+        let first_text = changed.iter().find_map(|difference| match difference {
+            Difference::Instruction => Some((
+                "instruction",
+                alert.instruction.as_deref().unwrap_or_default(),
+            )),
+            Difference::Title => Some(("title", alert.title.as_str())),
+            Difference::Body => Some(("body", body.as_ref())),
+            _ => None,
+        });
+        if let Some((field, current)) = first_text
+            && let Some(earlier) = self.earlier_text(field, current, known, order)
+        {
+            item.diff = word_diff(earlier, current);
+        }
+
+        if let Some(brief) = &mut item.brief {
+            brief.changed = changed;
+        }
+    }
+
+    /// Returns the text of `field` that we knew, or `None` if it has been retracted.
+    fn earlier_text(
+        &self,
+        field: &str,
+        current: &str,
+        known: Option<&Known>,
+        order: usize,
+    ) -> Option<&str> {
+        let Some(known) = known.filter(|known| !known.has_text(field, current)) else {
+            let before = self.history.text_before(field, order, Some(current));
+            return Some(before.unwrap_or_default());
+        };
+
+        let writes = self.history.changes(field, None).into_iter();
+        let texts = writes.filter_map(|write| write.text.as_deref());
+        texts.chain([""]).find(|text| known.has_text(field, text))
     }
 
     /// Returns the item for an active alert that is back although we cleared its removal at `cleared_at`.
@@ -317,11 +411,14 @@ impl Rules<'_> {
             "conflict={}",
             hex::encode(&Sha256::digest(serde_json::json!(alert.conflicts).to_string())[..8])
         );
-        let item = self.open_item(AttentionKind::Conflict, key, alert.owner)?;
-        Some(AttentionItem {
-            fields: fields.into_iter().map(str::to_owned).collect(),
-            ..item
-        })
+        let mut item = self.open_item(AttentionKind::Conflict, key, alert.owner)?;
+        item.fields = fields.into_iter().map(str::to_owned).collect();
+
+        let changed = self.differences(Known::recorded(alert, self.own).as_ref());
+        if changed.into_iter().any(is_dispute) {
+            item.set_urgent(self.was_urgent());
+        }
+        Some(item)
     }
 
     fn status_change(&self) -> Option<AttentionItem> {
@@ -332,14 +429,25 @@ impl Rules<'_> {
             .or(self.cleared_part("new", 4))
             .unwrap_or("active");
         if !alert.status.is_terminal() {
-            let is_reopened =
-                known != "active" || (alert.cancel_disputed && self.cleared("ended").is_none());
+            let recorded = Known::recorded(alert, self.own);
+            let is_newly_disputed = match &recorded {
+                Some(known) => known
+                    .differences(alert)
+                    .contains(&Difference::DisputedEnding),
+                None => alert.cancel_disputed && self.cleared("ended").is_none(),
+            };
+
             // Its writers get an item about the conflict instead.
+            let is_reopened = known != "active" || is_newly_disputed;
             if !is_reopened || (alert.cancel_disputed && alert.writers.contains(&self.own)) {
                 return None;
             }
 
-            return Some(self.item(AttentionKind::Reopened, format!("ended={status}"), None));
+            let mut item = self.item(AttentionKind::Reopened, format!("ended={status}"), None);
+            if is_newly_disputed && recorded.is_some() {
+                item.set_urgent(self.was_urgent());
+            }
+            return Some(item);
         }
 
         if known == status || self.has_own_ending() || self.is_own_resolved_alarm() {
@@ -348,7 +456,7 @@ impl Rules<'_> {
 
         let mut item = self.item(AttentionKind::Ended, format!("ended={status}"), None);
         item.text = self.reason_for_ending();
-        item.set_urgent(self.history.first_urgent_version(alert).is_some() || alert.is_urgent());
+        item.set_urgent(self.was_urgent());
         Some(item)
     }
 
@@ -629,7 +737,7 @@ impl Rules<'_> {
     }
 
     /// Returns the value of a key that changes with every material change.
-    fn content_key(&self) -> String {
+    pub(super) fn content_key(&self) -> String {
         let alert = self.alert;
         format!(
             "{}.{}.{}.{}",
@@ -638,6 +746,13 @@ impl Rules<'_> {
             alert.content_tag(),
             u8::from(alert.is_urgent())
         )
+    }
+
+    /// Returns the end of a key that also changes with the label, the restrictions and the disputes.
+    ///
+    /// Only a key that needs it has it. Otherwise, an upgrade would repeat every open page.
+    fn circumstances_key(&self) -> String {
+        format!(".{:x}", Known::of(self.alert).circumstances_tag())
     }
 
     /// Returns the version that we last acknowledged or cleared.
@@ -651,10 +766,7 @@ impl Rules<'_> {
                 version: String::new(),
             })
         };
-        let acknowledged = self
-            .response()
-            .filter(|it| it.acknowledged.is_some())
-            .and_then(|it| it.answered.clone());
+        let acknowledged = self.alert.acknowledged_version(self.own).cloned();
         cleared("changed")
             .or(acknowledged)
             .or_else(|| cleared("new"))
@@ -670,7 +782,7 @@ impl Rules<'_> {
     }
 
     /// Returns whether nobody at this member has read `write` by making it.
-    fn is_news(&self, write: &Write) -> bool {
+    pub(super) fn is_news(&self, write: &Write) -> bool {
         write.member != self.own || (write.is_imported && self.is_from_own_system())
     }
 
@@ -679,7 +791,10 @@ impl Rules<'_> {
         let alert = self.alert;
         let is_unattended =
             alert.owner == self.own && alert.external_id.is_some() && alert.exercise.is_none();
-        is_unattended && (self.last_seen().is_some() || self.has_urgent_orders())
+        is_unattended
+            && (self.last_seen().is_some()
+                || self.warning_period().is_some()
+                || self.has_urgent_orders())
     }
 
     pub(super) fn response(&self) -> Option<&ResponseView> {
@@ -724,7 +839,12 @@ impl Rules<'_> {
             .is_some_and(|(topic, value)| self.cleared(topic) == Some(value))
     }
 
-    fn item(&self, kind: AttentionKind, key: String, member: Option<MemberCode>) -> AttentionItem {
+    pub(super) fn item(
+        &self,
+        kind: AttentionKind,
+        key: String,
+        member: Option<MemberCode>,
+    ) -> AttentionItem {
         let alert = self.alert;
         let (_, action) = kind.rule(alert.status);
 
@@ -733,9 +853,7 @@ impl Rules<'_> {
         let is_quiet_call = action == AttentionAction::Call
             && (is_relayed || self.is_cleared(&format!("{ATTEMPT_PREFIX}{key}")));
 
-        let text = alert.preferred_text();
-        let translation = text.lang.and_then(|lang| alert.translations.get(lang));
-
+        let brief = brief(alert, None);
         let mut item = AttentionItem {
             alert: Some(alert.id),
             code: alert.code.clone(),
@@ -745,11 +863,19 @@ impl Rules<'_> {
             tlp: alert.tlp,
             handling: alert.handling.clone(),
             sealed: alert.audience.is_some(),
-            title: text.title.to_owned(),
-            areas: area::summary(&alert.areas, translation.map(|it| &it.areas)),
+            title: brief.title.clone(),
+            areas: brief.areas.clone(),
             member,
             ..AttentionItem::new(kind, key, alert.owner, alert.modified_at.to_ms())
         };
+        if matches!(
+            action,
+            AttentionAction::Acknowledge | AttentionAction::Settle
+        ) {
+            item.text = self.instruction_or_opening(&brief);
+            item.brief = Some(brief);
+        }
+
         let is_urgent = match kind {
             AttentionKind::Undelivered => self.has_urgent_orders(),
             _ => alert.is_urgent(),
@@ -757,6 +883,14 @@ impl Rules<'_> {
         item.set_urgent(is_urgent && !is_quiet_call);
         item
     }
+}
+
+/// Returns whether `difference` is the beginning or the end of a dispute that wakes the desk.
+fn is_dispute(difference: Difference) -> bool {
+    matches!(
+        difference,
+        Difference::Dispute | Difference::Settlement | Difference::DisputedEnding
+    )
 }
 
 /// Something of ours that the member `to` must receive, and the item that is listed while it has not.
