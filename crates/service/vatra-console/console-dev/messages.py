@@ -31,6 +31,7 @@ ENUM_GROUPS = {
     "CERTAINTIES": "certainty",
     "CLASSES": "class",
     "CONTACT_ROLES": "contactRole",
+    "HANDLING": "handling",
     "KINDS": "kind",
     "OUTLOOKS": "outlook",
     "PHONE_USAGES": "phoneUsage",

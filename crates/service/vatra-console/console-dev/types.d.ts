@@ -106,6 +106,7 @@ declare global {
     tlp?: Tlp | null;
     audience?: string[] | null;
     sealed?: boolean;
+    handling?: string[];
   };
   type Marks = Record<
     string,
@@ -224,6 +225,8 @@ declare global {
       | 'lang'
       | 'expires'
       | 'audience'
+      | 'handling'
+      | 'writers'
     > &
     Choice<'severity' | 'tlp' | 'urgency' | 'certainty' | 'exercise'> & {
       subdivisions: string[];

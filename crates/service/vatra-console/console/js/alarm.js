@@ -13,8 +13,7 @@ import {
 } from './lib/attention.js';
 import { errorLine, openDialog } from './lib/dialog.js';
 import { label, rich, t } from './lib/i18n.js';
-import { tlpText } from './lib/icons.js';
-import { externalTitle } from './lib/marking.js';
+import { externalMarking, externalTitle } from './lib/marking.js';
 import { getPreference, setPreference } from './lib/preferences.js';
 import { pad } from './lib/time.js';
 
@@ -148,7 +147,7 @@ function announceItems(items, isReminder = false) {
     item => isUrgent(item) || (item.kind !== 'corrected' && !isQuiet()),
   );
   for (const item of due.slice(0, NOTIFICATIONS_MAX)) {
-    notify(`${tlpText(item.tlp)} ${headline(item)}`, pageOf(item), {
+    notify(`${externalMarking(item)} ${headline(item)}`, pageOf(item), {
       body: externalTitle(item, itemText(item)),
       tag: identityOf(item),
       renotify: isReminder,

@@ -40,11 +40,11 @@ import {
 import { commentThread } from './comments.js';
 import { conflictsSection, mergedNotice } from './conflicts.js';
 import { formatAuthor, formatList, label, rich, t } from '../lib/i18n.js';
-import { displayStatus, statusBadge, tlpText } from '../lib/icons.js';
+import { displayStatus, statusBadge } from '../lib/icons.js';
 import { indicatorTable } from './indicator-table.js';
 import { textOf } from '../lib/language.js';
 import { loadClaims } from '../lib/live-updates.js';
-import { externalTitle } from '../lib/marking.js';
+import { externalMarking, externalTitle } from '../lib/marking.js';
 import { openReaddressDialog, removedRecipients } from './recipients.js';
 import { responseForm } from './response-form.js';
 import { membersByImpact, responseTable } from './response-table.js';
@@ -330,6 +330,7 @@ export function openAlert(main, { id = '', parameters }) {
     const text = textOf(showsOriginal ? { ...alert, translations: {} } : alert);
     article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
     article.dataset.label = alert.tlp;
+    article.dataset.handling = (alert.handling ?? []).join(' ');
 
     const newerId = related?.items.find(
       item => item.relation === 'superseded_by',
@@ -531,7 +532,7 @@ export function openAlert(main, { id = '', parameters }) {
       // The board's copy shows a raised label before the page has reloaded the alert.
       const latest = state.alerts.get(id) ?? alert;
       return latest
-        ? `${tlpText(latest.tlp)} ${externalTitle(latest, textOf(latest))}`
+        ? `${externalMarking(latest)} ${externalTitle(latest, textOf(latest))}`
         : t('alert.title');
     },
     tab: '#/board',

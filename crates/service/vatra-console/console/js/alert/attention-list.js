@@ -182,7 +182,8 @@ function itemList(items, container, onReply, isOnAlertPage) {
   /** @param {AttentionItem} item */
   const row = item => {
     const isCall = item.action === 'call';
-    const detail = !isCall && itemDetail(item);
+    const isAlertShown = isOnAlertPage || item !== items.find(it => it.brief);
+    const detail = !isCall && itemDetail(item, isAlertShown);
     const action = canRespond() && !isCall && closingButton(item);
 
     return h(
@@ -273,7 +274,8 @@ export function attentionPanel() {
 
   /** @param {AttentionItem[]} items */
   function group(items) {
-    const [{ alert: id, kind, code, severity, owner, tlp, sealed }] = items;
+    const [{ alert: id, kind, code, severity, owner, sealed, handling }] =
+      items;
     const text = itemText(items[0]);
 
     /** @param {string} member */
@@ -295,8 +297,8 @@ export function attentionPanel() {
           h('bdi', { lang: text.lang }, text.title || code),
         ),
       ),
-      (text.outdated || sealed) &&
-        h('p', restriction({ tlp, sealed }), outdatedTag(text)),
+      (text.outdated || sealed || handling) &&
+        h('p', restriction(items[0]), outdatedTag(text)),
       itemList(items, element, reply, false),
     );
   }

@@ -1,6 +1,7 @@
 // Drafts of the publish form, one per alert. A draft survives navigation, session expiry and a reload of the tab.
 
 import { loadItem, removeItem, saveItem } from '../lib/session-storage.js';
+import { ownMember } from '../lib/state.js';
 
 /**
  * The form's fields and their default values.
@@ -23,7 +24,9 @@ const FIELDS = {
   related: [],
   lang: '',
   expires: '',
+  handling: [],
   audience: [],
+  writers: [],
   exercise: null,
 };
 
@@ -126,7 +129,7 @@ export const discardDraft = id => removeItem(storageKey(id));
 /**
  * Returns the changed fields as a merge patch, in which `null` clears a field.
  * @param {Draft} draft
- * @returns {Pick<Api<'AlertPatch'>, Exclude<keyof FormValues, 'kind' | 'audience' | 'exercise' | 'subdivisions'> | 'indicators' | 'areas'>}
+ * @returns {Pick<Api<'AlertPatch'>, Exclude<keyof FormValues, 'kind' | 'audience' | 'writers' | 'exercise' | 'subdivisions'> | 'indicators' | 'areas'>}
  */
 export const changesOf = ({ base, values, indicators }) => ({
   ...Object.fromEntries(
@@ -206,6 +209,7 @@ export function publishRequest(draft) {
   if (draft.indicators.length) body.indicators = draft.indicators;
   if (subdivisions.length) body.areas = subdivisions.map(areaOf);
   if (body.exercise) delete body.audience;
+  if (body.writers) body.writers = [ownMember(), ...body.writers];
 
   if (!isSame(body, draft.sent)) {
     draft.sent = body;

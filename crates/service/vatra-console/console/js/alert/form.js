@@ -2,7 +2,9 @@
 
 import state, {
   exercises,
+  isObserver,
   mayAddress,
+  otherMembers,
   ownMember,
   readOnlyReason,
 } from '../lib/state.js';
@@ -22,6 +24,7 @@ import {
 import {
   ACTIONS,
   CERTAINTIES,
+  HANDLING,
   KINDS,
   SECTORS,
   SEVERITIES,
@@ -34,7 +37,7 @@ import {
   fieldValueLabel,
   showFieldError,
 } from '../lib/fields.js';
-import { label, rich, t } from '../lib/i18n.js';
+import { formatList, label, rich, t } from '../lib/i18n.js';
 import { severityIcon, tlpBadge } from '../lib/icons.js';
 import { indicatorField } from './indicator-paste.js';
 import { loadExercises } from '../lib/live-updates.js';
@@ -288,7 +291,20 @@ function renderForm(main, draft, onDiscard, onConflict) {
         label('severity', value),
       ]),
       radios('tlp', t('field.tlp'), allowedTlpLevels(draft.base.tlp), tlpBadge),
+      checkboxes(
+        'handling',
+        t('field.handling'),
+        HANDLING,
+        VALUE_LABELS.handling,
+      ),
       audienceRow,
+      !id &&
+        checkboxes(
+          'writers',
+          t('form.coWriters'),
+          otherMembers().filter(member => !isObserver(member)),
+          String,
+        ),
       radios('kind', t('field.kind'), KINDS, VALUE_LABELS.kind, Boolean(id)),
       checkboxes('sectors', t('field.sectors'), SECTORS, VALUE_LABELS.sectors),
       list(
@@ -360,6 +376,13 @@ function renderForm(main, draft, onDiscard, onConflict) {
       return values.exercise
         ? t('error.audienceForbidden')
         : t('form.recipientsRequired');
+    }
+
+    const outsiders = values.writers.filter(
+      member => audience && !audience.includes(member),
+    );
+    if (!id && outsiders.length) {
+      return t('form.coWritersMustRead', { members: formatList(outsiders) });
     }
     if (!values.sectors.length) return t('form.sectorRequired');
     if (draft.pasted.trim()) return t('paste.unconfirmed');

@@ -9,10 +9,15 @@ import state, {
 import { awaitsAcknowledgement } from '../lib/attention.js';
 import { h, kbd } from '../lib/dom.js';
 import { formatAuthor, formatList, label, rich, t } from '../lib/i18n.js';
-import { sealedBadge, severityIcon, tlpBadge } from '../lib/icons.js';
+import {
+  handlingBadges,
+  sealedBadge,
+  severityIcon,
+  tlpBadge,
+} from '../lib/icons.js';
 import { languageName } from '../lib/language.js';
 import { markdown } from '../lib/markdown.js';
-import { formatAgo, formatTime } from '../lib/time.js';
+import { formatAgo, formatPeriod, formatTime } from '../lib/time.js';
 
 /**
  * @param {string} text
@@ -56,6 +61,9 @@ function warnings(alert, newerId) {
     alert.forked && tag(t('alert.forked'), 'warn'),
     alert.newer_than_node && tag(t('alert.newerFormat')),
     alert.cancel_disputed && tag(t('alert.statusConflict'), 'warn'),
+    !isInactive &&
+      alert.conflicts?.instruction &&
+      tag(t('brief.disputedInstruction'), 'warn'),
   ];
 }
 
@@ -95,8 +103,7 @@ function summaryLine(alert, language) {
         ago: formatAgo(alert.issued_at),
       }),
     ),
-    alert.onset &&
-      h('span', t('alert.onset', { time: formatTime(alert.onset) })),
+    (alert.onset || alert.expires) && h('span', formatPeriod(alert)),
     assessment &&
       h(
         'span',
@@ -104,7 +111,7 @@ function summaryLine(alert, language) {
           ? t('alert.withConfidence', { assessment, percent: alert.confidence })
           : assessment,
       ),
-    tlpBadge(alert.tlp),
+    h('span', tlpBadge(alert.tlp), ' ', handlingBadges(alert)),
     alert.audience && sealedBadge(alert.audience),
     language,
     h('span', { class: 'grow' }),

@@ -8,7 +8,7 @@ import { errorLine, openDialog, submit } from '../lib/dialog.js';
 import { strictestTlp } from '../lib/enums.js';
 import { controls, showFieldError } from '../lib/fields.js';
 import { formatList, formatNumber, label, rich, t } from '../lib/i18n.js';
-import { sealedBadge, tlpBadge } from '../lib/icons.js';
+import { handlingBadges, sealedBadge, tlpBadge } from '../lib/icons.js';
 import { defangedValue } from './indicators.js';
 import { refreshAttention } from '../lib/live-updates.js';
 import { markdown } from '../lib/markdown.js';
@@ -146,6 +146,7 @@ function draftContent(draft) {
   return [
     h(
       'p',
+      handlingBadges(draft),
       separated(
         ' · ',
         label('severity', draft.severity),

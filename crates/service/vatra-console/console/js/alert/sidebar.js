@@ -403,10 +403,6 @@ export function detailsSection(alert) {
         t('field.actions'),
         joined(alert.actions, value => label('action', value)),
       ),
-      detail(
-        t('field.handling'),
-        joined(alert.handling, value => label('handling', value)),
-      ),
 
       detail(t('field.classification'), joined(alert.classification)),
       detail(

@@ -16,6 +16,7 @@ import { formatAuthor, formatList, label, t } from '../lib/i18n.js';
 import {
   displayStatus,
   outdatedTag,
+  handlingBadges,
   sealedBadge,
   statusIcon,
   statusLabel,
@@ -23,7 +24,10 @@ import {
 } from '../lib/icons.js';
 import { languageName, textOf } from '../lib/language.js';
 import { assistanceLabel } from '../alert/response-table.js';
-import { formatDuration, formatTime, now } from '../lib/time.js';
+import { formatDuration, formatPeriod, formatTime, now } from '../lib/time.js';
+
+/** Maximum length of the name of an area in a row, in characters. */
+const AREA_CHARS_MAX = 30;
 
 /**
  * @param {Alert} alert
@@ -184,6 +188,24 @@ function tags(alert, text) {
 }
 
 /**
+ * Returns the first area and an onset that is still ahead, which tell the warnings of one storm apart.
+ * @param {Alert} alert
+ */
+function circumstances({ areas = [], onset }) {
+  const [first, ...others] = areas.map(area => area.description);
+  const name =
+    first?.length > AREA_CHARS_MAX
+      ? `${first.slice(0, AREA_CHARS_MAX)}…`
+      : first;
+  const isAhead = onset && Date.parse(onset) > now();
+
+  return [
+    others.length ? `${name} +${others.length}` : name,
+    isAhead && formatPeriod({ onset }),
+  ].filter(Boolean);
+}
+
+/**
  * Renders the other alerts of the same publisher about the same item.
  * @param {Api<'SameItem'>[]} others
  */
@@ -274,7 +296,8 @@ export function alertRow(id, alert, columns, isWide, isNew) {
         // The label comes first, because a narrow screen cuts off the end of this line.
         !['green', 'clear'].includes(alert.tlp) &&
           h('b', { class: 'tag label' }, tlpText(alert.tlp)),
-        categories.join(' · '),
+        handlingBadges(alert),
+        [...circumstances(alert), ...categories].join(' · '),
         ended &&
           alert.exercise &&
           h(

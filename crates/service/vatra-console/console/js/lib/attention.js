@@ -5,6 +5,7 @@ import { separated, h, srOnly } from './dom.js';
 import { label, t } from './i18n.js';
 import { textOf } from './language.js';
 import { phoneLink } from './phones.js';
+import { formatPeriod } from './time.js';
 
 /** Maximum length of an instruction or a body that an item shows in the user's language. */
 const TEXT_CHARS_MAX = 600;
@@ -110,6 +111,51 @@ export function itemText({ alert, title }) {
 }
 
 /**
+ * The differences that the name of their field would not explain.
+ * @type {Partial<Record<Api<'Difference'>, [string, () => string]>>}
+ */
+const PHRASES = {
+  dispute: ['instruction', () => t('attention.dispute')],
+  settlement: ['instruction', () => t('attention.settlement')],
+  kept_active: ['status', () => t('attention.keptActive')],
+  restriction: ['handling', () => t('attention.restriction')],
+  earlier_onset: ['onset', () => t('attention.earlierOnset')],
+  lower_severity: ['severity', () => t('attention.severityLowered')],
+  revision: ['revision', () => t('attention.revised')],
+};
+
+/**
+ * Names every difference of a `changed` item.
+ * @param {AttentionItem} item
+ */
+function describeChanges({ brief, fields = [], previous_severity, severity }) {
+  const phrases = [];
+  if (previous_severity) {
+    phrases.push(
+      t('attention.severityRaised', {
+        previous: label('severity', previous_severity),
+        severity: label('severity', severity),
+      }),
+    );
+  }
+
+  const others = new Set(fields);
+  for (const difference of brief?.changed ?? []) {
+    const [field, phrase] = PHRASES[difference] ?? [];
+    if (field && phrase) {
+      phrases.push(phrase());
+      others.delete(field);
+    }
+  }
+
+  if (others.size) {
+    const names = [...others].map(field => label('field', field));
+    phrases.push(t('attention.changed', { fields: names.join(', ') }));
+  }
+  return phrases.join('; ');
+}
+
+/**
  * Describes an item in a few words, which contain no text of the alert.
  * @param {AttentionItem} item
  */
@@ -127,12 +173,7 @@ export function headline(item) {
         ? t('attention.new', { member, severity })
         : t('attention.newButEnded', { member, status });
     case 'changed':
-      return item.previous_severity
-        ? t('attention.severityRaised', {
-            previous: label('severity', item.previous_severity),
-            severity,
-          })
-        : t('attention.changed', { fields: fields() });
+      return describeChanges(item);
     case 'corrected':
       return t('attention.corrected');
     case 'conflict':
@@ -216,21 +257,69 @@ export function callDetail(calls) {
 }
 
 /**
- * Renders the diff, the text or the numbers to call. Returns null if the item has none.
+ * Renders the place, the times, the dispute and the orders of an alert, each on its own line.
+ * @param {Api<'Brief'>} brief
+ * @param {string | null | undefined} text The current orders.
+ */
+export function briefLines(brief, text) {
+  const { areas, cancel_disputed, disputed_instructions: others = [] } = brief;
+  const period = formatPeriod(brief);
+
+  /** @param {...Child} children */
+  const line = (...children) => h('span', { class: 'brief-line' }, children);
+
+  return [
+    (areas || period) &&
+      line(h('small', separated(' · ', areas && h('bdi', areas), period))),
+    cancel_disputed &&
+      line(h('b', { class: 'tag warn' }, t('brief.disputedEnding'))),
+    others.length > 0 &&
+      line(h('b', { class: 'tag warn' }, t('brief.disputedInstruction'))),
+    text && line(h('bdi', text)),
+    others.map(other =>
+      line(
+        h('b', t('brief.otherInstruction')),
+        ' ',
+        h('bdi', other || t('common.emptyValue')),
+      ),
+    ),
+  ];
+}
+
+/**
+ * Returns the text of an item, in the user's language if that is known.
  * @param {AttentionItem} item
  */
-export function itemDetail(item) {
-  if (item.action === 'call') {
-    return separated(' · ', ...callsByMember(item).map(callDetail));
-  }
-  if (item.diff?.length) return h('bdi', item.diff.map(diffSpan));
-
+function localText(item) {
   // The node prefers English. A long text is truncated there, so only a short one is replaced.
   const { instruction, body } = itemText(item);
   const translations = state.alerts.get(item.alert ?? '')?.translations ?? {};
   const isTranslated = Object.keys(translations).length > 0;
   const local = item.kind === 'new' && (instruction || (isTranslated && body));
   const isShort = local && local.length <= TEXT_CHARS_MAX;
-  const text = isShort ? local : item.text;
-  return text ? h('bdi', text) : null;
+  return isShort ? local : item.text;
+}
+
+/**
+ * Renders the alert and the diff, the text, or the numbers to call. Returns null if the item has none.
+ * @param {AttentionItem} item
+ * @param {boolean} [isAlertShown] Whether the state of the alert is shown beside the item anyway.
+ */
+export function itemDetail(item, isAlertShown = false) {
+  if (item.action === 'call') {
+    return separated(' · ', ...callsByMember(item).map(callDetail));
+  }
+
+  const text = localText(item);
+  if (!item.brief || (isAlertShown && item.kind === 'ended')) {
+    return text ? h('bdi', text) : null;
+  }
+
+  const lines = [
+    isAlertShown ? [] : briefLines(item.brief, text),
+    Boolean(item.diff?.length) &&
+      h('bdi', { class: 'brief-line' }, item.diff?.map(diffSpan)),
+  ];
+  const shown = lines.flat(2).filter(Boolean);
+  return shown.length ? shown : null;
 }

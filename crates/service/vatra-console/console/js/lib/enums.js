@@ -96,6 +96,18 @@ export const ACTIONS = [
   'none',
 ];
 
+/** @type {Api<'Handling'>[]} */
+export const HANDLING = [
+  'pap:red',
+  'pap:amber',
+  'pap:green',
+  'pap:clear',
+  'no-automated-action',
+  'no-public-reference',
+  'chatham-house',
+  'encrypt-at-rest',
+];
+
 /** @type {Api<'Outlook'>[]} */
 export const OUTLOOKS = ['improving', 'stable', 'worsening'];
 /** @type {Api<'Assistance'>[]} */

@@ -12,6 +12,7 @@ export const VALUE_LABELS = {
   actions: value => label('action', value),
   certainty: value => label('certainty', value),
   class: value => label('class', value),
+  handling: value => label('handling', value),
   kind: value => label('kind', value),
   sectors: value => label('sector', value),
   severity: value => label('severity', value),

@@ -53,11 +53,27 @@ export const isRestricted = ({ tlp, audience, sealed }) =>
   Boolean(audience || sealed) || !['clear', 'green'].includes(tlp ?? 'green');
 
 /**
- * Renders the label of a restricted record.
+ * Renders the handling restrictions of a record. They belong wherever its label is shown.
  * @param {Labelled} record
  */
-export const restriction = record =>
-  record.tlp && isRestricted(record) && [tlpBadge(record.tlp), ' '];
+export const handlingBadges = ({ handling = [] }) =>
+  handling.map(rule => [
+    h(
+      'span',
+      { class: 'tlp handling', 'data-rule': rule },
+      label('handling', rule),
+    ),
+    ' ',
+  ]);
+
+/**
+ * Renders the label of a restricted record, and the handling restrictions of any record.
+ * @param {Labelled} record
+ */
+export const restriction = record => [
+  record.tlp && isRestricted(record) && [tlpBadge(record.tlp), ' '],
+  handlingBadges(record),
+];
 
 /**
  * Explains why a title is shown in its original language, if its translation is outdated.

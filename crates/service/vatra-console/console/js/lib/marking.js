@@ -2,8 +2,8 @@
 
 import { h, patch } from './dom.js';
 import { TLP_LEVELS } from './enums.js';
-import { t } from './i18n.js';
-import { isRestricted, tlpBadge } from './icons.js';
+import { label, t } from './i18n.js';
+import { handlingBadges, isRestricted, tlpBadge, tlpText } from './icons.js';
 
 /**
  * Returns the text that identifies an alert outside the page. Browser histories, lock screens and notification centres
@@ -19,9 +19,19 @@ export function externalTitle(alert, { title, outdated }) {
 }
 
 /**
+ * Returns the label of an alert for use outside the page. Like its title, its restrictions follow only if it is not restricted.
+ * @param {Labelled & { tlp: Tlp }} alert
+ */
+export function externalMarking(alert) {
+  const handling = isRestricted(alert) ? [] : (alert.handling ?? []);
+  const rules = handling.map(rule => label('handling', rule));
+  return [tlpText(alert.tlp), ...rules].join(' ');
+}
+
+/**
  * Keeps a header and a footer in `main` that are printed on every page. They show the strictest `data-label` attribute
  * in `main`, or TLP:GREEN if there is none. Every element that shows a record's content must have this attribute, or
- * be inside an element that has it.
+ * be inside an element that has it. The page of one alert adds the restrictions in its `data-handling` attribute.
  * @param {HTMLElement} main
  */
 export function markPrintedPages(main) {
@@ -34,8 +44,13 @@ export function markPrintedPages(main) {
         main.querySelector(`[data-label="${level}"]`),
       ) ?? 'green';
 
-    patch(header, tlpBadge(tlp));
-    patch(footer, tlpBadge(tlp));
+    const rules = main
+      .querySelector('[data-handling]')
+      ?.getAttribute('data-handling');
+    const handling = rules ? rules.split(' ') : [];
+    for (const line of [header, footer]) {
+      patch(line, tlpBadge(tlp), rules && ' ', handlingBadges({ handling }));
+    }
 
     if (!header.isConnected) main.prepend(header);
     if (!footer.isConnected) main.append(footer);
@@ -44,6 +59,6 @@ export function markPrintedPages(main) {
   new MutationObserver(update).observe(main, {
     childList: true,
     subtree: true,
-    attributeFilter: ['data-label'],
+    attributeFilter: ['data-label', 'data-handling'],
   });
 }

@@ -54,6 +54,19 @@ export function formatTime(timestamp) {
 }
 
 /**
+ * Formats the time in which an alert applies, such as `From 14:00 UTC until Wed 02:00 UTC`. Returns null if it has none.
+ * @param {{ onset?: string | null, expires?: string | null }} alert
+ */
+export function formatPeriod({ onset, expires }) {
+  const from = formatTime(onset);
+  const to = formatTime(expires);
+
+  if (onset && expires) return t('brief.period', { from, to });
+  if (onset) return t('brief.from', { from });
+  return expires ? t('brief.until', { to }) : null;
+}
+
+/**
  * Formats a time in full, for a page that is read later: `2026-03-04 14:02`.
  * @param {string | number} timestamp
  */

@@ -239,7 +239,6 @@ export const MESSAGES = {
     '<b>EXERCISE EXERCISE EXERCISE</b> {name}. Nothing on this page is real. Do not act on it outside the exercise.',
   'alert.origin': '{kind} from {member}',
   'alert.issued': '{time}, {ago}',
-  'alert.onset': 'Started {time}',
   'alert.withConfidence': '{assessment} ({percent}% confidence)',
   'alert.reference': 'Reference <b>{code}</b>',
   'alert.showTranslation': 'Show translation',
@@ -503,6 +502,9 @@ export const MESSAGES = {
   'form.publishTitle': 'Publish alert',
   'form.editTitle': 'Edit alert',
   'form.discard': 'Discard draft',
+  'form.coWriters': 'Other editors',
+  'form.coWritersMustRead':
+    'Add {members} to the recipients: an editor must be able to read the alert.',
   'form.moreOptions': 'More options',
   'form.real': 'Real',
   'form.exercise': 'EXERCISE {name}',
@@ -704,6 +706,14 @@ export const MESSAGES = {
   'size.mebibytes': '{size} MiB',
 
   // Attention list
+  'brief.period': 'From {from} until {to}',
+  'brief.from': 'From {from}',
+  'brief.until': 'Until {to}',
+  'brief.disputedEnding':
+    'Disputed: an editor has ended it, but it is still active.',
+  'brief.disputedInstruction':
+    'Disputed: its editors have given different instructions.',
+  'brief.otherInstruction': 'Other instruction:',
   'attention.title': 'Needs attention',
   'attention.empty': 'Nothing needs attention.',
   'attention.failed': 'Could not update this list. {reason}',
@@ -722,6 +732,13 @@ export const MESSAGES = {
     'New alert from {member}, no longer active: {status}',
   'attention.severityRaised': 'Severity raised from {previous} to {severity}',
   'attention.changed': 'Changed: {fields}',
+  'attention.dispute': 'Instructions disputed',
+  'attention.settlement': 'Instructions settled',
+  'attention.keptActive': 'Confirmed as active',
+  'attention.restriction': 'Stricter restriction',
+  'attention.earlierOnset': 'Starts earlier',
+  'attention.severityLowered': 'Severity lowered',
+  'attention.revised': 'Changed, and changed back',
   'attention.corrected': 'Minor correction',
   'attention.conflict': 'Conflicting edits: {fields}',
   'attention.alertRemoved':

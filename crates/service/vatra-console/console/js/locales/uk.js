@@ -268,7 +268,6 @@ export const MESSAGES = {
     '<b>НАВЧАННЯ НАВЧАННЯ НАВЧАННЯ</b> {name}. Усе на цій сторінці вигадане. Не вживайте заходів поза навчанням.',
   'alert.origin': '{kind} від {member}',
   'alert.issued': '{time}, {ago}',
-  'alert.onset': 'Початок: {time}',
   'alert.withConfidence': '{assessment} (впевненість {percent}%)',
   'alert.reference': 'Код <b>{code}</b>',
   'alert.showTranslation': 'Показати переклад',
@@ -555,6 +554,9 @@ export const MESSAGES = {
   'form.publishTitle': 'Нове оповіщення',
   'form.editTitle': 'Редагування оповіщення',
   'form.discard': 'Відкинути чернетку',
+  'form.coWriters': 'Інші редактори',
+  'form.coWritersMustRead':
+    'Додайте {members} до одержувачів: редактор повинен мати змогу прочитати оповіщення.',
   'form.moreOptions': 'Додаткові параметри',
   'form.real': 'Справжнє',
   'form.exercise': 'НАВЧАННЯ {name}',
@@ -780,6 +782,13 @@ export const MESSAGES = {
   'size.mebibytes': '{size} МіБ',
 
   // Attention list
+  'brief.period': 'З {from} до {to}',
+  'brief.from': 'З {from}',
+  'brief.until': 'До {to}',
+  'brief.disputedEnding':
+    'Суперечність: редактор завершив оповіщення, але воно досі активне.',
+  'brief.disputedInstruction': 'Суперечність: редактори дали різні вказівки.',
+  'brief.otherInstruction': 'Інша вказівка:',
   'attention.title': 'Потребує уваги',
   'attention.empty': 'Ніщо не потребує уваги.',
   'attention.failed': 'Не вдалося оновити цей список. {reason}',
@@ -802,6 +811,13 @@ export const MESSAGES = {
     'Нове оповіщення від {member}, вже не активне: {status}',
   'attention.severityRaised': 'Рівень підвищено: {previous} → {severity}',
   'attention.changed': 'Змінено: {fields}',
+  'attention.dispute': 'Вказівки суперечать одна одній',
+  'attention.settlement': 'Вказівки узгоджено',
+  'attention.keptActive': 'Підтверджено як активне',
+  'attention.restriction': 'Суворіше обмеження',
+  'attention.earlierOnset': 'Почнеться раніше',
+  'attention.severityLowered': 'Рівень знижено',
+  'attention.revised': 'Змінено й повернуто назад',
   'attention.corrected': 'Незначне виправлення',
   'attention.conflict': 'Суперечливі зміни: {fields}',
   'attention.alertRemoved':

@@ -5,6 +5,7 @@ import { h, patch, separated, setChildren } from '../lib/dom.js';
 import { messageOf, request } from '../lib/api.js';
 import {
   asSeen,
+  briefLines,
   hasContent,
   draftCount,
   headline,
@@ -25,7 +26,7 @@ const itemLine = item =>
   h(
     'p',
     { class: 'detail', 'data-label': item.tlp },
-    separated(' · ', h('b', headline(item)), itemDetail(item)),
+    separated(' · ', h('b', headline(item)), itemDetail(item, true)),
   );
 
 /** @param {Api<'CallOutcome'>} call */
@@ -52,8 +53,18 @@ const noteLine = ({ at, by, call, text, tlp }) =>
  * @param {Api<'DutyReport'>} report
  */
 function incidentRow(alert, { attention, notes, since }) {
-  const { id, code, owner, severity, status, tlp, title, claim, missing } =
-    alert;
+  const {
+    id,
+    code,
+    owner,
+    severity,
+    status,
+    tlp,
+    title,
+    brief,
+    claim,
+    missing,
+  } = alert;
   const remarks = separated(
     ' · ',
     formatTime(alert.received_at),
@@ -79,11 +90,14 @@ function incidentRow(alert, { attention, notes, since }) {
         { href: `#/alert/${id}` },
         h('b', owner),
         ' ',
-        restriction({ tlp }),
+        restriction({ tlp, handling: brief?.handling }),
         h('bdi', title),
       ),
       h('span', remarks),
     ),
+    brief &&
+      status === 'active' &&
+      h('p', { class: 'detail' }, briefLines(brief, brief.instruction)),
     attention.items
       .filter(item => item.alert === id && item.kind !== 'new')
       .map(itemLine),
