@@ -12,6 +12,7 @@ use vatra_protocol::text::truncate;
 
 pub use self::known::{Known, READ_TOPIC, is_brought_forward};
 pub(crate) use self::known::{adds_restriction, is_written_topic};
+use crate::alert_elements::write_element;
 use crate::area;
 use crate::enums::{AlertStatus, Handling, Severity, Tlp};
 use crate::view::{AlertView, Scalar};
@@ -56,6 +57,10 @@ pub struct Brief {
     /// What differs from the state that the reader knew, most important first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<Difference>,
+    /// A hash of the status, the instruction and the dispute, which no translation changes. It is too short to confirm a
+    /// guessed text, and is not zero. It does not leave the node.
+    #[serde(skip)]
+    pub orders_tag: u16,
 }
 
 /// One way in which an alert differs from the state that a person knew.
@@ -120,7 +125,21 @@ pub fn brief(alert: &AlertView, known: Option<&Known>) -> Brief {
         disputed_instructions: disputed_instructions(alert).map(shorten).collect(),
         cancel_disputed: alert.cancel_disputed,
         changed: known.map_or(Vec::new(), |known| known.differences(alert)),
+        orders_tag: orders_tag(alert),
     }
+}
+
+fn orders_tag(alert: &AlertView) -> u16 {
+    let others = Vec::from_iter(disputed_instructions(alert));
+    let orders = (
+        alert.status,
+        &alert.instruction,
+        others,
+        alert.cancel_disputed,
+    );
+
+    let hash = known::hash_of(&write_element(&orders));
+    ((hash & 0xffff) as u16).max(1)
 }
 
 /// Returns the concurrent instructions of an active alert, apart from the one that it shows.
@@ -190,20 +209,6 @@ impl Brief {
     pub fn other_instructions(&self) -> impl Iterator<Item = &str> {
         let texts = self.disputed_instructions.iter();
         texts.map(|text| if text.is_empty() { "(none)" } else { text })
-    }
-
-    /// Returns a hash of the status, the instruction and the dispute. It is too short to confirm a guessed text, and is
-    /// never zero.
-    #[must_use]
-    pub fn orders_tag(&self) -> u16 {
-        let orders = (
-            self.status,
-            &self.instruction,
-            &self.disputed_instructions,
-            self.cancel_disputed,
-        );
-        let hash = known::hash_of(&serde_json::json!(orders).to_string());
-        ((hash & 0xffff) as u16).max(1)
     }
 }
 

@@ -51,7 +51,7 @@ const FACTS: [(Fact, &str); 12] = [
     (Fact::Instruction, "instruction"),
     (Fact::Title, "title"),
     (Fact::Body, "body"),
-    (Fact::Wording, "revision"),
+    (Fact::Wording, "title"),
     (Fact::Areas, "areas"),
     (Fact::Countries, "countries"),
 ];
@@ -114,17 +114,25 @@ impl Known {
         let was_known = |fact| self.get(fact) == value_of(fact, before);
         let is_known = |fact, field| was_known(fact) || fields.contains(field);
 
+        // A minor correction that we have not read must not turn into a material change through our own edit.
+        let knows_wording = was_known(Fact::Wording)
+            || (is_known(Fact::Title, "title") && is_known(Fact::Body, "body"));
+        let writes_wording = fields.contains("title") || fields.contains("body");
+
         let mut cleared = Vec::new();
         for (fact, field) in FACTS {
             let is_learnt = match fact {
+                Fact::Title | Fact::Body | Fact::Wording if knows_wording => writes_wording,
+                Fact::Wording => false,
                 // The editor of a set need not have seen the elements that others have added.
-                Fact::Handling | Fact::Areas | Fact::Countries => was_known(fact),
-                Fact::Wording => is_known(Fact::Title, "title") && is_known(Fact::Body, "body"),
-                _ => true,
+                Fact::Handling | Fact::Areas | Fact::Countries => {
+                    fields.contains(field) && was_known(fact)
+                }
+                _ => fields.contains(field),
             };
 
             let value = value_of(fact, after);
-            if fields.contains(field) && is_learnt && value != self.get(fact) {
+            if is_learnt && value != self.get(fact) {
                 let topic = format!("{WRITTEN_PREFIX}{}", fact as usize);
                 cleared.push((topic, format!("{value:x}")));
             }

@@ -448,10 +448,10 @@ impl AttentionItem {
             fields.retain(|field| *field != difference.field());
         }
 
-        if !fields.is_empty() {
+        if !fields.is_empty() || phrases.is_empty() {
             phrases.push(format!("Changed {}", fields.join(", ")));
         }
-        phrases.join("; ")
+        phrases.join("; ").trim_end().to_owned()
     }
 
     /// Returns the text or the telephone numbers as plain text. May be empty.

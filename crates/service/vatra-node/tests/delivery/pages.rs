@@ -113,7 +113,7 @@ fn only_new_orders_wake_the_desk_of_an_alert_that_was_urgent() {
             // The alert is sealed, and the pager does not get whole ones.
             for page in pages {
                 assert!(
-                    page.lines().count() == 1 && !page.contains("PAP:"),
+                    page.ends_with("LT: Changed") && !page.contains("PAP:"),
                     "{page}"
                 );
             }
@@ -257,4 +257,45 @@ fn retraction_is_not_the_last_mail_about_an_alert_that_returns_outside_the_filte
             last_headline()
         );
     });
+}
+
+#[test]
+fn own_edit_does_not_page_after_a_quiet_change_by_another_writer() {
+    in_paused_time(async {
+        let desk = Desk::start(Federation::with_site_of(1).await).await;
+        let draft = json!({"writers": ["UA", "LT"], "handling": ["pap:amber"]});
+        let alert = desk.acknowledged(draft).await;
+
+        for (theirs, ours) in [
+            (
+                json!({"title": "Outages", "minor": true}),
+                json!({"body": "In two grids."}),
+            ),
+            (json!({"handling": []}), json!({"handling": ["pap:red"]})),
+        ] {
+            desk.edit_at(1, alert, theirs).await;
+            advance(2).await;
+            desk.edit_at(0, alert, ours).await;
+            assert_eq!(desk.urgent_pages().await, [""; 0]);
+        }
+    });
+}
+
+#[test]
+fn downgrade_without_new_orders_closes_a_page_quietly() {
+    let translation = json!({"en": {"title": "Storm", "instruction": "Stay indoors."}});
+    for downgrade in [
+        json!({"severity": "moderate", "translations": translation}),
+        json!({"severity": "minor", "instruction": null}),
+    ] {
+        in_paused_time(async {
+            let desk = Desk::start(Federation::with_site_of(1).await).await;
+            let draft = json!({"lang": "uk", "instruction": "Залишайтеся вдома.", "urgency": "future", "onset": wall()});
+            let alert = desk.federation.publish(1, draft).await[0];
+            assert_eq!(desk.urgent_pages().await.len(), 1);
+
+            desk.edit_at(1, alert, downgrade).await;
+            assert_eq!(desk.urgent_pages().await, [""; 0]);
+        });
+    }
 }

@@ -244,7 +244,9 @@ impl Composer {
             return Some(item);
         }
 
-        // The key has a hash of the content.
+        // That a restriction or a time has changed would show that it exists. The key has a hash of the content.
+        item.fields
+            .retain(|field| field != "handling" && field != "onset");
         Some(AttentionItem {
             key: item.topic().to_owned(),
             handling: Vec::new(),

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{RecordId, Sha256, WallMs};
+use vatra_schema::brief::Brief;
 use vatra_schema::enums::{AlertStatus, ShiftDuty};
 
 use super::closing::{Closing, Outcome, PagedItem, Told};
@@ -615,7 +616,7 @@ impl Page {
     fn note_orders(&mut self, item: Option<&AttentionItem>, now: u64) {
         let item = item.filter(|item| item.urgent);
         let alert = item.and_then(|item| item.alert);
-        let orders_tag = item.and_then(|item| Some(item.brief.as_ref()?.orders_tag()));
+        let orders_tag = item.and_then(|item| Some(item.brief.as_ref()?.orders_tag));
 
         if (orders_tag, alert) != (self.orders_tag, self.told.map(|(alert, _)| alert)) {
             self.orders_tag = orders_tag;
@@ -644,6 +645,14 @@ impl Page {
             .iter()
             .map(|item| (item_id(item), version_of(item)))
             .collect();
+
+        // The keys of version 0.3.0 do not cover a dispute, and an upgrade must not repeat its open pages.
+        let is_disputed =
+            |item: &&AttentionItem| item.brief.as_ref().is_some_and(Brief::is_disputed);
+        if self.is_inherited() && self.orders_tag.is_none() && items.iter().any(is_disputed) {
+            self.sent = self.sent.map(|(level, _)| (level, self.version()));
+        }
+
         self.is_urgent = items.iter().any(|item| item.urgent);
         self.is_extreme = items.iter().any(|item| item.is_extreme());
         self.escalates = items.iter().any(|item| item.escalates);

@@ -48,9 +48,11 @@ pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<
     print_list("related", &alert.related, out)?;
     print_translations(alert, out)?;
 
+    // A member's own edit stores what it knows in its response, which answers nothing.
     let responses = alert
         .responses
         .iter()
+        .filter(|(_, response)| response.answered.is_some() || response.received_at.is_some())
         .map(|(member, response)| format!("{member:<16}{}", format_response(response)));
     print_list("responses", responses, out)?;
 

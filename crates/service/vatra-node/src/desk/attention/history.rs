@@ -223,7 +223,9 @@ impl History {
         }
 
         // Version 0.3.0 does not raise the revision for a restriction or an onset, and an upgrade must not page for those.
-        let revisions = Vec::from_iter(self.writes.iter().filter(|it| it.field == "revision"));
+        // They therefore count only if nothing else explains the revision.
+        let mut revisions = Vec::from_iter(self.writes.iter().filter(|it| it.field == "revision"));
+        revisions.retain(|revision| writes.iter().all(|write| write.order != revision.order));
         let is_revised = |write: &Write| revisions.iter().any(|it| it.order == write.order);
 
         let restrictions = self.writes.iter().filter(|it| it.field == "handling");
@@ -304,6 +306,14 @@ impl History {
             .iter()
             .filter(|other| other.order == write.order);
         siblings.any(|other| other.field.starts_with(&question) || other.field == request)
+    }
+
+    /// Returns whether the entry that has `write` also records what its author knew afterwards.
+    pub(super) fn is_recorded(&self, write: &Write) -> bool {
+        let mut others = self.writes.iter();
+        others.any(|it| {
+            (it.log, it.seq) == (write.log, write.seq) && it.field.starts_with("cleared:read")
+        })
     }
 
     /// Returns whether the change that made `write` has also added a comment.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use vatra_api_types::{AttentionAction, AttentionItem, AttentionKind};
-use vatra_schema::enums::{AlertStatus, Assistance};
+use vatra_schema::enums::{AlertStatus, Assistance, Severity};
 use vatra_schema::response_elements::attribution;
 use vatra_sinks::{Closing, Outcome, PagedItem};
 
@@ -110,14 +110,17 @@ impl Rules<'_> {
             "status",
         ];
         let reaction = self.history.last_by(self.own, &fields);
-        if reaction.is_some_and(|write| write.at >= told.since && !self.is_news(write)) {
+        if reaction.is_some_and(|write| write.at >= told.since && !write.is_imported) {
             return None;
         }
 
         let key = format!("{}={}", item.topic, self.content_key());
         let mut current = self.item(AttentionKind::Changed, key, None);
-        let has_other_orders = current.brief.as_ref()?.orders_tag() != told.orders_tag;
-        current.set_urgent(has_other_orders);
+        let has_other_orders = current.brief.as_ref()?.orders_tag != told.orders_tag;
+
+        // An alert that has lost both its urgency and its instruction amounts to an all-clear.
+        let is_serious = self.alert.severity >= Severity::Severe;
+        current.set_urgent(has_other_orders && (is_serious || self.alert.instruction.is_some()));
 
         // The value is empty if a sibling has sent the page.
         let is_undone = item.kind == AttentionKind::Changed

@@ -191,6 +191,7 @@ impl Rules<'_> {
         let alert = self.alert;
         let known = Known::recorded(alert, self.own);
         let mut changed = self.differences(known.as_ref());
+        changed.retain(|difference| !self.is_known_otherwise(*difference, seen));
 
         // These have items of their own.
         let is_writer = alert.writers.contains(&self.own);
@@ -226,7 +227,9 @@ impl Rules<'_> {
         if unread.is_some() && !changed.iter().any(|difference| difference.wakes()) {
             changed.push(Difference::Revision);
         }
-        if changed.is_empty() || (unread.is_none() && self.is_cleared(&key)) {
+        let is_cleared =
+            unread.is_none() && self.is_cleared(&key) && self.has_unrecorded_clearing();
+        if changed.is_empty() || is_cleared {
             return None;
         }
 
@@ -248,6 +251,52 @@ impl Rules<'_> {
 
     fn differences(&self, known: Option<&Known>) -> Vec<Difference> {
         known.map_or(Vec::new(), |known| known.differences(self.alert))
+    }
+
+    /// Returns whether we have cleared a `changed` item since we last recorded a state. An older sibling does that, and so
+    /// does the clearing of an item that has changed meanwhile.
+    fn has_unrecorded_clearing(&self) -> bool {
+        let last = self
+            .history
+            .last_by(self.own, &["cleared:changed", "cleared:read"]);
+        last.is_some_and(|write| write.field == "cleared:changed")
+    }
+
+    /// Returns whether we have cleared or written `difference` without recording that, as an older sibling does.
+    fn is_known_otherwise(&self, difference: Difference, seen: Option<&Answered>) -> bool {
+        let alert = self.alert;
+        let field = difference.field();
+        let is_content = MATERIAL_FIELDS.contains(&field) && !is_dispute(difference);
+        if is_content
+            && self.has_unrecorded_clearing()
+            && seen.is_some_and(|seen| seen.content == alert.content_tag())
+        {
+            return true;
+        }
+
+        let read = self.history.last_by(self.own, &["cleared:read"]);
+        let mut writes = self.history.changes(field, None);
+        writes.retain(|write| read.is_some_and(|read| write.order > read.order));
+        let Some(last) = writes.last().filter(|write| !self.is_news(write)) else {
+            return false;
+        };
+        if self.history.is_recorded(last) {
+            return false;
+        }
+
+        // A concurrent value of another writer may have won.
+        let current = match field {
+            "instruction" => alert.instruction.clone(),
+            "title" => Some(alert.title.clone()),
+            "body" => alert
+                .body
+                .as_deref()
+                .map(|body| alert.without_import_notes(body).into_owned()),
+            "severity" => Some(alert.severity.to_string()),
+            "onset" => alert.onset.map(|at| at.0.to_string()),
+            _ => return writes.iter().all(|write| !self.is_news(write)),
+        };
+        last.text == current
     }
 
     /// Returns the writes of others since our last reaction, or `None` if nobody awaits an acknowledgement of one.
@@ -368,6 +417,7 @@ impl Rules<'_> {
         known: Option<&Known>,
         order: usize,
     ) -> Option<&str> {
+        let known = known.filter(|_| !self.has_unrecorded_clearing());
         let Some(known) = known.filter(|known| !known.has_text(field, current)) else {
             let before = self.history.text_before(field, order, Some(current));
             return Some(before.unwrap_or_default());
@@ -782,7 +832,7 @@ impl Rules<'_> {
     }
 
     /// Returns whether nobody at this member has read `write` by making it.
-    pub(super) fn is_news(&self, write: &Write) -> bool {
+    fn is_news(&self, write: &Write) -> bool {
         write.member != self.own || (write.is_imported && self.is_from_own_system())
     }
 
