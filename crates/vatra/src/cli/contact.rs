@@ -451,13 +451,18 @@ fn row(contact: &Stored<ContactView>) -> Vec<String> {
         status.push("incomplete");
     }
 
+    let phones = contact.phones.iter().map(|phone| match phone.usage {
+        Some(usage) => format!("{} {usage}", phone.number),
+        None => phone.number.clone(),
+    });
+
     vec![
         contact.id.code(),
         contact.owner.to_string(),
         status.join(", "),
         print::truncate(&tlp::contact_name(contact), 30),
         contact.role.map_or("-", |role| role.as_str()).to_owned(),
-        Vec::from_iter(contact.phones.iter().map(|phone| phone.number.as_str())).join("\n"),
+        Vec::from_iter(phones).join("\n"),
         Vec::from_iter(contact.emails.iter().map(|email| email.address.as_str())).join(", "),
     ]
 }

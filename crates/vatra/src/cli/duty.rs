@@ -478,7 +478,15 @@ fn show_attention(attention: &Attention, out: &mut Printer) -> anyhow::Result<()
 
     for item in attention.items.iter().take(LINES_MAX) {
         show_item(item, out)?;
-        out.line(&format!("{:24}To close: {}", "", closing_command(item)))?;
+        let command = closing_command(item);
+        out.line(&format!("{:24}To close: {command}", ""))?;
+        if item.action == AttentionAction::Call {
+            let command = command.replace("--reached", "--not-reached");
+            out.line(&format!("{:24}If nobody answers: {command}", ""))?;
+        }
+        if let Some(end) = item.parts().iter().filter_map(|it| it.paused_until).min() {
+            out.line(&format!("{:24}Pages resume at {}", "", short_minutes(end)))?;
+        }
     }
     let more = attention.items.len().saturating_sub(LINES_MAX);
     if more > 0 {
@@ -510,19 +518,30 @@ fn show_on_call(on_call: &[OnCall], out: &mut Printer) -> anyhow::Result<()> {
     out.line("")?;
     out.line(&print::bold("On call now"))?;
 
-    let row = |call: &OnCall| {
-        vec![
+    let mut rows = Vec::new();
+    for call in on_call {
+        let mut member = vec![
             call.member.to_string(),
-            phone_number(call),
-            call.local_time.as_deref().unwrap_or("-").to_owned(),
-            labelled_contact(call, &contact_name(call)),
-            call.as_of.map_or_else(|| "-".to_owned(), format_time),
-            if call.unreachable { "unreachable" } else { "" }.to_owned(),
-        ]
-    };
+            call.local_time.clone().unwrap_or_default(),
+        ];
+        let mut remarks = Vec::from_iter(call.unreachable.then_some("unreachable"));
+
+        for entry in call_list(call) {
+            remarks.extend(entry.is_next.then_some("next"));
+            let mut row = std::mem::replace(&mut member, vec![String::new(); 2]);
+            row.extend([
+                entry.phone,
+                labelled_contact(call, &entry.owner),
+                entry.as_of,
+            ]);
+            row.push(std::mem::take(&mut remarks).join(", "));
+            rows.push(row);
+        }
+    }
+
     out.table(
-        &["member", "phone", "local time", "contact", "as of", ""],
-        on_call.iter().map(row).collect(),
+        &["member", "local time", "phone", "contact", "as of", ""],
+        rows,
     )?;
     Ok(())
 }
@@ -536,22 +555,48 @@ fn state(alert: &DutyAlert) -> &str {
     }
 }
 
-fn phone_number(call: &OnCall) -> String {
-    let Some(phone) = call.phones.first() else {
-        return "no number".to_owned();
-    };
-    match &phone.comment {
-        Some(comment) => format!("{} ({})", phone.number, escape_markdown(comment)),
-        None => phone.number.clone(),
-    }
+/// One line of a member's call list.
+struct CallEntry {
+    /// The number, with its usage and comment.
+    phone: String,
+    owner: String,
+    /// The date on which its owner was last verified.
+    as_of: String,
+    /// Whether to call it next, because earlier ones have not answered.
+    is_next: bool,
 }
 
-fn contact_name(call: &OnCall) -> String {
-    let name = call.name.as_deref().unwrap_or("-");
-    match call.people.first().map(|person| &person.name) {
-        Some(person) => format!("{person} ({name})"),
-        None => name.to_owned(),
+/// Returns every number of `call` in order, or one entry that says that there is none.
+fn call_list(call: &OnCall) -> Vec<CallEntry> {
+    let mut entries = Vec::new();
+    for (index, phone) in call.phones.iter().enumerate() {
+        let mut text = phone.number.clone();
+        text.extend(
+            phone
+                .comment
+                .as_ref()
+                .map(|comment| format!(" ({comment})")),
+        );
+        text.extend(phone.usage.map(|usage| format!(" {usage}")));
+
+        let (owner, as_of) = call.owner_of(phone);
+        entries.push(CallEntry {
+            phone: text,
+            owner: owner.unwrap_or("-").to_owned(),
+            as_of: as_of.map_or("-".to_owned(), |at| format!("{at:.10}")),
+            is_next: call.unanswered > 0 && call.next == Some(index),
+        });
     }
+
+    if entries.is_empty() {
+        entries.push(CallEntry {
+            phone: "no number".to_owned(),
+            owner: call.people.first().map_or("-", |it| &it.name).to_owned(),
+            as_of: "-".to_owned(),
+            is_next: false,
+        });
+    }
+    entries
 }
 
 fn labelled_contact(call: &OnCall, name: &str) -> String {
@@ -656,7 +701,6 @@ fn write_on_call(page: &mut String, on_call: &[OnCall]) {
     page.push_str("\n## On call now\n\n");
 
     for call in on_call {
-        let name = labelled_contact(call, &escape_markdown(&contact_name(call)));
         let local_time = match &call.local_time {
             Some(time) => format!(", local time {time}"),
             None => String::new(),
@@ -667,12 +711,14 @@ fn write_on_call(page: &mut String, on_call: &[OnCall]) {
         } else {
             ""
         };
-        let _ = writeln!(
-            page,
-            "- {}: {} {name}{local_time}{reach}",
-            call.member,
-            phone_number(call)
-        );
+        let _ = writeln!(page, "- {}{local_time}{reach}", call.member);
+
+        for entry in call_list(call) {
+            let phone = escape_markdown(&entry.phone);
+            let owner = labelled_contact(call, &escape_markdown(&entry.owner));
+            let next = if entry.is_next { "; NEXT" } else { "" };
+            let _ = writeln!(page, "  - {phone}: {owner}, as of {}{next}", entry.as_of);
+        }
     }
 }
 
@@ -730,7 +776,7 @@ mod tests {
             "{page}"
         );
         assert!(
-            page.contains("- PL: +48 22 000 000 Duty desk, local time 07:00; UNREACHABLE"),
+            page.contains("- PL, local time 07:00; UNREACHABLE\n  - +48 22 000 000: Duty desk"),
             "{page}"
         );
     }

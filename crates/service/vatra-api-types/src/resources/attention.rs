@@ -211,9 +211,21 @@ pub struct AttentionItem {
     /// The current state of the alert. Present if the item asks to acknowledge the alert or to settle a conflict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub brief: Option<Brief>,
-    /// The first number on which to call `member`. Absent in the events of a sink.
+    /// The next number on which to call `member`. Absent in the events of a sink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phone: Option<String>,
+    /// The name of the contact that has `phone`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub phone_owner: Option<String>,
+    /// The number of calls to `member` that nobody has answered. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unanswered: Option<usize>,
+    /// The time at which this call pages again, if the desk is making calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_until: Option<WallMs>,
+    /// The time at which the desk began to make this call. It does not leave the node.
+    #[serde(skip)]
+    pub calls_since: Option<WallMs>,
     /// For an `undelivered` or `isolated` item, what must be passed on by telephone: one item for each alert and member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<AttentionItem>,
@@ -311,6 +323,10 @@ impl AttentionItem {
             diff: Vec::new(),
             brief: None,
             phone: None,
+            phone_owner: None,
+            unanswered: None,
+            paused_until: None,
+            calls_since: None,
             calls: Vec::new(),
         }
     }
@@ -461,11 +477,26 @@ impl AttentionItem {
             return self.call_lines().join("\n");
         }
 
-        let text = self.text.as_deref().unwrap_or_default();
-        match &self.phone {
-            Some(phone) => format!("Call {phone} {text}").trim_end().to_owned(),
-            None => text.to_owned(),
+        match self.describe_phone() {
+            Some(phone) => format!("Call {phone}"),
+            None => self.text.clone().unwrap_or_default(),
         }
+    }
+
+    /// Returns the number to call, followed by its owner, its note and the number of unanswered calls.
+    fn describe_phone(&self) -> Option<String> {
+        let phone = self.phone.as_ref()?;
+        let mut remarks = Vec::from_iter(self.phone_owner.iter().chain(&self.text).cloned());
+        remarks.extend(self.unanswered.map(|count| match count {
+            1 => "no answer once".to_owned(),
+            2 => "no answer twice".to_owned(),
+            _ => format!("no answer {count} times"),
+        }));
+
+        if remarks.is_empty() {
+            return Some(phone.clone());
+        }
+        Some(format!("{phone} ({})", remarks.join("; ")))
     }
 
     /// Returns the diff in the notation of `git diff --word-diff`. May be empty.
@@ -492,9 +523,8 @@ impl AttentionItem {
         let mut lines = Vec::new();
         for (member, calls) in by_member {
             let mut line = format!("Call {member}");
-            if let Some(phone) = &calls[0].phone {
+            if let Some(phone) = calls[0].describe_phone() {
                 line += &format!(" on {phone}");
-                line.extend(calls[0].text.as_ref().map(|note| format!(" ({note})")));
             }
 
             let mut codes = Vec::from_iter(calls.iter().map(|call| call.code.as_str()));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use vatra_protocol::{Audience, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_schema::brief::Brief;
 use vatra_schema::contact_elements::{Phone, Shift};
-use vatra_schema::enums::{Assessment, Severity, ShiftDuty, Tlp};
+use vatra_schema::enums::{Assessment, PhoneUsage, Severity, ShiftDuty, Tlp};
 use vatra_schema::string_schemas::Note;
 
 use crate::{Attention, Claim};
@@ -239,24 +239,68 @@ pub struct DutyAlert {
 pub struct OnCall {
     /// Member code.
     pub member: MemberCode,
-    /// Contact id. Null if the member has no contact with a telephone number.
+    /// Id of the desk's contact. Null if the member has no contact with a number other than a fax.
     pub contact: Option<RecordId>,
-    /// Strictest TLP label of the contact and of the person on shift. Null if there is no contact.
+    /// Strictest TLP label of the contacts in the list. Null if there is none.
     pub tlp: Option<Tlp>,
     /// Contact name.
     pub name: Option<String>,
     /// The people on shift, primary first.
     pub people: Vec<OnShift>,
+    /// The further contacts whose numbers follow those of the desk and of `people`.
+    #[serde(default)]
+    pub fallbacks: Vec<Fallback>,
     /// The first period in the next three days that no shift covers. Null if the member has no shifts at all.
     pub gap: Option<Period>,
-    /// Telephone numbers, in the order in which to try them.
+    /// Telephone numbers, in the order in which to try them. Faxes come last, and are never offered.
     pub phones: Vec<Phone>,
+    /// Index in `phones` of the number to call next. Null if there is none.
+    #[serde(default)]
+    pub next: Option<usize>,
+    /// Number of calls about the open items that nobody has answered.
+    #[serde(default)]
+    pub unanswered: usize,
     /// The contact's local time, such as `04:12`, if it has a time zone.
     pub local_time: Option<String>,
     /// Time at which the contact was last verified or changed.
     pub as_of: Option<WallMs>,
     /// Whether the member is unreachable over the mesh and must be notified by telephone.
     pub unreachable: bool,
+}
+
+impl OnCall {
+    /// Returns the number of `phones` that can be called, which are those before the faxes.
+    #[must_use]
+    pub fn callable_count(&self) -> usize {
+        let is_callable = |phone: &&Phone| phone.usage != Some(PhoneUsage::Fax);
+        self.phones.iter().filter(is_callable).count()
+    }
+
+    /// Returns the name of the contact that has `phone`, and the time at which that was last verified.
+    #[must_use]
+    pub fn owner_of(&self, phone: &Phone) -> (Option<&str>, Option<WallMs>) {
+        if let Some(person) = self.people.iter().find(|it| it.phones.contains(phone)) {
+            return (Some(&person.name), person.as_of);
+        }
+
+        match self.fallbacks.iter().find(|it| it.phones.contains(phone)) {
+            Some(fallback) => (Some(&fallback.name), Some(fallback.as_of)),
+            None => (self.name.as_deref(), self.as_of),
+        }
+    }
+}
+
+/// A contact to try if neither the desk nor anybody on shift answers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Fallback {
+    /// Id of the contact.
+    pub contact: RecordId,
+    /// Name of the contact.
+    pub name: String,
+    /// Those of its numbers that no earlier contact in the list has.
+    pub phones: Vec<Phone>,
+    /// Time at which the contact was last verified, or else created.
+    pub as_of: WallMs,
 }
 
 /// A person who is on shift.
@@ -268,8 +312,11 @@ pub struct OnShift {
     pub name: String,
     /// Whether the person is the primary or the backup.
     pub duty: ShiftDuty,
-    /// End of the shift.
+    /// End of the shift, or the earlier time at which a shift that was entered by hand overrides it.
     pub until: WallMs,
+    /// Time at which the person's contact was last verified, or else created.
+    #[serde(default)]
+    pub as_of: Option<WallMs>,
     /// The person's own numbers, in the order in which to try them.
     pub phones: Vec<Phone>,
     /// The person's e-mail addresses.

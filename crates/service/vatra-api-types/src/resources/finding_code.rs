@@ -58,6 +58,7 @@ finding_codes! {
     Configuration = "configuration",
     ContactEnded = "contact-ended",
     ContactKeyEnded = "contact-key-ended",
+    ContactMissing = "contact-missing",
     ContactShiftGap = "contact-shift-gap",
     ContactUnchecked = "contact-unchecked",
     DeadLetters = "dead-letters",

@@ -8,7 +8,7 @@ use vatra_config::{NodeConfig, NotAdmitted};
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations;
 use vatra_protocol::certificate::NodeCertificate;
-use vatra_protocol::{Incarnation, LogId, NodeKey, Seq, WallMs};
+use vatra_protocol::{Incarnation, LogId, MemberCode, NodeKey, Seq, WallMs};
 use vatra_replica::{ReplicaStatus, Trust};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
@@ -16,6 +16,7 @@ use vatra_runtime::disk;
 use vatra_runtime::maintenance::revoked::RevokedEntries;
 use vatra_runtime::maintenance::{damaged, revoked};
 use vatra_runtime::threads::names::name_of;
+use vatra_schema::enums::Tlp;
 use vatra_store::Health;
 
 use super::Admin;
@@ -26,6 +27,7 @@ use crate::health::{
     TrafficCounters,
 };
 use crate::mesh::wall_ms;
+use crate::read::VisibleRecords;
 use crate::read::{BudgetReport, StoredLogs};
 
 impl Admin {
@@ -60,6 +62,23 @@ impl Admin {
             is_outdated,
         } = self.catalog.reader(caller).budget_report();
         health::with_budgets(diagnosis, &excess, is_outdated)
+    }
+
+    /// Returns the other members, or none if it cannot be told from `records` whether they have a number for this one.
+    ///
+    /// An observer cannot publish a contact. A relay-only node, or a caller with a lower clearance, does not see them all.
+    fn members_that_may_call(&self, records: &VisibleRecords<'_>) -> Vec<MemberCode> {
+        let own = self.context.member;
+        let trust = self.context.trust();
+        let epoch = trust.charter().current();
+
+        let sees_all = records.shows(Tlp::Red) && !self.context.config().is_relay_only;
+        if !sees_all || !epoch.is_full_member(own) {
+            return Vec::new();
+        }
+
+        let codes = epoch.members.iter().map(|member| member.code);
+        codes.filter(|code| *code != own).collect()
     }
 
     async fn run_all_checks(self: &Arc<Self>, caller: &Caller) -> Result<Diagnosis, ServiceError> {
@@ -100,7 +119,9 @@ impl Admin {
                     }
                 }
 
-                facts.contacts = own_contacts(records, member)?;
+                let callers = admin.members_that_may_call(records);
+                (facts.contacts, facts.members_without_number) =
+                    own_contacts(records, member, callers)?;
                 facts.records_near_limit = records.near_limit(member)?;
                 facts.awaited_labels = records.awaited_labels()?;
                 facts.truncated_imports = records.truncated_imports(member)?;
@@ -230,6 +251,7 @@ impl Admin {
             ),
             hlc_time: self.driver.state.borrow().hlc.wall(),
             contacts: Vec::new(),
+            members_without_number: Vec::new(),
             limits: health::LimitUsage::collect(
                 replica,
                 trust.charter(),

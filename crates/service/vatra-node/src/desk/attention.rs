@@ -5,6 +5,7 @@
 
 mod acknowledgements;
 mod budgets;
+mod call_log;
 mod calls;
 mod clock;
 mod diff;
@@ -33,7 +34,8 @@ use vatra_sinks::{DeskState, OpenPages, SinkConfig};
 use vatra_stream::Filter;
 
 pub(super) use self::budgets::BudgetItems;
-pub(super) use self::calls::add_phones;
+pub(super) use self::call_log::{CallLog, RecordedCall};
+pub(super) use self::calls::{Concerned, add_phones};
 pub(super) use self::evaluation::Derived;
 use self::evaluation::{Evaluated, Evaluation, SinkScope};
 use self::hold::CatchUp;
@@ -72,8 +74,6 @@ impl Selection {
 pub(super) struct Seen(Option<BTreeSet<SeenItem>>);
 
 impl Seen {
-    pub(super) const ALL: Seen = Seen(None);
-
     pub(super) fn new(named: Option<Vec<SeenItem>>) -> Result<Seen, ServiceError> {
         check::count("seen", named.as_ref().map_or(0, Vec::len), SEEN_ITEMS_MAX)?;
         Ok(Seen(named.map(BTreeSet::from_iter)))
@@ -100,7 +100,7 @@ impl Desk {
             .read("readAttention", move |records| {
                 let mut attention = desk.open_items(records, &situation, None, selection)?;
                 let members = calls::members_to_call(&attention.items);
-                let on_call = desk.on_call_at(records, &situation, members)?;
+                let on_call = desk.on_call_at(records, &situation, members, &attention.items)?;
                 add_phones(&mut attention.items, &on_call.value);
 
                 let shown = attention.items.iter().flat_map(AttentionItem::parts);
@@ -300,10 +300,11 @@ impl Desk {
         index.revision = index.revision.min(situation.frontiers.revision);
 
         let cleared = index.notes.cleared_topics(records);
+        let last_call_at = self.call_log(records, &mut index).last_call_at(now);
         let Evaluated {
             mut attention,
             held,
-        } = evaluation.run(&mut index, &cleared)?;
+        } = evaluation.run(&mut index, &cleared, last_call_at)?;
         attention.truncated |= !situation.is_known;
 
         for excess in &excess {

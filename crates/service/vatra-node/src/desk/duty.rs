@@ -99,7 +99,8 @@ impl Desk {
         drop(index);
 
         let notes = load_notes(records, notes);
-        let mut on_call = self.on_call_at(records, situation, situation.frontiers.readers(None))?;
+        let members = situation.frontiers.readers(None);
+        let mut on_call = self.on_call_at(records, situation, members, &attention.items)?;
 
         rows.sort_by_key(|row| {
             Reverse((

@@ -18,7 +18,7 @@ use vatra_schema::fields::NOTE_BYTES_MAX;
 use vatra_schema::view::AlertView;
 
 use super::Desk;
-use super::attention::Seen;
+use super::attention::{CallLog, Concerned, RecordedCall, Seen};
 use crate::read::VisibleRecords;
 use crate::records::{NewAlert, OnExisting};
 
@@ -27,6 +27,9 @@ const CLEARED: &str = "desk:cleared";
 /// Starts of the classification of a note about a call. The member's code follows.
 const REACHED: &str = "reached:";
 const NOT_REACHED: &str = "not-reached:";
+/// Start of the classification that names the line of an unanswered call. It sorts after the outcome, which older nodes
+/// expect first.
+const TRIED: &str = "tried:";
 
 /// The index of this member's notes. It has no limit, so it keeps the text only of those that clear items.
 #[derive(Default)]
@@ -42,6 +45,7 @@ struct WrittenNote {
     id: RecordId,
     at: WallMs,
     alert: Option<RecordId>,
+    call: Option<RecordedCall>,
 }
 
 /// What the desk has cleared with [`Desk::clear_site_items`], by topic.
@@ -94,16 +98,29 @@ impl Desk {
 
         let mut draft = self.note_draft(text, tlp);
         draft.related.extend(note.alert);
-        if let Some(CallOutcome { member, reached }) = note.call {
-            let outcome = if reached { REACHED } else { NOT_REACHED };
-            draft.classification.push(format!("{outcome}{member}"));
-        }
+        let Some(call) = note.call else {
+            return self.store_note(caller, draft).await;
+        };
+
+        let outcome = if call.reached { REACHED } else { NOT_REACHED };
+        draft
+            .classification
+            .push(format!("{outcome}{}", call.member));
+        draft.check()?;
+
+        // The calls about an item count from its first pause, so that must precede the note.
+        let concerned = Concerned {
+            call,
+            alert: note.alert,
+            seen: &seen,
+        };
+        let line = self.begin_call(caller, &concerned).await?;
+        draft
+            .classification
+            .extend(line.map(|line| format!("{TRIED}{line}")));
 
         let written = self.store_note(caller, draft).await?;
-        if let Some(call) = note.call {
-            self.record_call(caller, call, note.alert, &seen).await?;
-        }
-
+        self.finish_call(caller, &concerned).await?;
         Ok(written)
     }
 
@@ -115,7 +132,7 @@ impl Desk {
     ) -> Result<WriteResult, ServiceError> {
         ResponseDraft::clearing(&keys)?;
         if keys.iter().any(|key| key.starts_with("isolated=")) {
-            self.silence_calls(caller, &Seen::ALL).await?;
+            self.silence_calls(caller).await?;
         }
 
         self.store_clearing(caller, &keys).await
@@ -195,6 +212,15 @@ impl Notes {
             .collect()
     }
 
+    /// Returns the calls `since` that time whose notes the caller sees.
+    pub(super) fn call_log(&mut self, records: &VisibleRecords<'_>, since: WallMs) -> CallLog {
+        self.read_new(records);
+
+        let recent = self.written.values().filter(|note| note.at >= since);
+        let visible = recent.filter(|note| records.row(note.id).is_some());
+        CallLog::new(visible.filter_map(|note| note.call.clone()).collect())
+    }
+
     pub(super) fn cleared_topics(&mut self, records: &VisibleRecords<'_>) -> ClearedTopics {
         self.read_new(records);
 
@@ -253,6 +279,7 @@ impl Notes {
                     id: note.id,
                     at: note.issued_at,
                     alert: note.noted_alert(),
+                    call: call_of(&note),
                 };
                 self.written.insert(created, written);
             }
@@ -281,22 +308,36 @@ fn note_of(records: &VisibleRecords<'_>, alert: AlertView) -> DeskNote {
         authors.extend(entry.token_name(index));
     }
 
-    let code = alert.classification.first().map_or("", String::as_str);
-    let called = code
-        .strip_prefix(REACHED)
-        .or(code.strip_prefix(NOT_REACHED))
-        .and_then(|member| member.parse().ok());
-
     DeskNote {
         id: alert.id,
         at: alert.issued_at,
         by: Vec::from_iter(authors).join(", "),
         tlp: alert.tlp,
         alert: alert.noted_alert(),
+        call: call_of(&alert).map(|call| call.outcome),
         text: alert.body.unwrap_or_default(),
-        call: called.map(|member| CallOutcome {
-            member,
-            reached: code.starts_with(REACHED),
-        }),
     }
+}
+
+/// Returns the telephone call that `note` records.
+fn call_of(note: &AlertView) -> Option<RecordedCall> {
+    let code = note.classification.first()?;
+    let member = code
+        .strip_prefix(REACHED)
+        .or(code.strip_prefix(NOT_REACHED))?;
+
+    let outcome = CallOutcome {
+        member: member.parse().ok()?,
+        reached: code.starts_with(REACHED),
+    };
+
+    let line = note
+        .classification
+        .iter()
+        .find_map(|code| code.strip_prefix(TRIED));
+    Some(RecordedCall {
+        at: note.issued_at,
+        outcome,
+        line: line.map(str::to_owned),
+    })
 }

@@ -2,24 +2,26 @@
 
 use std::collections::{HashMap, HashSet};
 
-use vatra_api_types::{OnCall, OnShift, Period, ServiceError};
+use vatra_api_types::{AttentionItem, Fallback, OnCall, OnShift, Period, ServiceError};
 use vatra_formats::import::icalendar::ID_PREFIX;
 use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::RecordKind;
 use vatra_schema::contact_elements::{Phone, Shift};
-use vatra_schema::enums::{ContactRole, ContactStatus, PhoneUsage, ShiftDuty};
+use vatra_schema::enums::{ContactRole, ContactStatus, Party, PhoneUsage, ShiftDuty};
 use vatra_schema::view::ContactView;
 
 use super::Desk;
-use super::attention::Situation;
+use super::attention::{Selection, Situation};
 use super::contacts::load;
 use crate::health::RosterContact;
 use crate::read::{Disclosed, ListQuery, Page, ViewJson, VisibleRecords};
 
 /// Period for which coverage is checked: three days.
 pub(super) const COVERAGE_MS: u64 = 3 * 24 * 3_600_000;
+/// Maximum number of contacts in a call list, apart from the desk and the people on shift.
+const FALLBACKS_MAX: usize = 4;
 
 /// One page of a member's contacts.
 #[derive(Clone, Debug)]
@@ -38,18 +40,22 @@ impl Desk {
         self.catalog
             .reader(caller)
             .read("readOnCall", move |records| {
-                desk.on_call_at(records, &situation, situation.frontiers.readers(None))
+                let attention = desk.open_items(records, &situation, None, Selection::Overview)?;
+                let members = situation.frontiers.readers(None);
+                desk.on_call_at(records, &situation, members, &attention.items)
             })
             .await
     }
 
-    /// Returns who is on call at each of `members`.
+    /// Returns who is on call at each of `members`, and whom to try next about the open `items`.
     pub(super) fn on_call_at(
         &self,
         records: &VisibleRecords<'_>,
         situation: &Situation,
         members: impl IntoIterator<Item = MemberCode>,
+        items: &[AttentionItem],
     ) -> anyhow::Result<Disclosed<Vec<OnCall>>> {
+        let log = self.call_log(records, &mut self.current_index(records));
         let mut calls = Disclosed {
             value: Vec::new(),
             records: Vec::new(),
@@ -57,8 +63,13 @@ impl Desk {
         for member in members {
             let contacts = self.contacts(records, member)?;
             let now = self.context.judged_clock().trusted_time();
-            let call = MemberRoster::new(member, contacts.iter().map(AsRef::as_ref)).on_call(now);
+            let roster = MemberRoster::new(member, contacts.iter().map(AsRef::as_ref));
+            let call = roster.on_call(now);
+
+            let progress = log.progress(member, items, &roster.lines(&call.value));
             calls.value.push(OnCall {
+                next: progress.next,
+                unanswered: progress.unanswered,
                 unreachable: situation.unreachable.contains(&member),
                 ..call.value
             });
@@ -101,11 +112,13 @@ impl Desk {
     }
 }
 
-/// Returns the dates of the active contacts of `member`, for the health checks.
+/// Returns the dates of the active contacts of `member`, and those of the `others` that have no number for it, now or in
+/// three days. Both are for the health checks.
 pub(crate) fn own_contacts(
     records: &VisibleRecords<'_>,
     member: MemberCode,
-) -> anyhow::Result<Vec<RosterContact>> {
+    mut others: Vec<MemberCode>,
+) -> anyhow::Result<(Vec<RosterContact>, Vec<MemberCode>)> {
     let mut ids = Vec::new();
     records.scan_contacts(|row| {
         if row.summary.owner == member && !row.summary.is_exercise {
@@ -118,6 +131,19 @@ pub(crate) fn own_contacts(
         contacts.extend(load(records, id)?);
     }
 
+    others.retain(|other| {
+        let is_readable = |contact: &&ContactView| {
+            contact
+                .audience
+                .as_ref()
+                .is_none_or(|it| it.contains(*other))
+        };
+        let roster = MemberRoster::new(member, contacts.iter().filter(is_readable));
+
+        let mut times = [wall(), wall().plus(COVERAGE_MS)].into_iter();
+        times.any(|at| roster.on_call(at).value.callable_count() == 0)
+    });
+
     let has_gap = MemberRoster::new(member, contacts.iter())
         .first_gap(wall())
         .is_some();
@@ -127,11 +153,11 @@ pub(crate) fn own_contacts(
         record: contact.id,
         valid_until: contact.valid_until,
         key_expires: contact.keys.iter().filter_map(|key| key.expires).min(),
-        verified_at: contact.last_verified.unwrap_or(contact.issued_at),
+        verified_at: verified_at(&contact),
         has_gap: has_gap && !contact.shifts.is_empty(),
         name: contact.name,
     });
-    Ok(dates.collect())
+    Ok((dates.collect(), others))
 }
 
 /// The contacts of one member. This is the only place that decides who is on call.
@@ -194,7 +220,96 @@ impl<'a> MemberRoster<'a> {
         (gap.from < now.plus(COVERAGE_MS)).then_some(gap)
     }
 
+    /// Returns the call list at the time `at`: the primaries on shift, the desk, the backups on shift, further contacts,
+    /// and last the faxes. It does not depend on the order of the contacts.
     pub(super) fn on_call(&self, at: WallMs) -> Disclosed<OnCall> {
+        let current = self.on_shift(at);
+        let desk = self.desk(&current, at);
+
+        let mut sources = Vec::from_iter(desk);
+        let mut people = Vec::new();
+        for staffed in &current {
+            let person = staffed.person;
+            sources.extend([person, staffed.desk]);
+            people.push(OnShift {
+                contact: person.id,
+                name: person.name.clone(),
+                duty: staffed.duty(),
+                until: self.end_of(staffed, at),
+                as_of: Some(verified_at(person)),
+                phones: numbers(person),
+                emails: Vec::from_iter(person.emails.iter().map(|it| it.address.clone())),
+            });
+        }
+
+        let primaries = people.iter().filter(|it| it.duty == ShiftDuty::Primary);
+        let mut lists = Vec::from_iter(people.iter().map(|person| person.phones.clone()));
+        lists.insert(primaries.count(), desk.map(numbers).unwrap_or_default());
+
+        let mut listed = HashSet::new();
+        let mut phones = lists.concat();
+        phones.retain(|phone| listed.insert(identity_of(phone)));
+
+        let mut fallbacks = Vec::new();
+        for contact in self.fallback_candidates(at) {
+            let mut own = numbers(contact);
+            own.retain(|phone| !listed.contains(&identity_of(phone)));
+            if fallbacks.len() == FALLBACKS_MAX || own.iter().all(is_fax) {
+                continue;
+            }
+
+            listed.extend(own.iter().map(identity_of));
+            phones.extend(own.clone());
+            sources.push(contact);
+            fallbacks.push(Fallback {
+                contact: contact.id,
+                name: contact.name.clone(),
+                phones: own,
+                as_of: verified_at(contact),
+            });
+        }
+        phones.sort_by_key(is_fax);
+
+        let value = OnCall {
+            member: self.member,
+            contact: desk.map(|contact| contact.id),
+            tlp: sources.iter().map(|contact| contact.tlp).max(),
+            name: desk.map(|contact| contact.name.clone()),
+            people,
+            fallbacks,
+            gap: self.first_gap(at),
+            phones,
+            next: None,
+            unanswered: 0,
+            local_time: desk.and_then(|contact| local_time(contact.tz.as_deref()?, at)),
+            as_of: desk.map(verified_at),
+            unreachable: false,
+        };
+        Disclosed {
+            value,
+            records: Vec::from_iter(sources.iter().map(|contact| (contact.id, contact.tlp))),
+        }
+    }
+
+    /// Names each number of `list` that can be called, by the ID of its contact and its position there.
+    ///
+    /// A note stores such a name. It must not have the number, because its label can be lower than the contact's, and it
+    /// outlives an erasure.
+    pub(super) fn lines(&self, list: &OnCall) -> Vec<String> {
+        let mut lines = Vec::new();
+        for phone in list.phones.iter().filter(|phone| !is_fax(phone)) {
+            let place = |contact: &&ContactView| {
+                let index = contact.phones.iter().position(|own| own == phone)?;
+                Some(format!("{}-{index}", hex::encode(&contact.id.0[..4])))
+            };
+            lines.extend(self.contacts.iter().filter_map(place).min());
+        }
+
+        lines
+    }
+
+    /// Returns the shifts at the time `at`, one for each person and duty, and primaries first.
+    fn on_shift(&self, at: WallMs) -> Vec<Staffed<'a>> {
         let mut current = self.staffed(at, at);
 
         // Someone who enters a shift by hand is correcting the imported rota.
@@ -204,76 +319,77 @@ impl<'a> MemberRoster<'a> {
 
         current.sort_by_key(|it| {
             (
-                it.shift.duty == Some(ShiftDuty::Backup),
+                it.duty() == ShiftDuty::Backup,
                 rank(it.desk.role),
                 it.desk.id,
             )
         });
-
-        let desks = HashSet::<_>::from_iter(current.iter().map(|it| it.desk.id));
-        let callable = self
-            .contacts
-            .iter()
-            .copied()
-            .filter(|contact| contact.valid_at(at) && !contact.phones.is_empty());
-        let desk =
-            callable.min_by_key(|contact| (!desks.contains(&contact.id), rank(contact.role)));
-
-        let mut sources = Vec::from_iter(desk);
-        let mut people = Vec::new();
         let mut listed = HashSet::new();
-        for staffed in current {
-            let Staffed {
-                shift,
-                desk,
-                person,
-            } = staffed;
-            if !listed.insert((person.id, staffed.duty())) {
-                continue;
-            }
+        current.retain(|it| listed.insert((it.person.id, it.duty())));
+        current
+    }
 
-            sources.extend([person, desk]);
-            people.push(OnShift {
-                contact: person.id,
-                name: person.name.clone(),
-                duty: staffed.duty(),
-                until: shift.to,
-                phones: numbers(person),
-                emails: person
-                    .emails
-                    .iter()
-                    .map(|email| email.address.clone())
-                    .collect(),
-            });
-        }
-
-        // Call the person on shift, then the desk, then the backups. Fax numbers come last.
-        let mut lists = Vec::from_iter(people.iter().map(|person| person.phones.clone()));
-        lists.insert(lists.len().min(1), desk.map(numbers).unwrap_or_default());
-        let mut phones = lists.concat();
-        let mut known = HashSet::new();
-        phones.retain(|phone| known.insert((phone.number.clone(), phone.comment.clone())));
-        phones.sort_by_key(|phone| phone.usage == Some(PhoneUsage::Fax));
-
-        let value = OnCall {
-            member: self.member,
-            contact: desk.map(|contact| contact.id),
-            tlp: sources.iter().map(|contact| contact.tlp).max(),
-            name: desk.map(|contact| contact.name.clone()),
-            people,
-            gap: self.first_gap(at),
-            phones,
-            local_time: desk.and_then(|contact| local_time(contact.tz.as_deref()?, at)),
-            as_of: desk.map(|contact| contact.last_verified.unwrap_or(contact.issued_at)),
-            unreachable: false,
+    /// Returns the end of a shift that is current at the time `at`, or the start of the one that will override it.
+    fn end_of(&self, current: &Staffed<'_>, at: WallMs) -> WallMs {
+        let overrides = |later: &Staffed<'_>| {
+            (later.desk.id, later.duty()) == (current.desk.id, current.duty())
+                && later.person.id != current.person.id
+                && current.is_imported()
+                && !later.is_imported()
         };
-        Disclosed {
-            value,
-            records: sources
-                .iter()
-                .map(|contact| (contact.id, contact.tlp))
-                .collect(),
-        }
+
+        let swaps = self
+            .staffed(at, current.shift.to)
+            .into_iter()
+            .filter(overrides);
+        swaps
+            .map(|it| it.shift.from)
+            .fold(current.shift.to, Ord::min)
+    }
+
+    /// Returns the contact that stands for the member, given the `current` shifts.
+    fn desk(&self, current: &[Staffed<'a>], at: WallMs) -> Option<&'a ContactView> {
+        self.callable(at).min_by_key(|contact| {
+            // An officer can hold their own shifts, which does not make their mobile the desk.
+            let mut shifts = contact.shifts.iter();
+            let has_rota =
+                shifts.any(|shift| is_team(contact) || shift.person != contact.id.to_string());
+            let has_current_shift = current.iter().any(|it| it.desk.id == contact.id);
+
+            let preferences = [
+                has_rota && has_current_shift,
+                has_rota,
+                takes_alerts(contact),
+                is_team(contact),
+                has_current_shift,
+            ];
+            (
+                preferences.map(|is_met| !is_met),
+                rank(contact.role),
+                contact.id,
+            )
+        })
+    }
+
+    /// Returns the contacts that may follow the desk and the people on shift, in the order in which to call them.
+    fn fallback_candidates(&self, at: WallMs) -> Vec<&'a ContactView> {
+        let mut contacts = Vec::from_iter(self.callable(at).filter(|it| takes_alerts(it)));
+        contacts.sort_by_key(|contact| {
+            let group = match contact.role {
+                Some(ContactRole::DutyOfficer) if is_team(contact) => 0,
+                Some(ContactRole::Crisis) => 1,
+                Some(ContactRole::Head) => 2,
+                _ => 3,
+            };
+            (group, !is_team(contact), rank(contact.role), contact.id)
+        });
+        contacts
+    }
+
+    /// Returns the contacts that are valid at the time `at`, and have a number other than a fax.
+    fn callable(&self, at: WallMs) -> impl Iterator<Item = &'a ContactView> {
+        let contacts = self.contacts.iter().copied();
+        contacts.filter(move |contact| contact.valid_at(at) && !contact.phones.iter().all(is_fax))
     }
 
     /// Returns the shifts that overlap the period, except those of an unknown duty and those whose person is not an
@@ -342,6 +458,32 @@ fn numbers(contact: &ContactView) -> Vec<Phone> {
         Some(PhoneUsage::Fax) => 4,
     });
     phones
+}
+
+fn is_fax(phone: &Phone) -> bool {
+    phone.usage == Some(PhoneUsage::Fax)
+}
+
+/// Identifies the line behind a number, however that is spaced. The comment may name an extension.
+fn identity_of(phone: &Phone) -> (String, Option<String>, bool) {
+    let digits = phone.number.chars().filter(char::is_ascii_digit).collect();
+    (digits, phone.comment.clone(), is_fax(phone))
+}
+
+fn is_team(contact: &ContactView) -> bool {
+    matches!(contact.party, Some(Party::Team | Party::Organisation))
+}
+
+/// Returns whether it makes sense to telephone `contact` about a real alert.
+fn takes_alerts(contact: &ContactView) -> bool {
+    !matches!(
+        contact.role,
+        Some(ContactRole::Press | ContactRole::Exercise)
+    )
+}
+
+fn verified_at(contact: &ContactView) -> WallMs {
+    contact.last_verified.unwrap_or(contact.issued_at)
 }
 
 /// Returns the calling priority of a role. Lower values are called first.

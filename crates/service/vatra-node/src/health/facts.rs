@@ -126,6 +126,8 @@ pub(crate) struct Facts {
     pub hlc_time: WallMs,
     /// Contacts on the member's own roster. Empty for a stopped node.
     pub contacts: Vec<RosterContact>,
+    /// The members that have no telephone number for this one, now or in three days. Empty for a stopped node.
+    pub members_without_number: Vec<MemberCode>,
     /// Active records in which this member is close to a section limit. Empty for a stopped node.
     pub records_near_limit: Vec<RecordId>,
     /// Alerts with responses that wait for a stricter label, within the caller's clearance. Empty for a stopped node.

@@ -1,4 +1,4 @@
-//! Diagnostic rules for expired and unverified contacts on this member's own roster.
+//! Diagnostic rules for missing, expired and unverified contacts on this member's own roster.
 //!
 //! These findings are notes: outdated details do not affect the node, and only the member itself can correct them.
 
@@ -37,6 +37,17 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
         !has_expired(contact)
             && facts.at.0.saturating_sub(contact.verified_at.0) > VERIFICATION_INTERVAL_MS
     };
+
+    if !facts.members_without_number.is_empty() {
+        let members = Vec::from_iter(facts.members_without_number.iter().map(|it| it.as_str()));
+        let message = format!(
+            "these members would have no telephone number for this one if the links were cut, now or in three days: {}",
+            members.join(", ")
+        );
+        let remedy = "add your duty desk with `vatra contact add --name \"Duty desk\" --party team --role duty-officer \
+             --phone NUMBER --tlp green`, or extend its validity; a sealed contact counts only for its audience";
+        findings.add(finding(Note, Code::ContactMissing, message, remedy));
+    }
 
     let all = || facts.contacts.iter();
     let renew = "renew them with `vatra contact update ID --valid-until TIME`, or remove them with `vatra contact remove`";

@@ -199,6 +199,7 @@ fn collect_facts(mut config: NodeConfig, stored: Option<StoppedStore>, exists: b
         suspect_clock: None,
         hlc_time: stored.hlc_time,
         contacts: Vec::new(),
+        members_without_number: Vec::new(),
         records_near_limit: Vec::new(),
         awaited_labels: Default::default(),
         has_newer_content: stored.has_newer_content,

@@ -130,6 +130,7 @@ fn healthy() -> Facts {
         suspect_clock: None,
         hlc_time: ago(5),
         contacts: Vec::new(),
+        members_without_number: Vec::new(),
         records_near_limit: Vec::new(),
         awaited_labels: Default::default(),
         has_newer_content: false,

@@ -363,6 +363,7 @@ mod tests {
             name: (*name).to_owned(),
             duty: ShiftDuty::Primary,
             until: WallMs(1),
+            as_of: None,
             phones: serde_json::from_value(json!([{"number": "+15550199"}])).unwrap(),
             emails: vec!["other@cert.example".to_owned()],
         };

@@ -1,6 +1,5 @@
 //! Acknowledgement and clearing of the alerts that were listed to an officer, in the versions that were listed.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::limits::ACKNOWLEDGED_ITEMS_MAX;
@@ -94,13 +93,8 @@ impl Desk {
                 return Ok(None);
             };
 
-            let read_history: &dyn Fn() -> History = &|| History::read(records, &alert);
-            let rules = Rules {
-                alert: &alert,
-                own,
-                received_at: alert.issued_at,
-                history: LazyCell::new(read_history),
-            };
+            let read_history = &|| History::read(records, &alert);
+            let rules = Rules::new(&alert, own, alert.issued_at, read_history);
             let mut open = rules.changes().into_iter().chain(rules.conflict());
             let is_read = open.any(|item| keys.contains(&item.key));
             Ok(is_read.then(|| Known::of(&alert).to_cleared(alert.acknowledged_version(own))))
@@ -186,13 +180,8 @@ impl Desk {
             return Comparison::Refused("it is unknown or can no longer be read");
         };
 
-        let read_history: &dyn Fn() -> History = &|| History::read(records, &alert);
-        let rules = Rules {
-            alert: &alert,
-            own: self.context.member,
-            received_at: row.latest_at,
-            history: LazyCell::new(read_history),
-        };
+        let read_history = &|| History::read(records, &alert);
+        let rules = Rules::new(&alert, self.context.member, row.latest_at, read_history);
         let mut open = rules.changes();
         if let Some(removal) = cleared.get(&removal_topic(&row)) {
             open.extend(rules.return_after_removal(removal.at));

@@ -11,14 +11,35 @@ use vatra_api_types::{
 };
 use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
+use vatra_runtime::clock::wall;
 use vatra_schema::draft::ResponseDraft;
 
-use super::Seen;
-use super::rules::ATTEMPT_PREFIX;
+use super::rules::{ATTEMPT_PREFIX, PAUSE_PREFIX};
+use super::{CallLog, Seen};
 use crate::desk::Desk;
+use crate::desk::index::DeskIndex;
+use crate::desk::roster::MemberRoster;
+use crate::read::{RecordReader, VisibleRecords};
 
 /// Time after an isolation in which the other members are expected to confirm what they have missed.
 const RECONNECTION_GRACE_MS: u64 = 10_000;
+/// Age, as a number of pauses, after which an unanswered call no longer counts: two hours by default.
+const CALL_AGE_PAUSES_MAX: u64 = 8;
+
+/// Selects the items that a call concerns: those of its member, about one `alert` or all, that the caller has `seen`.
+pub(in crate::desk) struct Concerned<'a> {
+    pub(in crate::desk) call: CallOutcome,
+    pub(in crate::desk) alert: Option<RecordId>,
+    pub(in crate::desk) seen: &'a Seen,
+}
+
+impl Concerned<'_> {
+    fn includes(&self, call: &AttentionItem) -> bool {
+        call.member == Some(self.call.member)
+            && self.alert.is_none_or(|alert| call.alert == Some(alert))
+            && self.seen.contains(call)
+    }
+}
 
 impl Desk {
     /// Returns whether `item` asks for a call only about changes that predate the recent end of an isolation.
@@ -35,57 +56,105 @@ impl Desk {
             && item.calls.iter().all(|call| call.at < reconnected_at)
     }
 
-    /// Closes the items that ask for a call to a member, either about one `alert` or about all, as far as the caller
-    /// has `seen` them. If nobody answered, they stay listed but stop paging.
-    pub(in crate::desk) async fn record_call(
+    /// Returns the calls that still count, as far as the caller sees their notes.
+    pub(in crate::desk) fn call_log(
+        &self,
+        records: &VisibleRecords<'_>,
+        index: &mut DeskIndex,
+    ) -> CallLog {
+        let pause_ms = u64::from(self.context.config().attention.flash_deadline_s) * 1000;
+        let since = wall().0.saturating_sub(CALL_AGE_PAUSES_MAX * pause_ms);
+        index.notes.call_log(records, WallMs(since))
+    }
+
+    /// Pauses the pages that a call concerns, unless it was answered. Returns the line that was then offered to the caller.
+    pub(in crate::desk) async fn begin_call(
         &self,
         caller: &Caller,
-        call: CallOutcome,
-        alert: Option<RecordId>,
-        seen: &Seen,
-    ) -> Result<(), ServiceError> {
+        concerned: &Concerned<'_>,
+    ) -> Result<Option<String>, ServiceError> {
+        let CallOutcome { member, reached } = concerned.call;
         let items = self.current_items(caller).await?;
+        let isolation = items.iter().find(|it| it.kind == AttentionKind::Isolated);
+        let is_isolated = isolation.is_some() || self.isolated_since().is_some();
 
-        let is_concerned = |item: &&AttentionItem| {
-            matches!(
-                item.kind,
-                AttentionKind::Overdue | AttentionKind::Undelivered
-            ) && item.member == Some(call.member)
-                && alert.is_none_or(|alert| item.alert == Some(alert))
-                && seen.contains(item)
-        };
-        let prefix = if call.reached { "" } else { ATTEMPT_PREFIX };
-        let concerned = items
-            .iter()
-            .flat_map(AttentionItem::parts)
-            .filter(is_concerned);
-        self.clear_in_alerts(caller, prefix, concerned).await?;
+        // Whoever is making calls knows of the isolation, and must not be paged about the other members meanwhile.
+        let seen = isolation.filter(|it| concerned.seen.contains(it));
+        let mut paused = Vec::from_iter(calls_in(&items));
+        paused.retain(|call| match call.kind {
+            _ if concerned.includes(call) => !reached,
+            AttentionKind::Overdue => is_isolated && call.urgent,
+            _ => seen.is_some() && call.urgent && concerned.seen.contains(call),
+        });
+        self.clear_in_alerts(caller, PAUSE_PREFIX, paused).await?;
 
-        // Whoever is making calls knows of the isolation.
-        let isolation = items
-            .iter()
-            .find(|item| item.kind == AttentionKind::Isolated && item.urgent);
-        if let Some(isolation) = isolation.filter(|item| seen.contains(item)) {
-            self.silence_calls(caller, seen).await?;
+        if let Some(isolation) = seen.filter(|it| it.urgent) {
             self.store_clearing(caller, std::slice::from_ref(&isolation.key))
                 .await?;
         }
+        if reached {
+            return Ok(None);
+        }
 
-        Ok(())
+        let (log, lines) = self.call_list(self.catalog.reader(caller), member).await?;
+        let next = log.progress(member, &items, &lines).next;
+        Ok(next.map(|index| lines[index].clone()))
     }
 
-    /// Stops the `seen` calls of an isolated node from paging. They stay listed, because nobody has made them.
-    pub(in crate::desk) async fn silence_calls(
+    /// Closes the items that a recorded call concerns. If nobody answered, they stay listed, and stop paging once the
+    /// member's list has been tried.
+    pub(in crate::desk) async fn finish_call(
         &self,
         caller: &Caller,
-        seen: &Seen,
+        concerned: &Concerned<'_>,
     ) -> Result<(), ServiceError> {
-        let mut items = self.current_items(caller).await?;
-        items.retain(|item| item.kind == AttentionKind::Isolated);
+        let CallOutcome { member, reached } = concerned.call;
+        let items = self.current_items(caller).await?;
+        let mut calls = Vec::from_iter(calls_in(&items).filter(|call| concerned.includes(call)));
+        if reached {
+            return self.clear_in_alerts(caller, "", calls).await;
+        }
 
-        let calls = items.iter().flat_map(|item| &item.calls);
-        let silenced = calls.filter(|call| call.urgent && seen.contains(call));
-        self.clear_in_alerts(caller, ATTEMPT_PREFIX, silenced).await
+        // A caller who may not read every number must not end the pages of those who may.
+        let (log, lines) = self
+            .call_list(self.catalog.fully_cleared_reader(), member)
+            .await?;
+        calls.retain(|call| log.is_exhausted(member, call, &lines));
+        self.clear_in_alerts(caller, ATTEMPT_PREFIX, calls).await
+    }
+
+    /// Returns the calls and the lines of `member` that `reader` sees.
+    async fn call_list(
+        &self,
+        reader: RecordReader,
+        member: MemberCode,
+    ) -> Result<(CallLog, Vec<String>), ServiceError> {
+        let desk = self.clone();
+        reader
+            .read_unaudited(move |records| {
+                let contacts = desk.contacts(records, member)?;
+                let roster = MemberRoster::new(member, contacts.iter().map(AsRef::as_ref));
+                let list = roster.on_call(desk.context.judged_clock().trusted_time());
+
+                let log = desk.call_log(records, &mut desk.current_index(records));
+                Ok((log, roster.lines(&list.value)))
+            })
+            .await
+    }
+
+    /// Stops the calls of an isolated node from paging. They stay listed, because nobody has made them.
+    pub(in crate::desk) async fn silence_calls(&self, caller: &Caller) -> Result<(), ServiceError> {
+        let items = self.current_items(caller).await?;
+        if items
+            .iter()
+            .all(|item| item.kind != AttentionKind::Isolated)
+        {
+            return Ok(());
+        }
+
+        let paging = calls_in(&items).filter(|call| call.urgent || call.paused_until.is_some());
+        self.clear_in_alerts(caller, ATTEMPT_PREFIX, paging.collect())
+            .await
     }
 
     /// Stores the key of each item, after `prefix`, in our response to its alert.
@@ -93,7 +162,7 @@ impl Desk {
         &self,
         caller: &Caller,
         prefix: &str,
-        items: impl Iterator<Item = &AttentionItem>,
+        items: Vec<&AttentionItem>,
     ) -> Result<(), ServiceError> {
         let mut keys = BTreeMap::<RecordId, Vec<String>>::new();
         for item in items {
@@ -159,7 +228,7 @@ pub(super) fn combine(
     }
 }
 
-/// Adds the number to call to the items that ask for a call, and raises their labels to cover all that they then show.
+/// Adds the next number to call to the items that ask for a call, and raises their labels to cover all that they then show.
 pub(in crate::desk) fn add_phones(items: &mut [AttentionItem], on_call: &[OnCall]) {
     for item in items {
         add_phones(&mut item.calls, on_call);
@@ -171,9 +240,12 @@ pub(in crate::desk) fn add_phones(items: &mut [AttentionItem], on_call: &[OnCall
 
         if item.action == AttentionAction::Call
             && let Some(call) = on_call.iter().find(|call| Some(call.member) == item.member)
-            && let Some(phone) = call.phones.first()
+            && let Some(phone) = call.next.and_then(|next| call.phones.get(next))
         {
+            let (owner, _) = call.owner_of(phone);
             item.phone = Some(phone.number.clone());
+            item.phone_owner = owner.map(str::to_owned);
+            item.unanswered = Some(call.unanswered).filter(|count| *count > 0);
             item.text.clone_from(&phone.comment);
             item.tlp = item.tlp.max(call.tlp.unwrap_or(item.tlp));
         }
@@ -182,9 +254,11 @@ pub(in crate::desk) fn add_phones(items: &mut [AttentionItem], on_call: &[OnCall
 
 /// Returns the members that `items` ask to call.
 pub(super) fn members_to_call(items: &[AttentionItem]) -> BTreeSet<MemberCode> {
-    let calls = items
-        .iter()
-        .flat_map(AttentionItem::parts)
-        .filter(|item| item.action == AttentionAction::Call);
-    calls.filter_map(|item| item.member).collect()
+    calls_in(items).filter_map(|call| call.member).collect()
+}
+
+/// Returns one item for each alert and member that `items` ask to call about.
+fn calls_in(items: &[AttentionItem]) -> impl Iterator<Item = &AttentionItem> {
+    let parts = items.iter().flat_map(AttentionItem::parts);
+    parts.filter(|item| item.action == AttentionAction::Call && item.alert.is_some())
 }

@@ -1,6 +1,5 @@
 //! One evaluation of the items of alerts, for one caller.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
@@ -50,6 +49,8 @@ pub(in crate::desk) struct Derived {
     missed_validity: Option<Range<WallMs>>,
     /// The period in which its announcement is urgent although the alert is not, because its onset is near.
     warning_period: Option<Range<WallMs>>,
+    /// The times at which the desk paused the pages of its calls, by their keys.
+    pauses: BTreeMap<String, WallMs>,
     /// The name of its exercise.
     exercise: Option<String>,
 }
@@ -118,11 +119,13 @@ struct Effort {
 }
 
 impl Evaluation<'_> {
-    /// Lists the items. `cleared` has the topics that were cleared without an alert.
+    /// Lists the items. `cleared` has the topics that were cleared without an alert, and `last_call_at` is the time of the
+    /// desk's last telephone call.
     pub(super) fn run(
         &self,
         index: &mut DeskIndex,
         cleared: &ClearedTopics,
+        last_call_at: Option<WallMs>,
     ) -> anyhow::Result<Evaluated> {
         let DeskIndex {
             unsettled,
@@ -182,6 +185,9 @@ impl Evaluation<'_> {
                     item.set_urgent(false);
                 } else if derived.is_imminent(&item, self.now) {
                     item.set_urgent(true);
+                } else if let Some(end) = self.end_of_pause(&item, derived, last_call_at) {
+                    item.set_urgent(false);
+                    item.paused_until = Some(end);
                 }
 
                 let urgent = item.urgent;
@@ -226,6 +232,22 @@ impl Evaluation<'_> {
         Ok(Evaluated { attention, held })
     }
 
+    /// Returns the time at which the call `item` pages again, if it is paused. Every further call prolongs the pause.
+    fn end_of_pause(
+        &self,
+        item: &AttentionItem,
+        derived: &Derived,
+        last_call_at: Option<WallMs>,
+    ) -> Option<WallMs> {
+        let paused_at = *derived.pauses.get(&item.key)?;
+        let pause_ms = self.config.deadline_ms(AttentionLevel::Urgent)?;
+
+        let end = paused_at
+            .max(last_call_at.unwrap_or_default())
+            .plus(pause_ms);
+        (self.now < end).then_some(end)
+    }
+
     pub(super) fn over_budget(
         &self,
         excess: &Excess,
@@ -245,13 +267,8 @@ impl Evaluation<'_> {
                 .ok()
                 .flatten()
                 .ok_or(Unreadable)?;
-            let read_history: &dyn Fn() -> History = &|| History::read(self.records, &alert);
-            let rules = Rules {
-                alert: &alert,
-                own: self.own,
-                received_at: row.latest_at,
-                history: LazyCell::new(read_history),
-            };
+            let read_history = &|| History::read(self.records, &alert);
+            let rules = Rules::new(&alert, self.own, row.latest_at, read_history);
             Ok(rules.over_budget())
         });
 
@@ -290,13 +307,13 @@ impl Evaluation<'_> {
             return Ok(None);
         };
 
-        let read_history: &dyn Fn() -> History = &|| History::read(self.records, &alert);
-        let rules = Rules {
-            alert: &alert,
-            own: self.own,
-            received_at: self.records.received_at(row)?,
-            history: LazyCell::new(read_history),
-        };
+        let read_history = &|| History::read(self.records, &alert);
+        let rules = Rules::new(
+            &alert,
+            self.own,
+            self.records.received_at(row)?,
+            read_history,
+        );
 
         let frontiers = &self.situation.frontiers;
         let readers = frontiers.other_readers(alert.audience.as_ref());
@@ -337,9 +354,16 @@ impl Evaluation<'_> {
             _ => modified_at,
         };
 
+        let deliveries = rules.deliveries(&readers);
+        let mut pauses = BTreeMap::new();
+        for item in items.iter().chain(deliveries.iter().map(|it| &it.item)) {
+            pauses.extend(rules.paused_at(item).map(|at| (item.key.clone(), at)));
+        }
+
         Ok(Some(Derived {
             items,
-            deliveries: rules.deliveries(&readers),
+            deliveries,
+            pauses,
             ends_at,
             known_since,
             responded_at: None,
@@ -379,6 +403,7 @@ impl Evaluation<'_> {
         Derived {
             items: vec![item],
             deliveries: Vec::new(),
+            pauses: BTreeMap::new(),
             ends_at: Some(row.latest_at),
             known_since: row.latest_at,
             responded_at: self.records.last_changed_by(row.record, self.own),
@@ -520,13 +545,8 @@ pub(super) fn requests(
         return Ok(Vec::new());
     };
 
-    let read_history: &dyn Fn() -> History = &|| History::read(records, &alert);
-    let rules = Rules {
-        alert: &alert,
-        own,
-        received_at: alert.issued_at,
-        history: LazyCell::new(read_history),
-    };
+    let read_history = &|| History::read(records, &alert);
+    let rules = Rules::new(&alert, own, alert.issued_at, read_history);
     Ok(rules.requests())
 }
 

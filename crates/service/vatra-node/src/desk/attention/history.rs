@@ -346,6 +346,17 @@ impl History {
         entries
     }
 
+    /// Returns the first write by `member` to `field` that follows the write `order`.
+    pub(super) fn first_after(
+        &self,
+        member: MemberCode,
+        field: &str,
+        order: usize,
+    ) -> Option<&Write> {
+        let mut writes = self.writes.iter();
+        writes.find(|it| it.member == member && it.field == field && it.order > order)
+    }
+
     /// Returns the last write by `member` to one of `fields`.
     pub(super) fn last_by(&self, member: MemberCode, fields: &[&str]) -> Option<&Write> {
         self.writes

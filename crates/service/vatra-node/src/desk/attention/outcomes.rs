@@ -2,7 +2,6 @@
 //!
 //! Items are not stored, so the reason is derived from the current state of the alert, with its current label.
 
-use std::cell::LazyCell;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -12,7 +11,7 @@ use vatra_schema::response_elements::attribution;
 use vatra_sinks::{Closing, Outcome, PagedItem};
 
 use super::history::History;
-use super::rules::{ATTEMPT_PREFIX, Rules};
+use super::rules::{ATTEMPT_PREFIX, PAUSE_PREFIX, Rules};
 use crate::desk::Desk;
 use crate::desk::notes::ClearedTopics;
 use crate::read::VisibleRecords;
@@ -68,13 +67,8 @@ impl Desk {
 
         let row = records.row(id)?;
         let alert = records.alert(id).ok()??;
-        let read_history: &dyn Fn() -> History = &|| History::read(records, &alert);
-        let rules = Rules {
-            alert: &alert,
-            own: self.context.member,
-            received_at: row.latest_at,
-            history: LazyCell::new(read_history),
-        };
+        let read_history = &|| History::read(records, &alert);
+        let rules = Rules::new(&alert, self.context.member, row.latest_at, read_history);
 
         let correction = rules
             .correction_of(item)
@@ -138,7 +132,9 @@ impl Rules<'_> {
 
         let is_cleared = |topic: &str| self.cleared(topic) == Some(&item.value);
         if !is_cleared(&item.topic) {
-            let is_attempted = is_cleared(&format!("{ATTEMPT_PREFIX}{}", item.topic));
+            let mut prefixes = [ATTEMPT_PREFIX, PAUSE_PREFIX].into_iter();
+            let is_attempted =
+                prefixes.any(|prefix| is_cleared(&format!("{prefix}{}", item.topic)));
             return is_attempted.then_some(Outcome::CallAttempted);
         }
 

@@ -27,8 +27,10 @@ const QUESTIONS_MAX: usize = 5;
 const WARNING_LEAD_MS: u64 = 3_600_000;
 /// Time after which such a warning is too old for that, counted from its onset and from its latest version: 12 hours.
 const WARNING_AGE_MS_MAX: u64 = 12 * 3_600_000;
-/// Prefix under which the key of an item is stored when somebody has tried to make its call.
+/// Prefix under which the key of an item is stored when the desk has given up on its call.
 pub(super) const ATTEMPT_PREFIX: &str = "attempted:";
+/// The same when the desk has begun to make calls.
+pub(super) const PAUSE_PREFIX: &str = "paused:";
 
 /// One alert, as seen from the desk of the member `own`.
 pub(super) struct Rules<'a> {
@@ -48,7 +50,21 @@ pub(super) struct Reader<'a> {
     pub(super) join: Option<&'a Join>,
 }
 
-impl Rules<'_> {
+impl<'a> Rules<'a> {
+    pub(super) fn new(
+        alert: &'a AlertView,
+        own: MemberCode,
+        received_at: WallMs,
+        read_history: &'a dyn Fn() -> History,
+    ) -> Rules<'a> {
+        Rules {
+            alert,
+            own,
+            received_at,
+            history: LazyCell::new(read_history),
+        }
+    }
+
     /// Returns the items about the changes that other members, or our systems, have made to the alert.
     pub(super) fn changes(&self) -> Vec<AttentionItem> {
         let alert = self.alert;
@@ -398,7 +414,11 @@ impl Rules<'_> {
             Difference::Body => Some(("body", body.as_ref())),
             _ => None,
         });
+
+        // A diff would present one of the disputed instructions as the new one.
+        let is_disputed = alert.conflicts.contains_key("instruction");
         if let Some((field, current)) = first_text
+            && !(field == "instruction" && is_disputed)
             && let Some(earlier) = self.earlier_text(field, current, known, order)
         {
             item.diff = word_diff(earlier, current);
@@ -750,6 +770,31 @@ impl Rules<'_> {
         deliveries
     }
 
+    /// Returns the time at which the desk paused the pages of the urgent call `item`, if it has.
+    pub(super) fn paused_at(&self, item: &AttentionItem) -> Option<WallMs> {
+        if !item.urgent || !self.is_cleared(&format!("{PAUSE_PREFIX}{}", item.key)) {
+            return None;
+        }
+
+        let field = format!("cleared:{PAUSE_PREFIX}{}", item.topic());
+        Some(self.history.last_by(self.own, &[&field])?.at)
+    }
+
+    /// Returns the time of the first pause of the call `topic` since the desk last closed it or gave up on it.
+    fn calls_since(&self, topic: &str) -> Option<WallMs> {
+        self.cleared(&format!("{PAUSE_PREFIX}{topic}"))?;
+
+        let closed = format!("cleared:{topic}");
+        let abandoned = format!("cleared:{ATTEMPT_PREFIX}{topic}");
+        let end = self.history.last_by(self.own, &[&closed, &abandoned]);
+
+        let paused = format!("cleared:{PAUSE_PREFIX}{topic}");
+        let first = self
+            .history
+            .first_after(self.own, &paused, end.map_or(0, |write| write.order));
+        Some(first?.at)
+    }
+
     /// Returns the join of `reader`, unless it is awaited for the changes from before that too.
     fn excusing_join<'j>(&self, reader: &Reader<'j>) -> Option<&'j Join> {
         let alert = self.alert;
@@ -924,6 +969,8 @@ impl Rules<'_> {
         ) {
             item.text = self.instruction_or_opening(&brief);
             item.brief = Some(brief);
+        } else if action == AttentionAction::Call {
+            item.calls_since = self.calls_since(item.topic());
         }
 
         let is_urgent = match kind {

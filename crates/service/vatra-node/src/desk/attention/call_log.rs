@@ -1,0 +1,103 @@
+//! The telephone calls that a desk has recorded, and which numbers they have tried (ADR 0132).
+//!
+//! The log is read from the notes, so it is the same at every node of the member.
+
+use vatra_api_types::{AttentionAction, AttentionItem, CallOutcome};
+use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
+use vatra_protocol::{MemberCode, WallMs};
+
+/// Number of unanswered calls after which an item stops paging, even if the member has more numbers.
+const ATTEMPTS_MAX: usize = 5;
+
+/// A call that a note records.
+#[derive(Clone)]
+pub(in crate::desk) struct RecordedCall {
+    pub(in crate::desk) at: WallMs,
+    pub(in crate::desk) outcome: CallOutcome,
+    /// The [line](crate::desk::roster::MemberRoster::lines) that was offered. An older node records none, and always offers
+    /// the first.
+    pub(in crate::desk) line: Option<String>,
+}
+
+/// The recent calls, oldest first.
+pub(in crate::desk) struct CallLog(Vec<RecordedCall>);
+
+/// How far the desk has got with the list of one member.
+pub(in crate::desk) struct Progress {
+    /// The index of the number to call next.
+    pub(in crate::desk) next: Option<usize>,
+    pub(in crate::desk) unanswered: usize,
+}
+
+impl CallLog {
+    pub(in crate::desk) fn new(mut calls: Vec<RecordedCall>) -> CallLog {
+        calls.sort_by_key(|call| call.at);
+        CallLog(calls)
+    }
+
+    /// Returns the time of the last call to any member. A note from a clock that is ahead must not prolong a pause.
+    pub(super) fn last_call_at(&self, now: WallMs) -> Option<WallMs> {
+        let mut times = self.0.iter().map(|call| call.at);
+        times.rfind(|at| *at <= now.plus(CLOCK_SKEW_FLAG_MS))
+    }
+
+    /// Returns which of the `lines` of `member` to try about the open `items`: the first that has not been tried, or else the
+    /// one that was tried longest ago.
+    pub(in crate::desk) fn progress(
+        &self,
+        member: MemberCode,
+        items: &[AttentionItem],
+        lines: &[String],
+    ) -> Progress {
+        let mut calls = Vec::from_iter(items.iter().flat_map(AttentionItem::parts));
+        calls.retain(|call| call.action == AttentionAction::Call && call.member == Some(member));
+
+        // An urgent alert starts at the head of the list, whatever was tried about a routine one or before giving up.
+        let pages = |call: &&AttentionItem| call.urgent || call.paused_until.is_some();
+        if calls.iter().any(pages) {
+            calls.retain(pages);
+        }
+
+        let since = calls.into_iter().map(start_of).min();
+        let attempts = since.map_or(Vec::new(), |since| self.attempts(member, since, lines));
+        let last_attempt = |index: &usize| attempts.iter().rposition(|it| *it == Some(*index));
+        Progress {
+            next: (0..lines.len()).min_by_key(last_attempt),
+            unanswered: attempts.len(),
+        }
+    }
+
+    /// Returns whether all `lines` of `member`, or enough of them, have been tried about the item `call`.
+    pub(super) fn is_exhausted(
+        &self,
+        member: MemberCode,
+        call: &AttentionItem,
+        lines: &[String],
+    ) -> bool {
+        let attempts = self.attempts(member, start_of(call), lines);
+        attempts.len() >= ATTEMPTS_MAX || (0..lines.len()).all(|it| attempts.contains(&Some(it)))
+    }
+
+    /// Returns the index in `lines` of each unanswered call to `member` that follows both `since` and its last answered one.
+    fn attempts(&self, member: MemberCode, since: WallMs, lines: &[String]) -> Vec<Option<usize>> {
+        let mut attempts = Vec::new();
+        for call in self
+            .0
+            .iter()
+            .filter(|it| it.outcome.member == member && it.at >= since)
+        {
+            match &call.line {
+                _ if call.outcome.reached => attempts.clear(),
+                Some(line) => attempts.push(lines.iter().position(|other| other == line)),
+                None => attempts.push(Some(0)),
+            }
+        }
+
+        attempts
+    }
+}
+
+/// Returns the time from which calls count for an item. An edit of its alert does not undo them.
+fn start_of(call: &AttentionItem) -> WallMs {
+    call.calls_since.map_or(call.at, |since| since.min(call.at))
+}
