@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { meshEdges } from '../../console/js/mesh/graph.js';
+import { meshEdges, placeCross } from '../../console/js/mesh/graph.js';
 
 /** Describes the edges that LT1 draws. A node is named by its member and a digit, and a link is `FROM TO RTT`. */
 function edges(links, { unreachable = [], unlinked = [] } = {}) {
@@ -60,4 +60,18 @@ test('a large mesh omits the links that do not concern us', () => {
 
   const foreign = edges(links).filter(edge => !edge.includes('LT'));
   assert.deepEqual(foreign, ['A B relayed']);
+});
+
+test('the cross of a lost link is not where a healthy link crosses it', () => {
+  const [top, bottom] = [
+    { x: 0, y: -100 },
+    { x: 0, y: 100 },
+  ];
+  const [left, right] = [
+    { x: -100, y: 0 },
+    { x: 100, y: 0 },
+  ];
+
+  assert.deepEqual(placeCross(left, right, []), { x: 0, y: 0 });
+  assert.deepEqual(placeCross(left, right, [[top, bottom]]), { x: 20, y: 0 });
 });

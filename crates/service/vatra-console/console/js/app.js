@@ -40,6 +40,7 @@ import { tlpBadge } from './lib/icons.js';
 import { openInbox, openSubmission } from './alert/inbox.js';
 import { openIntegrations } from './mesh/integrations.js';
 import { markPrintedPages } from './lib/marking.js';
+import { openMember } from './roster/member.js';
 import { openMesh } from './mesh/mesh.js';
 import { getPreference, setPreference } from './lib/preferences.js';
 import { openRoster } from './roster/roster.js';
@@ -70,6 +71,7 @@ const ROUTES = [
   [/^#\/integrations$/, openIntegrations],
   [/^#\/inbox\/([\w-]+)$/, openSubmission],
   [/^#\/inbox$/, openInbox],
+  [/^#\/roster\/(\w+)$/, openMember],
   [/^#\/roster$/, openRoster],
   [/^#\/handover$/, openHandover],
   [/^/, openBoard],

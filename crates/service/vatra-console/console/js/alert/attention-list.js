@@ -179,6 +179,28 @@ function itemList(items, container, onReply, isOnAlertPage) {
       canRespond() && h('p', { class: 'buttons' }, callButtons(item, calls)),
     );
 
+  /**
+   * Says when paused calls page again. In an isolation, one button stops them all: the telephones may be down too.
+   * @param {AttentionItem} item
+   */
+  const pagingRow = item => {
+    const pauses = (item.calls ?? [item]).map(call => call.paused_until);
+    const [resumesAt] = pauses.filter(Boolean).sort();
+    const canStop =
+      item.kind === 'isolated' && (item.urgent || resumesAt) && canRespond();
+
+    return h(
+      'p',
+      { class: 'buttons' },
+      canStop &&
+        button(t('attention.stopPaging'), [item, ...(item.calls ?? [])], () =>
+          clear(item),
+        ),
+      resumesAt &&
+        h('small', t('attention.pagesResume', { time: formatTime(resumesAt) })),
+    );
+  };
+
   /** @param {AttentionItem} item */
   const row = item => {
     const isCall = item.action === 'call';
@@ -196,6 +218,7 @@ function itemList(items, container, onReply, isOnAlertPage) {
         ' ',
         h('small', formatTime(item.at)),
       ),
+      isCall && pagingRow(item),
       isCall && callsByMember(item).map(calls => callRow(item, calls)),
       detail && h('p', { class: 'detail' }, detail),
       action && h('p', { class: 'buttons' }, action),

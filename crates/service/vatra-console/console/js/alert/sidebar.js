@@ -44,7 +44,7 @@ export function deliverySection(alert, reach) {
 
   /** @param {string} code */
   const callout = code => {
-    const { people, number, tlp } = onDuty(code);
+    const { next, number, tlp } = onDuty(code);
     const member = nameOf(code);
 
     return h(
@@ -61,7 +61,7 @@ export function deliverySection(alert, reach) {
         'small',
         separated(
           ' · ',
-          people[0]?.name ?? t('delivery.dutyDesk'),
+          next?.name ?? t('delivery.dutyDesk'),
           unreachableLabel(code),
           rich('alert.reference', { code: alert.code }),
         ),

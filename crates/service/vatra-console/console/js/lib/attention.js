@@ -244,14 +244,17 @@ function diffSpan({ change, text }) {
  * @param {AttentionItem[]} calls
  */
 export function callDetail(calls) {
-  const [{ member, phone, text }] = calls;
+  const [{ member, phone, phone_owner, text, unanswered }] = calls;
   const references = new Map(calls.map(call => [call.code, pageOf(call)]));
 
   return separated(
     ' ',
     h('b', member),
     phone ? phoneLink(phone, 'link') : t('member.noPhone'),
+    phone_owner && h('bdi', phone_owner),
     phone && text,
+    Boolean(unanswered) &&
+      h('small', t('attention.unanswered', { count: unanswered ?? 0 })),
     ...[...references].map(([code, href]) => h('a', { href }, h('code', code))),
   );
 }

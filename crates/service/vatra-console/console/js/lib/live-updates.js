@@ -233,6 +233,15 @@ async function followStream(signal) {
   }
 }
 
+/** @param {Api<'Attention'> | null} attention */
+const offersOf = attention =>
+  (attention?.items ?? [])
+    .flatMap(item => item.calls ?? [item])
+    .flatMap(({ member, unanswered }) =>
+      unanswered ? `${member} ${unanswered}` : [],
+    )
+    .join();
+
 async function loadAttention() {
   const session = running;
   const requestedAt = now();
@@ -266,6 +275,9 @@ async function loadAttention() {
   attentionAt = requestedAt;
 
   if (!hadError && JSON.stringify(previous) === JSON.stringify(outcome)) return;
+
+  // A recorded call moves a member's list on to its next number.
+  if (offersOf(previous) !== offersOf(outcome)) refreshOnCall();
 
   emit(changes => {
     changes.attention ??= new Set();

@@ -292,12 +292,21 @@ export const needsVerification = contact =>
 export function onDuty(member) {
   const call = state.onCall.find(item => item.member === member);
   const people = call?.people ?? [];
-  const phones = (call?.phones ?? []).map(phone => ({
-    ...phone,
-    person: people.find(person =>
-      person.phones.some(own => own.number === phone.number),
-    )?.name,
-  }));
+  const owners = [...people, ...(call?.fallbacks ?? [])];
+  const phones = (call?.phones ?? []).map(phone => {
+    const owner = owners.find(({ phones: own }) =>
+      own.some(
+        ({ number, comment }) =>
+          number === phone.number && comment === phone.comment,
+      ),
+    );
+    return {
+      ...phone,
+      name: owner?.name ?? call?.name,
+      owner: state.contacts.get(owner?.contact ?? call?.contact ?? ''),
+    };
+  });
+  const next = phones.at(call?.next ?? phones.length);
 
   return {
     contact: state.contacts.get(call?.contact ?? ''),
@@ -305,7 +314,9 @@ export function onDuty(member) {
     phones,
     gap: call?.gap,
     tlp: call?.tlp,
-    number: phones.at(0)?.number ?? null,
+    next,
+    number: next?.number ?? null,
+    unanswered: call?.unanswered ?? 0,
   };
 }
 

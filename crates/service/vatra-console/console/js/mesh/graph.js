@@ -103,3 +103,40 @@ export function meshEdges(mesh, own, isReachable, isLinked) {
     edge => edge.state === 'relayed' || [edge.from, edge.to].includes(own),
   );
 }
+
+/** @typedef {{ x: number, y: number }} Point */
+
+/** The places along a lost link at which its cross may be, best first, and the distance that it keeps from other lines. */
+const CROSS_SHARES = [0.5, 0.6, 0.4, 0.7, 0.3];
+const CROSS_CLEARANCE = 10;
+
+/**
+ * Returns the point at the share `share` of the way from `from` to `to`.
+ * @param {Point} from
+ * @param {Point} to
+ * @param {number} share
+ */
+const between = (from, to, share) => ({
+  x: from.x + (to.x - from.x) * share,
+  y: from.y + (to.y - from.y) * share,
+});
+
+/**
+ * Returns where to draw the cross of a lost link: as near its middle as is clear of the `others`, which it would seem to mark.
+ * @param {Point} from
+ * @param {Point} to
+ * @param {[Point, Point][]} others
+ */
+export function placeCross(from, to, others) {
+  /** @param {Point} point */
+  const isClear = ({ x, y }) =>
+    others.every(([a, b]) => {
+      const area = (b.x - a.x) * (a.y - y) - (a.x - x) * (b.y - a.y);
+      return (
+        Math.abs(area) / Math.hypot(b.x - a.x, b.y - a.y) > CROSS_CLEARANCE
+      );
+    });
+
+  const candidates = CROSS_SHARES.map(share => between(from, to, share));
+  return candidates.find(isClear) ?? candidates[0];
+}

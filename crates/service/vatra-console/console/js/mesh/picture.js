@@ -9,12 +9,12 @@ import state, {
   ownMember,
 } from '../lib/state.js';
 import { h, required, svg } from '../lib/dom.js';
-import { DETAILED_MEMBERS_MAX, meshEdges } from './graph.js';
+import { DETAILED_MEMBERS_MAX, meshEdges, placeCross } from './graph.js';
 import { formatList, t } from '../lib/i18n.js';
 import { formatTime } from '../lib/time.js';
 
 /** @typedef {import('./graph.js').MeshEdge} MeshEdge */
-/** @typedef {{ x: number, y: number }} Point */
+/** @typedef {import('./graph.js').Point} Point */
 
 const MEMBER_RADIUS = 17;
 /** Length of the ring that each member takes. */
@@ -65,11 +65,11 @@ function layOut(group, unreachable, isDetailed) {
  * @param {Point} from
  * @param {Point} to
  * @param {string} [title]
+ * @param {[Point, Point][]} [others] The lines of the links that are not lost.
  */
-function line(kind, from, to, title) {
+function line(kind, from, to, title, others = []) {
   const ends = { x1: from.x, y1: from.y, x2: to.x, y2: to.y };
-  const x = (from.x + to.x) / 2;
-  const y = (from.y + to.y) / 2;
+  const { x, y } = placeCross(from, to, kind === 'lost' ? others : []);
 
   return svg(
     'g',
@@ -84,8 +84,10 @@ function line(kind, from, to, title) {
 /**
  * @param {MeshEdge} edge
  * @param {Map<string, Point>} points
+ * @param {MeshEdge[]} edges All edges of the picture.
  */
-function edgeLine({ from, to, state: kind, isSlow, rtt }, points) {
+function edgeLine({ from, to, state: kind, isSlow, rtt }, points, edges) {
+  const others = edges.filter(edge => edge.state !== 'lost');
   const isLive = kind === 'direct' || kind === 'relayed';
   const time = t('duration.milliseconds', { milliseconds: rtt });
 
@@ -94,6 +96,10 @@ function edgeLine({ from, to, state: kind, isSlow, rtt }, points) {
     required(points.get(from)),
     required(points.get(to)),
     isLive ? `${from}–${to}: ${time}` : `${from}–${to}`,
+    others.map(edge => [
+      required(points.get(edge.from)),
+      required(points.get(edge.to)),
+    ]),
   );
 }
 
@@ -190,7 +196,7 @@ export function meshPicture(mesh) {
           class: 'group',
           d: `M${outline.map(({ x, y }) => `${x} ${y}`).join('L')}Z`,
         }),
-      edges.map(edge => edgeLine(edge, points)),
+      edges.map(edge => edgeLine(edge, points, edges)),
       [...points].map(([member, point]) => memberMark(member, point)),
     ),
     h(

@@ -16,7 +16,7 @@ import { download } from '../lib/downloads.js';
 import { label, t } from '../lib/i18n.js';
 import { restriction } from '../lib/icons.js';
 import { phoneLink } from '../lib/phones.js';
-import { DAY_MS, now } from '../lib/time.js';
+import { DAY_MS, formatDateTime, now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
 /** Maximum number of contacts in one list. A search finds the others. */
@@ -61,6 +61,33 @@ export function verificationLabel({ last_verified: verifiedAt }) {
     ? t('roster.verifiedToday')
     : t('roster.verifiedDaysAgo', { count });
 }
+
+/**
+ * Renders one number of a call list, with its owner and the date on which that contact was verified.
+ * @param {Duty['phones'][number]} phone
+ */
+export const callListEntry = ({ name, owner, usage, number, comment }) =>
+  h(
+    'p',
+    { class: 'call-entry' },
+    usage === 'fax' ? h('span', number) : phoneLink(number),
+    ' ',
+    h(
+      'span',
+      separated(
+        ' · ',
+        h('bdi', name),
+        h('small', label('phoneUsage', usage ?? 'voice')),
+        comment && h('small', comment),
+        owner &&
+          h(
+            'small',
+            { class: needsVerification(owner) && 'stale' },
+            verificationLabel(owner),
+          ),
+      ),
+    ),
+  );
 
 /**
  * Runs `write` with the ETag of `contact`, unless the contact has changed since it was displayed.
@@ -168,8 +195,53 @@ function freeText(contact, field) {
   );
 }
 
-/** @param {Contact} contact */
-function row(contact) {
+/**
+ * Renders the ways to reach a contact other than by telephone, its keys and its hours.
+ * @param {Contact} contact
+ */
+function details({
+  emails = [],
+  chat = [],
+  keys = [],
+  hours,
+  tz,
+  valid_until,
+}) {
+  /**
+   * @param {string} name
+   * @param {string} text
+   */
+  const line = (name, text) => h('p', h('small', name), ' ', h('bdi', text));
+  const periods = (hours ?? []).map(
+    ({ days, from, to }) =>
+      `${days.map(day => label('day', day)).join(', ')} ${from}–${to}`,
+  );
+
+  return h(
+    'div',
+    { class: 'free-text' },
+    emails.map(({ address }) => line(t('roster.email'), address)),
+    chat.map(({ service, address }) =>
+      line(label('chatService', service), address),
+    ),
+    keys.map(({ kind, fingerprint }) =>
+      line(t('contacts.key', { kind }), fingerprint),
+    ),
+    periods.length > 0 &&
+      line(t('contacts.hours'), [periods.join('; '), tz].join(' ')),
+    valid_until &&
+      line(
+        t('contacts.validUntil'),
+        t('time.utc', { time: formatDateTime(valid_until) }),
+      ),
+  );
+}
+
+/**
+ * @param {Contact} contact
+ * @param {boolean} [isPrintable] Whether the row is on the page of its member, which shows everything and has a marking.
+ */
+export function contactRow(contact, isPrintable = false) {
   const { owner, name, role, team, phones = [], shifts = [] } = contact;
   const count = shifts.filter(shift => Date.parse(shift.to) > now()).length;
   const isOwn = owner === ownMember();
@@ -177,7 +249,7 @@ function row(contact) {
 
   return h(
     'li',
-    { 'data-contact': contact.id },
+    { 'data-contact': contact.id, 'data-label': isPrintable && contact.tlp },
     h(
       'p',
       restriction(contact),
@@ -186,7 +258,7 @@ function row(contact) {
         'small',
         separated(
           ' · ',
-          !isOwn && owner,
+          !isOwn && !isPrintable && owner,
           label('contactRole', role),
           team,
           count > 0 && t('contacts.shifts', { count }),
@@ -215,8 +287,9 @@ function row(contact) {
     h(
       'p',
       { class: 'buttons' },
-      isOwn && !readOnlyReason() && actions(contact),
+      isOwn && !isPrintable && !readOnlyReason() && actions(contact),
     ),
+    isPrintable && details(contact),
     freeText(contact, 'note'),
     freeText(contact, 'constituency'),
     freeText(contact, 'holidays'),
@@ -225,7 +298,10 @@ function row(contact) {
 
 /** @param {Contact[]} contacts */
 const list = contacts => [
-  h('ul', contacts.slice(0, LISTED_MAX).map(row)),
+  h(
+    'ul',
+    contacts.slice(0, LISTED_MAX).map(contact => contactRow(contact)),
+  ),
   contacts.length > LISTED_MAX &&
     h(
       'p',

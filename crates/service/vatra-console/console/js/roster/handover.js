@@ -1,6 +1,6 @@
 // The shift handover: one row for each open incident, the desk's notes, and whom to call.
 
-import state, { hasRole, otherMembers, nameOf } from '../lib/state.js';
+import state, { hasRole, nameOf, onDuty, otherMembers } from '../lib/state.js';
 import { h, patch, separated, setChildren } from '../lib/dom.js';
 import { messageOf, request } from '../lib/api.js';
 import {
@@ -13,7 +13,7 @@ import {
 } from '../lib/attention.js';
 import { formatAuthor, formatNumber, label, t } from '../lib/i18n.js';
 import { statusLabel, restriction, severityIcon } from '../lib/icons.js';
-import { phoneLink } from '../lib/phones.js';
+import { callListEntry } from './contacts.js';
 import { loadItem, saveItem } from '../lib/session-storage.js';
 import { throttled } from '../lib/throttle.js';
 import { HOUR_MS, formatDateTime, formatTime, now } from '../lib/time.js';
@@ -262,31 +262,20 @@ function alertSections(report) {
 /** @param {Api<'OnCall'>[]} contacts */
 function onCallSection(contacts) {
   /** @param {Api<'OnCall'>} contact */
-  const entry = ({
-    member,
-    tlp,
-    name,
-    people: [person],
-    phones,
-    unreachable,
-  }) =>
-    h(
+  const entry = ({ member, tlp, unreachable }) => {
+    const { phones } = onDuty(member);
+    return h(
       'li',
       { 'data-label': tlp },
       h('b', { title: nameOf(member) }, member),
-      separated(
-        ' · ',
-        phones.length
-          ? phoneLink(phones[0].number, 'link')
-          : t('member.noPhone'),
-        phones[0]?.comment,
+      h(
+        'div',
+        restriction({ tlp }),
         unreachable && h('b', t('member.unreachable')),
-        (person ?? name) && [
-          restriction({ tlp }),
-          h('bdi', person?.name ?? name),
-        ],
+        phones.length ? phones.map(callListEntry) : h('p', t('member.noPhone')),
       ),
     );
+  };
 
   const listed = contacts.toSorted(
     (a, b) => Number(b.unreachable) - Number(a.unreachable),

@@ -13,7 +13,12 @@ import state, {
 } from '../lib/state.js';
 import { h, kbd, patch, separated, setChildren } from '../lib/dom.js';
 import { callsTo, itemText } from '../lib/attention.js';
-import { contactLists, matchesContact, verificationLabel } from './contacts.js';
+import {
+  callListEntry,
+  contactLists,
+  matchesContact,
+  verificationLabel,
+} from './contacts.js';
 import { label, rich, t } from '../lib/i18n.js';
 import { outdatedTag, restriction } from '../lib/icons.js';
 import { languageName } from '../lib/language.js';
@@ -33,7 +38,7 @@ const COLUMNS = [
   t('roster.phone'),
   t('roster.otherChannels'),
   t('roster.languages'),
-  t('roster.lastVerified'),
+  t('roster.connection'),
 ];
 
 const PRINT_COLUMNS = [t('sheet.callLog'), t('sheet.undelivered')];
@@ -106,7 +111,7 @@ function shiftCell(contact, { people: [first, second] }) {
  * @param {string} member
  * @param {Duty} duty
  */
-const phoneCell = (member, { phones: [{ number, comment }] }) => [
+const phoneCell = (member, { phones: [{ number, comment, name, owner }] }) => [
   phoneLink(number, 'number'),
   h(
     'button',
@@ -117,7 +122,13 @@ const phoneCell = (member, { phones: [{ number, comment }] }) => [
     },
     t('roster.copy'),
   ),
-  comment && h('small', comment),
+  h('small', separated(' · ', h('bdi', name), comment)),
+  owner &&
+    h(
+      'small',
+      { class: needsVerification(owner) && 'stale' },
+      verificationLabel(owner),
+    ),
 ];
 
 /**
@@ -139,13 +150,7 @@ function channelsCell(contact, { phones }) {
   );
 
   return [
-    phones.slice(1).map(({ person, usage, number, comment }) => {
-      const kind = label('phoneUsage', usage ?? 'voice');
-      return channel(
-        person ? t('roster.phoneOf', { person, kind }) : kind,
-        separated(' ', usage === 'fax' ? number : phoneLink(number), comment),
-      );
-    }),
+    phones.slice(1).map(callListEntry),
     chats.map(chat =>
       channel(
         label('chatService', chat.service),
@@ -159,24 +164,12 @@ function channelsCell(contact, { phones }) {
   ];
 }
 
-/**
- * @param {string} member
- * @param {Contact} contact
- */
-function verifiedCell(member, contact) {
-  return [
-    isUnreachable(member)
-      ? h('b', { class: 'hatch since' }, unreachableLabel(member))
-      : h(
-          'span',
-          member === ownMember() ? t('roster.ownSite') : t('roster.reachable'),
-        ),
-    h(
-      'small',
-      { class: needsVerification(contact) && 'stale' },
-      verificationLabel(contact),
-    ),
-  ];
+/** @param {string} member */
+function linkCell(member) {
+  if (isUnreachable(member)) {
+    return h('b', { class: 'hatch since' }, unreachableLabel(member));
+  }
+  return member === ownMember() ? t('roster.ownSite') : t('roster.reachable');
 }
 
 /** @param {string} member */
@@ -198,8 +191,13 @@ function row(member) {
     h(
       'th',
       { scope: 'row' },
-      h('b', member),
-      h('span', nameOf(member) !== member && nameOf(member), h('small', team)),
+      h('b', h('a', { class: 'link', href: `#/roster/${member}` }, member)),
+      h(
+        'span',
+        nameOf(member) !== member &&
+          h('a', { href: `#/roster/${member}`, tabindex: -1 }, nameOf(member)),
+        h('small', team),
+      ),
     ),
     contact
       ? [
@@ -208,7 +206,7 @@ function row(member) {
           h('td', { class: 'phone' }, phoneCell(member, duty)),
           h('td', { class: 'channels' }, channelsCell(contact, duty)),
           h('td', (contact.languages ?? []).map(languageName).join(', ')),
-          h('td', { class: 'verified' }, verifiedCell(member, contact)),
+          h('td', { class: 'verified' }, linkCell(member)),
         ]
       : h('td', { colspan: COLUMNS.length - 1 }, t('roster.noPhone')),
     h('td', { class: 'log' }),
@@ -230,15 +228,17 @@ function row(member) {
  * @param {string} code
  */
 function callout(code) {
-  const { contact, people, number, tlp } = onDuty(code);
+  const { next, number, tlp, unanswered } = onDuty(code);
   const alerts = callsTo(code);
   const member = nameOf(code);
-  const name = people[0]?.name ?? contact?.name;
+  const name = next?.name ?? '';
 
   let advice;
   if (!number) {
     advice = t('roster.noPhone');
-  } else if (contact?.languages?.includes('en')) {
+  } else if (
+    (next?.owner?.languages ?? onDuty(code).contact?.languages)?.includes('en')
+  ) {
     advice = t('roster.askForInEnglish', { name });
   } else {
     advice = t('roster.askFor', { name });
@@ -255,6 +255,8 @@ function callout(code) {
       ),
       h('p', unreachableLabel(code)),
       h('p', advice),
+      unanswered > 0 &&
+        h('p', t('attention.unanswered', { count: unanswered })),
     ),
     h('p', { class: 'big' }, number && phoneLink(number)),
     h(
@@ -296,7 +298,7 @@ function callout(code) {
 }
 
 /** Renders the header of the printed contact sheet. */
-function sheetHeader() {
+export function sheetHeader() {
   const time = formatDateTime(now());
   return h(
     'header',
