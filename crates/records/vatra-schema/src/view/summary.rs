@@ -466,6 +466,15 @@ fn content_hash(alert: &AlertView) -> u16 {
         hash = hash_of((hash, &alert.handling, write_element(&orders)));
     }
 
+    // An earlier onset raises the revision, but a concurrent edit may have raised it to the same number. Imported alerts are
+    // left out, because some weather services move the onset with every update.
+    if alert.revision > 0
+        && alert.external_id.is_none()
+        && let Some(onset) = alert.onset
+    {
+        hash = hash_of((hash, onset.0));
+    }
+
     (hash & 0xffff) as u16
 }
 
@@ -520,8 +529,18 @@ fn hash_of(value: impl Hash) -> u32 {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use serde_json::json;
 
     use super::*;
+    use crate::brief::tests::alert;
+
+    #[test]
+    fn earlier_onset_changes_the_content_after_a_concurrent_revision() {
+        let revised = alert(&json!({"revision": 1}));
+        let merged = alert(&json!({"revision": 1, "onset": "2027-01-04T14:00:00Z"}));
+
+        assert_ne!(content_hash(&revised), content_hash(&merged));
+    }
 
     #[test]
     fn summary_round_trips_through_bytes() {
