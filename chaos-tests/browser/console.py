@@ -601,7 +601,7 @@ def incident_on_a_phone(ua, lt):
 
     ua.resize(390, 844)
     ua.go("#/roster")
-    numbers = "return [...document.querySelectorAll('[data-member=LT] a')].map(link => link.href)"
+    numbers = "return [...document.querySelectorAll('[data-member=LT] a[href^=tel]')].map(link => link.href)"
     ua.until(
         "three numbers in calling order",
         lambda: (

@@ -134,7 +134,7 @@ fn night_with_13_members_pages_as_the_table_says() -> Result<()> {
         lab.cli(DESK)
             .run(["duty"])?
             .stdout
-            .contains("Call UA on +380 44 555 0100 about")
+            .contains("Call UA on +380 44 555 0100 (Desk) about")
     );
     gateway.wait_for(&lab, "escalated", "Call UA about")?;
     for member in &MEMBERS[1..] {
