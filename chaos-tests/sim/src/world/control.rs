@@ -178,6 +178,15 @@ impl World {
             {
                 return;
             }
+
+            // A node that has stored its own expulsion must refuse to start. Honest ones are retired when they are expelled.
+            let certificate = &self.nodes[node].site.certificate;
+            let is_expelled = self.federation.charter().admit(certificate).is_err();
+            let is_refused = matches!(error.downcast_ref(), Some(StartError::Replica(_)));
+            if is_expelled && is_refused && !self.is_honest(node) {
+                return self.retire(node);
+            }
+
             return self.violation(format!("node {node} failed to start: {error:#} (L4)"));
         }
 
