@@ -114,8 +114,10 @@ impl World {
             node.disk.fail_next_write(false);
             node.disk
                 .fail_writes(node.disk.is_full.then_some(ReadOnlyReason::Full));
-            if failed_writes > 0 {
-                node.rejects_writes_until_us = node.rejects_writes_until_us.max(now_us + REOPEN_US);
+
+            // As in the engines' circuit breaker, a write that is rejected without an attempt does not extend the period.
+            if failed_writes > 0 && !is_read_only {
+                node.rejects_writes_until_us = now_us + REOPEN_US;
             }
         }
 
