@@ -9,6 +9,7 @@ use vatra_protocol::limits::LINKS_MAX;
 use vatra_protocol::{Frontier, MonoMs, NodeKey};
 
 use super::rate_limit::RateLimiter;
+use super::requests::Penalty;
 
 /// Number of sent frontiers kept per peer. The peer may have missed the latest ones when its link failed.
 const SENT_FRONTIERS_MAX: usize = 3;
@@ -30,6 +31,7 @@ pub(crate) struct CachedPeer {
     pub(crate) received: Option<Arc<Snapshot>>,
     /// Whether further pages of `received` are outstanding.
     pub(crate) is_partial: bool,
+    pub(super) penalty: Option<Penalty>,
     sent: VecDeque<Arc<Snapshot>>,
     /// For each node, the last beacon sent to or received from the peer, and the time of that exchange.
     beacons: BTreeMap<NodeKey, (BeaconVersion, MonoMs)>,

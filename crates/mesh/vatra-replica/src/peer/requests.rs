@@ -43,6 +43,8 @@ const EMPTY_BACKOFF: Backoff = Backoff {
     min_ms: 200,
     max_ms: 3_200,
 };
+/// Time after the end of a link for which that backoff applies to the next one, in milliseconds.
+const PENALTY_MS: u64 = 10_000;
 /// Maximum value of a peer's stall counter.
 const STALLS_MAX: u32 = 16;
 
@@ -67,6 +69,14 @@ pub(crate) struct OpenRequest {
     pub(crate) newer: Option<SeqRange>,
     /// Number of bytes received.
     pub(crate) bytes: u64,
+}
+
+/// The backoff that a peer had earned with empty responses when its link ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Penalty {
+    empty_responses: u32,
+    backoff_until: Option<MonoMs>,
+    expires: MonoMs,
 }
 
 /// What one frame of a response contained.
@@ -338,6 +348,23 @@ impl Requests {
         if let Some(times) = self.empty_responses.checked_sub(EMPTY_RESPONSES_MAX) {
             let backoff = now.plus(EMPTY_BACKOFF.delay_ms(times));
             self.backoff_until = self.backoff_until.max(Some(backoff));
+        }
+    }
+
+    /// Returns the penalty that the peer must not escape by reconnecting, if its link ends `now`.
+    pub(super) fn penalty(&self, now: MonoMs) -> Option<Penalty> {
+        (self.empty_responses >= EMPTY_RESPONSES_MAX).then_some(Penalty {
+            empty_responses: self.empty_responses,
+            backoff_until: self.backoff_until,
+            expires: now.plus(PENALTY_MS),
+        })
+    }
+
+    /// Applies the penalty of the previous link, unless it has expired.
+    pub(super) fn resume_penalty(&mut self, now: MonoMs, penalty: Penalty) {
+        if now < penalty.expires {
+            self.empty_responses = penalty.empty_responses;
+            self.backoff_until = penalty.backoff_until.filter(|until| *until > now);
         }
     }
 

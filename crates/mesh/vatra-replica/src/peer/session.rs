@@ -26,7 +26,11 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let frontier_hash = self.frontier().hash();
-        let state = Peer::new(cost, now.mono, frontier_hash);
+        let mut state = Peer::new(cost, now.mono, frontier_hash);
+        if let Some(penalty) = self.peers.cache.get(&peer).and_then(|known| known.penalty) {
+            state.requests.resume_penalty(now.mono, penalty);
+        }
+
         self.peers.links.insert(peer, state);
         self.gossip.links_changed();
 
@@ -85,10 +89,9 @@ impl Replica {
         self.gossip.schedule.beacon_changed(now.mono);
 
         if closed.greeted && self.peers.cache.get(&peer).is_some() {
-            self.peers
-                .cache
-                .entry(peer, now.mono)
-                .drop_recent_beacons(now.mono);
+            let known = self.peers.cache.entry(peer, now.mono);
+            known.drop_recent_beacons(now.mono);
+            known.penalty = closed.requests.penalty(now.mono);
         }
     }
 

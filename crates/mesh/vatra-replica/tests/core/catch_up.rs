@@ -217,6 +217,34 @@ fn requests_stop_after_empty_responses() {
 }
 
 #[test]
+fn reconnecting_does_not_reset_the_backoff_after_empty_responses() {
+    // Returns the number of requests until the node backs off.
+    let lie = |node: &mut Node| {
+        node.greet(1, &Frontier::default());
+        let heights = (0..64).map(|log| (LogId([log; 16]), 1 << 60)).collect();
+        node.act([message(1, Message::Have { heights })]);
+
+        let mut waiting = wants(&node.run_for(3_500));
+        let mut requests = 0;
+        while let Some((_, want)) = waiting.pop() {
+            requests += 1;
+            waiting.extend(wants(&node.act([done(1, want.request, false)])));
+        }
+
+        node.act([Input::LinkDown { peer: key(1) }]);
+        requests
+    };
+
+    let mut node = Node::new(0);
+    let first = lie(&mut node);
+    let second = lie(&mut node);
+    assert!(second < first, "{second} requests after {first}");
+
+    node.run_for(10_000);
+    assert_eq!(lie(&mut node), first);
+}
+
+#[test]
 fn conflicting_responses_do_not_cause_request_loop() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
