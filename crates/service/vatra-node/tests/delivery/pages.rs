@@ -1,10 +1,12 @@
 //! What wakes a desk, what does not, and how a page that no longer holds is corrected.
 
 use serde_json::{Value, json};
-use vatra_api_types::{AcknowledgeItemsBody, AttentionItem};
+use vatra_api_types::{AcknowledgeItemsBody, AttentionItem, IfMatch};
 use vatra_node::desk::Selection;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
+use vatra_schema::brief::READ_TOPIC;
+use vatra_schema::draft::ResponseDraft;
 
 use crate::federation::{Federation, admin, edit, publish};
 use crate::receivers::{Behaviour, Kind, Receiver};
@@ -77,6 +79,19 @@ impl Desk {
         alert
     }
 
+    /// Invalidates the record of what UA knows, as an acknowledgement at a node of version 0.3.0 does.
+    async fn forget_state(&self, alert: RecordId) {
+        let mut draft = ResponseDraft::default();
+        draft.cleared = vec![(READ_TOPIC.to_owned(), "0".to_owned())];
+
+        let node = self.federation.node(0);
+        let caller = admin();
+        let written = node
+            .records()
+            .respond(&caller, alert, draft, IfMatch::default());
+        written.await.unwrap();
+    }
+
     async fn edit_at(&self, node: usize, alert: RecordId, fields: Value) {
         assert!(edit(&self.federation.node(node), alert, fields).await);
     }
@@ -118,6 +133,46 @@ fn only_new_orders_wake_the_desk_of_an_alert_that_was_urgent() {
                 );
             }
             desk.acknowledge().await;
+        }
+    });
+}
+
+#[test]
+fn changes_are_listed_after_an_acknowledgement_by_an_older_node() {
+    in_paused_time(async {
+        let federation = Federation::with_nodes(&["UA", "LT", "PL"], 1, 3).await;
+        let mut desk = Desk::start(federation).await;
+        let draft = json!({"writers": ["LT", "PL"], "tlp": "clear", "instruction": "Watch."});
+        let alert = desk.acknowledged(draft).await;
+
+        // The order that UA does not see is the older one, so the alert keeps its text and its revision at the heal.
+        desk.federation.partition(&[2]);
+        desk.edit_at(2, alert, json!({"instruction": "Do NOT disconnect."}))
+            .await;
+        advance(2).await;
+        desk.edit_at(1, alert, json!({"instruction": "Disconnect."}))
+            .await;
+        desk.acknowledge().await;
+        desk.forget_state(alert).await;
+        assert_eq!(desk.items().await, []);
+
+        desk.federation.heal().await;
+        assert_eq!(desk.urgent_pages().await.len(), 1);
+        assert_eq!(desk.items().await[0].headline(), "Instruction disputed");
+
+        desk.edit_at(1, alert, json!({"instruction": "Report."}))
+            .await;
+        for (fields, headline) in [
+            (json!({"tlp": "green"}), "New label"),
+            (json!({"severity": "moderate"}), "Severity lowered"),
+        ] {
+            desk.acknowledge().await;
+            desk.forget_state(alert).await;
+            assert_eq!(desk.items().await, []);
+
+            desk.edit_at(1, alert, fields).await;
+            assert_eq!(desk.urgent_pages().await, [""; 0]);
+            assert_eq!(desk.items().await[0].headline(), headline);
         }
     });
 }

@@ -15,7 +15,8 @@ use crate::mesh::Heights;
 use crate::read::VisibleRecords;
 
 /// The fields that are read in addition to the material ones.
-const FIELDS: [&str; 9] = [
+const FIELDS: [&str; 10] = [
+    "tlp",
     "onset",
     "severity",
     "urgency",

@@ -206,7 +206,13 @@ impl<'a> Rules<'a> {
     fn change(&self, seen: Option<&Answered>) -> Option<AttentionItem> {
         let alert = self.alert;
         let known = Known::recorded(alert, self.own);
-        let mut changed = self.differences(known.as_ref());
+        let unread = self.unread_writes(seen);
+        let mut changed = match (&known, seen) {
+            (Some(known), _) => known.differences(alert),
+            // An item about unread writes shows the whole state anyway, and a longer key would repeat its page.
+            (None, Some(seen)) if unread.is_none() => self.unrecorded_differences(seen),
+            (None, _) => Vec::new(),
+        };
         changed.retain(|difference| !self.is_known_otherwise(*difference, seen));
 
         // These have items of their own.
@@ -226,7 +232,6 @@ impl<'a> Rules<'a> {
         }
 
         // The state says nothing about a change that was undone, or if an older node has made our acknowledgement.
-        let unread = self.unread_writes(seen);
         if let Some(unread) = &unread
             && !changed.iter().any(|difference| difference.wakes())
         {
@@ -254,6 +259,9 @@ impl<'a> Rules<'a> {
         let is_urgent = (wakes && (alert.is_urgent() || seen.is_some_and(|seen| seen.urgent)))
             || (changed.iter().any(|it| it.changes_orders()) && self.was_urgent());
 
+        // A dispute among older nodes may precede the upgrade of this one, which must not page.
+        let may_be_old = known.is_none() && unread.is_none() && !self.has_recorded_instruction();
+
         let unread = unread.unwrap_or_default();
         let first_unread = unread.first().map_or(usize::MAX, |write| write.order);
 
@@ -261,12 +269,44 @@ impl<'a> Rules<'a> {
         self.describe_change(&mut item, changed, known.as_ref(), first_unread);
         item.previous_severity = previous_severity;
         item.at = unread.last().map_or(item.at, |write| write.at);
-        item.set_urgent(is_urgent);
+        item.set_urgent(is_urgent && !may_be_old);
         Some(item)
     }
 
-    fn differences(&self, known: Option<&Known>) -> Vec<Difference> {
-        known.map_or(Vec::new(), |known| known.differences(self.alert))
+    /// Returns the changes since the version `seen` that do not outdate it, if an older node has recorded no state.
+    fn unrecorded_differences(&self, seen: &Answered) -> Vec<Difference> {
+        let alert = self.alert;
+        let mut differences = Vec::new();
+        if seen.version == alert.version_tag() {
+            return differences;
+        }
+
+        let is_unread = |field| {
+            let last = self.history.changes(field, None).pop();
+            last.is_some_and(|write| write.order > self.last_reaction() && self.is_news(write))
+        };
+
+        // An older node shows no dispute in an item, so its acknowledgement covers none.
+        if !brief(alert, None).disputed_instructions.is_empty() {
+            differences.push(Difference::Dispute);
+        }
+        if alert.severity < seen.severity && is_unread("severity") {
+            differences.push(Difference::LowerSeverity);
+        }
+        if is_unread("tlp") {
+            differences.push(Difference::Label);
+        }
+        if is_unread("handling") {
+            differences.push(Difference::Handling);
+        }
+
+        differences
+    }
+
+    /// Returns whether a node that records states has edited the instruction.
+    fn has_recorded_instruction(&self) -> bool {
+        let mut writes = self.history.changes("instruction", None).into_iter();
+        writes.any(|write| write.order > 0 && self.history.is_recorded(write))
     }
 
     /// Returns whether we have cleared a `changed` item since we last recorded a state. An older sibling does that, and so
@@ -484,7 +524,8 @@ impl<'a> Rules<'a> {
         let mut item = self.open_item(AttentionKind::Conflict, key, alert.owner)?;
         item.fields = fields.into_iter().map(str::to_owned).collect();
 
-        let changed = self.differences(Known::recorded(alert, self.own).as_ref());
+        let known = Known::recorded(alert, self.own);
+        let changed = known.map_or(Vec::new(), |known| known.differences(alert));
         if changed.into_iter().any(is_dispute) {
             item.set_urgent(self.was_urgent());
         }
