@@ -18,6 +18,8 @@ const TAG_BYTES: usize = 16;
 const OVERHEAD_BYTES: usize = 1 + NONCE_BYTES + TAG_BYTES;
 /// Minimum size of a padded ciphertext in bytes.
 const PADDED_BYTES_MIN: usize = 256;
+/// The only padded size that is not a power of two, in bytes. It fits a packed chunk of a file.
+const PADDED_CHUNK_BYTES: usize = 48 * 1024;
 /// Maximum size of a change that can be sealed, in bytes.
 ///
 /// It leaves space for the length prefix and the compression tag, so that even an incompressible change fits.
@@ -114,14 +116,17 @@ impl Cipher {
         }
     }
 
-    /// Seals less than 64 KiB of plaintext, padded so that the ciphertext size is a power of two.
+    /// Seals less than 64 KiB of plaintext, padded so that the ciphertext size is a power of two, or 48 KiB.
     ///
     /// The plaintext is treated as being at least `min_len` bytes long.
     pub(crate) fn seal_padded(&self, text: &[u8], min_len: usize) -> Vec<u8> {
         let length = u16::try_from(text.len()).expect("the plaintext is shorter than 64 KiB");
-        let sealed_len = (OVERHEAD_BYTES + 2 + text.len().max(min_len))
-            .next_power_of_two()
-            .max(PADDED_BYTES_MIN);
+        let needed = OVERHEAD_BYTES + 2 + text.len().max(min_len);
+        let mut sealed_len = needed.next_power_of_two().max(PADDED_BYTES_MIN);
+        if needed <= PADDED_CHUNK_BYTES {
+            sealed_len = sealed_len.min(PADDED_CHUNK_BYTES);
+        }
+
         let mut plain = [&length.to_le_bytes(), text].concat();
         plain.resize(sealed_len - OVERHEAD_BYTES, 0);
         self.seal(&plain)

@@ -276,7 +276,7 @@ impl ContentKey {
         &self.readers
     }
 
-    /// Compresses and encrypts a change. The result is padded to a power of two from 256 to 65,536 bytes.
+    /// Compresses and encrypts a change. The result is padded to a power of two from 256 to 65,536 bytes, or to 49,152.
     ///
     /// # Panics
     /// Panics if `change` is longer than [`PLAIN_BYTES_MAX`].

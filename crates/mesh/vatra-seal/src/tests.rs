@@ -393,13 +393,14 @@ proptest! {
 
     #[test]
     fn change_round_trips_and_tampering_is_detected(
-        change in prop_oneof![0..2_000_usize, Just(PLAIN_BYTES_MAX)].prop_flat_map(|length| prop::collection::vec(any::<u8>(), length)),
+        change in prop_oneof![0..2_000_usize, 49_000..49_200_usize, Just(PLAIN_BYTES_MAX)].prop_flat_map(|length| prop::collection::vec(any::<u8>(), length)),
         offset: prop::sample::Index,
     ) {
         let key = key(0, &["UA"]);
         let mut packer = Packer::new();
         let mut sealed = key.seal(&mut packer, &change);
-        prop_assert!(sealed.len().is_power_of_two() && (256..=65_536).contains(&sealed.len()));
+        let is_padded = sealed.len().is_power_of_two() || sealed.len() == 49_152;
+        prop_assert!(is_padded && (256..=65_536).contains(&sealed.len()));
         prop_assert_eq!(key.open(&mut packer, &sealed), Ok(change));
         *offset.get_mut(&mut sealed) ^= 1;
         prop_assert!(key.open(&mut packer, &sealed).is_err());
