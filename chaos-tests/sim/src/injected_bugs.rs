@@ -153,7 +153,7 @@ impl World {
     /// Returns the lane of the response to `request`.
     pub(crate) fn response_lane(&self, request: &Request) -> Lane {
         if self.has_bug(Bug::DependenciesBehindImport)
-            && let Request::Range(want) = request
+            && let Request::Range { want, .. } = request
             && want.classes == WantClasses::Expedited
         {
             return Lane::Priority;

@@ -29,7 +29,7 @@ impl Rank {
     /// Returns the rank of the response to `request`.
     #[must_use]
     pub fn of_response(request: &Request) -> Rank {
-        let Request::Range(want) = request else {
+        let Request::Range { want, .. } = request else {
             return Rank::Ordinary;
         };
 

@@ -164,7 +164,7 @@ impl World {
 
     /// Reads the response to a catch-up request from the node's store, and queues its frames.
     pub(crate) fn serve(&mut self, index: usize, to: usize, request: Request) {
-        if matches!(request, Request::Range(_)) && self.withholds_response(index) {
+        if matches!(request, Request::Range { .. }) && self.withholds_response(index) {
             return;
         }
         let Some(core) = &self.nodes[index].core else {

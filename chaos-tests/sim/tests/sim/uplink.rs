@@ -1,8 +1,11 @@
 //! Sites behind a shared satellite uplink: the model, the latency when the busiest links fail, and the cost in bytes.
 
+mod sealed;
 mod transfers;
 
-use serde_json::json;
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
 use vatra_protocol::LogId;
 use vatra_protocol::wire::Message;
 use vatra_replica::{Cost, Input};
@@ -14,7 +17,7 @@ use vatra_sim::scenario::{simulated, swarm};
 use vatra_sim::uplinks::UplinkBytes;
 use vatra_sim::{Federation, Setup, Shape, World};
 
-use crate::operations::stores;
+use crate::operations::{call, stores};
 
 const SEED: u64 = 1;
 /// Bandwidth of an uplink, in bytes per second.
@@ -22,6 +25,8 @@ const RATE: u64 = 32_000;
 /// Time for the first beacons to settle, including one batch on metered links.
 const START_MS: u64 = 75_000;
 const DELIVERY_MS_MAX: u64 = 180_000;
+/// Interval between the keys of lying carriers.
+const ANNOUNCER_PERIOD_MS: u64 = 3_000;
 /// Maximum traffic of an uplink, as a multiple of what a single link needs for the same alerts.
 const COPIES_MAX: f64 = 3.0;
 
@@ -71,14 +76,27 @@ const DIRECT: Latencies = Latencies {
     everywhere: [326, 1585, 1725],
 };
 
+/// How the alerts of a test are sealed. The audience is all members.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Sealing {
+    Open,
+    /// The author's key has already reached every node.
+    KnownKey,
+    NewKey,
+}
+
 struct Mesh {
     world: World,
+    /// Whether new alerts are sealed for all members.
+    is_sealed: bool,
     /// The nodes of the first site on a satellite.
     site: Vec<usize>,
     /// The nodes that are not on a satellite.
     far: Vec<usize>,
     /// Peers that claim each new entry before anyone else can announce it.
     claimants: Vec<usize>,
+    /// Peers that keep announcing keys of their own, so that their links seem to make progress.
+    announcers: Vec<usize>,
     rng: SimRng,
 }
 
@@ -90,6 +108,28 @@ impl Mesh {
 
     /// Like [`Mesh::new`], with uplinks of `rate` bytes per second and the settings of `setup`.
     fn with_uplink(far: usize, site_sizes: &[usize], rate: u64, setup: Setup) -> Mesh {
+        let mut mesh = Mesh::connect(far, site_sizes, rate, setup);
+        mesh.world.run_for(START_MS);
+        mesh
+    }
+
+    /// Like [`Mesh::new`]. For known keys, the site and five far nodes announce theirs within the same start-up time.
+    fn with_sealing(far: usize, site_sizes: &[usize], sealing: Sealing) -> Mesh {
+        let mut mesh = Mesh::connect(far, site_sizes, RATE, Setup::new(SEED, 0));
+        mesh.world.run_for(START_MS / 15);
+        if sealing == Sealing::KnownKey {
+            mesh.is_sealed = true;
+            for author in [&mesh.site, &mesh.far[..far.min(5)]].concat() {
+                mesh.publish(author, ROUTINE);
+            }
+        }
+
+        mesh.world.run_for(START_MS - mesh.world.now_ms());
+        assert!(mesh.world.has_converged());
+        mesh
+    }
+
+    fn connect(far: usize, site_sizes: &[usize], rate: u64, setup: Setup) -> Mesh {
         let mut federation = Federation::new("simulated", SEED, far + site_sizes.len());
         let mut sites = Vec::new();
         for (member, size) in (far..).zip(site_sizes) {
@@ -124,19 +164,25 @@ impl Mesh {
             }
         }
 
-        world.run_for(START_MS);
         Mesh {
             world,
+            is_sealed: false,
             site: sites.remove(0),
             far: (0..far).collect(),
             claimants: Vec::new(),
+            announcers: Vec::new(),
             rng: SimRng::new(SEED, "bodies"),
         }
     }
 
-    /// Publishes `alert`, and returns the log and the sequence number of its entry.
-    fn publish(&mut self, author: usize, alert: Alert) -> (LogId, u64) {
-        let draft = json!({
+    /// Returns the audience of all members.
+    fn everyone(&self) -> Value {
+        let nodes = self.world.nodes.iter();
+        json!(BTreeSet::from_iter(nodes.map(|node| node.site.member)))
+    }
+
+    fn draft(&mut self, alert: Alert) -> Value {
+        let mut draft = json!({
             "kind": "incident",
             "title": "Substation offline",
             "severity": alert.severity,
@@ -144,6 +190,15 @@ impl Mesh {
             "tlp": "green",
             "body": self.rng.hex_digits(alert.digits),
         });
+        if self.is_sealed {
+            draft["audience"] = self.everyone();
+        }
+        draft
+    }
+
+    /// Publishes `alert`, and returns the log and the sequence number of its entry.
+    fn publish(&mut self, author: usize, alert: Alert) -> (LogId, u64) {
+        let draft = self.draft(alert);
         let op = self.world.create_op(author, &draft);
         self.world
             .call_one(author, op)
@@ -197,26 +252,60 @@ impl Mesh {
         let start_ms = self.world.now_ms();
         let entries = TIMED.map(|alert| self.publish(author, alert));
         let recipients = self.recipients();
+        let keys = self.keys_of(author);
 
         let mut latencies = vec![[0; 3]; self.world.nodes.len()];
-        let elapsed_ms = self.world.run_until(DELIVERY_MS_MAX, |world| {
-            let mut is_complete = true;
-            for &node in &recipients {
-                for (latency, (log, seq)) in latencies[node].iter_mut().zip(entries) {
-                    if !stores(world, node, log, seq) {
-                        *latency = world.now_ms() - start_ms;
-                        is_complete = false;
+        for period in 0..DELIVERY_MS_MAX / ANNOUNCER_PERIOD_MS {
+            self.announce_keys(period);
+            let elapsed_ms = self.world.run_until(ANNOUNCER_PERIOD_MS, |world| {
+                let mut is_complete = true;
+                for &node in &recipients {
+                    for (latency, (log, seq)) in latencies[node].iter_mut().zip(entries) {
+                        let mut needed = keys.iter().chain([&seq]);
+                        if !needed.all(|seq| stores(world, node, log, *seq)) {
+                            *latency = world.now_ms() - start_ms;
+                            is_complete = false;
+                        }
                     }
                 }
+                is_complete
+            });
+            if elapsed_ms.is_some() {
+                return latencies;
             }
-            is_complete
-        });
+        }
 
-        assert!(
-            elapsed_ms.is_some(),
-            "alerts of node {author} are missing: {latencies:?}"
-        );
-        latencies
+        panic!("alerts of node {author} are missing: {latencies:?}");
+    }
+
+    /// Returns the sequence numbers of the key announcements that `author` has written.
+    fn keys_of(&self, author: usize) -> Vec<u64> {
+        let log = self.world.replica(author).own_log();
+        let entries = self.world.nodes[author].disk.durable().all();
+        let headers = entries.iter().map(|entry| entry.header());
+        headers
+            .filter(|header| header.log == log && header.is_announcement())
+            .map(|header| header.seq.0)
+            .collect()
+    }
+
+    /// Lets one of the announcers write for an audience that is new in each `period`.
+    fn announce_keys(&mut self, period: u64) {
+        let Some(&announcer) = self.announcers.get(period as usize % 2) else {
+            return;
+        };
+
+        let mut readers = BTreeSet::from([self.world.nodes[announcer].site.member]);
+        for (index, node) in self.world.nodes.iter().enumerate() {
+            if !period >> index & 1 == 1 {
+                readers.insert(node.site.member);
+            }
+        }
+
+        let mut draft = self.draft(ROUTINE);
+        draft["audience"] = json!(readers);
+        let op = self.world.create_op(announcer, &draft);
+        call(&mut self.world, announcer, op);
     }
 
     /// Returns the traffic of the site's uplink during `action` and the following `window_ms`, or until the nodes
@@ -243,20 +332,33 @@ fn keep_worst(worst: &mut [u64; 3], latencies: [u64; 3]) {
     }
 }
 
-/// Publishes at the moment of `fault`, before any node can notice it, and compares the latencies with `baseline`.
+/// Compares the latencies during `fault` with `baseline`, for open alerts and for sealed ones with a known key.
 ///
 /// The baselines were measured with nodes that carry traffic on all their links, as version 0.1.0 does.
 fn assert_reach(site_sizes: &[usize], fault: fn(&mut Mesh, [usize; 2]), baseline: &Latencies) {
+    for sealing in [Sealing::Open, Sealing::KnownKey] {
+        let measured = measure_reach(site_sizes, sealing, fault);
+        assert_within(&measured, baseline, ALLOWANCES_MS);
+    }
+}
+
+/// Publishes at the moment of `fault`, before any node can notice it, and returns the latencies.
+fn measure_reach(
+    site_sizes: &[usize],
+    sealing: Sealing,
+    fault: fn(&mut Mesh, [usize; 2]),
+) -> Latencies {
     let mut measured = Latencies::default();
 
     // Each node of the site is the author in one run, and a far node in the last.
     for run in 0..=site_sizes[0] {
-        let mut mesh = Mesh::new(5, site_sizes);
+        let mut mesh = Mesh::with_sealing(5, site_sizes, sealing);
         let chosen = mesh.observe_chosen_peers();
         let mut others = mesh.far.clone();
         others.retain(|node| !chosen.contains(node));
         let author = mesh.site.get(run).copied().unwrap_or(others[0]);
 
+        mesh.is_sealed = sealing != Sealing::Open;
         fault(&mut mesh, chosen);
         for (node, latencies) in mesh.time_deliveries(author).into_iter().enumerate() {
             keep_worst(&mut measured.everywhere, latencies);
@@ -269,14 +371,18 @@ fn assert_reach(site_sizes: &[usize], fault: fn(&mut Mesh, [usize; 2]), baseline
         mesh.world.assert_invariants();
     }
 
-    println!("{measured:?}");
+    println!("{sealing:?}: {measured:?}");
+    measured
+}
+
+fn assert_within(measured: &Latencies, baseline: &Latencies, allowances_ms: [u64; 3]) {
     for (name, measured, baseline) in [
         ("outbound", measured.outbound, baseline.outbound),
         ("inbound", measured.inbound, baseline.inbound),
         ("everywhere", measured.everywhere, baseline.everywhere),
     ] {
         for (index, alert) in TIMED.iter().enumerate() {
-            let limit_ms = baseline[index] + ALLOWANCES_MS[index];
+            let limit_ms = baseline[index] + allowances_ms[index];
             assert!(
                 measured[index] <= limit_ms,
                 "{name}: the {} alert took {} ms, limit {limit_ms} ms",
@@ -315,6 +421,11 @@ fn claim_and_withhold(mesh: &mut Mesh, chosen: [usize; 2]) {
     mesh.claimants = chosen.to_vec();
 }
 
+fn announce_and_withhold(mesh: &mut Mesh, chosen: [usize; 2]) {
+    claim_and_withhold(mesh, chosen);
+    mesh.announcers = chosen.to_vec();
+}
+
 fn split_site(mesh: &mut Mesh, _chosen: [usize; 2]) {
     mesh.world
         .cut_where(|from, to| mesh.site.contains(&from) && mesh.site.contains(&to));
@@ -346,6 +457,11 @@ fn alerts_arrive_when_chosen_peers_claim_and_withhold() {
 }
 
 #[test]
+fn alerts_arrive_when_chosen_peers_announce_keys_and_withhold() {
+    assert_reach(&[3], announce_and_withhold, &DIRECT);
+}
+
+#[test]
 fn alerts_arrive_when_site_splits() {
     let baseline = Latencies {
         outbound: [326, 1586, 1726],
@@ -368,14 +484,16 @@ fn alerts_arrive_with_several_sites_on_satellites() {
 
 /// Compares the traffic that `measure` reports for a site among 13 members with that for a single link.
 fn assert_copies(measure: fn(&mut Mesh) -> UplinkBytes) {
-    let single = measure(&mut Mesh::new(1, &[1]));
-    let shared = measure(&mut Mesh::new(12, &[3]));
-    let sent = shared.sent as f64 / single.sent as f64;
-    let received = shared.received as f64 / single.received as f64;
+    for sealing in [Sealing::Open, Sealing::KnownKey] {
+        let single = measure(&mut Mesh::with_sealing(1, &[1], sealing));
+        let shared = measure(&mut Mesh::with_sealing(12, &[3], sealing));
+        let sent = shared.sent as f64 / single.sent as f64;
+        let received = shared.received as f64 / single.received as f64;
 
-    println!("{sent:.2} copies from the site, {received:.2} to it; one copy is {single:?}");
-    assert!(sent <= COPIES_MAX, "{sent:.2} copies from the site");
-    assert!(received <= COPIES_MAX, "{received:.2} copies to the site");
+        println!("{sealing:?}: {sent:.2} copies from the site, {received:.2} to it, of {single:?}");
+        assert!(sent <= COPIES_MAX, "{sent:.2} copies from the site");
+        assert!(received <= COPIES_MAX, "{received:.2} copies to the site");
+    }
 }
 
 #[test]

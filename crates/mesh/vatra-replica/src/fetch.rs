@@ -35,7 +35,7 @@ use rate::IngestRates;
 use rejected_logs::RejectedLogs;
 pub(crate) use rejected_logs::is_void_log;
 use repair::Repair;
-pub(crate) use spare_links::Claims;
+pub(crate) use spare_links::{Claims, omits_keys};
 use unsaved::Unsaved;
 
 /// Catch-up state for all logs.
@@ -48,6 +48,8 @@ pub(crate) struct Fetch {
     is_plan_stale: bool,
     /// The time at which a spare link may next be asked for something.
     pub(crate) claims_due: Option<MonoMs>,
+    /// The time at which a key announcement last crossed an uplink on a listed link.
+    key_arrived_at: MonoMs,
     rejected_logs: RejectedLogs,
     /// The time at which each lagging log fell behind.
     behind_since: BTreeMap<LogId, MonoMs>,

@@ -172,6 +172,8 @@ pub enum Effect {
         peer: NodeKey,
         /// The requested range. Entries that the store does not have are skipped.
         want: Want,
+        /// Whether key announcements are skipped too.
+        omits_keys: bool,
     },
     /// Serve a request for strays from the store, in the same way as [`Effect::Serve`].
     ServeStrays {

@@ -200,7 +200,7 @@ impl Replica {
             .filter(is_new)
             .map(|readers| charged_bytes(1, readers.announcement_bytes()));
 
-        // Sealing adds 32 bytes and pads the result to a power of two.
+        // Sealing adds 32 bytes, and pads the result to at most the next power of two.
         let sealed_len = |change: &Vec<u8>| (change.len() + 32).next_power_of_two().max(256);
         let len = |change: &Vec<u8>| {
             if readers.is_some() {
@@ -273,11 +273,15 @@ impl Replica {
             return Vec::new();
         }
 
+        // A new key is announced for the most urgent of the publications that share it.
+        let mut calls = std::mem::take(&mut self.writes.outbox.waiting);
+        calls.sort_by_key(|call| call.class);
+
         let mut waiting = Vec::new();
-        for call in std::mem::take(&mut self.writes.outbox.waiting) {
+        for call in calls {
             // Seal only now, when the incarnation and therefore the log are final.
             let readers = call.readers.as_ref();
-            let key = readers.map(|readers| self.key_for(now, readers));
+            let key = readers.map(|readers| self.key_for(now, readers, call.class));
             waiting.push((key, call));
         }
 
@@ -342,17 +346,17 @@ impl Replica {
         }
     }
 
-    /// Returns the content key for `readers`. If there is none, creates one and signs its announcement.
-    fn key_for(&mut self, now: Now, readers: &Readers) -> Arc<ContentKey> {
+    /// Returns the content key for `readers`. If there is none, creates one and announces it for a write of `class`.
+    fn key_for(&mut self, now: Now, readers: &Readers, class: Class) -> Arc<ContentKey> {
         self.identity.sealer.key_for(readers).unwrap_or_else(|| {
             let log = self.own_log();
             let seq = self.next_seq();
             let key = self.identity.sealer.create_key(log, seq, readers);
 
-            // A later entry of any class may need the announcement, so it must be as urgent as the most urgent of them.
+            // Any later urgent entry may need the announcement, so it must overtake every backlog (ADR 0133).
             self.sign_entry(
                 now,
-                class_for(Class::Flash, readers),
+                class_for(class.min(Class::FollowUp), readers),
                 Some(&key),
                 key.announcement().to_changes(),
             );

@@ -321,9 +321,13 @@ impl NodeCore {
                 lane,
                 entries,
             },
-            Effect::Serve { peer, want } => Output::Serve {
+            Effect::Serve {
                 peer,
-                request: Request::Range(want),
+                want,
+                omits_keys,
+            } => Output::Serve {
+                peer,
+                request: Request::Range { want, omits_keys },
             },
             Effect::ServeStrays {
                 peer,

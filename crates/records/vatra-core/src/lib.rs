@@ -178,7 +178,11 @@ pub enum Output {
 #[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum Request {
     /// A request for a range of a log.
-    Range(Want),
+    Range {
+        want: Want,
+        /// Whether the response skips key announcements.
+        omits_keys: bool,
+    },
     /// A request for strays of a forked log, identified by sequence number and hash.
     Strays {
         request: u32,
@@ -191,7 +195,7 @@ impl Request {
     /// Returns the class at which the request is scheduled. More urgent requests are served first.
     pub fn class(&self) -> Class {
         match self {
-            Request::Range(want) => want.classes.response_class(),
+            Request::Range { want, .. } => want.classes.response_class(),
             Request::Strays { .. } => Class::Bulk,
         }
     }

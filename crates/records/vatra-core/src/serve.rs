@@ -58,7 +58,9 @@ pub fn serve<E>(
         send,
     };
     Ok(match request {
-        Request::Range(want) => response.range(want)?.map(Request::Range),
+        Request::Range { want, omits_keys } => response
+            .range(want, omits_keys)?
+            .map(|want| Request::Range { want, omits_keys }),
         Request::Strays {
             request,
             log,
@@ -155,7 +157,7 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
     }
 
     /// Sends the requested range within its byte budget, followed by `Done`. Returns the unsent part, if any.
-    fn range(&mut self, want: Want) -> Result<Option<Want>, ServeError<E>> {
+    fn range(&mut self, want: Want, omits_keys: bool) -> Result<Option<Want>, ServeError<E>> {
         let mut frame = PendingFrame::default();
         let mut remaining = want;
         let mut unread = want;
@@ -171,10 +173,12 @@ impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F>
                 }
 
                 // Decide by the header, so that a scan for urgent entries does not decompress all the others.
-                if want.classes != WantClasses::All
-                    && !want.classes.include(unpack_header(&row.bytes)?.0.class)
-                {
-                    continue;
+                if want.classes != WantClasses::All {
+                    let (header, _) = unpack_header(&row.bytes)?;
+                    let is_omitted = omits_keys && header.is_announcement();
+                    if is_omitted || !want.classes.include(header.class) {
+                        continue;
+                    }
                 }
 
                 let entry = unpack_entry(self.packer, &row.bytes)?;

@@ -9,7 +9,6 @@ use vatra_schema::file::{CHUNK_BYTES, StoredFile};
 use vatra_sim::signatures::Fidelity;
 
 use super::*;
-use crate::operations::call;
 
 const TRANSFER_COPIES_MAX: f64 = 2.6;
 const MB: usize = 1_000_000;
@@ -40,7 +39,7 @@ struct Transfer {
 
 impl Mesh {
     /// Starts a mesh whose frames are really compressed. The estimate would halve the size of a file.
-    fn for_transfers(far: usize, site_size: usize, kbit_per_second: u64) -> Mesh {
+    pub(super) fn for_transfers(far: usize, site_size: usize, kbit_per_second: u64) -> Mesh {
         let setup = Setup {
             fidelity: Fidelity::Real,
             ..Setup::new(SEED, 0)
@@ -83,8 +82,7 @@ impl Mesh {
                 // The edit that lists the file is then urgent, and starts the wait of the spare links at once.
                 draft["severity"] = json!("severe");
                 if content == Content::SealedFile {
-                    let readers = [self.site[0], self.far[0]];
-                    draft["audience"] = json!(readers.map(|node| self.world.core(node).member()));
+                    draft["audience"] = self.everyone();
                 }
 
                 let create = self.world.create_op(author, &draft);
@@ -207,7 +205,38 @@ fn file_crosses_twice_at_any_size() {
 
 #[test]
 fn sealed_file_crosses_twice() {
-    assert_two_copies(Content::SealedFile, &[(MB, 192), (MB, 256)]);
+    assert_two_copies(Content::SealedFile, &[(MB, 128), (MB, 256)]);
+}
+
+#[test]
+fn sealed_file_is_about_as_large_as_an_open_one() {
+    let [open, sealed] = [Content::File, Content::SealedFile].map(|content| {
+        let transfer = Transfer {
+            content,
+            bytes: MB,
+            kbit_per_second: 1_000_000,
+            is_outbound: true,
+        };
+        let (bytes, _) = transfer.run(Mesh::for_transfers(1, 1, transfer.kbit_per_second));
+        bytes
+    });
+
+    assert!(sealed * 10 <= open * 11, "{sealed} bytes against {open}");
+}
+
+#[test]
+fn file_crosses_twice_during_the_first_acknowledgements() {
+    let mut mesh = Mesh::for_transfers(12, 3, 256);
+    let before = mesh.world.uplinks.total_bytes();
+    mesh.write(mesh.far[1], Content::File, MB);
+    mesh.acknowledged_alert(mesh.far[0]);
+    let seconds = mesh.seconds_until_delivered(mesh.far[1], 120);
+    mesh.world.run_for(40_000);
+
+    let received = mesh.world.uplinks.total_bytes().received - before.received;
+    let copies = received as f64 / (MB as u64 + 12 * sealed::KEY_BYTES) as f64;
+    println!("{copies:.2} copies, {seconds:?} s after the last acknowledgement");
+    assert!(seconds.is_some() && copies <= TRANSFER_COPIES_MAX);
 }
 
 #[test]

@@ -22,6 +22,9 @@ const LOGS_PER_ROUND: usize = 16;
 const ENTRIES_PER_ROUND: usize = 32;
 /// Time to wait without progress for a peer that claims it can fill a gap, in milliseconds.
 const CLAIMED_MS: u64 = 15_000;
+/// Time to wait without progress before spare links get the entries too, in milliseconds. On a busy uplink, the entries
+/// of a gap can be queued for that long, and these links would add one copy of those beyond it for each member.
+const SPARE_MS: u64 = 60_000;
 /// Interval between rounds while entries remain to be sent, in milliseconds. It gives the previous round time to become
 /// durable.
 const ROUND_MS: u64 = 500;
@@ -141,15 +144,16 @@ impl StrandedEntries {
             } else {
                 before.is_some()
             };
+            let since = same.map_or(now.mono, |same| same.since);
             if is_stranded {
-                stranded.push(*log);
+                stranded.push((*log, since));
             }
 
             beyond_gap.insert(
                 *log,
                 GapState {
                     counts: Some(counts),
-                    since: same.map_or(now.mono, |same| same.since),
+                    since,
                 },
             );
         }
@@ -157,13 +161,13 @@ impl StrandedEntries {
         self.logs = beyond_gap;
         let mut sent_logs = 0;
         let mut is_more = false;
-        for log in stranded {
+        for (log, since) in stranded {
             if sent_logs >= LOGS_PER_ROUND {
                 is_more = true;
                 break;
             }
 
-            let round = send_log(now, log, logs, peers, effects);
+            let round = send_log(now, log, since, logs, peers, effects);
             if round.is_sent {
                 sent_logs += 1;
             }
@@ -185,10 +189,11 @@ struct LogRound {
     is_more: bool,
 }
 
-/// Sends the next stranded entries of `log` to every peer.
+/// Sends the next stranded entries of `log`, which has made no progress `since` that time, to every peer.
 fn send_log(
     now: Now,
     log: LogId,
+    since: MonoMs,
     logs: &Logs,
     peers: &mut Peers,
     effects: &mut Vec<Effect>,
@@ -200,6 +205,10 @@ fn send_log(
     let mut is_sent = false;
     let mut is_more = false;
     for (key, peer) in peers.iter_mut().filter(|(_, peer)| peer.greeted) {
+        if peer.is_spare() && now.mono.since(since) < SPARE_MS {
+            continue;
+        }
+
         // A slow catch-up looks like a gap that nobody fills. Do not burden its link with what the peer already has.
         let peer_height = peer.heights.credible(&log);
         if state.ahead_last().is_none_or(|last| last < peer_height) {
@@ -243,7 +252,11 @@ fn send_log(
             ..progress
         };
         peer.stranded_progress.insert(log, progress);
-        effects.push(Effect::Serve { peer: *key, want });
+        effects.push(Effect::Serve {
+            peer: *key,
+            want,
+            omits_keys: false,
+        });
         is_sent = true;
     }
 

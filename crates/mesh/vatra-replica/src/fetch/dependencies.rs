@@ -2,15 +2,21 @@
 //!
 //! A sealed entry needs its key announcement. An edit needs the earlier changes of its record, which its author names in
 //! a [`Statement::Expedite`], so that relays can fetch them without reading the record (ADR 0112).
+//!
+//! A key is large, and a short entry can overtake it on a spare link. It is requested over such a link only after the
+//! listed ones have failed to deliver it (ADR 0133).
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use vatra_protocol::erasure::Statement;
 use vatra_protocol::pacing::Backoff;
 use vatra_protocol::wire::{Want, WantClasses};
-use vatra_protocol::{CheckedEntry, LogId, MemberCode, MonoMs, NodeKey};
+use vatra_protocol::{CheckedEntry, Class, LogId, MemberCode, MonoMs, NodeKey};
 
 use super::Fetcher;
+use super::spare_links::{WAIT_MS, omits_keys};
+use crate::peer::Peer;
 use crate::{Effect, Now};
 
 /// Maximum number of awaited entries that one member can name. Ordinary catch-up fetches the others.
@@ -29,8 +35,11 @@ const RETRY: Backoff = Backoff {
     max_ms: 4_000,
 };
 
-/// Number of requests after which an entry is left to ordinary catch-up.
-const ATTEMPTS_MAX: u32 = 12;
+/// Maximum time for which an entry awaits its key before a spare link is asked for it, in milliseconds.
+const KEY_WAIT_MS_MAX: u64 = 30_000;
+
+/// Number of requests after which an entry is left to ordinary catch-up. They outlast the longest wait for a key.
+const ATTEMPTS_MAX: u32 = 14;
 
 /// The missing entries that urgent ones need.
 #[derive(Debug, Default)]
@@ -44,6 +53,8 @@ struct Dependency {
     /// The peer that sent the urgent entry, and so has the dependency or is fetching it.
     peer: NodeKey,
     named_by: MemberCode,
+    /// The time from which it has been awaited, if it is a key.
+    key_since: Option<MonoMs>,
     attempts: u32,
     due: MonoMs,
 }
@@ -61,7 +72,7 @@ impl Dependencies {
 }
 
 impl Fetcher<'_> {
-    /// Records the missing dependencies of an urgent entry that `peer` has sent.
+    /// Records the missing dependencies of an entry that `peer` has sent.
     pub(crate) fn note_dependencies(&mut self, now: Now, peer: NodeKey, entry: &CheckedEntry) {
         let header = entry.header();
         let Some(state) = self.logs.get(&header.log) else {
@@ -69,9 +80,18 @@ impl Fetcher<'_> {
         };
 
         // An entry that was rejected must not be able to trigger requests.
-        if !header.class.is_prioritised() || !state.contains(header.seq.0) {
+        if !state.contains(header.seq.0) {
             return;
         }
+
+        // An urgent edit can name a routine entry later, but not its key. That key normally precedes it anyway.
+        let place = (header.log, header.seq.0);
+        let due = match header.key {
+            _ if header.class.is_prioritised() => now.mono,
+            Some(_) if self.fetch.dependencies.awaited.contains_key(&place) => now.mono,
+            Some(_) if header.class == Class::Routine => now.mono.plus(WAIT_MS),
+            _ => return,
+        };
 
         let mut needed = Vec::new();
         if let Some(key) = header.key {
@@ -101,12 +121,19 @@ impl Fetcher<'_> {
             .into_iter()
             .take(MEMBER_ENTRIES_MAX.saturating_sub(used))
         {
-            awaited.entry(place).or_insert(Dependency {
+            let dependency = awaited.entry(place).or_insert(Dependency {
                 peer,
                 named_by,
+                key_since: header.key.map(|_| now.mono),
                 attempts: 0,
-                due: now.mono,
+                due,
             });
+
+            // The first sender has not been asked if its link is spare, or if its entry could wait.
+            if dependency.key_since.is_some() && dependency.attempts == 0 {
+                dependency.peer = peer;
+                dependency.due = dependency.due.min(due);
+            }
         }
     }
 
@@ -122,7 +149,7 @@ impl Fetcher<'_> {
             if dependency.due > now.mono {
                 continue;
             }
-            let Some((peer, budget)) = self.source_of(dependency, log, from) else {
+            let Some((peer, budget)) = self.source_of(now, dependency, log, from) else {
                 continue;
             };
 
@@ -149,40 +176,71 @@ impl Fetcher<'_> {
         }
 
         // Those that are already due wait for a response or a link, either of which causes a new plan.
-        let due = awaited
-            .values()
-            .map(|dependency| dependency.due)
-            .filter(|due| *due > now.mono)
-            .min();
+        let retries = awaited.values().map(|dependency| dependency.due);
+        let waits = awaited.values().filter_map(|it| self.end_of_wait(it));
+        let due = retries.chain(waits).filter(|due| *due > now.mono).min();
         self.fetch.dependencies = Dependencies { awaited, due };
     }
 
     /// Returns the peer to ask for a dependency and the budget of the request, unless that peer is busy or the entry has
     /// been requested.
-    fn source_of(&self, dependency: &Dependency, log: LogId, seq: u64) -> Option<(NodeKey, u32)> {
-        let sender = self
-            .peers
-            .greeted()
-            .find(|(key, _)| **key == dependency.peer);
-        let (key, peer) = sender.or_else(|| {
+    fn source_of(
+        &self,
+        now: Now,
+        dependency: &Dependency,
+        log: LogId,
+        seq: u64,
+    ) -> Option<(NodeKey, u32)> {
+        let mut holders = Vec::from_iter(
             self.peers
                 .greeted()
-                .find(|(_, peer)| peer.heights.of(&log) > seq)
-        })?;
+                .filter(|(key, peer)| **key == dependency.peer || peer.heights.of(&log) > seq),
+        );
+        let origin = self.logs.get(&log).map(|state| state.origin());
+        let end_of_wait = self.end_of_wait(dependency);
+        let is_overdue = end_of_wait.is_some_and(|end| end <= now.mono);
+
+        // The sender of an overdue key may be one of two lying carriers, so the spare links take over.
+        let rank = |key: NodeKey, peer: &Peer| {
+            let is_rescuer = is_overdue && peer.is_spare();
+            let is_author = is_rescuer && Some(key) == origin;
+            (
+                is_author,
+                is_rescuer,
+                key == dependency.peer,
+                !peer.is_spare(),
+            )
+        };
+        holders.sort_by_key(|(key, peer)| Reverse(rank(**key, peer)));
+        let (key, peer) = *holders.first()?;
+        if end_of_wait.is_some() && !is_overdue && peer.is_spare() {
+            return None;
+        }
 
         let mut in_flight = 0;
         for want in peer.requests.iter().map(|request| request.want) {
-            if want.classes != WantClasses::Expedited {
-                continue;
-            }
-            if want.log == log && (want.from..want.to).contains(&seq) {
+            let is_expedited = want.classes == WantClasses::Expedited;
+
+            // The planner's wait for a spare link usually ends at the same time as this one.
+            let has_keys = peer.is_spare()
+                && end_of_wait.is_some()
+                && want.classes.response_class() == Class::Flash
+                && !omits_keys(peer, &want);
+            if (is_expedited || has_keys) && want.log == log && (want.from..want.to).contains(&seq)
+            {
                 return None;
             }
 
-            in_flight += 1;
+            in_flight += usize::from(is_expedited);
         }
 
         (in_flight < WANTS_MAX).then_some((*key, peer.requests.budget()))
+    }
+
+    /// Returns the time from which a spare link may be asked for `dependency`, if that is a key.
+    fn end_of_wait(&self, dependency: &Dependency) -> Option<MonoMs> {
+        let since = dependency.key_since?;
+        Some(self.fetch.end_of_wait_for_keys(since, KEY_WAIT_MS_MAX))
     }
 
     fn is_missing(&self, log: &LogId, seq: u64) -> bool {

@@ -255,7 +255,9 @@ impl Fetcher<'_> {
                 budget = budget.min(fitting).max(BUDGET_MIN);
             }
 
+            // Over a spare link, the response to a combined request would omit the keys.
             let is_combined = class == Class::Flash
+                && !peer.is_spare()
                 && !coverage.has_urgent_backlog
                 && self.unrequested(log, top, key, Class::FollowUp).last() == Some(&range);
             let classes = if is_combined {

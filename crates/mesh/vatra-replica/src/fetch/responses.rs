@@ -9,6 +9,7 @@ use vatra_protocol::{LogId, MemberCode, NodeKey, SeqRange};
 use super::Fetcher;
 use super::newer::lacks_readable;
 use super::planner::accepted_height;
+use super::spare_links::omits_keys;
 use crate::input::Now;
 use crate::peer::OpenRequest;
 
@@ -109,6 +110,9 @@ impl Fetcher<'_> {
             peer.requests.defer(now.mono);
         }
 
+        // Such a response says nothing about the rest of its range, which must be requested again for its keys.
+        let is_conclusive = !omits_keys(peer, &want);
+
         // Entries that we rejected still show that the peer had data.
         let is_of_use = request.received > 0 || request.bytes > 0 || more;
         let repairs = self.fetch.repair.is_repair_request(key, want.request);
@@ -155,7 +159,7 @@ impl Fetcher<'_> {
                 by: self.trust.member(&key),
             }
         };
-        if let Some(state) = self.fetch.states.get_mut(&log) {
+        if is_conclusive && let Some(state) = self.fetch.states.get_mut(&log) {
             state.record_response(&request, completion);
         }
         self.fetch.is_plan_stale = true;

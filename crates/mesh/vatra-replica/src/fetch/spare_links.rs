@@ -8,18 +8,21 @@ use std::collections::{BTreeMap, VecDeque};
 use vatra_protocol::wire::{Want, WantClasses};
 use vatra_protocol::{CheckedEntry, LogId, MonoMs, NodeKey, SeqRange};
 
-use super::Fetcher;
 use super::planner::{Pass, accepted_height, has_free_slot};
+use super::{Fetch, Fetcher};
 use crate::ingest::entry_bytes;
 use crate::input::{Effect, Now};
-use crate::peer::Peer;
+use crate::peer::{BUDGET_MIN, Peer};
 
 /// Time after which an author is asked for the urgent entries that it has reported, in milliseconds.
 const URGENT_WAIT_MS: u64 = 1_800;
 /// Maximum size of its response, if it has just written them, in bytes.
 const URGENT_BYTES_MAX: u32 = 256 * 1024;
 /// Time after which any peer is asked for any entries, unless the other links have credit left.
-const WAIT_MS: u64 = 8_000;
+pub(super) const WAIT_MS: u64 = 8_000;
+/// Maximum time for which keys that arrive on the listed links prolong that wait, in milliseconds (ADR 0133). A file or a
+/// backlog is queued behind all of them.
+const KEYS_WAIT_MS_MAX: u64 = 120_000;
 /// Credit that the other links earn by delivering those entries, in milliseconds per KiB. It lasts as long as they keep
 /// up 2 KiB/s.
 const CREDIT_MS_PER_KIB: u64 = 500;
@@ -46,8 +49,17 @@ struct LogClaims {
     is_announced: bool,
     /// The height below which the urgent entries have been requested.
     urgent_below: u64,
+    /// The same for the priority and routine entries, while keys prolong the wait for the others.
+    ordinary_below: u64,
     /// The height below which all entries may be requested.
     overdue_below: u64,
+}
+
+/// The entries that are requested before the wait for their range is over. Neither kind includes keys.
+#[derive(Clone, Copy, Debug)]
+enum Early {
+    Urgent,
+    Ordinary,
 }
 
 impl Claims {
@@ -97,6 +109,21 @@ pub(super) fn must_wait_for(peer: &Peer, other: &Peer, log: &LogId) -> bool {
     peer.is_spare() == other.is_spare()
 }
 
+/// Returns whether the response to `want` skips key announcements, on the link to `peer`.
+///
+/// The first request over a spare link comes too early for them: a few keys occupy an uplink for longer than its wait.
+pub(crate) fn omits_keys(peer: &Peer, want: &Want) -> bool {
+    peer.is_spare() && want.classes == WantClasses::Urgent
+}
+
+impl Fetch {
+    /// Returns the end of a wait that began at `start`. Each key that arrives restarts it, until `ms_max` have passed.
+    pub(super) fn end_of_wait_for_keys(&self, start: MonoMs, ms_max: u64) -> MonoMs {
+        let end = start.max(self.key_arrived_at).plus(WAIT_MS);
+        end.min(start.plus(ms_max))
+    }
+}
+
 impl Fetcher<'_> {
     /// Starts the wait for the height of `log` that a peer has, if its link is spare or may become so.
     pub(super) fn record_claim(&mut self, now: Now, key: NodeKey, log: LogId) {
@@ -143,6 +170,10 @@ impl Fetcher<'_> {
         sender: Option<NodeKey>,
     ) {
         let header = entry.header();
+        if header.is_announcement() && self.has_crossed_listed_link(&header.log, sender) {
+            self.fetch.key_arrived_at = now.mono;
+        }
+
         let earned_ms = entry_bytes(entry) * CREDIT_MS_PER_KIB / 1024;
         for (key, peer) in self.peers.iter_mut() {
             if peer.optional.is_none()
@@ -157,10 +188,23 @@ impl Fetcher<'_> {
         }
     }
 
+    /// Returns whether an entry of `log` from `sender` has crossed an uplink, and did not arrive on a spare link.
+    fn has_crossed_listed_link(&self, log: &LogId, sender: Option<NodeKey>) -> bool {
+        let Some(sender) = sender.and_then(|key| self.peers.get(&key)) else {
+            return false;
+        };
+
+        // Another node of this island may have carried it.
+        let origin = self.logs.get(log).map(|state| state.origin());
+        let origin = origin.and_then(|key| self.peers.get(&key));
+        let is_remote = origin.is_some_and(|it| it.optional.is_some());
+        !sender.is_spare() && (is_remote || sender.optional.is_some())
+    }
+
     /// Forgets the claims that this node has reached, and acts on those whose wait is over.
     pub(super) fn review_claims(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let mut next_due = None;
-        let mut urgent = Vec::new();
+        let mut early = Vec::new();
         for (key, peer) in self.peers.iter_mut() {
             peer.claims.logs.retain(|log, claims| {
                 let reached = accepted_height(self.logs.get(log));
@@ -177,8 +221,12 @@ impl Fetcher<'_> {
             }
 
             let credit_until = peer.claims.credit_until;
-            let end_of_wait =
+            let end_of_credit =
                 |at: MonoMs| credit_until.clamp(at.plus(WAIT_MS), at.plus(WAIT_MS_MAX));
+            let end_of_wait = |at| {
+                let end_of_keys = self.fetch.end_of_wait_for_keys(at, KEYS_WAIT_MS_MAX);
+                end_of_credit(at).max(end_of_keys)
+            };
             for (log, claims) in &mut peer.claims.logs {
                 claims.overdue_below = claims.due_height(now.mono, &mut next_due, end_of_wait);
 
@@ -187,25 +235,34 @@ impl Fetcher<'_> {
                     let height =
                         claims.due_height(now.mono, &mut next_due, |at| at.plus(URGENT_WAIT_MS));
                     if height > claims.urgent_below {
-                        urgent.push((*key, *log, SeqRange::new(claims.urgent_below, height)));
+                        early.push((*key, *log, height, Early::Urgent));
+                    }
+                }
+
+                // Lying carriers could otherwise delay an alert that needs no key, by announcing keys of their own.
+                if is_author {
+                    let height = claims.due_height(now.mono, &mut next_due, end_of_credit);
+                    if height > claims.ordinary_below.max(claims.overdue_below) {
+                        early.push((*key, *log, height, Early::Ordinary));
                     }
                 }
             }
         }
 
         self.fetch.claims_due = next_due;
-        for (key, log, range) in urgent {
-            self.request_urgent(now, key, log, range, effects);
+        for (key, log, height, kind) in early {
+            self.request_early(now, key, log, height, kind, effects);
         }
     }
 
-    /// Requests the missing urgent entries in `range`, even if two other members have denied that there are any.
-    fn request_urgent(
+    /// Requests the missing entries of a `kind` below `height`, even if two other members have denied that there are any.
+    fn request_early(
         &mut self,
         now: Now,
         key: NodeKey,
         log: LogId,
-        range: SeqRange,
+        height: u64,
+        kind: Early,
         effects: &mut Vec<Effect>,
     ) {
         let Some(peer) = self
@@ -218,7 +275,16 @@ impl Fetcher<'_> {
         let Some(claims) = peer.claims.logs.get_mut(&log) else {
             return;
         };
-        claims.urgent_below = range.to;
+
+        let (requested_below, filters) = match kind {
+            Early::Urgent => (&mut claims.urgent_below, &[WantClasses::Urgent][..]),
+            Early::Ordinary => (
+                &mut claims.ordinary_below,
+                &[WantClasses::Priority, WantClasses::Routine][..],
+            ),
+        };
+        let range = SeqRange::new(*requested_below, height);
+        *requested_below = height;
 
         let missing = match self.logs.get(&log) {
             Some(state) => state
@@ -231,19 +297,21 @@ impl Fetcher<'_> {
         };
 
         // Of a backlog, the newest entries suffice.
-        let budget = if claims.is_announced {
-            URGENT_BYTES_MAX
-        } else {
-            peer.requests.budget()
+        let budget = match kind {
+            Early::Urgent if claims.is_announced => URGENT_BYTES_MAX,
+            Early::Urgent => peer.requests.budget(),
+            Early::Ordinary => BUDGET_MIN,
         };
-        let want = Want {
-            request: 0,
-            log,
-            from,
-            to,
-            classes: WantClasses::Urgent,
-            budget,
-        };
-        self.peers.request(now, key, want, effects);
+        for &classes in filters {
+            let want = Want {
+                request: 0,
+                log,
+                from,
+                to,
+                classes,
+                budget,
+            };
+            self.peers.request(now, key, want, effects);
+        }
     }
 }

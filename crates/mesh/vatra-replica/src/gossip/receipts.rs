@@ -370,7 +370,7 @@ fn is_history(now: Now, written_at: WallMs) -> bool {
 fn urgent_places(entry: &CheckedEntry) -> Vec<(LogId, u64)> {
     let header = entry.header();
 
-    // Every key announcement is a flash entry, even that of an acknowledgement.
+    // A key is confirmed with the entry that needs it. Before version 0.4.0, even that of an acknowledgement was flash.
     let is_flash = header.class == Class::Flash && !header.is_announcement();
 
     let mut places = Vec::new();

@@ -5,6 +5,7 @@ use vatra_protocol::limits::ENTRY_BYTES_MAX;
 use vatra_protocol::wire::{Message, Want, WantClasses};
 
 use super::{BUDGET_MAX, BUDGET_MIN, Peer};
+use crate::fetch::omits_keys;
 use crate::input::{Effect, Event, Now, Reject};
 use crate::log::LogState;
 use crate::replica::Replica;
@@ -56,7 +57,11 @@ impl Peer {
                 classes: WantClasses::Expedited,
                 budget: BUDGET_MAX,
             };
-            effects.push(Effect::Serve { peer: key, want });
+            effects.push(Effect::Serve {
+                peer: key,
+                want,
+                omits_keys: false,
+            });
         }
 
         sent > 0
@@ -130,6 +135,13 @@ impl Replica {
         {
             requester.send_statements(peer, state, &want, STATEMENTS_AHEAD_MAX, effects);
         }
-        effects.push(Effect::Serve { peer, want });
+
+        let requester = self.peers.get(&peer);
+        let omits_keys = requester.is_some_and(|it| omits_keys(it, &want));
+        effects.push(Effect::Serve {
+            peer,
+            want,
+            omits_keys,
+        });
     }
 }

@@ -491,7 +491,7 @@ fn stranded_entries_are_resent_when_set_changes_but_count_does_not() {
 
     let unsolicited = |effects: &[Effect]| {
         let sent = effects.iter().filter_map(|effect| match effect {
-            Effect::Serve { peer, want } if *peer == key(2) && want.request == UNSOLICITED => {
+            Effect::Serve { peer, want, .. } if *peer == key(2) && want.request == UNSOLICITED => {
                 Some((want.from, want.to))
             }
             _ => None,

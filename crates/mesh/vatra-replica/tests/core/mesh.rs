@@ -101,7 +101,7 @@ impl Mesh {
                         self.send(index, to, None, &ids);
                     }
                 }
-                Effect::Serve { peer, want } => {
+                Effect::Serve { peer, want, .. } => {
                     let to = number(peer);
                     let stored = self.nodes[usize::from(index)]
                         .entries

@@ -122,7 +122,7 @@ impl Pair {
                 Effect::Push { peers, entries, .. } if peers.contains(&key(to as u8)) => {
                     self.send(at, None, entries);
                 }
-                Effect::Serve { peer, want } if peer == key(to as u8) => {
+                Effect::Serve { peer, want, .. } if peer == key(to as u8) => {
                     let stored = self.nodes[at]
                         .entries
                         .range((want.log, want.from)..(want.log, want.to));

@@ -40,14 +40,17 @@ fn fetch(classes: WantClasses, budget: u32) -> Received {
         Ok(true)
     };
 
-    let mut remainder = Some(Request::Range(Want {
-        request: 1,
-        log: fixture.core.replica.own_log(),
-        from: 1,
-        to: 5,
-        classes,
-        budget,
-    }));
+    let mut remainder = Some(Request::Range {
+        want: Want {
+            request: 1,
+            log: fixture.core.replica.own_log(),
+            from: 1,
+            to: 5,
+            classes,
+            budget,
+        },
+        omits_keys: false,
+    });
     while let Some(request) = remainder {
         remainder = serve(fixture.core.views(), &mut Packer::new(), request, &mut send).unwrap();
     }

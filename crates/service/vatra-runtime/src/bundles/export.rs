@@ -88,7 +88,11 @@ impl PlannedLog {
     /// Returns whether the packed entry `bytes` has one of `classes` and is not cut off by a revocation.
     fn includes(&self, bytes: &[u8], classes: &[Class]) -> anyhow::Result<bool> {
         let (header, hash) = unpack_header(bytes)?;
-        Ok(classes.contains(&header.class)
+
+        // A flash entry may need a key that was announced for a follow-up.
+        let is_key = header.is_announcement() && header.class.is_urgent();
+        let class = if is_key { Class::Flash } else { header.class };
+        Ok(classes.contains(&class)
             && self
                 .end
                 .as_ref()

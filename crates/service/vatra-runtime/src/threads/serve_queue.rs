@@ -167,19 +167,22 @@ mod tests {
         } else {
             WantClasses::All
         };
-        Request::Range(Want {
-            request,
-            log: LogId([1; 16]),
-            from: 0,
-            to: 9,
-            classes,
-            budget: 1,
-        })
+        Request::Range {
+            want: Want {
+                request,
+                log: LogId([1; 16]),
+                from: 0,
+                to: 9,
+                classes,
+                budget: 1,
+            },
+            omits_keys: false,
+        }
     }
 
     fn number(request: &Request) -> u32 {
         match request {
-            Request::Range(want) => want.request,
+            Request::Range { want, .. } => want.request,
             Request::Strays { request, .. } => *request,
         }
     }
@@ -216,7 +219,13 @@ mod tests {
                 classes,
                 budget: 1,
             };
-            assert!(serve_queue.push(a, Request::Range(urgent)));
+            assert!(serve_queue.push(
+                a,
+                Request::Range {
+                    want: urgent,
+                    omits_keys: false
+                }
+            ));
         }
 
         assert!(serve_queue.push(b, want(1, false)));

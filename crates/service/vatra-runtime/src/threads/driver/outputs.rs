@@ -79,7 +79,7 @@ impl Driver {
             } => self.push(&peers, lane, &entries),
             Output::Serve { peer, request } => {
                 let number = match &request {
-                    Request::Range(want) => want.request,
+                    Request::Range { want, .. } => want.request,
                     Request::Strays { request, .. } => *request,
                 };
 

@@ -1,0 +1,241 @@
+//! The first sealed alert to an audience, for which every writer announces a key (ADR 0133).
+//!
+//! The baselines were measured with nodes that request every key at once, as version 0.3.0 does.
+
+use vatra_core::local::LocalOp;
+use vatra_protocol::RecordId;
+use vatra_schema::draft::ResponseDraft;
+use vatra_schema::enums::Severity;
+use vatra_schema::view::{AlertView, View};
+
+use super::*;
+use crate::operations::patch_op;
+
+/// Size of a key announcement for 9 to 16 members, in bytes.
+pub(super) const KEY_BYTES: u64 = 39_000;
+/// Interval between the acknowledgements of two members.
+const DESK_MS: u64 = 2_000;
+
+/// The latencies of an alert and its acknowledgements across the uplink, in milliseconds.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    alert_ms: u64,
+    /// That of the site's acknowledgement.
+    outbound_ms: u64,
+    /// That of the slowest acknowledgement to the site.
+    inbound_ms: u64,
+}
+
+fn alert_at(world: &World, node: usize, record: RecordId) -> Option<Box<AlertView>> {
+    let views = world.core(node).views();
+    let snapshot = views.reader.snapshot().expect("the store is readable");
+    match views.view(&snapshot, record).expect("the view is valid")? {
+        View::Alert(alert) => Some(alert),
+        _ => None,
+    }
+}
+
+impl Mesh {
+    fn publish_sealed(&mut self, author: usize, draft: &mut Value) -> RecordId {
+        draft["audience"] = self.everyone();
+        let op = self.world.create_op(author, draft);
+        call(&mut self.world, author, op)
+    }
+
+    /// Publishes a sealed alert at `owner`, which the other members acknowledge one after another, the site first.
+    pub(super) fn acknowledged_alert(&mut self, owner: usize) -> Round {
+        let site = self.site[0];
+        let ground = self.far[0];
+        let witness_of = |node| if node == site { ground } else { site };
+
+        let mut draft = self.draft(SHORT_FLASH);
+        let record = self.publish_sealed(owner, &mut draft);
+        let start_ms = self.world.now_ms();
+
+        let mut desks = [&[site], &self.far[..]].concat();
+        desks.retain(|node| *node != owner);
+        let mut written_at = vec![None; desks.len()];
+
+        let mut round = Round::default();
+        loop {
+            self.world.run_for(100);
+            let now_ms = self.world.now_ms();
+            assert!(now_ms < start_ms + 600_000, "{round:?}");
+
+            let [at_site, at_ground] =
+                [site, ground].map(|node| alert_at(&self.world, node, record));
+            if at_site.is_none() || at_ground.is_none() {
+                round.alert_ms = now_ms - start_ms;
+            }
+
+            let mut is_complete = true;
+            for (turn, (&desk, written_at)) in (1..).zip(desks.iter().zip(&mut written_at)) {
+                let Some(written_ms) = *written_at else {
+                    is_complete = false;
+                    if now_ms >= start_ms + turn * DESK_MS && self.acknowledge(desk, record) {
+                        *written_at = Some(now_ms);
+                    }
+                    continue;
+                };
+
+                let (seen, worst_ms) = if witness_of(desk) == site {
+                    (&at_site, &mut round.inbound_ms)
+                } else {
+                    (&at_ground, &mut round.outbound_ms)
+                };
+                let member = self.world.nodes[desk].site.member;
+                if !seen.iter().any(|it| it.responses.contains_key(&member)) {
+                    is_complete = false;
+                    *worst_ms = (now_ms - written_ms).max(*worst_ms);
+                }
+            }
+
+            if is_complete {
+                return round;
+            }
+        }
+    }
+
+    /// Acknowledges an alert at `node`. Returns `false` if that node cannot read it yet.
+    fn acknowledge(&mut self, node: usize, record: RecordId) -> bool {
+        if alert_at(&self.world, node, record).is_none() {
+            return false;
+        }
+
+        let draft = ResponseDraft::from_json(br#"{"acknowledged": {"by": "Duty officer"}}"#);
+        let draft = Box::new(draft.expect("the response is valid"));
+        call(&mut self.world, node, LocalOp::Respond { record, draft });
+        true
+    }
+
+    /// Returns the milliseconds until every honest node shows `record` as extreme.
+    fn time_until_extreme(&mut self, record: RecordId) -> u64 {
+        let start_ms = self.world.now_ms();
+        for node in self.recipients() {
+            let is_extreme = |world: &World| {
+                alert_at(world, node, record).is_some_and(|it| it.severity == Severity::Extreme)
+            };
+            self.world
+                .run_until(DELIVERY_MS_MAX, is_extreme)
+                .expect("the alert arrives");
+        }
+
+        self.world.now_ms() - start_ms
+    }
+}
+
+/// The tree reaches a site of several nodes over both listed links. The copies include all other traffic.
+#[test]
+fn keys_of_thirteen_members_cross_only_the_listed_links() {
+    for (site_size, copies_max, latency_ms_max) in [(1, 1.5, 4_000), (3, 2.6, 12_000)] {
+        for is_outbound in [false, true] {
+            let mut mesh = Mesh::for_transfers(12, site_size, 256);
+            let owner = if is_outbound {
+                mesh.site[0]
+            } else {
+                mesh.far[0]
+            };
+
+            let mut round = Round::default();
+            let bytes = mesh.traffic(10_000, |mesh| round = mesh.acknowledged_alert(owner));
+            mesh.world.assert_invariants();
+
+            let copies = (bytes.sent + bytes.received) as f64 / (13 * KEY_BYTES) as f64;
+            let slowest_ms = round.alert_ms.max(round.outbound_ms).max(round.inbound_ms);
+            assert!(
+                copies <= copies_max && slowest_ms <= latency_ms_max,
+                "{site_size} nodes, owner {owner}: {copies:.2} copies, {round:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn dead_carriers_delay_a_new_key_by_8_seconds_at_most() {
+    let baseline = Latencies {
+        outbound: [2445, 5645, 6005],
+        inbound: [2066, 4546, 7706],
+        everywhere: [2445, 5645, 7706],
+    };
+    let measured = measure_reach(&[3], Sealing::NewKey, kill);
+    assert_within(&measured, &baseline, [8_000; 3]);
+}
+
+#[test]
+fn lying_carriers_delay_a_new_key_by_30_seconds_at_most() {
+    let baseline = Latencies {
+        outbound: [2486, 4547, 9811],
+        inbound: [2067, 4808, 14593],
+        everywhere: [2486, 4808, 14593],
+    };
+    let measured = measure_reach(&[3], Sealing::NewKey, announce_and_withhold);
+    assert_within(&measured, &baseline, [30_000; 3]);
+}
+
+#[test]
+fn first_sealed_alert_is_no_slower_across_a_heal() {
+    for (is_outbound, baseline_ms) in [(true, 6_080), (false, 4_440)] {
+        let mut mesh = Mesh::for_transfers(12, 1, 256);
+        let chosen = mesh.observe_chosen_peers();
+        let far = mesh.far.iter().find(|node| !chosen.contains(node));
+        let author = if is_outbound {
+            mesh.site[0]
+        } else {
+            *far.expect("only two are chosen")
+        };
+
+        mesh.world.isolate(&mesh.site);
+        mesh.world.run_for(10_000);
+        let mut draft = mesh.draft(SHORT_FLASH);
+        let record = mesh.publish_sealed(author, &mut draft);
+        mesh.world.run_for(10_000);
+        mesh.world.heal_all();
+
+        let elapsed_ms = mesh.time_until_extreme(record);
+        assert!(elapsed_ms <= baseline_ms, "{elapsed_ms} ms from {author}");
+    }
+}
+
+/// The edit needs its author's key, and the alert that it raises needs another one. No statement names that.
+#[test]
+fn raised_alert_and_both_keys_overtake_a_backlog() {
+    const PRIORITY_REPORT: Alert = Alert {
+        severity: "moderate",
+        ..REPORT
+    };
+
+    let mut mesh = Mesh::for_transfers(12, 1, 256);
+    let chosen = mesh.observe_chosen_peers();
+    let mut others = mesh.far.clone();
+    others.retain(|node| !chosen.contains(node));
+    let [owner, editor] = [others[0], others[1]];
+
+    mesh.world.isolate(&mesh.site);
+    mesh.world.run_for(10_000);
+    let backlog = |mesh: &mut Mesh| {
+        for _ in 0..40 {
+            mesh.publish(owner, REPORT);
+            mesh.publish(owner, PRIORITY_REPORT);
+        }
+    };
+
+    backlog(&mut mesh);
+    let mut draft = mesh.draft(ROUTINE);
+    draft["writers"] = json!([owner, editor].map(|node| mesh.world.nodes[node].site.member));
+    let record = mesh.publish_sealed(owner, &mut draft);
+    backlog(&mut mesh);
+    mesh.world.run_for(5_000);
+
+    let raise = patch_op(record, &json!({"severity": "extreme"}));
+    call(&mut mesh.world, editor, raise);
+    mesh.world.run_for(5_000);
+
+    // Only relays can supply the entries.
+    mesh.world.crash(owner, Keep::Unsynced);
+    mesh.world.crash(editor, Keep::Unsynced);
+    mesh.world.heal_all();
+
+    // The backlog takes 40 s.
+    let elapsed_ms = mesh.time_until_extreme(record);
+    assert!(elapsed_ms <= 10_000, "{elapsed_ms} ms");
+}
