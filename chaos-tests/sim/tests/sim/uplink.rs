@@ -358,6 +358,12 @@ fn measure_reach(
         others.retain(|node| !chosen.contains(node));
         let author = mesh.site.get(run).copied().unwrap_or(others[0]);
 
+        if sealing == Sealing::KnownKey {
+            // Relays announce a flash entry on spare links after 5 s, together with any newer one. Whether the last
+            // observation still causes that depends on milliseconds, and the baselines were measured without it.
+            mesh.world.run_for(5_000);
+        }
+
         mesh.is_sealed = sealing != Sealing::Open;
         fault(&mut mesh, chosen);
         for (node, latencies) in mesh.time_deliveries(author).into_iter().enumerate() {
