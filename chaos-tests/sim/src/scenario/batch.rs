@@ -55,7 +55,11 @@ impl RunRequest {
     ///
     /// Fails if the harness itself panics.
     pub fn run(&self) -> Result<Outcome, HarnessPanic> {
-        let outcome = simulated::run(&self.scenario(), self.seed)?;
+        // A panic ends the whole batch, so it must say which run has caused it.
+        let outcome = simulated::run(&self.scenario(), self.seed).map_err(|mut panic| {
+            panic.message += &format!(" (seed {})", self.seed);
+            panic
+        })?;
         Ok(Outcome {
             file: self.file.clone(),
             reproduce: self.reproduce(),

@@ -85,7 +85,19 @@ impl Simulation {
     }
 
     /// Replaces a member's root key. An honest node restarts with a new key; a Byzantine node is no longer admitted.
+    ///
+    /// The other members must sign the epoch, and one alone is no majority.
     pub(super) fn replace_root(&mut self, node: usize) {
+        let code = self.world.nodes[node].site.member;
+        let members = &self.world.federation.charter().current().members;
+        let can_sign = |it: &&CharterMember| it.code != code && it.role == MemberRole::Member;
+        if members.iter().filter(can_sign).count() < 2 {
+            let name = &self.names[node];
+            return self.log(&format!(
+                "the root key of {name} cannot be replaced: too few members remain to sign"
+            ));
+        }
+
         if self.members[node] {
             self.world.replace_root(node, self.operator(node));
             for sibling in self.world.nodes_of_member(node) {
