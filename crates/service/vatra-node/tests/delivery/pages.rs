@@ -142,7 +142,15 @@ fn changes_are_listed_after_an_acknowledgement_by_an_older_node() {
     in_paused_time(async {
         let federation = Federation::with_nodes(&["UA", "LT", "PL"], 1, 3).await;
         let mut desk = Desk::start(federation).await;
-        let draft = json!({"writers": ["LT", "PL"], "tlp": "clear", "instruction": "Watch."});
+
+        // The onset is near, which makes the desk treat this warning as urgent.
+        let draft = json!({
+            "writers": ["LT", "PL"],
+            "tlp": "clear",
+            "instruction": "Watch.",
+            "urgency": "future",
+            "onset": in_minutes(30),
+        });
         let alert = desk.acknowledged(draft).await;
 
         // The order that UA does not see is the older one, so the alert keeps its text and its revision at the heal.
@@ -156,9 +164,16 @@ fn changes_are_listed_after_an_acknowledgement_by_an_older_node() {
         desk.forget_state(alert).await;
         assert_eq!(desk.items().await, []);
 
+        // The node cannot tell whether the dispute precedes its upgrade, which must not page.
         desk.federation.heal().await;
-        assert_eq!(desk.urgent_pages().await.len(), 1);
-        assert_eq!(desk.items().await[0].headline(), "Instruction disputed");
+        for _ in ["before the dispute", "during it"] {
+            assert_eq!(desk.urgent_pages().await, [""; 0]);
+            assert_eq!(desk.items().await[0].headline(), "Instruction disputed");
+
+            desk.acknowledge().await;
+            assert_eq!(desk.items().await, []);
+            desk.forget_state(alert).await;
+        }
 
         desk.edit_at(1, alert, json!({"instruction": "Report."}))
             .await;

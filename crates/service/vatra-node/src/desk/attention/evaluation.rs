@@ -369,7 +369,9 @@ impl Evaluation<'_> {
             responded_at: None,
             missed_validity: missed_validity(&alert, rules.received_at)
                 .filter(|_| alert.owner != self.own),
-            warning_period: rules.warning_period(),
+            warning_period: rules
+                .warning_period()
+                .filter(|_| !rules.has_only_unrecorded_differences()),
             exercise: alert.exercise.as_ref().map(|it| it.name.clone()),
         }))
     }

@@ -259,9 +259,6 @@ impl<'a> Rules<'a> {
         let is_urgent = (wakes && (alert.is_urgent() || seen.is_some_and(|seen| seen.urgent)))
             || (changed.iter().any(|it| it.changes_orders()) && self.was_urgent());
 
-        // A dispute among older nodes may precede the upgrade of this one, which must not page.
-        let may_be_old = known.is_none() && unread.is_none() && !self.has_recorded_instruction();
-
         let unread = unread.unwrap_or_default();
         let first_unread = unread.first().map_or(usize::MAX, |write| write.order);
 
@@ -269,7 +266,7 @@ impl<'a> Rules<'a> {
         self.describe_change(&mut item, changed, known.as_ref(), first_unread);
         item.previous_severity = previous_severity;
         item.at = unread.last().map_or(item.at, |write| write.at);
-        item.set_urgent(is_urgent && !may_be_old);
+        item.set_urgent(is_urgent && !self.has_only_unrecorded_differences());
         Some(item)
     }
 
@@ -277,6 +274,11 @@ impl<'a> Rules<'a> {
     fn unrecorded_differences(&self, seen: &Answered) -> Vec<Difference> {
         let alert = self.alert;
         let mut differences = Vec::new();
+
+        // An older node shows no dispute in an item, so its acknowledgement covers none.
+        if alert.conflicts.contains_key("instruction") {
+            differences.push(Difference::Dispute);
+        }
         if seen.version == alert.version_tag() {
             return differences;
         }
@@ -285,11 +287,6 @@ impl<'a> Rules<'a> {
             let last = self.history.changes(field, None).pop();
             last.is_some_and(|write| write.order > self.last_reaction() && self.is_news(write))
         };
-
-        // An older node shows no dispute in an item, so its acknowledgement covers none.
-        if !brief(alert, None).disputed_instructions.is_empty() {
-            differences.push(Difference::Dispute);
-        }
         if alert.severity < seen.severity && is_unread("severity") {
             differences.push(Difference::LowerSeverity);
         }
@@ -303,10 +300,13 @@ impl<'a> Rules<'a> {
         differences
     }
 
-    /// Returns whether a node that records states has edited the instruction.
-    fn has_recorded_instruction(&self) -> bool {
-        let mut writes = self.history.changes("instruction", None).into_iter();
-        writes.any(|write| write.order > 0 && self.history.is_recorded(write))
+    /// Returns whether an item about a change can only have [unrecorded differences](Rules::unrecorded_differences).
+    ///
+    /// Those never page: they may precede the upgrade of this node.
+    pub(super) fn has_only_unrecorded_differences(&self) -> bool {
+        let is_unrecorded = Known::recorded(self.alert, self.own).is_none();
+        let seen = self.last_seen();
+        is_unrecorded && seen.is_some() && self.unread_writes(seen.as_ref()).is_none()
     }
 
     /// Returns whether we have cleared a `changed` item since we last recorded a state. An older sibling does that, and so
