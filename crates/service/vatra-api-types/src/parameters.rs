@@ -629,7 +629,7 @@ impl Part for IfMatch {
                 let unquoted = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
                 match unquoted {
                     Some(version) if versions.len() < VERSIONS_MAX => {
-                        versions.push(version.to_owned())
+                        versions.push(without_coding(version).to_owned())
                     }
                     _ => {
                         let detail = format!(
@@ -647,6 +647,15 @@ impl Part for IfMatch {
 
         Ok(IfMatch(Some(versions)))
     }
+}
+
+/// Returns one of our entity tags, without its quotes, as it was before a compressing proxy has appended to it.
+///
+/// Caddy and Apache append the content coding, as in `0123abcd-gzip`, and pass `If-Match` on as the client sends it. Our own
+/// tags have no hyphen.
+#[must_use]
+pub fn without_coding(tag: &str) -> &str {
+    tag.split_once('-').map_or(tag, |(ours, _coding)| ours)
 }
 
 /// The `Last-Event-ID` header: the cursor after which a reconnecting client resumes.

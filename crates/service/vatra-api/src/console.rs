@@ -5,12 +5,14 @@
 use axum::Router;
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, HeaderMap, HeaderValue,
-    IF_NONE_MATCH, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+    REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use vatra_console::POLICY;
+
+use crate::feeds::has_etag;
 
 /// Returns a router that serves every console file. `index.html` is served at `/`.
 pub(crate) fn router<S: Clone + Send + Sync + 'static>() -> Router<S> {
@@ -33,10 +35,7 @@ fn file(name: &str, request_headers: &HeaderMap) -> Response {
     };
 
     let version = format!("\"{}\"", file.version);
-    let is_cached = request_headers
-        .get(IF_NONE_MATCH)
-        .is_some_and(|tag| tag.as_bytes() == version.as_bytes());
-    let mut response = if is_cached {
+    let mut response = if has_etag(request_headers, &version) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
         file.bytes.into_response()
@@ -69,6 +68,8 @@ fn file(name: &str, request_headers: &HeaderMap) -> Response {
 
 #[cfg(test)]
 mod tests {
+    use axum::http::header::IF_NONE_MATCH;
+
     use super::*;
 
     #[test]

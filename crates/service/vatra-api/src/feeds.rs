@@ -23,7 +23,8 @@ use vatra_schema::enums::Tlp;
 
 use self::files::FeedFile;
 use self::renderer::Renderer;
-use self::validators::{etag_of, has_etag, headers};
+pub(crate) use self::validators::has_etag;
+use self::validators::{etag_of, headers};
 use crate::blocking::blocking;
 use crate::context::Call;
 use crate::feed_cache::CachedFile;

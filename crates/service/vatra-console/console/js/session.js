@@ -157,7 +157,8 @@ export async function signInWithCode(code, onExpired) {
     });
     token = data.token;
   } catch (error) {
-    if (!(error instanceof ApiError)) throw error;
+    // A proxy that replaces the Host header causes status 403, whose text has the remedy.
+    if (!(error instanceof ApiError) || error.status === 403) throw error;
     throw new Error(t('login.invalidLink'), { cause: error });
   }
 
