@@ -195,7 +195,9 @@ impl Fetcher {
             None => request,
         };
 
+        // A caching proxy would otherwise guess a lifetime from the file's age (RFC 9111, section 4.2.2).
         request
+            .header(header::CACHE_CONTROL, "max-age=0")
             .header(header::ACCEPT, options.accept.unwrap_or("*/*"))
             .send()
             .await

@@ -51,6 +51,9 @@ impl Server {
                 assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
             }
 
+            // Squid 5.7 otherwise answers from its cache for a fifth of the time since the file last changed.
+            assert!(head.contains("cache-control: max-age=0\r\n"), "{head}");
+
             let body = *body.borrow();
             let etag = format!("\"{}\"", fingerprint(body));
             let headers = format!(
