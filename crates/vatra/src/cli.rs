@@ -225,6 +225,9 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run(cli: Cli, default_dir: Option<PathBuf>) -> anyhow::Result<ExitCode> {
+    vatra_egress::tls::install_default_provider()
+        .map_err(|error| exit::usage(error.to_string()))?;
+
     let Cli {
         mut target,
         command,

@@ -13,7 +13,7 @@
 //! file formats and checks behind the founding commands. The `daemon` module runs the node of `vatra-node` and the
 //! server of `vatra-api` as one process.
 //!
-//! `main` installs the TLS provider and the panic hook, then calls `cli::main`, which parses the arguments, runs the
+//! `main` installs the panic hook, then calls `cli::main`, which parses the arguments, runs the
 //! command and maps the result to an exit code (see `docs/reference/exit-codes.md`).
 
 mod cli;
@@ -31,12 +31,6 @@ fn main() -> ExitCode {
         vatra_schema::omit_for_test(&names);
     }
 
-    // Installation fails only if a provider is already installed, and no code has run before this line.
-    #[expect(
-        deprecated,
-        reason = "ring is our only provider, although it has no post-quantum key exchange"
-    )]
-    let _ = rustls::crypto::ring::default_provider().install_default();
     install_panic_hook();
     cli::main()
 }

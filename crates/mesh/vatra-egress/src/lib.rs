@@ -5,7 +5,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | [`tls`] | Trusted roots, certificate pins and client certificates |
+//! | [`tls`] | The key exchange groups, trusted roots, certificate pins and client certificates |
 //! | [`proxy`] | Proxy URLs, exempt hosts, the proxy environment variables and the CONNECT tunnel |
 //! | [`http`] | The settings that every `reqwest` client shares |
 //! | [`address`] | Public and loopback addresses, for the prevention of server-side request forgery (SSRF) |

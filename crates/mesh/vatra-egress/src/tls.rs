@@ -1,21 +1,24 @@
-//! TLS client configuration, with ring as the cryptography provider.
+//! TLS client configuration, and the cryptography provider that servers share.
 //!
 //! [`client_config`] and [`client_config_with_certificate`] verify the server's certificate chain against [`Roots`].
 //! [`ServerSettings`] also accepts a self-signed certificate or a pinned fingerprint.
 
+mod provider;
 mod roots;
 mod verifier;
 
 use std::sync::Arc;
 
 use rustls::client::WantsClientCert;
-use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use thiserror::Error;
 use vatra_protocol::FieldError;
 
+pub use self::provider::{
+    HYBRID_VARIABLE, HybridSettingError, client_provider, install_default_provider, server_provider,
+};
 pub use self::roots::Roots;
 use self::verifier::Verifier;
 
@@ -131,18 +134,10 @@ impl From<ClientCertificateError> for FieldError {
     }
 }
 
-#[expect(
-    deprecated,
-    reason = "ring is our only provider, although it has no post-quantum key exchange"
-)]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
-
 fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    ClientConfig::builder_with_provider(provider())
+    ClientConfig::builder_with_provider(client_provider())
         .with_safe_default_protocol_versions()
-        .expect("the ring provider supports the default TLS versions")
+        .expect("the provider supports the default TLS versions")
 }
 
 fn present_certificate(

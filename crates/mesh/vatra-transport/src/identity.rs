@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use libp2p_identity::Keypair;
-use rustls::crypto::ring::sign::any_eddsa_type;
+use rustls::crypto::aws_lc_rs::sign::any_eddsa_type;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use vatra_protocol::NodeKey;

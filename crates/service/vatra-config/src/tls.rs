@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -189,14 +188,10 @@ impl TlsFiles {
             file_error(KEY_FILE, format!("no valid PEM private key found: {error}"))
         })?;
 
-        #[expect(
-            deprecated,
-            reason = "ring is our only provider, although it has no post-quantum key exchange"
-        )]
-        let provider = Arc::new(ring::default_provider());
+        let provider = vatra_egress::tls::server_provider();
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
-            .expect("the ring provider supports TLS 1.3");
+            .expect("the provider supports TLS 1.3");
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(file) => {

@@ -56,14 +56,8 @@ async fn start_transport(config: &NodeConfig) -> Platform {
     started.expect("transport starts")
 }
 
-/// Creates a temporary directory with a two-member lab, and installs the TLS crypto provider.
+/// Creates a temporary directory with a two-member lab.
 pub(super) fn lab_directory() -> tempfile::TempDir {
-    // Another test may already have installed it.
-    #[expect(
-        deprecated,
-        reason = "ring is our only provider, although it has no post-quantum key exchange"
-    )]
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let dir = tempfile::tempdir().expect("temporary directory is created");
     lab(dir.path());
     dir

@@ -10,7 +10,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
 use vatra_protocol::{FieldError, Sha256};
 
-use super::{Roots, parse_certificates, provider};
+use super::{Roots, client_provider, parse_certificates};
 
 #[derive(Debug)]
 enum Trust {
@@ -43,7 +43,7 @@ impl Verifier {
         Ok(Verifier {
             trust: Trust::Pin(fingerprint),
             proxy: None,
-            provider: provider(),
+            provider: client_provider(),
         })
     }
 
@@ -54,7 +54,7 @@ impl Verifier {
             None => Roots::system(),
         };
         let Ok(verifier) =
-            WebPkiServerVerifier::builder_with_provider(roots.store(), provider()).build()
+            WebPkiServerVerifier::builder_with_provider(roots.store(), client_provider()).build()
         else {
             return Err(FieldError::new(
                 "ca",
@@ -67,7 +67,7 @@ impl Verifier {
         Ok(Verifier {
             trust: Trust::Roots(verifier, named),
             proxy: None,
-            provider: provider(),
+            provider: client_provider(),
         })
     }
 

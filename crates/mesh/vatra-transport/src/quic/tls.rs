@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
@@ -16,6 +16,7 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
     PeerIncompatible, ServerConfig, SignatureScheme,
 };
+use vatra_egress::tls::{client_provider, server_provider};
 use vatra_protocol::NodeKey;
 
 use crate::identity::{Identity, decode_raw_key};
@@ -50,14 +51,10 @@ impl KeyExpectation {
 /// Builds the TLS configuration for incoming connections. Any valid key completes the handshake, and admission is
 /// checked afterwards.
 pub(crate) fn server_config(identity: &Identity) -> Arc<QuicServerConfig> {
-    #[expect(
-        deprecated,
-        reason = "ring is our only provider, although it has no post-quantum key exchange"
-    )]
-    let provider = Arc::new(ring::default_provider());
+    let provider = server_provider();
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
-        .expect("the ring provider supports TLS 1.3")
+        .expect("the provider supports TLS 1.3")
         .with_client_cert_verifier(Arc::new(AnyKeyVerifier(
             provider.signature_verification_algorithms,
         )))
@@ -73,7 +70,7 @@ pub(crate) fn server_config(identity: &Identity) -> Arc<QuicServerConfig> {
     Arc::new(
         config
             .try_into()
-            .expect("the ring provider has QUIC's initial cipher suite"),
+            .expect("the provider has QUIC's initial cipher suite"),
     )
 }
 
@@ -83,15 +80,11 @@ pub(crate) fn client_config(
     identity: &Identity,
     expected: Arc<KeyExpectation>,
 ) -> Arc<QuicClientConfig> {
-    #[expect(
-        deprecated,
-        reason = "ring is our only provider, although it has no post-quantum key exchange"
-    )]
-    let provider = Arc::new(ring::default_provider());
+    let provider = client_provider();
     let algorithms = provider.signature_verification_algorithms;
     let mut config = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
-        .expect("the ring provider supports TLS 1.3")
+        .expect("the provider supports TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ExpectedKeyVerifier {
             expected,
@@ -106,7 +99,7 @@ pub(crate) fn client_config(
     Arc::new(
         config
             .try_into()
-            .expect("the ring provider has QUIC's initial cipher suite"),
+            .expect("the provider has QUIC's initial cipher suite"),
     )
 }
 

@@ -8,7 +8,7 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, SignatureScheme};
@@ -35,17 +35,13 @@ impl Hostile {
         .concat();
 
         let signer =
-            ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).expect("valid key");
+            aws_lc_rs::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).expect("valid key");
         let key = Arc::new(CertifiedKey::new(
             vec![CertificateDer::from(presented)],
             signer,
         ));
-        #[expect(
-            deprecated,
-            reason = "ring is our only provider, although it has no post-quantum key exchange"
-        )]
         let mut tls =
-            rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            rustls::ClientConfig::builder_with_provider(vatra_egress::tls::client_provider())
                 .with_protocol_versions(&[&rustls::version::TLS13])
                 .expect("TLS 1.3")
                 .dangerous()

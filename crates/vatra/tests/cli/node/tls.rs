@@ -1,10 +1,17 @@
 //! Remote access to the API over mutual TLS, with certificates from the site's own CA.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
+use rustls::crypto::aws_lc_rs::{self, kx_group};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup};
+use rustls::server::Acceptor;
+use rustls::{ClientConfig, ClientConnection, NamedGroup, RootCertStore};
+use vatra_egress::tls::HYBRID_VARIABLE;
 
 use super::{RunningNode, fail, lab, stderr, stdout, succeed, vatra};
 
@@ -53,6 +60,68 @@ impl Authority {
     }
 }
 
+/// Returns the group that the server at `port` selects among `kx_groups`.
+fn negotiate(port: u16, ca: &Authority, kx_groups: &[&'static dyn SupportedKxGroup]) -> NamedGroup {
+    let provider = CryptoProvider {
+        kx_groups: kx_groups.to_vec(),
+        ..aws_lc_rs::default_provider()
+    };
+    let mut roots = RootCertStore::empty();
+    roots.add(ca.certificate.der().clone()).expect("valid CA");
+    let config = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_safe_default_protocol_versions()
+        .expect("supported versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+
+    let name = "localhost".try_into().expect("valid host name");
+    let mut client = ClientConnection::new(Arc::new(config), name).expect("valid configuration");
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("failed to connect");
+    client.complete_io(&mut socket).expect("handshake failed");
+
+    let group = client.negotiated_key_exchange_group();
+    group.expect("the handshake is complete").name()
+}
+
+/// Returns the groups that the CLI offers with this value of [`HYBRID_VARIABLE`].
+fn offered_groups(setting: &str) -> Vec<NamedGroup> {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to listen");
+    let address = listener.local_addr().expect("bound");
+    let mut cli = Command::new(env!("CARGO_BIN_EXE_vatra"))
+        .args(["status", "--token", "t0ken", "--api"])
+        .arg(format!("https://{address}"))
+        .env(HYBRID_VARIABLE, setting)
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("failed to start");
+
+    let (mut socket, _) = listener.accept().expect("failed to accept");
+    let mut acceptor = Acceptor::default();
+    let accepted = loop {
+        assert_ne!(acceptor.read_tls(&mut socket).expect("failed to read"), 0);
+        if let Some(accepted) = acceptor.accept().expect("invalid ClientHello") {
+            break accepted;
+        }
+    };
+
+    cli.kill().expect("failed to stop");
+    cli.wait().expect("failed to wait");
+    let hello = accepted.client_hello();
+    hello.named_groups().expect("no groups").to_vec()
+}
+
+#[test]
+fn outgoing_connections_offer_the_hybrid_key_exchange_unless_it_is_turned_off() {
+    let groups = [
+        NamedGroup::X25519MLKEM768,
+        NamedGroup::secp384r1,
+        NamedGroup::X25519,
+        NamedGroup::secp256r1,
+    ];
+    assert_eq!(offered_groups(""), groups);
+    assert_eq!(offered_groups("off"), groups[1..]);
+}
+
 #[test]
 #[ignore = "slow"]
 fn remote_client_uses_mutual_tls_across_certificate_renewals() {
@@ -90,6 +159,17 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
         format!("contact list --dir lab/ua-1 --api https://localhost:{port} {options}")
     };
     succeed(home, &command("--ca ca.pem --cert desk.both"));
+
+    // Each older client offers one group fewer.
+    let groups = [
+        kx_group::X25519MLKEM768,
+        kx_group::SECP384R1,
+        kx_group::X25519,
+        kx_group::SECP256R1,
+    ];
+    for (first, group) in groups.iter().enumerate() {
+        assert_eq!(negotiate(port, &site, &groups[first..]), group.name());
+    }
 
     let token = fs::read_to_string(home.join("lab/ua-1/admin.token")).unwrap();
     for (options, expected) in [
