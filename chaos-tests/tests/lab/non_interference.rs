@@ -1,4 +1,5 @@
-//! Non-interference: TLP:RED data changes no response to a TLP:GREEN caller, apart from listed metadata.
+//! Non-interference: TLP:RED data changes no response to a TLP:GREEN caller, apart from listed metadata. Neither do
+//! people, responses and sealed alerts change a response to a constituent.
 //!
 //! The two states are those of one node before and after it receives the RED data, so all IDs and keys are equal.
 
@@ -160,6 +161,183 @@ fn red_data_changes_no_response_to_a_green_caller() -> Result<()> {
             text(&event.body, "type")
         );
     }
+    Ok(())
+}
+
+/// What a constituent must not find in any response. Each is in [`add_internal_data`].
+const INTERNAL_WORD: &str = "secretword";
+
+/// Adds everything that concerns the open alert `id` and is withheld from a constituent. Returns a sealed alert.
+fn add_internal_data(site: &SiteLab, id: &str) -> Result<String> {
+    let own = site.client(0);
+    let other = site.client(1);
+
+    let mut draft = alert("Shared secretword", "green");
+    draft["audience"] = json!(["@all"]);
+    draft["indicators"] = json!([{"value": "shared.example"}, {"value": "secretword.example"}]);
+    draft["supersedes"] = json!([id]);
+    let sealed = own.publish(&draft)?.id;
+    let erased = other.publish(&draft)?.id;
+    let keys = site.lab.keys_of("lt");
+    let erase = format!("erase {erased} --reason personal --now --member {keys}");
+    site.run(1, &erase)?;
+
+    let response = json!({
+        "acknowledged": {"by": INTERNAL_WORD},
+        "assessment": "affected",
+        "note": INTERNAL_WORD,
+        "sightings": [{"id": INTERNAL_WORD, "count": 3}],
+    });
+    own.respond(id, &response)?;
+    other.respond(id, &response)?;
+    site.run(1, &format!("alert comment {id} {INTERNAL_WORD}"))?;
+    site.run(0, &format!("duty note {INTERNAL_WORD} --alert {id}"))?;
+
+    let claim = json!({"by": INTERNAL_WORD});
+    own.post(&format!("/api/v1/alerts/{id}/claim"), &claim)?
+        .expect_status(200)?;
+    let contact = json!({"name": INTERNAL_WORD, "role": "duty-officer", "tlp": "green", "phones": [{"number": "+380000000001"}]});
+    other
+        .post("/api/v1/contacts", &contact)?
+        .expect_status(201)?;
+
+    site.lab.wait_replicated(&[0, 1], SECONDS_MAX)?;
+    Ok(sealed)
+}
+
+/// Returns the events about records that `client` receives from `start` until it has caught up.
+fn replay(client: &Client, start: Start) -> Result<Vec<Value>> {
+    let stream = client.follow(start)?;
+    stream.wait(SECONDS_MAX, "the end of the stream", |events| {
+        events.iter().any(|it| it.body["data"]["caught_up"] == true)
+    })?;
+
+    let mut events = stream.events();
+    events.retain(|event| event.kind != "vatra.checkpoint");
+    Ok(Vec::from_iter(events.into_iter().map(|event| event.body)))
+}
+
+#[test]
+fn people_responses_and_sealed_alerts_change_nothing_for_a_constituent() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let company = site.token(0, "grid", "constituent", "green")?;
+    let subscriber = site.token(0, "siem", "subscriber", "green")?;
+
+    let mut draft = alert("Shared substation", "green");
+    draft["kind"] = json!("vulnerability");
+    draft["indicators"] = json!([{"value": "shared.example"}]);
+    draft["timeline"] =
+        json!([{"at": "2026-01-01T00:00:00Z", "author": INTERNAL_WORD, "text": "First seen"}]);
+    let id = site.client(1).publish(&draft)?.id;
+    site.lab.wait_replicated(&[0, 1], SECONDS_MAX)?;
+
+    let manifest = company.read("/feeds/misp/manifest.json")?;
+    let event = manifest.as_object().and_then(|it| it.keys().next());
+    let documents = [
+        format!("/feeds/misp/{}.json", event.expect("the alert is listed")),
+        format!("/feeds/cap/{id}.xml"),
+        "/feeds/indicators/intelmq.json".to_owned(),
+        "/api/v1/alerts?grouped=true".to_owned(),
+        "/api/v1/alerts?indicator=shared.example".to_owned(),
+    ];
+    let observe = |hidden: &str| -> Result<Value> {
+        let mut texts = Vec::new();
+        for path in &documents {
+            let response = company.send_with(Method::GET, path, &[], Vec::new())?;
+            assert_eq!(response.status, 200, "{path}");
+            texts.push(response.text);
+        }
+
+        let seen = json!({
+            "open": read_all(&company, &id)?,
+            "hidden": read_all(&company, hidden)?,
+            "documents": texts,
+            "events": replay(&company, Start::First)?,
+        });
+        assert!(!seen.to_string().contains(INTERNAL_WORD), "{seen}");
+        Ok(seen)
+    };
+
+    let before = observe(&"ab".repeat(16))?;
+    let taxii = &before["open"]["/api/ops/collections/alerts/objects/"];
+    assert!(taxii.to_string().contains("First seen"), "{taxii}");
+    assert_eq!(before["events"][0]["subject"], id);
+
+    let sealed = add_internal_data(&site, &id)?;
+    assert!(subscriber.alert(&id)?.to_string().contains(INTERNAL_WORD));
+
+    let mut differences = Vec::new();
+    compare("", &before, &observe(&sealed)?, &mut differences);
+
+    // After a restart, an erased alert has only a masked summary.
+    site.lab.node_mut(0).kill()?;
+    site.lab.start(0)?;
+    compare("", &before, &observe(&sealed)?, &mut differences);
+    assert!(differences.is_empty(), "{differences:#?}");
+
+    // The one exception.
+    let report = json!({"sightings": [{"id": "wrong", "values": ["shared.example"], "kind": "false-positive"}]});
+    site.client(0).respond(&id, &report)?;
+    site.wait("the end of the block", || {
+        let list = company.get("/feeds/indicators/domain.txt")?;
+        Ok(list.status == 200 && !list.text.contains("shared.example"))
+    })
+}
+
+/// A replay merges an update into a later event of its alert, but a constituent receives no response.
+#[test]
+fn constituent_receives_an_update_that_a_response_has_followed() -> Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let company = site.token(0, "grid", "constituent", "green")?;
+    let id = site.client(0).publish(&alert("Wiper", "green"))?.id;
+    let cursor = text(&replay(&company, Start::First)?[0], "cursor");
+
+    let patch = json!({"indicators": {"add": [{"value": "later.example"}]}});
+    site.client(0).update(&id, &patch)?;
+    site.client(0)
+        .respond(&id, &json!({"note": INTERNAL_WORD}))?;
+
+    // Only the events that are read from the store are merged.
+    site.lab.node_mut(0).kill()?;
+    site.lab.start(0)?;
+    let events = replay(&company, Start::After(cursor))?;
+    assert_eq!(events.len(), 1, "{events:?}");
+    assert_eq!(events[0]["type"], "vatra.alert.updated");
+    assert!(events[0].to_string().contains("later.example"));
+    Ok(())
+}
+
+#[test]
+fn constituent_follows_only_a_subscription_that_was_created_for_it() -> Result<()> {
+    let site = SiteLab::start(1)?;
+    let company = site.token(0, "grid", "constituent", "green")?;
+
+    for (path, status) in [
+        ("/api/v1/stream?name=grid", 404),
+        ("/api/v1/stream?status_changes=true", 403),
+        ("/api/v1/stream?awaiting=LT", 403),
+        ("/api/v1/alerts?awaiting=LT", 403),
+        ("/api/v1/alerts?since=2026-01-01T00:00:00Z", 403),
+        ("/feeds/indicators/domain.txt?awaiting=LT", 403),
+    ] {
+        assert_eq!(company.get(path)?.status, status, "{path}");
+    }
+    for option in ["--tlp amber", "--exercises", "--may-address LT"] {
+        let add = format!("token add --name other --role constituent {option}");
+        site.run(0, &add).expect_err(option);
+    }
+
+    site.run(0, "subscription add grid --for grid")?;
+    let stream = company.follow(Start::Query("name=grid"))?;
+    let id = site.client(1).publish(&alert("Wiper", "green"))?.id;
+    stream.wait(SECONDS_MAX, "the alert", |events| {
+        events.iter().any(|event| event.subject == id)
+    })?;
+
+    let body = json!({"cursor": stream.events().last().map(|event| &event.cursor)});
+    let response = company.post("/api/v1/subscriptions/grid/acknowledge", &body)?;
+    assert!(response.expect_status(200)?["portable_cursor"].is_null());
+    assert!(site.subscription(0, "grid")?["portable_cursor"].is_string());
     Ok(())
 }
 

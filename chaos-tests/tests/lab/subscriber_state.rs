@@ -535,10 +535,15 @@ fn both_clients_leave_an_isolated_node_before_a_mirror_has_caught_up() -> Result
     let Some(tools) = tools_dir() else {
         return Ok(());
     };
-    let mut python = Command::new(tools.join("python"));
-    python.arg("-B").arg(source_path("clients/failover.py"));
-    python.args([&site.client(0).url(), &site.client(1).url(), &token, &id]);
-    run(python.current_dir(site.lab.dir())).map(drop)
+    let constituent = site.token_on(&[0, 1], "grid", "constituent", "green")?;
+    for token in [&token, constituent[0].token()] {
+        let dir = tempfile::tempdir()?;
+        let mut python = Command::new(tools.join("python"));
+        python.arg("-B").arg(source_path("clients/failover.py"));
+        python.args([&site.client(0).url(), &site.client(1).url(), token, &id]);
+        run(python.current_dir(dir.path()))?;
+    }
+    Ok(())
 }
 
 fn minor(title: &str) -> Value {

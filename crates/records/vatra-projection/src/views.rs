@@ -11,7 +11,7 @@ mod stream_rows;
 pub mod tombstones;
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -670,9 +670,17 @@ impl Views {
         let snapshot = self.reader.snapshot()?;
         let watermark = expiry::watermark(&snapshot)?;
         let page = snapshot.stream_after(after, limit)?;
+
+        // The rows are in ascending order, so each record keeps its last one.
+        let revisions = page.rows.iter().filter(|row| !is_response(row));
+        let revised_at =
+            HashMap::<_, _>::from_iter(revisions.map(|row| (row.record, row.position)));
+
         let mut events = Vec::with_capacity(page.rows.len());
         for row in &page.rows {
-            if is_wanted(&snapshot, row) && !matches!(self.is_superseded(&snapshot, row), Ok(true))
+            let is_revised = || Ok(revised_at.get(&row.record) > Some(&row.position));
+            if is_wanted(&snapshot, row)
+                && !matches!(self.is_superseded(&snapshot, row, is_revised), Ok(true))
             {
                 events.extend(self.readable_event(&snapshot, row, watermark));
             }
@@ -698,7 +706,9 @@ impl Views {
         let Some(row) = snapshot.stream_row(position)? else {
             return Ok(None);
         };
-        if position < last && matches!(self.is_superseded(snapshot, &row), Ok(true)) {
+
+        let is_revised = || is_revision(snapshot, last);
+        if position < last && matches!(self.is_superseded(snapshot, &row, is_revised), Ok(true)) {
             return Ok(None);
         }
 
@@ -724,7 +734,14 @@ impl Views {
     }
 
     /// Returns whether a later event of the same record tells a subscriber everything that the event of `row` would.
-    fn is_superseded(&self, snapshot: &Snapshot, row: &StreamRow) -> Result<bool> {
+    ///
+    /// `is_revised` returns whether the caller knows of a later event that is no response.
+    fn is_superseded(
+        &self,
+        snapshot: &Snapshot,
+        row: &StreamRow,
+        is_revised: impl FnOnce() -> Result<bool>,
+    ) -> Result<bool> {
         let is_edit = matches!(
             event_type(row.kind),
             Some(EventType::AlertUpdated | EventType::AlertResponded | EventType::ContactUpdated)
@@ -732,10 +749,14 @@ impl Views {
         if !is_edit || row.before.is_some() || is_restoration(row) {
             return Ok(false);
         }
-        if snapshot
-            .id(row.record)?
-            .is_none_or(|id| id.latest <= row.position)
-        {
+
+        let latest = snapshot.id(row.record)?.map(|id| id.latest);
+        let Some(latest) = latest.filter(|latest| *latest > row.position) else {
+            return Ok(false);
+        };
+
+        // A constituent receives no response, so none can stand for an update.
+        if !is_response(row) && !is_revised()? && !is_revision(snapshot, latest)? {
             return Ok(false);
         }
 
@@ -1055,4 +1076,14 @@ impl DecodedEntry {
             view,
         })
     }
+}
+
+fn is_response(row: &StreamRow) -> bool {
+    event_type(row.kind) == Some(EventType::AlertResponded)
+}
+
+/// Returns whether the stream has an event other than a response at `position`.
+fn is_revision(snapshot: &Snapshot, position: Position) -> Result<bool> {
+    let row = snapshot.stream_row(position)?;
+    Ok(row.is_some_and(|row| !is_response(&row)))
 }

@@ -7,6 +7,7 @@
 mod ageing;
 mod alert;
 mod attention;
+mod constituent;
 mod contact;
 mod digest;
 mod part;
@@ -29,6 +30,7 @@ use crate::change::RecordKind;
 pub use ageing::{AlertDates, Recency};
 pub use alert::{AlertView, Contents, ResponseView};
 pub use attention::{AttentionLevel, IMPORT_NOTES_HEADING, MATERIAL_FIELDS};
+pub use constituent::{CONSTITUENT_FIELDS, for_constituent};
 pub use contact::ContactView;
 pub use digest::{Digest, ParseDigestError};
 pub use part::PartView;

@@ -12,7 +12,7 @@ use vatra_protocol::{ChangeId, Class, MemberCode, NodeKey, Position, RecordId, W
 use vatra_schema::change::RecordKind;
 use vatra_schema::event::DeliveredType;
 pub use vatra_schema::event::EventType;
-use vatra_schema::view::Summary;
+use vatra_schema::view::{Summary, for_constituent};
 
 pub use self::local::{LocalEvent, NodeChange, NodeChangeCounts};
 use crate::cursor::{Cursor, StoreId};
@@ -115,11 +115,21 @@ pub struct EncodedEvent {
     /// The value of the attribute `cursor` within `frame`.
     cursor: Range<usize>,
     view: Range<usize>,
+    /// What the ID covers apart from the view. See [`state_tag`].
+    occurrence: Option<Occurrence>,
     left_variants: Option<Box<LeftVariants>>,
     is_void: bool,
     is_notice: bool,
     delivered_type: Option<DeliveredType>,
     is_precaution: bool,
+}
+
+/// The place of an event in the stream of one store.
+#[derive(Clone, Copy, Debug)]
+struct Occurrence {
+    store: StoreId,
+    position: Position,
+    replay: u64,
 }
 
 impl Presentation {
@@ -159,6 +169,10 @@ impl LeftVariants {
 
 /// Separator between the SSE `id: <cursor>` line and the JSON.
 const DATA: &[u8] = b"\ndata: ";
+/// The JSON of an event up to its ID, which begins with the change ID and a dot.
+const ID_PREFIX: &str = "{\"specversion\":\"1.0\",\"id\":\"";
+/// Offset of the state tag in that JSON, in bytes.
+const TAG_OFFSET: usize = ID_PREFIX.len() + 2 * size_of::<ChangeId>() + 1;
 /// Capacity reserved for a frame in addition to the view, in bytes.
 const ENVELOPE_BYTES: usize = 768;
 
@@ -210,7 +224,23 @@ impl EncodedEvent {
             change: (presentation == Presentation::Plain).then_some(event.event_type),
             is_exercise: summaries.any(|summary| summary.is_exercise),
         };
-        let tag = state_tag(presentation, event, cursor.store, replay);
+
+        let is_creation = matches!(
+            event.event_type,
+            EventType::AlertCreated | EventType::ContactCreated
+        );
+        let is_first_state = is_creation && !event.is_notice && presentation == Presentation::Plain;
+        let occurrence = (!is_first_state).then_some(Occurrence {
+            store: cursor.store,
+            position: event.position,
+            replay,
+        });
+        let tagged_view = if presentation.has_view() {
+            &event.view[..]
+        } else {
+            &[]
+        };
+        let tag = state_tag(tagged_view, occurrence);
         write_id_and_type(&mut frame, presentation, event, delivered_type, tag);
         write_infallible(
             &mut frame,
@@ -248,6 +278,7 @@ impl EncodedEvent {
             json_from,
             cursor: cursor_text,
             view,
+            occurrence,
             left_variants: None,
             is_void: event.is_void,
             is_notice: event.is_notice,
@@ -276,6 +307,32 @@ impl EncodedEvent {
             left_variants: None,
             ..*self
         }
+    }
+
+    /// Returns a copy of a selected event with the view that a constituent receives. It has no `left` variants.
+    pub(crate) fn for_constituent(&self) -> EncodedEvent {
+        let reduced = for_constituent(self.view());
+        let mut frame = [&self.frame[..self.view.start], &reduced].concat();
+        let view = self.view.start..frame.len();
+        close_frame(&mut frame);
+
+        // The tag of the whole view would show a replay when somebody has responded.
+        let tag = format!("{:016x}", state_tag(&reduced, self.occurrence));
+        frame[self.json_from + TAG_OFFSET..][..tag.len()].copy_from_slice(tag.as_bytes());
+
+        EncodedEvent {
+            frame: frame.into(),
+            cursor: self.cursor.clone(),
+            view,
+            left_variants: None,
+            ..*self
+        }
+    }
+
+    /// Returns whether the event reports a member's response.
+    pub(crate) fn is_response(&self) -> bool {
+        let change = self.delivered_type.and_then(|it| it.change);
+        change == Some(EventType::AlertResponded)
     }
 
     /// Returns the type of the event, or `None` for a control event.
@@ -425,21 +482,15 @@ impl EncodedEvent {
 /// It covers the data, so one ID never stands for two states. Except for a creation, it also covers the position: a
 /// node that lags can return a subscriber to an older state, and the event that corrects this must not look like a
 /// duplicate.
-fn state_tag(presentation: Presentation, event: &StoredEvent, store: StoreId, replay: u64) -> u64 {
+fn state_tag(view: &[u8], occurrence: Option<Occurrence>) -> u64 {
     // A writer controls the view, so the hash must be cryptographic. SHA-256 would dominate the cost of a replay.
     let mut hash = blake3::Hasher::new();
-    if presentation.has_view() {
-        hash.update(&event.view);
-    }
+    hash.update(view);
 
-    let is_creation = matches!(
-        event.event_type,
-        EventType::AlertCreated | EventType::ContactCreated
-    );
-    if !is_creation || event.is_notice || presentation != Presentation::Plain {
-        hash.update(&store.0);
-        hash.update(&event.position.0.to_be_bytes());
-        hash.update(&replay.to_be_bytes());
+    if let Some(occurrence) = occurrence {
+        hash.update(&occurrence.store.0);
+        hash.update(&occurrence.position.0.to_be_bytes());
+        hash.update(&occurrence.replay.to_be_bytes());
     }
 
     let hash = hash.finalize();
@@ -455,10 +506,7 @@ fn write_id_and_type(
     tag: u64,
 ) {
     let change = &event.change;
-    write_infallible(
-        frame,
-        format_args!("{{\"specversion\":\"1.0\",\"id\":\"{change}.{tag:016x}"),
-    );
+    write_infallible(frame, format_args!("{ID_PREFIX}{change}.{tag:016x}"));
 
     if event.event_type.is_retraction() && presentation.has_view() {
         frame.extend_from_slice(b".retracted");

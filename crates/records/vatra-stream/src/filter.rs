@@ -102,6 +102,8 @@ enum Condition {
     Exercise(Exercise),
     /// The wanted countries, and [`Keyword::Anywhere`].
     Place(Vec<Keyword>),
+    /// See [`Filter::for_constituent`]. No client can name this condition.
+    Constituent,
 }
 
 impl Condition {
@@ -158,7 +160,8 @@ impl Condition {
             | Condition::Record(_)
             | Condition::ExternalId(_)
             | Condition::Realm(_)
-            | Condition::Exercise(_) => false,
+            | Condition::Exercise(_)
+            | Condition::Constituent => false,
         }
     }
 
@@ -178,6 +181,7 @@ impl Condition {
             Condition::Awaiting(_) => "awaiting",
             Condition::Realm(_) => "realm",
             Condition::Exercise(_) => "exercise",
+            Condition::Constituent => "constituent",
         }
     }
 }
@@ -234,6 +238,18 @@ impl Filter {
 
         self.conditions.push(parse_condition(field, value)?);
         Ok(())
+    }
+
+    /// Restricts the filter to [open alerts](Summary::is_open_alert). A subscription with the result omits responses, and
+    /// delivers each view as [`for_constituent`](vatra_schema::view::for_constituent) reduces it.
+    #[must_use]
+    pub fn for_constituent(mut self) -> Filter {
+        self.conditions.push(Condition::Constituent);
+        self
+    }
+
+    pub(crate) fn is_for_constituent(&self) -> bool {
+        self.conditions.contains(&Condition::Constituent)
     }
 
     /// Returns whether the filter has no conditions.
@@ -375,6 +391,7 @@ impl Filter {
             }
             Condition::Realm(accepted) => accepted & bit(summary.is_exercise.into()) != 0,
             Condition::Exercise(_) => summary.is_exercise,
+            Condition::Constituent => summary.is_open_alert(),
             Condition::Sector(accepted) => accepted & summary.sectors != 0,
             Condition::Owner(members) => members.contains(&summary.owner),
             Condition::Kind(accepted) => summary

@@ -86,6 +86,18 @@ impl Interest {
     /// matching, or `None`.
     #[must_use]
     pub fn select(&self, event: Arc<EncodedEvent>) -> Option<Arc<EncodedEvent>> {
+        if !self.filter.is_for_constituent() {
+            return self.select_variant(event);
+        }
+        if event.is_response() {
+            return None;
+        }
+
+        let selected = self.select_variant(event)?;
+        Some(Arc::new(selected.for_constituent()))
+    }
+
+    fn select_variant(&self, event: Arc<EncodedEvent>) -> Option<Arc<EncodedEvent>> {
         match self.judge(&event.outline(), Some(event.view())) {
             Verdict::Matches if event.summary().is_none() && event.is_precaution() => {
                 event.precaution()

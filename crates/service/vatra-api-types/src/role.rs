@@ -17,6 +17,21 @@ const VERIFIER_OPERATIONS: &[Operation] = &[
     Operation::Diagnose,
 ];
 
+/// The operations of [`Role::Constituent`]. The node limits them to the alerts that are not sealed.
+const CONSTITUENT_OPERATIONS: &[Operation] = &[
+    Operation::ReadMe,
+    Operation::ReadOpenapi,
+    Operation::ListAlerts,
+    Operation::ReadAlert,
+    Operation::ReadAlertIndicators,
+    Operation::DownloadAttachment,
+    Operation::FollowStream,
+    Operation::FollowStreamLines,
+    Operation::AcknowledgeStream,
+    Operation::Taxii,
+    Operation::Feed,
+];
+
 /// The permissions of a token.
 ///
 /// Each [general](Role::GENERAL) role includes those before it. A restricted role has only the operations that are listed
@@ -27,6 +42,8 @@ pub enum Role {
     AlarmSender,
     /// Restricted: may only create and read probes, and read the status, digests and findings.
     Verifier,
+    /// Restricted: may only read the alerts that are not sealed, without names and responses (ADR 0134).
+    Constituent,
     /// May read records and subscribe to streams.
     Subscriber,
     /// May also publish alerts, respond to alerts and manage contacts.
@@ -39,9 +56,10 @@ pub enum Role {
 
 impl Role {
     /// All roles.
-    pub const ALL: [Role; 6] = [
+    pub const ALL: [Role; 7] = [
         Role::AlarmSender,
         Role::Verifier,
+        Role::Constituent,
         Role::Subscriber,
         Role::Contributor,
         Role::Operator,
@@ -72,6 +90,7 @@ impl Role {
         match self {
             Role::AlarmSender => Some(&[Operation::ImportAlarms]),
             Role::Verifier => Some(VERIFIER_OPERATIONS),
+            Role::Constituent => Some(CONSTITUENT_OPERATIONS),
             Role::Subscriber | Role::Contributor | Role::Operator | Role::Admin => None,
         }
     }
@@ -101,6 +120,7 @@ impl Role {
         match self {
             Role::AlarmSender => "alarm-sender",
             Role::Verifier => "verifier",
+            Role::Constituent => "constituent",
             Role::Subscriber => "subscriber",
             Role::Contributor => "contributor",
             Role::Operator => "operator",

@@ -19,6 +19,7 @@ use vatra_formats::export::{Publisher, blocklist, cap, csaf};
 use vatra_node::read::{Archive, ArchiveEntry, ArchiveQuery, Dating, Realm};
 use vatra_protocol::WallMs;
 use vatra_runtime::clock::wall;
+use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 
 use self::files::FeedFile;
@@ -161,6 +162,10 @@ struct Selected {
 impl FeedRequest {
     fn parse(call: &Call, archive: Archive, path: &str) -> Result<FeedRequest, Problem> {
         let file = FeedFile::from_path(path).ok_or_else(not_found)?;
+        if file.record_kind() == RecordKind::Contact {
+            call.caller.check_insider("the roster")?;
+        }
+
         let is_exercise = archive.realm().is_exercise();
 
         let mut query = call.query()?;

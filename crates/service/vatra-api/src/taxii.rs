@@ -10,7 +10,6 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 use vatra_api_types::Problem;
 use vatra_api_types::limits::BODY_BYTES_MAX;
-use vatra_node::NodeHandle;
 use vatra_node::read::Realm;
 use vatra_schema::exercise::TITLE_PREFIX;
 use vatra_schema::foreign::named_uuid;
@@ -58,7 +57,8 @@ impl Collection {
     }
 }
 
-fn collections(node: &NodeHandle, root: &str) -> Vec<Collection> {
+fn collections(call: &Call, root: &str) -> Vec<Collection> {
+    let node = call.node();
     let is_exercise = root == "exercise";
     let prefix = if is_exercise { TITLE_PREFIX } else { "" };
     let collection = |alias: &str, title: &str, contents| Collection {
@@ -79,7 +79,9 @@ fn collections(node: &NodeHandle, root: &str) -> Vec<Collection> {
         collection("inbox", "Inbox for manual review", None),
     ];
 
-    if is_exercise {
+    if call.caller.is_constituent() {
+        all.retain(|collection| matches!(collection.contents, Some(CollectionKind::Alerts(None))));
+    } else if is_exercise {
         all.retain(|collection| {
             !matches!(collection.contents, Some(CollectionKind::Roster) | None)
         });
@@ -193,14 +195,12 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
         ["api", "ops"] => root("Operations"),
         ["api", "exercise"] => root("Exercises"),
         ["api", "ops", "status", id] => {
+            call.caller.check_insider("the inbox")?;
             call.node().inbox().request_status(&call.caller, id).await?
         }
         ["api", root @ ("ops" | "exercise"), "collections"] => {
-            let resources = Vec::from_iter(
-                collections(call.node(), root)
-                    .iter()
-                    .map(Collection::resource),
-            );
+            let resources =
+                Vec::from_iter(collections(&call, root).iter().map(Collection::resource));
             json!({ "collections": resources })
         }
         [
@@ -210,7 +210,7 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
             name,
             rest @ ..,
         ] => {
-            let found = collections(call.node(), root)
+            let found = collections(&call, root)
                 .into_iter()
                 .find(|candidate| candidate.alias == *name || candidate.id() == *name);
             let collection = found.ok_or_else(|| Problem::not_found("collection not found"))?;

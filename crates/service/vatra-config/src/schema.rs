@@ -307,8 +307,8 @@ pub(crate) struct RawToken {
     /// SHA-256 hash of the token, as 64 hexadecimal digits. Never store the token itself.
     #[cfg_attr(test, schemars(with = "String"))]
     pub sha256: Spanned<String>,
-    /// Role of the client. `alarm-sender` is only for Alertmanager, and `verifier` only for `vatra verify`. Each of the
-    /// others includes the permissions of the one before it, starting with `subscriber`.
+    /// Role of the client. `alarm-sender` is only for Alertmanager, `verifier` only for `vatra verify`, and `constituent`
+    /// for an outside organisation. Each of the others includes the permissions of the one before it, starting with `subscriber`.
     #[cfg_attr(test, schemars(with = "String", extend("enum" = TokenRole::NAMES)))]
     pub role: Spanned<String>,
     /// Most restrictive TLP label that the client may read.

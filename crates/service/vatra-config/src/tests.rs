@@ -281,7 +281,7 @@ fn errors_name_file_line_key_and_expected_values() {
         (
             "role = \"admin\"",
             "role = \"root\"",
-            "api.token.role: expected one of alarm-sender, verifier, subscriber, contributor, operator, admin",
+            "api.token.role: expected one of alarm-sender, verifier, constituent, subscriber, contributor, operator, admin",
         ),
         (
             "[store]",

@@ -161,6 +161,23 @@ impl TokensFile {
 }
 
 impl TokenConfig {
+    /// Returns the key of a setting that the token's role cannot have, with the reason and the remedy.
+    #[must_use]
+    pub fn excessive_permission(&self) -> Option<(&'static str, &'static str)> {
+        if self.role != TokenRole::Constituent {
+            None
+        } else if self.tlp > Tlp::Green {
+            let reason = "a constituent reads no sealed alert; use clear or green, and pass stricter alerts on by hand";
+            Some(("tlp", reason))
+        } else if self.exercises {
+            Some(("exercises", "a constituent reads no exercise; omit this"))
+        } else if self.may_address.is_some() {
+            Some(("may_address", "a constituent writes nothing; omit this"))
+        } else {
+            None
+        }
+    }
+
     /// Returns the token as an `[[api.token]]` table.
     fn to_table(&self) -> String {
         let mut text = String::new();
@@ -241,7 +258,7 @@ fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, Config
         None => default_may_address(role),
     };
 
-    Ok(TokenConfig {
+    let token = TokenConfig {
         name,
         sha256,
         role,
@@ -250,7 +267,12 @@ fn read_token(config: &ConfigText, raw: &RawToken) -> Result<TokenConfig, Config
         exercises: raw.exercises,
         created,
         expires,
-    })
+    };
+    if let Some((key, reason)) = token.excessive_permission() {
+        return Err(config.error(&format!("api.token.{key}"), &raw.role, reason));
+    }
+
+    Ok(token)
 }
 
 /// Validates the keys `role` and `tlp` of the table `table`, in which only the roles `allowed` are valid.

@@ -76,6 +76,8 @@ config_enum!(
         AlarmSender = "alarm-sender",
         /// Can only do what `vatra verify` needs.
         Verifier = "verifier",
+        /// Can only read the alerts that are not sealed, without names and responses.
+        Constituent = "constituent",
         /// Can read records and follow streams.
         Subscriber = "subscriber",
         /// Can also publish and respond to alerts, and manage contacts.
@@ -92,6 +94,7 @@ impl From<TokenRole> for vatra_api_types::Role {
         match role {
             TokenRole::AlarmSender => Self::AlarmSender,
             TokenRole::Verifier => Self::Verifier,
+            TokenRole::Constituent => Self::Constituent,
             TokenRole::Subscriber => Self::Subscriber,
             TokenRole::Contributor => Self::Contributor,
             TokenRole::Operator => Self::Operator,

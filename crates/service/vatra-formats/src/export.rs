@@ -38,6 +38,8 @@ pub struct Publisher {
     pub members: BTreeMap<MemberCode, String>,
     /// [ID](crate::origin::federation_id) of the federation.
     pub federation: String,
+    /// Whether the documents leave out the names of people, because they are for an outside organisation.
+    pub omits_names: bool,
 }
 
 impl Publisher {

@@ -46,8 +46,8 @@ pub(crate) struct AddArgs {
     /// Name of the client, used in logs and to revoke the token.
     #[arg(long, value_name = "NAME", value_parser = check_token_name)]
     name: String,
-    /// Role of the client. alarm-sender is only for Alertmanager, and verifier only for `vatra verify`. Each of the others
-    /// includes the permissions of the one before it, starting with subscriber.
+    /// Role of the client. alarm-sender is only for Alertmanager, verifier only for `vatra verify`, and constituent for an
+    /// outside organisation. Each of the others includes the permissions of the one before it, starting with subscriber.
     #[arg(long, value_name = "ROLE", value_parser = roles())]
     role: TokenRole,
     /// Most restrictive TLP label that the client may read.
@@ -163,6 +163,9 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         created: Some(now),
         expires,
     };
+    if let Some((key, reason)) = new.excessive_permission() {
+        return Err(usage(format!("--{}: {reason}", key.replace('_', "-"))));
+    }
     install(&new, dir)?;
 
     // Print the token before the reload, which can fail. The token cannot be recovered later.
@@ -180,11 +183,20 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     }
 
     let mut clearance = format!("the token's clearance is {}", tlp_label(tlp));
-    if tlp < Tlp::Red {
+    if role == TokenRole::Constituent {
+        clearance.push_str("; its client sees no sealed alert, no names and no responses");
+    } else if tlp < Tlp::Red {
         clearance
             .push_str("; its client sees no trace of alerts with a stricter label (see --tlp)");
     }
     print::note(&clearance);
+
+    if role == TokenRole::Constituent {
+        print::note(
+            "a node before version 0.4.0 rejects a tokens file with this role; upgrade every node that reads the file, \
+             and remove the token before a downgrade",
+        );
+    }
 
     if has_only_tokens(dir) {
         print::hint(&format!(

@@ -214,6 +214,14 @@ impl Summary {
         self.is_exercise && self.is_note()
     }
 
+    /// Returns whether the record is a real alert that the whole federation can read. No edit changes the result.
+    #[must_use]
+    pub fn is_open_alert(&self) -> bool {
+        // Our nodes seal every note and exercise, but a hostile one need not.
+        let is_internal = self.is_sealed || self.is_exercise || self.is_note();
+        self.record_kind == RecordKind::Alert && !is_internal
+    }
+
     fn of_alert(alert: &AlertView) -> Summary {
         Summary {
             record_kind: RecordKind::Alert,

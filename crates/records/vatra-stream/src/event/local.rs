@@ -154,6 +154,7 @@ impl LocalEvent {
             json_from,
             cursor: cursor_text,
             view,
+            occurrence: None,
             left_variants: None,
             is_void: false,
             is_notice: false,

@@ -18,10 +18,13 @@ use crate::response::filter_problem;
 
 pub(super) async fn serve(call: Call, realm: Realm, format: Format) -> Result<Response, Problem> {
     let filter = parse_filter(&call, realm)?;
+    call.reader().check_filter(&filter)?;
+
     let cache = &call.api.shared.feeds;
     let cache_key = format!(
-        "{format:?} {realm:?} {} {filter:?}",
-        call.caller.clearance()
+        "{format:?} {realm:?} {} {} {filter:?}",
+        call.caller.clearance(),
+        call.caller.is_constituent()
     );
 
     // A download lasts as long as its client wants, like an event stream.

@@ -49,6 +49,27 @@ fn document_matches_route_table_and_roles() {
 }
 
 #[test]
+fn every_field_of_an_alert_is_either_given_to_constituents_or_withheld() {
+    const WITHHELD: [&str; 5] = [
+        "audience",
+        "claim",
+        "conflict_writers",
+        "exercise",
+        "responses",
+    ];
+
+    let document = document();
+    let mut fields = BTreeSet::new();
+    for name in ["AlertDetail", "AlertListItem"] {
+        let properties = document["components"]["schemas"][name]["properties"].as_object();
+        fields.extend(properties.unwrap().keys().map(String::as_str));
+    }
+
+    let given = vatra_schema::view::CONSTITUENT_FIELDS.iter().copied();
+    assert_eq!(fields, given.chain(WITHHELD).collect());
+}
+
+#[test]
 fn all_references_resolve() {
     let document = document();
     let mut pending = vec![&document];

@@ -102,7 +102,9 @@ pub(crate) async fn read(call: Call, ReadAlert { id }: ReadAlert) -> Handled<Ale
         .alert(id)
         .await?
         .ok_or_else(|| not_found(id))?;
-    if let Some(claim) = call.node().desk().claim_of(id) {
+    if !call.caller.is_constituent()
+        && let Some(claim) = call.node().desk().claim_of(id)
+    {
         view.json = with_field(view.json.to_vec(), "claim", &claim).into();
     }
 

@@ -57,6 +57,10 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
     let mut start = start(&query)?;
     let pending_max = ack_pending_max(&query)?;
     let mut filter = parse_filters(&query.filters)?;
+    if query.status_changes {
+        call.caller.check_insider("the parameter status_changes")?;
+    }
+
     let mut options = StreamOptions {
         is_grouped: query.grouped,
         wants_node_changes: query.status_changes,
@@ -78,6 +82,8 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
         options.ack_window = Some((pending_max, opened.receipts));
         options.may_have_failed_over = opened.has_siblings;
     }
+
+    call.reader().check_filter(&filter)?;
 
     let (action, media_type) = match framing {
         Framing::Sse => ("followStream", SSE_MEDIA_TYPE),

@@ -93,9 +93,17 @@ pub(crate) async fn acknowledge(
     let name = name.checked()?;
 
     let subscriptions = call.node().subscriptions();
-    let subscription = subscriptions
+    let mut subscription = subscriptions
         .acknowledge(&call.caller, &name, cursor)
         .await?;
+
+    // A portable cursor counts the entries of every node, and so shows who is silent. It can also stand in as `cursor`.
+    if call.caller.is_constituent() {
+        subscription.portable_cursor = None;
+        subscription.cursor = body.cursor.0;
+        subscription.paused = subscription.paused.map(|_| "by the site".to_owned());
+    }
+
     Ok(Reply::json(&redact_for(&call.caller, subscription)))
 }
 

@@ -225,8 +225,9 @@ impl Api {
         };
 
         // Proxies and resolvers log URLs, so do not let operators get used to putting a powerful token there.
-        if is_token_in_url && caller.role() != Role::Subscriber {
-            let problem = Problem::forbidden("only a subscriber token may be sent in the URL");
+        if is_token_in_url && !matches!(caller.role(), Role::Subscriber | Role::Constituent) {
+            let problem =
+                Problem::forbidden("only a subscriber or constituent token may be sent in the URL");
             return Err(problem.with_remedy(
                 "revoke this token, and create one with `vatra token add --role subscriber`",
             ));

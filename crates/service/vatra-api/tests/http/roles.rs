@@ -138,7 +138,7 @@ fn general_roles_are_ordered_and_restricted_roles_include_none() {
     let included = |role: Role| Role::ALL.into_iter().filter(move |it| role.includes(*it));
     assert_eq!(
         Role::ALL.map(|role| included(role).count()),
-        [0, 0, 1, 2, 3, 4]
+        [0, 0, 0, 1, 2, 3, 4]
     );
 
     for (rank, role) in Role::GENERAL.into_iter().enumerate() {
@@ -160,12 +160,24 @@ fn restricted_roles_are_refused_on_all_other_routes() {
         "GET /api/v1/audiences",
         "GET /api/v1/doctor",
     ];
+    let for_constituent = [
+        "GET /api/v1/me",
+        "GET /api/v1/openapi.json",
+        "GET /api/v1/alerts",
+        "GET /api/v1/alerts/{id}",
+        "GET /api/v1/alerts/{id}/indicators",
+        "GET /api/v1/alerts/{id}/attachments/{sha256}",
+        "GET /api/v1/stream",
+        "GET /api/v1/stream.ndjson",
+        "POST /api/v1/subscriptions/{name}/acknowledge",
+    ];
     for (role, allowed) in [
         (
             Role::AlarmSender,
             &["POST /api/v1/imports/alertmanager"][..],
         ),
         (Role::Verifier, &for_verifier[..]),
+        (Role::Constituent, &for_constituent[..]),
     ] {
         let client = server.client(role);
         for route in ROUTES.iter().filter(|it| it.access != Access::Open) {
@@ -175,6 +187,10 @@ fn restricted_roles_are_refused_on_all_other_routes() {
 
             let is_allowed = allowed.contains(&name.as_str());
             assert_eq!(status != 403, is_allowed, "{role}: {name}: {status}");
+        }
+
+        if role == Role::Constituent {
+            continue;
         }
 
         // These routes are not in the table, and accept a token in other ways too.

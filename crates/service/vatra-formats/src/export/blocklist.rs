@@ -24,7 +24,7 @@ mod writer;
 pub use self::format::Format;
 pub use self::policy::{Decision, Policy, Reason, Settings};
 pub use self::segment::{Segment, SegmentBuilder};
-pub use self::selection::{Excess, Selection};
+pub use self::selection::{Excess, Readership, Selection};
 pub use self::value_set::ValueSet;
 pub use self::warninglist::{Warninglist, WarninglistError};
 pub use self::writer::{File, RPZ_ZONE_NAME_BYTES_MAX};

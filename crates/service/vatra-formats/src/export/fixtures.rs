@@ -48,6 +48,7 @@ impl Fixture {
                 sender: "ua-1.example".to_owned(),
                 members,
                 federation: "0123456789abcdef".to_owned(),
+                omits_names: false,
             },
         }
     }

@@ -361,7 +361,11 @@ fn add_notes(
         } else {
             history.created
         };
-        let fields = json!({"created": created, "content": entry.text, "authors": [entry.author], "object_refs": [report]});
+        let mut fields =
+            json!({"created": created, "content": entry.text, "object_refs": [report]});
+        if !publication.publisher.omits_names {
+            fields["authors"] = json!([entry.author]);
+        }
         objects.add_version("note", uuid, version, fields);
     }
 }

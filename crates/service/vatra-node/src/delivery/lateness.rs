@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use vatra_config::TokenRole;
 use vatra_projection::lineage::Lineage;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::clock::wall;
@@ -256,7 +257,11 @@ impl Subscriptions {
         };
 
         // Nothing is delivered with a filter that this version cannot parse, so everything waits.
-        let filter = Filter::default().with(&settings.filter).unwrap_or_default();
+        let mut filter = Filter::default().with(&settings.filter).unwrap_or_default();
+        if token.is_some_and(|token| token.role == TokenRole::Constituent) {
+            filter = filter.for_constituent();
+        }
+
         Interest { filter, clearance }
     }
 }

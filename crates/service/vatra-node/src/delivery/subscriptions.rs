@@ -205,7 +205,12 @@ impl Subscriptions {
         let subscription = self.find_or_subscribe(caller, &name, &start).await?;
         let settings = check_owner(caller, &name, &subscription)?;
         if let Some(reason) = &subscription.paused {
-            let detail = format!("subscription {name} is paused: {reason}");
+            let mut detail = format!("subscription {name} is paused");
+
+            // The reason names the person who has paused it.
+            if !caller.is_constituent() {
+                detail += &format!(": {reason}");
+            }
             return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
                 .with_remedy(format!("run `vatra subscription resume {name}`")));
         }
@@ -439,7 +444,9 @@ impl Subscriptions {
             Err(error) => error,
         };
 
-        if matches!(start, Start::Now | Start::Beginning) {
+        // A site has few subscriptions, so an administrator creates those of outside organisations.
+        let may_create = !caller.is_constituent();
+        if may_create && matches!(start, Start::Now | Start::Beginning) {
             return self
                 .subscribe_client(caller, name, *start == Start::Beginning)
                 .await;
@@ -452,8 +459,13 @@ impl Subscriptions {
 
         // A sibling without a quorum may have created the subscription.
         let is_removed = site.read(|state| state.version(name).generation > 0);
-        if is_synchronised && site.has_siblings() && self.is_foreign(start) && !is_removed {
+        let may_be_elsewhere = site.has_siblings() && self.is_foreign(start) && !is_removed;
+        if may_create && is_synchronised && may_be_elsewhere {
             return self.subscribe_client(caller, name, true).await;
+        }
+        if is_synchronised && !may_create {
+            let remedy = "ask the node's administrator to create it, or omit the name";
+            return Err(not_found.with_remedy(remedy));
         }
         if is_synchronised {
             return Err(not_found);

@@ -180,6 +180,7 @@ impl Archive {
                 .map(|member| (member.code, member.name.clone()))
                 .collect(),
             federation: federation_id(&hex::encode(trust.charter().founding_hash())),
+            omits_names: self.reader.caller.is_constituent(),
         }
     }
 

@@ -16,14 +16,13 @@ use parking_lot::Mutex;
 use url::{Host, Url};
 use vatra_config::ProxySetting;
 use vatra_config::warninglists::Warninglists;
-use vatra_formats::export::blocklist::{Format, Policy, Segment, Selection, ValueSet};
+use vatra_formats::export::blocklist::{Format, Policy, Readership, Segment, Selection, ValueSet};
 use vatra_formats::origin::federation_id;
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::threads::driver::UnscopedRecords;
 use vatra_schema::RecordKind;
-use vatra_schema::enums::Tlp;
 use vatra_schema::observable::{Observable, ValueType};
 use vatra_schema::view::{ItemTag, Recency, View};
 use vatra_transport::DialAddress;
@@ -70,8 +69,8 @@ struct State {
     updated_at: WallMs,
     /// Increases whenever a segment or the policy changes.
     generation: u64,
-    /// The selections of this generation, by clearance, whether they are for exercises, and the age that they reach.
-    selections: BTreeMap<(Tlp, bool, Age), Arc<Selection>>,
+    /// The selections of this generation, by their readers and the age that they reach.
+    selections: BTreeMap<(Readership, Age), Arc<Selection>>,
 }
 
 /// Determines the age of an alert from the summaries in the listing.
@@ -222,14 +221,18 @@ impl BlocklistIndex {
         oldest: Age,
         wait: Duration,
     ) -> anyhow::Result<Option<(u64, Arc<Selection>)>> {
-        self.select_at(records.scope.clearance(), realm, oldest, wait)
+        let readership = Readership {
+            clearance: records.scope.clearance(),
+            is_exercise: realm.is_exercise(),
+            omits_sealed: records.scope.is_constituent(),
+        };
+        self.select_at(readership, oldest, wait)
     }
 
-    /// Like [`BlocklistIndex::select`], for any caller that has `clearance`.
+    /// Like [`BlocklistIndex::select`], for any caller of a `readership`.
     pub(super) fn select_at(
         &self,
-        clearance: Tlp,
-        realm: Realm,
+        readership: Readership,
         oldest: Age,
         wait: Duration,
     ) -> anyhow::Result<Option<(u64, Arc<Selection>)>> {
@@ -244,25 +247,20 @@ impl BlocklistIndex {
             return Ok(None);
         }
 
-        let selection = state.selection(clearance, realm, oldest);
+        let selection = state.selection(readership, oldest);
         Ok(Some((state.generation, selection)))
     }
 }
 
 impl State {
-    fn selection(&mut self, clearance: Tlp, realm: Realm, oldest: Age) -> Arc<Selection> {
-        let key = (clearance, realm.is_exercise(), oldest);
+    fn selection(&mut self, readership: Readership, oldest: Age) -> Arc<Selection> {
+        let key = (readership, oldest);
         let selection = self.selections.entry(key).or_insert_with(|| {
             let mut segments = self.segments.clone();
             segments.retain(|number, _| Age::of_segment(*number) <= oldest);
 
             let policy = self.policy.clone();
-            Arc::new(Selection::new(
-                policy,
-                &segments,
-                clearance,
-                realm.is_exercise(),
-            ))
+            Arc::new(Selection::new(policy, &segments, readership))
         });
         selection.clone()
     }

@@ -63,6 +63,9 @@ impl RecordReader {
         format: Format,
     ) -> Result<BlocklistSnapshot, ServiceError> {
         realm.check(&self.caller)?;
+        if format == Format::Excluded {
+            self.caller.check_insider("the list of excluded values")?;
+        }
 
         let oldest = Age::needed_by(format);
         let catalog = self.catalog.clone();

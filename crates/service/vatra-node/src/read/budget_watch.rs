@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use vatra_formats::export::blocklist::Excess;
+use vatra_formats::export::blocklist::{Excess, Readership};
 use vatra_schema::enums::Tlp;
 
 use super::blocklist_index::{Age, BlocklistIndex, INTERACTIVE_WAIT};
 use super::reader::RecordReader;
-use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
 
 /// The pause after a review as a multiple of its duration, which limits its share of a core.
@@ -131,8 +130,7 @@ impl BudgetWatch {
         let mut excess = BTreeMap::new();
         for &clearance in Tlp::ALL.iter().rev() {
             let selected = self.index.select_at(
-                clearance,
-                Realm::Operations,
+                Readership::with_clearance(clearance),
                 Age::Current,
                 INTERACTIVE_WAIT,
             )?;

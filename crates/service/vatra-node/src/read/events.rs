@@ -108,9 +108,13 @@ impl RecordReader {
         &self,
         action: &'static str,
         start: &Start,
-        filter: Filter,
+        mut filter: Filter,
         options: StreamOptions,
     ) -> Result<EventStream, SubscribeError> {
+        if self.caller.is_constituent() {
+            filter = filter.for_constituent();
+        }
+
         let mut subscription =
             self.catalog
                 .hub

@@ -34,12 +34,11 @@ impl VisibleRecords<'_> {
         index: &Arc<BlocklistIndex>,
     ) -> anyhow::Result<Option<IndicatorPage>> {
         let snapshot = self.snapshot()?;
-        let Some(View::Alert(alert)) = self.views.user_view(&snapshot, id)? else {
+        let view = self.views.user_view(&snapshot, id)?;
+        let view = view.filter(|view| self.scope.shows_record(&view.summary()));
+        let Some(View::Alert(alert)) = view else {
             return Ok(None);
         };
-        if !self.shows(alert.tlp) {
-            return Ok(None);
-        }
 
         let page = IndicatorPage {
             tlp: alert.tlp,
@@ -84,7 +83,10 @@ impl VisibleRecords<'_> {
             pager.page.next = pager.last;
         }
 
-        pager.page.listings = listings(index, self, &alert, &pager.page.items)?;
+        // The reasons would explain our allowlist and our false positives.
+        if !self.scope.is_constituent() {
+            pager.page.listings = listings(index, self, &alert, &pager.page.items)?;
+        }
         Ok(Some(pager.page))
     }
 }

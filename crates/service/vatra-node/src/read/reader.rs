@@ -10,7 +10,8 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::errors::{read_store, service_error};
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
-use vatra_schema::view::{AlertView, with_field};
+use vatra_schema::view::{AlertView, for_constituent, with_field};
+use vatra_stream::Filter;
 
 use super::catalog::Catalog;
 use super::query::{HistoryQuery, IndicatorsQuery, ListQuery, LookupQuery, Page, ViewJson};
@@ -67,6 +68,16 @@ impl Disclosed<Option<ViewJson>> {
     }
 }
 
+impl VisibleRecords<'_> {
+    /// Removes the fields of `view` that the caller's role withholds.
+    fn reduce(&self, mut view: ViewJson) -> ViewJson {
+        if self.scope.is_constituent() {
+            view.json = for_constituent(&view.json).into();
+        }
+        view
+    }
+}
+
 impl RecordReader {
     /// Returns an alert. If it has conflicting values, their authors are added under `conflict_writers`.
     pub async fn alert(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
@@ -80,7 +91,7 @@ impl RecordReader {
                 alert.json = with_field(alert.json.to_vec(), "conflict_writers", &writers).into();
             }
 
-            Ok(Disclosed::view(alert))
+            Ok(Disclosed::view(alert.map(|alert| records.reduce(alert))))
         })
         .await
     }
@@ -189,6 +200,21 @@ impl RecordReader {
         .await
     }
 
+    /// Checks that the caller may use the conditions of `filter`.
+    ///
+    /// # Errors
+    /// Fails with 403 if one would let a constituent test for acknowledgements or comments.
+    pub fn check_filter(&self, filter: &Filter) -> Result<(), ServiceError> {
+        for name in ["awaiting", "text"] {
+            if filter.has(name) {
+                let checked = self.caller.check_insider(&format!("the filter {name}"));
+                checked.map_err(|error| error.with_field(name).with_remedy("remove it"))?;
+            }
+        }
+
+        Ok(())
+    }
+
     /// Returns the label of a stored record even if the caller does not see it, so that a refusal can be audited. It
     /// must not influence a response.
     #[must_use]
@@ -212,9 +238,16 @@ impl RecordReader {
         kind: RecordKind,
         query: ListQuery,
     ) -> Result<Page<ViewJson>, ServiceError> {
+        self.check_filter(&query.filter)?;
+        if query.since.is_some() {
+            // A response counts as a change.
+            let checked = self.caller.check_insider("the parameter since");
+            checked.map_err(|error| error.with_remedy("follow the stream instead"))?;
+        }
+
         self.read(action, move |records| {
             let page = records.list(kind, &query)?;
-            Ok(Disclosed::page(page.map(|item| item.view)))
+            Ok(Disclosed::page(page.map(|item| records.reduce(item.view))))
         })
         .await
     }

@@ -5,7 +5,7 @@
 //! 1. **Existence.** This node can decrypt the record, and it has not been erased, retracted, pruned or withheld by a
 //!    quarantine. The projection decides this for all callers alike.
 //! 2. **Clearance and role.** The record's TLP label does not exceed the caller's clearance. A verifier sees only probes,
-//!    and an alarm sender nothing.
+//!    a constituent only the alerts that are not sealed, and an alarm sender nothing.
 //! 3. **Realm.** For TAXII and the feeds, the record is in the realm of the caller's token. Lists and streams select a
 //!    realm with a filter instead, which is not a permission.
 
@@ -42,7 +42,12 @@ impl<'a> Scope<'a> {
     ///
     /// A consumer that keeps copies must receive a placeholder for such a record.
     pub(super) fn has_shown_row(&self, row: &ListRow) -> bool {
-        self.is_cleared_for(row.lowest_tlp)
+        self.is_cleared_for(row.lowest_tlp) && self.caller.is_within_role(&row.summary)
+    }
+
+    /// See [`Caller::is_constituent`].
+    pub(super) fn is_constituent(&self) -> bool {
+        self.caller.is_constituent()
     }
 
     pub(super) fn is_cleared_for(&self, label: Tlp) -> bool {

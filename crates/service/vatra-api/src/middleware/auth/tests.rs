@@ -264,7 +264,7 @@ fn session_survives_a_restart_but_not_its_token() {
 
 #[test]
 fn session_ends_when_its_token_gets_a_restricted_role() {
-    for role in [Role::AlarmSender, Role::Verifier] {
+    for role in [Role::AlarmSender, Role::Verifier, Role::Constituent] {
         let authenticator = authenticator(100);
         let open = || authenticator.open_session("boss", of_token("b")).unwrap();
         let (secret, _) = open().unwrap();

@@ -38,6 +38,7 @@ pub(super) struct Source {
     pub(super) owner: MemberCode,
     pub(super) class: Class,
     pub(super) is_exercise: bool,
+    pub(super) is_sealed: bool,
     pub(super) title_hash: u32,
     version: u64,
     /// The earliest time at which one of its decisions changes.
@@ -247,6 +248,7 @@ impl SegmentBuilder<'_> {
             owner: alert.owner,
             class: alert.class,
             is_exercise: alert.exercise.is_some(),
+            is_sealed: alert.audience.is_some(),
             title_hash: BuildHasherDefault::<DefaultHasher>::default().hash_one(&alert.title)
                 as u32,
             version,

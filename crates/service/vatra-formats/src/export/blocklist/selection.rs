@@ -14,20 +14,42 @@ use super::segment::{Budget, Segment, Source, Usage};
 use super::value_set::with_containers;
 use super::{Decision, Policy, Reason, key};
 
-/// A snapshot of the blocklists for one clearance and realm.
+/// What decides which alerts a client's blocklists are made from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Readership {
+    /// The strictest label of those alerts.
+    pub clearance: Tlp,
+    /// Whether they belong to exercises instead of real operations.
+    pub is_exercise: bool,
+    /// Whether the alerts with an audience are left out.
+    pub omits_sealed: bool,
+}
+
+impl Readership {
+    /// Returns the readership of all real alerts up to `clearance`.
+    #[must_use]
+    pub fn with_clearance(clearance: Tlp) -> Readership {
+        Readership {
+            clearance,
+            is_exercise: false,
+            omits_sealed: false,
+        }
+    }
+}
+
+/// A snapshot of the blocklists for one readership.
 ///
-/// Budgets count only the alerts within the clearance, so that a list reveals nothing about the others.
+/// Budgets count only the alerts that it may read, so that a list reveals nothing about the others.
 #[derive(Debug)]
 pub struct Selection {
     pub(super) policy: Arc<Policy>,
     pub(super) segments: Vec<Arc<Segment>>,
     /// The number of each segment, in ascending order.
     numbers: Vec<u64>,
-    clearance: Tlp,
-    pub(super) is_exercise: bool,
+    pub(super) readership: Readership,
     /// The reported keys in order, each with the highest clearance among its reporters.
     ///
-    /// A report counts even if its own alert is above `clearance`, because the firewall usually has a lower clearance
+    /// A report counts even if its own alert is above the clearance, because the firewall usually has a lower clearance
     /// than the desk.
     false_positives: Vec<(Vec<u8>, Tlp)>,
     /// An upper bound of what each member needs of each budget.
@@ -94,14 +116,13 @@ impl Selection {
     pub fn new(
         policy: Arc<Policy>,
         segments: &BTreeMap<u64, Arc<Segment>>,
-        clearance: Tlp,
-        is_exercise: bool,
+        readership: Readership,
     ) -> Selection {
         let mut false_positives = BTreeMap::new();
         let mut usage = BTreeMap::<(Budget, MemberCode), Usage>::new();
         for segment in segments.values() {
             for (source, reported) in &segment.false_positives {
-                if segment.sources[usize::from(*source)].is_exercise == is_exercise {
+                if segment.sources[usize::from(*source)].is_exercise == readership.is_exercise {
                     let highest = false_positives
                         .entry(reported.key.clone())
                         .or_insert(Tlp::Clear);
@@ -118,8 +139,7 @@ impl Selection {
             policy,
             segments: segments.values().cloned().collect(),
             numbers: segments.keys().copied().collect(),
-            clearance,
-            is_exercise,
+            readership,
             false_positives: false_positives.into_iter().collect(),
             usage,
             network: OnceLock::new(),
@@ -182,7 +202,10 @@ impl Selection {
     }
 
     pub(super) fn shows(&self, source: &Source) -> bool {
-        source.tlp <= self.clearance && source.is_exercise == self.is_exercise
+        let readership = self.readership;
+        source.tlp <= readership.clearance
+            && source.is_exercise == readership.is_exercise
+            && !(source.is_sealed && readership.omits_sealed)
     }
 
     /// Returns the time at which the value of `item` was seen.

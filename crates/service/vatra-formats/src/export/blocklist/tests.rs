@@ -90,7 +90,11 @@ fn write(
     segments: &BTreeMap<u64, Arc<Segment>>,
     now: WallMs,
 ) -> Blocklist {
-    let selection = Arc::new(Selection::new(Arc::new(policy), segments, Tlp::Red, false));
+    let selection = Arc::new(Selection::new(
+        Arc::new(policy),
+        segments,
+        Readership::with_clearance(Tlp::Red),
+    ));
     let mut file = File::new(selection, format, now, |_| Ok::<_, ()>(true)).unwrap();
 
     let mut body = String::new();
@@ -471,7 +475,11 @@ fn hashes_are_ranked_only_for_those_who_ask_about_them() {
     let select = |budget_values| {
         let policy = with_budget(budget_values);
         let segments = index(&policy, &alerts, NOW);
-        Arc::new(Selection::new(Arc::new(policy), &segments, Tlp::Red, false))
+        Arc::new(Selection::new(
+            Arc::new(policy),
+            &segments,
+            Readership::with_clearance(Tlp::Red),
+        ))
     };
     let prepare = |selection: &Arc<Selection>, name: &str| {
         let format = Format::from_file_name(name).unwrap();

@@ -228,7 +228,7 @@ impl Contents {
     }
 
     fn header(&self, tlp: Tlp, listed: usize, excluded: usize) -> String {
-        let realm = if self.selection.is_exercise {
+        let realm = if self.selection.readership.is_exercise {
             "EXERCISE "
         } else {
             ""
@@ -314,7 +314,7 @@ impl Contents {
     }
 
     fn nftables_table(&self) -> &'static str {
-        if self.selection.is_exercise {
+        if self.selection.readership.is_exercise {
             "inet vatra_exercise"
         } else {
             "inet vatra"

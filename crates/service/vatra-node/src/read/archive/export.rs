@@ -225,6 +225,11 @@ fn load(
 
     let clearance = records.scope.clearance();
     let view = match view {
+        Some(View::Alert(mut alert)) if visible.is_some() && records.scope.is_constituent() => {
+            // No format that a constituent can fetch has responses, and a new one must not get them by accident.
+            alert.responses.clear();
+            View::Alert(alert)
+        }
         Some(view) if visible.is_some() => view,
         Some(_) => placeholder(
             entry,

@@ -8,6 +8,8 @@ use vatra_schema::change::record_id;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::{Change, Op, SectionId};
 
+use vatra_schema::enums::Tlp;
+
 use super::*;
 use crate::read::lists::tests::with_records;
 
@@ -171,7 +173,7 @@ fn select(
             .update(records, policy.clone(), oldest, deadline)
             .unwrap()
     );
-    state.selection(Tlp::Red, Realm::Operations, oldest)
+    state.selection(Readership::with_clearance(Tlp::Red), oldest)
 }
 
 /// Decides on every alert, without regard to its summary.
@@ -190,8 +192,7 @@ fn select_all(history: &History, policy: &Policy, now: WallMs) -> Arc<Selection>
     Arc::new(Selection::new(
         Arc::new(policy.clone()),
         &segments,
-        Tlp::Red,
-        false,
+        Readership::with_clearance(Tlp::Red),
     ))
 }
 
