@@ -117,6 +117,8 @@ pub struct EncodedEvent {
     view: Range<usize>,
     /// What the ID covers apart from the view. See [`state_tag`].
     occurrence: Option<Occurrence>,
+    /// `None` for a control event, and for the copy of a constituent.
+    attribution: Option<Attribution>,
     left_variants: Option<Box<LeftVariants>>,
     is_void: bool,
     is_notice: bool,
@@ -130,6 +132,25 @@ struct Occurrence {
     store: StoreId,
     position: Position,
     replay: u64,
+}
+
+/// The attributes of an event that say who made its change, and when.
+#[derive(Clone, Copy, Debug)]
+struct Attribution {
+    /// Their offsets within the JSON, in bytes.
+    start: usize,
+    end: usize,
+    record: RecordId,
+    received_at: WallMs,
+}
+
+impl Attribution {
+    /// Replaces them by values that do not depend on the change.
+    fn remove_from(self, frame: &mut Vec<u8>, json_from: usize) {
+        let mut text = Vec::new();
+        write_attribution(&mut text, ANONYMOUS_SOURCE, self.record, self.received_at);
+        frame.splice(json_from + self.start..json_from + self.end, text);
+    }
 }
 
 impl Presentation {
@@ -173,6 +194,8 @@ const DATA: &[u8] = b"\ndata: ";
 const ID_PREFIX: &str = "{\"specversion\":\"1.0\",\"id\":\"";
 /// Offset of the state tag in that JSON, in bytes.
 const TAG_OFFSET: usize = ID_PREFIX.len() + 2 * size_of::<ChangeId>() + 1;
+/// The `source` of an event whose author is withheld.
+const ANONYMOUS_SOURCE: &str = "vatra://federation";
 /// Capacity reserved for a frame in addition to the view, in bytes.
 const ENVELOPE_BYTES: usize = 768;
 
@@ -242,11 +265,20 @@ impl EncodedEvent {
         };
         let tag = state_tag(tagged_view, occurrence);
         write_id_and_type(&mut frame, presentation, event, delivered_type, tag);
+
+        let start = frame.len() - json_from;
+        write_attribution(&mut frame, origin, *record, *made_at);
+        let attribution = Attribution {
+            start,
+            end: frame.len() - json_from,
+            record: *record,
+            received_at: *received_at,
+        };
+
         write_infallible(
             &mut frame,
             format_args!(
-                ",\"source\":\"{origin}\",\"subject\":\"{record}\",\"time\":\"{made_at}\",\
-                 \"recordedtime\":\"{received_at}\",\"datacontenttype\":\"application/json\",",
+                ",\"recordedtime\":\"{received_at}\",\"datacontenttype\":\"application/json\",",
             ),
         );
         let cursor_text = write_cursor_and_open_data(&mut frame, &cursor);
@@ -279,6 +311,7 @@ impl EncodedEvent {
             cursor: cursor_text,
             view,
             occurrence,
+            attribution: Some(attribution),
             left_variants: None,
             is_void: event.is_void,
             is_notice: event.is_notice,
@@ -312,18 +345,31 @@ impl EncodedEvent {
     /// Returns a copy of a selected event with the view that a constituent receives. It has no `left` variants.
     pub(crate) fn for_constituent(&self) -> EncodedEvent {
         let reduced = for_constituent(self.view());
-        let mut frame = [&self.frame[..self.view.start], &reduced].concat();
-        let view = self.view.start..frame.len();
-        close_frame(&mut frame);
+        let mut frame = self.frame[..self.cursor.start].to_vec();
 
         // The tag of the whole view would show a replay when somebody has responded.
         let tag = format!("{:016x}", state_tag(&reduced, self.occurrence));
         frame[self.json_from + TAG_OFFSET..][..tag.len()].copy_from_slice(tag.as_bytes());
 
+        // An expiry, a retraction or a restoration can refer to a response. Only a creation has no occurrence.
+        if let Some(attribution) = self.attribution
+            && self.occurrence.is_some()
+        {
+            attribution.remove_from(&mut frame, self.json_from);
+        }
+
+        let cursor = frame.len()..frame.len() + self.cursor.len();
+        frame.extend_from_slice(&self.frame[self.cursor.start..self.view.start]);
+
+        let view = frame.len()..frame.len() + reduced.len();
+        frame.extend_from_slice(&reduced);
+        close_frame(&mut frame);
+
         EncodedEvent {
             frame: frame.into(),
-            cursor: self.cursor.clone(),
+            cursor,
             view,
+            attribution: None,
             left_variants: None,
             ..*self
         }
@@ -527,6 +573,18 @@ fn write_id_and_type(
     }
 }
 
+fn write_attribution(
+    frame: &mut Vec<u8>,
+    source: impl fmt::Display,
+    record: RecordId,
+    time: WallMs,
+) {
+    write_infallible(
+        frame,
+        format_args!(",\"source\":\"{source}\",\"subject\":\"{record}\",\"time\":\"{time}\""),
+    );
+}
+
 fn open_frame(cursor: &Cursor, view_bytes: usize) -> (Vec<u8>, usize) {
     let mut frame = Vec::with_capacity(ENVELOPE_BYTES + view_bytes);
     write_infallible(&mut frame, format_args!("id: {cursor}"));
@@ -619,6 +677,34 @@ mod tests {
             format!("id: {cursor}\ndata: {text}\n").into_bytes()
         );
         assert_eq!(encoded.view(), &*event().view);
+    }
+
+    #[test]
+    fn expiry_does_not_tell_a_constituent_who_has_responded_last() {
+        let expiry = StoredEvent {
+            event_type: EventType::AlertExpired,
+            is_notice: true,
+            ..event()
+        };
+        let after_a_response = StoredEvent {
+            origin: Origin {
+                member: "PL".parse().unwrap(),
+                node: NodeKey([6; 32]),
+            },
+            made_at: WallMs(1_764_000_005_000),
+            ..expiry.clone()
+        };
+
+        let cursor = Cursor::bare(STORE, Position(7));
+        let lines = [expiry, after_a_response].map(|event| {
+            let reduced = EncodedEvent::new(&event, STORE).for_constituent();
+            reduced.with_other_cursor(cursor).line()
+        });
+        assert_eq!(lines[0], lines[1]);
+
+        let value: Value = serde_json::from_slice(&lines[0]).unwrap();
+        assert_eq!(value["cursor"], cursor.to_string());
+        assert_eq!(value["data"]["title"], "Grid \n down");
     }
 
     #[test]

@@ -155,6 +155,7 @@ impl LocalEvent {
             cursor: cursor_text,
             view,
             occurrence: None,
+            attribution: None,
             left_variants: None,
             is_void: false,
             is_notice: false,
