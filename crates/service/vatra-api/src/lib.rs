@@ -49,7 +49,6 @@
 
 // Each module uses only those in the groups above it, which `chaos-tests/tests/repository/workspace.rs` checks.
 mod blocking;
-mod console;
 mod feed_cache;
 mod openapi;
 mod response;
@@ -63,6 +62,8 @@ mod origin;
 mod feeds;
 mod routes;
 mod taxii;
+
+mod console;
 
 mod server;
 
