@@ -178,18 +178,13 @@ impl Caller {
     /// Returns whether the client's role and clearance let it read the record that has `summary`.
     #[must_use]
     pub fn may_read(&self, summary: &Summary) -> bool {
-        self.is_within_role(summary) && self.is_cleared_for(summary.tlp)
-    }
-
-    /// Returns whether the client's role lets it read the record that has `summary`. No edit changes the result.
-    #[must_use]
-    pub fn is_within_role(&self, summary: &Summary) -> bool {
-        match self.role {
+        let is_within_role = match self.role {
             Role::Verifier => summary.is_probe(),
             Role::Constituent => summary.is_open_alert(),
             Role::AlarmSender => false,
             Role::Subscriber | Role::Contributor | Role::Operator | Role::Admin => true,
-        }
+        };
+        is_within_role && self.is_cleared_for(summary.tlp)
     }
 
     /// Returns whether the client is an outside organisation, which must not learn of people, responses or the mesh.

@@ -42,7 +42,9 @@ impl<'a> Scope<'a> {
     ///
     /// A consumer that keeps copies must receive a placeholder for such a record.
     pub(super) fn has_shown_row(&self, row: &ListRow) -> bool {
-        self.is_cleared_for(row.lowest_tlp) && self.caller.is_within_role(&row.summary)
+        // No edit seals an alert, so a constituent has never seen one that is sealed.
+        let is_withheld = self.is_constituent() && !row.summary.is_open_alert();
+        self.is_cleared_for(row.lowest_tlp) && !is_withheld
     }
 
     /// See [`Caller::is_constituent`].
