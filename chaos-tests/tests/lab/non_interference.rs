@@ -327,6 +327,9 @@ fn constituent_follows_only_a_subscription_that_was_created_for_it() -> Result<(
         site.run(0, &add).expect_err(option);
     }
 
+    let unusable = "subscription add grid --for grid --filter text=wiper";
+    site.run(0, unusable).expect_err(unusable);
+
     site.run(0, "subscription add grid --for grid")?;
     let stream = company.follow(Start::Query("name=grid"))?;
     let id = site.client(1).publish(&alert("Wiper", "green"))?.id;

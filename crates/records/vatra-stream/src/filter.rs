@@ -248,6 +248,12 @@ impl Filter {
         self
     }
 
+    /// Returns the name of a condition that would let a constituent test for acknowledgements or comments.
+    #[must_use]
+    pub fn internal_condition(&self) -> Option<&'static str> {
+        ["awaiting", "text"].into_iter().find(|name| self.has(name))
+    }
+
     pub(crate) fn is_for_constituent(&self) -> bool {
         self.conditions.contains(&Condition::Constituent)
     }

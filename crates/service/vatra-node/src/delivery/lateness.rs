@@ -258,11 +258,18 @@ impl Subscriptions {
 
         // Nothing is delivered with a filter that this version cannot parse, so everything waits.
         let mut filter = Filter::default().with(&settings.filter).unwrap_or_default();
-        if token.is_some_and(|token| token.role == TokenRole::Constituent) {
+        if self.is_constituent(settings.token.as_deref()) {
             filter = filter.for_constituent();
         }
 
         Interest { filter, clearance }
+    }
+
+    /// Returns whether the token that is called `name` on this node is that of a constituent.
+    pub(super) fn is_constituent(&self, name: Option<&str>) -> bool {
+        let config = self.context.config();
+        let mut tokens = config.api.tokens.iter();
+        tokens.any(|token| name == Some(&token.name) && token.role == TokenRole::Constituent)
     }
 }
 

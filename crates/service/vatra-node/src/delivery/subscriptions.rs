@@ -12,7 +12,7 @@ use vatra_runtime::errors::cursor_error;
 use vatra_site::{CURSOR_BYTES_MAX, StreamPosition, Subscription, Version};
 use vatra_store::StreamRow;
 use vatra_stream::{
-    Cursor, CursorError, KeyTag, PositionSet, Receipts, ResumePoint, SavedProgress, Start,
+    Cursor, CursorError, Filter, KeyTag, PositionSet, Receipts, ResumePoint, SavedProgress, Start,
 };
 
 use super::Subscriptions;
@@ -111,6 +111,15 @@ impl Subscriptions {
             )
             .with_field("token")
             .with_remedy("run `vatra token list` to see the available tokens"));
+        }
+        if self.is_constituent(request.token.as_deref())
+            && let Ok(filter) = Filter::default().with(&request.filter)
+            && let Some(condition) = filter.internal_condition()
+        {
+            let detail = format!("the filter {condition} is not available to the constituent role");
+            return Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+                .with_field("filter")
+                .with_remedy("remove it"));
         }
         if let Some(config) = &mut request.sink {
             self.check_new_sink(config)?;
@@ -249,6 +258,9 @@ impl Subscriptions {
                 self.context.name
             ));
         }
+
+        // A constituent reads no sealed record.
+        let incomplete = incomplete.filter(|_| !caller.is_constituent());
 
         let changed = Box::pin(async move {
             let mut changes = site.subscription_changes();
@@ -539,6 +551,7 @@ impl Subscriptions {
         let is_here = !is_audit_sink && self.is_local(&subscription.place);
 
         let incomplete = token.is_some()
+            && !self.is_constituent(token.as_deref())
             && self.opened.lock().contains_key(name)
             && is_here
             && self.connectors.authority().current_key().is_none();

@@ -203,16 +203,14 @@ impl RecordReader {
     /// Checks that the caller may use the conditions of `filter`.
     ///
     /// # Errors
-    /// Fails with 403 if one would let a constituent test for acknowledgements or comments.
+    /// Fails with 403 if a constituent uses an [internal one](Filter::internal_condition).
     pub fn check_filter(&self, filter: &Filter) -> Result<(), ServiceError> {
-        for name in ["awaiting", "text"] {
-            if filter.has(name) {
-                let checked = self.caller.check_insider(&format!("the filter {name}"));
-                checked.map_err(|error| error.with_field(name).with_remedy("remove it"))?;
-            }
-        }
+        let Some(name) = filter.internal_condition() else {
+            return Ok(());
+        };
 
-        Ok(())
+        let checked = self.caller.check_insider(&format!("the filter {name}"));
+        checked.map_err(|error| error.with_field(name).with_remedy("remove it"))
     }
 
     /// Returns the label of a stored record even if the caller does not see it, so that a refusal can be audited. It
