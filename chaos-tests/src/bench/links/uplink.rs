@@ -122,9 +122,11 @@ impl Federation {
         }
 
         lab.start_all()?;
+
+        // In the larger federation, a node does not link to every other one.
         for node in site {
-            lab.wait_until(STEP_SECONDS_MAX, "all links", || {
-                Ok(lab.client(node).links_up()?.len() == lab.len() - 1)
+            lab.wait_until(STEP_SECONDS_MAX, "the links", || {
+                Ok(lab.client(node).links_up()?.len() > ALL_MEMBERS.len())
             })?;
         }
 
