@@ -11,7 +11,7 @@ mod stream_rows;
 pub mod tombstones;
 
 use std::cell::RefCell;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -673,8 +673,7 @@ impl Views {
 
         // The rows are in ascending order, so each record keeps its last one.
         let revisions = page.rows.iter().filter(|row| !is_response(row));
-        let revised_at =
-            HashMap::<_, _>::from_iter(revisions.map(|row| (row.record, row.position)));
+        let revised_at = BTreeMap::from_iter(revisions.map(|row| (row.record, row.position)));
 
         let mut events = Vec::with_capacity(page.rows.len());
         for row in &page.rows {

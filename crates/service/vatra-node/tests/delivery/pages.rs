@@ -81,8 +81,10 @@ impl Desk {
 
     /// Invalidates the record of what UA knows, as an acknowledgement at a node of version 0.3.0 does.
     async fn forget_state(&self, alert: RecordId) {
-        let mut draft = ResponseDraft::default();
-        draft.cleared = vec![(READ_TOPIC.to_owned(), "0".to_owned())];
+        let draft = ResponseDraft {
+            cleared: vec![(READ_TOPIC.to_owned(), "0".to_owned())],
+            ..ResponseDraft::default()
+        };
 
         let node = self.federation.node(0);
         let caller = admin();
