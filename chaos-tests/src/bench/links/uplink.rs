@@ -319,7 +319,9 @@ impl Federation {
 
     fn wait_converged(&self) -> anyhow::Result<()> {
         let nodes = Vec::from_iter(0..self.lab.len());
-        self.lab.wait_converged(&nodes, STEP_SECONDS_MAX).map(drop)
+
+        // The digest of a node does not cover sealed records.
+        self.lab.wait_replicated(&nodes, STEP_SECONDS_MAX)
     }
 }
 
