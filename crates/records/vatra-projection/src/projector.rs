@@ -461,6 +461,7 @@ impl Projector {
         }
 
         if projected.has_repairs && self.views.origins.may_have_retractions() {
+            self.removal_work.retraction.retry_scans();
             self.removal_work.retraction.retry_records();
         }
 

@@ -239,6 +239,8 @@ pub fn revoked_log_ends(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetractionProgress {
     scans: BTreeMap<LogId, LogScan>,
+    /// The finished scans that have skipped an entry.
+    incomplete: BTreeMap<LogId, LogScan>,
     has_records: bool,
     /// The index key of the last record processed, if more records follow it.
     after: Option<Vec<u8>>,
@@ -256,6 +258,17 @@ impl RetractionProgress {
     pub(super) fn retry_records(&mut self) {
         self.has_records = true;
         self.after = None;
+    }
+
+    /// Restarts the scans that have skipped an entry, because a repair may have made it readable.
+    pub(super) fn retry_scans(&mut self) {
+        for (log, scan) in std::mem::take(&mut self.incomplete) {
+            self.scans.entry(log).or_insert(scan);
+        }
+
+        for scan in self.scans.values_mut() {
+            *scan = LogScan::of(scan.end.clone(), Some(scan.clone()));
+        }
     }
 }
 
@@ -454,8 +467,11 @@ impl Projector {
             }
 
             scan.save(log, &mut round.out.commit);
+            remaining.incomplete.remove(&log);
             if scan.is_unfinished() {
                 remaining.scans.insert(log, scan);
+            } else if scan.has_locked {
+                remaining.incomplete.insert(log, scan);
             }
 
             if !is_idle {
@@ -494,7 +510,7 @@ impl Projector {
     /// Adds the records that an entry changes to `affected` if the entry is past the end of its log, or applies the
     /// entry if it has become valid again.
     ///
-    /// Returns whether the entry's content key is locked, which prevents both.
+    /// Returns whether the entry could not be read, so that the scan must be repeated.
     fn scan_entry(
         &mut self,
         round: &mut Round<'_>,
@@ -508,7 +524,7 @@ impl Projector {
             Err(error) if error.is_io() => return Err(error),
             Err(error) => {
                 tracing::error!(%stored, seq = seq.0, error = format!("{error:#}"), "unreadable entry past the end of a revoked log; its changes cannot be retracted");
-                return Ok(false);
+                return Ok(scan.quarantine_from.is_some());
             }
         };
 
