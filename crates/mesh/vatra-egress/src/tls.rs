@@ -17,7 +17,8 @@ use thiserror::Error;
 use vatra_protocol::FieldError;
 
 pub use self::provider::{
-    HYBRID_VARIABLE, HybridSettingError, client_provider, install_default_provider, server_provider,
+    HYBRID_VARIABLE, HybridSettingError, classical_provider, client_provider,
+    install_default_provider, server_provider,
 };
 pub use self::roots::Roots;
 use self::verifier::Verifier;

@@ -38,13 +38,20 @@ pub fn server_provider() -> Arc<CryptoProvider> {
 /// Returns the provider for outgoing connections. It offers the hybrid key exchange, unless [`HYBRID_VARIABLE`] is `off`.
 #[must_use]
 pub fn client_provider() -> Arc<CryptoProvider> {
+    match offers_hybrid() {
+        Ok(false) => classical_provider(),
+        Ok(true) | Err(_) => server_provider(),
+    }
+}
+
+/// Returns a provider without the hybrid key exchange, whose handshake is 2.5 kB smaller.
+#[must_use]
+pub fn classical_provider() -> Arc<CryptoProvider> {
     let mut provider = server_provider();
 
     // Listing the group last would not do: rustls would still send its large key share.
-    if matches!(offers_hybrid(), Ok(false)) {
-        let groups = &mut Arc::make_mut(&mut provider).kx_groups;
-        groups.retain(|group| group.name() != kx_group::X25519MLKEM768.name());
-    }
+    let groups = &mut Arc::make_mut(&mut provider).kx_groups;
+    groups.retain(|group| group.name() != kx_group::X25519MLKEM768.name());
     provider
 }
 

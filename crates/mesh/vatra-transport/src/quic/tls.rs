@@ -16,7 +16,7 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
     PeerIncompatible, ServerConfig, SignatureScheme,
 };
-use vatra_egress::tls::{client_provider, server_provider};
+use vatra_egress::tls::{classical_provider, server_provider};
 use vatra_protocol::NodeKey;
 
 use crate::identity::{Identity, decode_raw_key};
@@ -80,7 +80,8 @@ pub(crate) fn client_config(
     identity: &Identity,
     expected: Arc<KeyExpectation>,
 ) -> Arc<QuicClientConfig> {
-    let provider = client_provider();
+    // The hybrid key exchange slows the heal of a jammed or satellite link (ADR 0135).
+    let provider = classical_provider();
     let algorithms = provider.signature_verification_algorithms;
     let mut config = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
