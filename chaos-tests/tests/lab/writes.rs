@@ -292,7 +292,7 @@ fn if_match_prevents_lost_updates() -> anyhow::Result<()> {
     );
     assert_eq!(text(&client.alert(&id)?, "title"), "first");
 
-    // Caddy 2.11.2 appends `-gzip` or `-zstd` to the tag of a compressed response, and Apache 2.4 `-gzip`. Both pass the
+    // Caddy 2.11.2 appends `-gzip` or `-zstd` to the tag of a compressed response, and Apache 2.4.72 `-gzip`. Both pass the
     // header on as it is.
     let compressed = |etag: &str| format!("{}-gzip\"", etag.trim_end_matches('"'));
     for (etag, status) in [(&version, 412), (&client.get(&path)?.etag, 200)] {

@@ -41,7 +41,7 @@ pub(super) fn headers(etag: &str, media_type: &str, tlp: Tlp) -> [(HeaderName, S
 mod tests {
     use super::*;
 
-    /// Apache 2.4 appends `-gzip` to the tag of a compressed response, and does not remove it from `If-None-Match`.
+    /// Apache 2.4.72 appends `-gzip` to the tag of a compressed response, and does not remove it from `If-None-Match`.
     #[test]
     fn tag_matches_after_a_proxy_has_appended_its_coding() {
         for (listed, is_match) in [
