@@ -322,6 +322,10 @@ fn constituent_follows_only_a_subscription_that_was_created_for_it() -> Result<(
     ] {
         assert_eq!(company.get(path)?.status, status, "{path}");
     }
+
+    let inbox = "/api/ops/collections/inbox/objects/";
+    assert_eq!(company.post(inbox, &json!({"objects": []}))?.status, 403);
+
     for option in ["--tlp amber", "--exercises", "--may-address LT"] {
         let add = format!("token add --name other --role constituent {option}");
         site.run(0, &add).expect_err(option);

@@ -170,6 +170,10 @@ pub(crate) async fn serve(call: Call) -> Result<Response, Problem> {
         return Ok((StatusCode::PERMANENT_REDIRECT, [(LOCATION, location)]).into_response());
     };
 
+    if call.request.method() == Method::POST {
+        call.caller.check_insider("the inbox")?;
+    }
+
     check_accept(call.request.headers())?;
     let root = |title: &str| json!({"title": title, "versions": [TAXII], "max_content_length": BODY_BYTES_MAX});
     let segments = Vec::from_iter(Selection::other_segments(path).skip(1));
