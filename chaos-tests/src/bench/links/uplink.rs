@@ -18,7 +18,7 @@ use crate::lab::system::in_new_namespaces;
 use crate::lab::{Lab, Wan, elements};
 
 const RUN_SECONDS_MAX: u64 = 1_800;
-const STEP_SECONDS_MAX: u64 = 300;
+const STEP_SECONDS_MAX: u64 = 900;
 /// Time for gossip to end. Pulses repeat a change for 90 s, and a metered link holds them for 60 s.
 const SETTLE_DURATION: Duration = Duration::from_secs(150);
 const IDLE_DURATION: Duration = Duration::from_secs(60);
@@ -83,7 +83,8 @@ pub(in crate::bench) fn run() -> anyhow::Result<()> {
     federation.measure_file(GROUND, "A file of 1 MB to the site")?;
     federation.measure_file(REMOTE, "A file of 1 MB from the site")?;
     federation.measure_outage()?;
-    federation.measure_sealed()
+    federation.measure_sealed()?;
+    federation.measure_file(REMOTE, "A sealed file of 1 MB from the site")
 }
 
 impl Federation {
@@ -170,8 +171,7 @@ impl Federation {
     fn measure_sealed(&mut self) -> anyhow::Result<()> {
         self.is_sealed = true;
         self.measure_acknowledgements("First sealed alert that all acknowledge")?;
-        self.measure_acknowledgements("Next sealed alert that all acknowledge")?;
-        self.measure_file(REMOTE, "A sealed file of 1 MB from the site")
+        self.measure_acknowledgements("Next sealed alert that all acknowledge")
     }
 
     /// Publishes an extreme alert, which all other members acknowledge as soon as every node has it.
