@@ -114,10 +114,9 @@ fn red_data_changes_no_response_to_a_green_caller() -> Result<()> {
     let observe = |hidden: &str| -> Result<Value> {
         site.lab.wait_replicated(&[0, 1], SECONDS_MAX)?;
         site.wait("the delivery", || {
-            Ok(!admin
-                .get(&format!("/api/v1/alerts/{public}/reach"))?
-                .text
-                .contains("pending"))
+            let reach = admin.read(&format!("/api/v1/alerts/{public}/reach"))?;
+            let members = reach["members"].as_array().expect("a list of members");
+            Ok(members.iter().all(|member| member["delivered"] == true))
         })?;
         Ok(
             json!({"public": read_all(&green, &public)?, "hidden": read_all(&green, hidden)?, "lookup": look_up(&site.lab, &green, "", &["shared.example", "secretword.example"])?}),
