@@ -56,9 +56,13 @@ impl Verifier {
         let Ok(verifier) =
             WebPkiServerVerifier::builder_with_provider(roots.store(), client_provider()).build()
         else {
+            let problem = match ca {
+                Some(_) => "contains no usable certificate",
+                None => "is required, because this host trusts no certificate authority",
+            };
             return Err(FieldError::new(
                 "ca",
-                "contains no usable certificate",
+                problem,
                 "provide the receiver's CA certificate in PEM format",
             ));
         };
