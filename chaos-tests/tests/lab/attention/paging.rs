@@ -90,7 +90,10 @@ pub(super) struct Gateway {
 impl Gateway {
     /// Adds the pager `pager` at `node`, with further `options`.
     pub(super) fn add(lab: &Lab, node: usize, options: &str) -> Result<Gateway> {
-        let server = Server::start()?;
+        Gateway::add_for(Server::start()?, lab, node, options)
+    }
+
+    fn add_for(server: Server, lab: &Lab, node: usize, options: &str) -> Result<Gateway> {
         server.put("/page", "");
 
         let url = &server.url;
@@ -472,6 +475,41 @@ fn restart_continues_a_page_and_restore_holds_it_until_the_acknowledgement_arriv
     for event in &gateway.events {
         assert_ne!(event["data"]["item"]["title"], "Dam", "{event}");
     }
+    Ok(())
+}
+
+#[test]
+fn pager_that_cannot_start_keeps_its_open_pages() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let authorities = lab.dir().join("authorities.pem");
+    let server = Server::start_with_tls(&authorities)?;
+    let restart_with = |lab: &mut Lab, authorities: &str| {
+        let node = lab.node_mut(LT);
+        node.stop()?;
+        node.set_environment("SSL_CERT_FILE", authorities);
+        node.set_environment("SSL_CERT_DIR", "");
+        lab.start(LT)
+    };
+    let wait_until_failing = |lab: &Lab, expected: bool| {
+        lab.wait_until(SECONDS_MAX, "the status of the pager", || {
+            let list = lab.client(LT).read("/api/v1/subscriptions")?;
+            Ok(list["items"][0]["sink"]["failing"].is_object() == expected)
+        })
+    };
+
+    let authorities = authorities.display().to_string();
+    restart_with(&mut lab, &authorities)?;
+    let mut gateway = Gateway::add_for(server, &lab, LT, "--escalate-after 1h")?;
+    let id = lab.client(UA).publish(&alert("Dam", "green"))?.id;
+    gateway.wait_for(&lab, "opened", "Dam")?;
+
+    restart_with(&mut lab, "/dev/null")?;
+    wait_until_failing(&lab, true)?;
+    acknowledge(lab.client(LT), &id)?;
+
+    restart_with(&mut lab, &authorities)?;
+    gateway.wait_until_quiet(&lab)?;
+    wait_until_failing(&lab, false)?;
     Ok(())
 }
 

@@ -1,12 +1,20 @@
 //! A file server with entity tags, which also acts as a proxy.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::aws_lc_rs;
+use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 use vatra_testing::http::{self, Response};
 
 pub(crate) struct Request {
@@ -41,6 +49,31 @@ impl Server {
         Ok(Server { url, state })
     }
 
+    /// Starts a server for HTTPS, and writes its self-signed certificate to `certificate_path`.
+    pub(crate) fn start_with_tls(certificate_path: &Path) -> anyhow::Result<Server> {
+        let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+        std::fs::write(certificate_path, identity.cert.pem())?;
+
+        let key = PrivatePkcs8KeyDer::from(identity.key_pair.serialize_der());
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(vec![identity.cert.der().clone()], key.into())?;
+
+        let mut server = Server::start()?;
+        let backend = server.url.trim_start_matches("http://").parse()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()?;
+        let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
+        server.url = format!("https://{}", listener.local_addr()?);
+
+        let proxy = terminate_tls(listener, Arc::new(config).into(), backend);
+        std::thread::spawn(move || runtime.block_on(proxy));
+        Ok(server)
+    }
+
     pub(crate) fn put(&self, target: &str, body: impl ToString) {
         self.respond(target, 200, &body.to_string());
     }
@@ -63,6 +96,22 @@ impl Server {
             .iter()
             .map(|request| format!("{} {}", request.status, request.target))
             .collect()
+    }
+}
+
+async fn terminate_tls(
+    listener: TcpListener,
+    acceptor: TlsAcceptor,
+    backend: SocketAddr,
+) -> io::Result<()> {
+    loop {
+        let (stream, _) = listener.accept().await?;
+        let handshake = acceptor.accept(stream);
+        tokio::spawn(async move {
+            let mut client = handshake.await?;
+            let mut server = TcpStream::connect(backend).await?;
+            copy_bidirectional(&mut client, &mut server).await
+        });
     }
 }
 

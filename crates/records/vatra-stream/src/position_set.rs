@@ -1,6 +1,7 @@
 //! Sets of stream positions, stored as ranges.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::RangeInclusive;
 
 use vatra_protocol::Position;
@@ -103,6 +104,17 @@ impl PositionSet {
         for range in other.ranges() {
             self.insert(range);
         }
+    }
+}
+
+/// Formats the set for logs, as in `0..=7, 12..=12`.
+impl fmt::Display for PositionSet {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "0..={}", self.prefix_end.0)?;
+        for (first, last) in &self.ranges {
+            write!(formatter, ", {}..={}", first.0, last.0)?;
+        }
+        Ok(())
     }
 }
 

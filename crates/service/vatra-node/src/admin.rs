@@ -35,7 +35,7 @@ use self::monitor::Report;
 pub use self::reload::ConfigListener;
 pub(crate) use self::reload::{RELOADS_QUEUED_MAX, ReloadReply, Reloader};
 use crate::context::Context;
-use crate::delivery::Subscriptions;
+use crate::delivery::Delivery;
 use crate::import::{Imports, Sources};
 use crate::mesh::MeshView;
 use crate::read::{Catalog, StoredLogs};
@@ -50,7 +50,7 @@ pub struct Admin {
     pub(crate) mesh: MeshView,
     pub(crate) drills: Arc<Drills>,
     pub(crate) bundles: Arc<Bundles>,
-    pub(crate) subscriptions: Arc<Subscriptions>,
+    pub(crate) delivery: Arc<Delivery>,
     pub(crate) imports: Arc<Imports>,
     pub(crate) sources: Arc<Sources>,
     pub(crate) reloads: mpsc::Sender<ReloadReply>,

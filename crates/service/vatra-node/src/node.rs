@@ -24,7 +24,7 @@ use vatra_stream::{HubStats, StoreId};
 
 use crate::admin::{Admin, ConfigListener, RELOADS_QUEUED_MAX, ReloadReply, Reloader};
 use crate::context::Context;
-use crate::delivery::{Connectors, Subscriptions};
+use crate::delivery::{Delivery, Subscriptions};
 use crate::desk::Desk;
 use crate::import::{Imports, Inbox, Sources};
 use crate::mesh::MeshView;
@@ -139,7 +139,7 @@ impl Node {
         tasks.spawn(handle.0.imports.alarm_watch.clone().synchronise());
         tasks.spawn(reloader.clone().run(reload_requests, revocations));
         tasks.spawn_on(
-            handle.0.subscriptions.clone().run_connectors(poll_source),
+            handle.0.delivery.scheduler.clone().run(poll_source),
             clients,
         );
         tasks.spawn_on(handle.0.inbox.clone().follow_erasures(), clients);
@@ -201,7 +201,7 @@ impl Node {
 
     /// Stops sinks, sources and reloads, and ends all event streams. Other requests can still finish.
     pub async fn begin_shutdown(&mut self) {
-        self.handle.0.subscriptions.stop_sinks().await;
+        self.handle.0.delivery.scheduler.stop_sinks().await;
         self.tasks.abort_all();
         self.handle.close_streams();
     }
@@ -245,7 +245,7 @@ struct Features {
     catalog: Arc<Catalog>,
     records: Arc<Records>,
     desk: Desk,
-    subscriptions: Arc<Subscriptions>,
+    delivery: Arc<Delivery>,
     imports: Arc<Imports>,
     inbox: Arc<Inbox>,
     sources: Arc<Sources>,
@@ -274,13 +274,7 @@ impl NodeHandle {
             mesh.clone(),
         );
 
-        let connectors = Arc::new(Connectors::new(context.clone()));
-        let subscriptions = Arc::new(Subscriptions::new(
-            context.clone(),
-            catalog.clone(),
-            connectors.clone(),
-            desk.clone(),
-        ));
+        let delivery = Arc::new(Delivery::new(&context, &catalog, &desk));
 
         let imports = Arc::new(Imports::new(
             context.clone(),
@@ -297,7 +291,7 @@ impl NodeHandle {
             context.clone(),
             catalog.clone(),
             records.clone(),
-            connectors,
+            &delivery,
             inbox.clone(),
             imports.clone(),
         ));
@@ -311,7 +305,7 @@ impl NodeHandle {
             mesh,
             drills: driver.drills.clone(),
             bundles: Arc::new(Bundles::new(driver.clone(), config.subscribe())),
-            subscriptions: subscriptions.clone(),
+            delivery: delivery.clone(),
             imports: imports.clone(),
             sources: sources.clone(),
             reloads,
@@ -326,7 +320,7 @@ impl NodeHandle {
             catalog,
             records,
             desk,
-            subscriptions,
+            delivery,
             imports,
             inbox,
             sources,
@@ -361,7 +355,7 @@ impl NodeHandle {
     /// Returns the site's named subscriptions and sinks.
     #[must_use]
     pub fn subscriptions(&self) -> &Subscriptions {
-        &self.0.subscriptions
+        &self.0.delivery.subscriptions
     }
 
     /// Returns the import pipeline.

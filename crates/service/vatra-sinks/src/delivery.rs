@@ -15,6 +15,7 @@ use vatra_protocol::{FieldError, Position, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_stream::{EncodedEvent, StreamError, Subscription};
 
+pub use self::audit::AuditSink;
 use self::run::Run;
 use crate::config::SinkConfig;
 use crate::evidence::{Evidence, FailedMessages, Recorder, Reply, Subject};
@@ -68,132 +69,85 @@ pub struct Attempt {
     pub is_success: bool,
 }
 
+/// What a sink needs from the node that runs it. No method has a default, so that none can be forgotten, and none may block.
+pub trait SinkHost: Send + Sync {
+    /// Returns whether the sink may make its next attempt. If not, it stops with [`SinkStopReason::Closed`].
+    fn is_permitted(&self) -> bool;
+
+    /// Receives each record and its label before the first attempt to send an event about it. A receiver may have read an
+    /// event even if it rejects it or does not respond.
+    fn on_sent(&self, record: RecordId, label: Tlp);
+
+    /// Receives the result of each page, each urgent event and each record that is set aside, and the start and end of a
+    /// failure. A retry with the same result is not reported again.
+    fn on_evidence(&self, evidence: &Evidence);
+
+    /// Receives the outcome of each attempt, except for failures that another node would have too.
+    fn on_attempt(&self, attempt: Attempt);
+
+    /// Returns a replay if the receiver's copy needs a *repair*. [`Sink::deliver`] asks at least every few seconds while no
+    /// repair is in progress.
+    ///
+    /// Whenever no new event waits, the sink then sends one of the events that the replay had when it was opened. Machines
+    /// get no creations, and people get only the records that were restored.
+    fn next_repair(&self) -> Option<Subscription>;
+
+    /// Returns the time at which the site last released a quarantine. To people, a message about an older change is no
+    /// repetition of one that was sent before that time.
+    fn last_release(&self) -> Option<WallMs>;
+}
+
+/// What has become of the earlier messages of a sink. Clones share their state, so it can outlast a [`Sink`].
+#[derive(Clone, Debug, Default)]
+pub struct MessageHistory {
+    /// The messages that the receiver has accepted, which a sink skips.
+    pub accepted: MessageKeys,
+    /// The messages that were set aside, which a sink parks without a request.
+    pub set_aside: MessageKeys,
+    failed: FailedMessages,
+}
+
 /// A configured receiver and the client for its protocol.
 pub struct Sink {
     transport: Transport,
     whole: bool,
     /// Whether people read the messages, so that minor edits and imports are left out.
     is_for_people: bool,
-    node: String,
     accepted: MessageKeys,
     set_aside: MessageKeys,
     pub(crate) recorder: Recorder,
-    on_sent: Box<dyn Fn(RecordId, Tlp) + Send + Sync>,
-    on_attempt: Box<dyn Fn(Attempt) + Send + Sync>,
-    is_permitted: Box<dyn Fn() -> bool + Send + Sync>,
-    next_repair: Box<dyn FnMut() -> Option<Subscription> + Send + Sync>,
-    last_release: Box<dyn Fn() -> Option<WallMs> + Send + Sync>,
+    host: Arc<dyn SinkHost>,
 }
 
 impl Sink {
-    /// Creates a sink. `node` is the name of the sending node. No connection is made until there is an event to send.
+    /// Creates a sink that continues `history`. `node` is the name of the sending node. No connection is made until there
+    /// is an event to send.
     ///
     /// # Errors
-    /// Fails if a setting is invalid. The error names the field.
-    pub fn new(config: &SinkConfig, node: &str) -> Result<Sink, FieldError> {
+    /// Fails like [`Sink::validate`].
+    pub fn new(
+        config: &SinkConfig,
+        node: &str,
+        history: &MessageHistory,
+        host: Arc<dyn SinkHost>,
+    ) -> Result<Sink, FieldError> {
         Ok(Sink {
             transport: Transport::new(config, node)?,
             whole: config.whole,
-            is_for_people: people::read_sink(config),
-            node: node.to_owned(),
-            accepted: MessageKeys::default(),
-            set_aside: MessageKeys::default(),
-            recorder: Recorder::new(FailedMessages::default(), drop),
-            on_sent: Box::new(|_, _| ()),
-            on_attempt: Box::new(|_| ()),
-            is_permitted: Box::new(|| true),
-            next_repair: Box::new(|| None),
-            last_release: Box::new(|| None),
+            is_for_people: people::is_for_people(config),
+            accepted: history.accepted.clone(),
+            set_aside: history.set_aside.clone(),
+            recorder: Recorder::new(history.failed.clone(), host.clone()),
+            host,
         })
     }
 
-    /// Returns whether people read the messages of this sink.
-    #[must_use]
-    pub fn is_for_people(&self) -> bool {
-        self.is_for_people
-    }
-
-    /// Makes the sink skip the messages in `accepted`, and park those in `set_aside` without a request. It adds its own
-    /// to both.
-    #[must_use]
-    pub fn with_keys(self, accepted: MessageKeys, set_aside: MessageKeys) -> Sink {
-        Sink {
-            accepted,
-            set_aside,
-            ..self
-        }
-    }
-
-    /// Sets a condition that is checked before every attempt to send. Once it is false, the sink stops with
-    /// [`SinkStopReason::Closed`].
-    #[must_use]
-    pub fn only_while(self, is_permitted: impl Fn() -> bool + Send + Sync + 'static) -> Sink {
-        Sink {
-            is_permitted: Box::new(is_permitted),
-            ..self
-        }
-    }
-
-    /// Sets a function to call with each record and its label before the first attempt to send an event about it. A
-    /// receiver may have read an event even if it rejects it or does not respond.
-    #[must_use]
-    pub fn on_sent(self, on_sent: impl Fn(RecordId, Tlp) + Send + Sync + 'static) -> Sink {
-        Sink {
-            on_sent: Box::new(on_sent),
-            ..self
-        }
-    }
-
-    /// Sets a function to call with the result of each page, each urgent event and each record that is set aside, and at
-    /// the start and end of a failure. A retry with the same result does not call it, nor does a line of the audit log.
-    #[must_use]
-    pub fn on_evidence(
-        self,
-        failed: FailedMessages,
-        write: impl Fn(Evidence) + Send + Sync + 'static,
-    ) -> Sink {
-        Sink {
-            recorder: Recorder::new(failed, write),
-            ..self
-        }
-    }
-
-    /// Sets a function to call after each attempt, except for failures that another node would have too.
-    #[must_use]
-    pub fn on_attempt(self, on_attempt: impl Fn(Attempt) + Send + Sync + 'static) -> Sink {
-        Sink {
-            on_attempt: Box::new(on_attempt),
-            ..self
-        }
-    }
-
-    /// Sets a function that is called at least every few seconds while no repair is in progress.
+    /// Checks that this host can create a sink of any kind with `config`, without connecting.
     ///
-    /// If it returns a subscription, the sink *repairs* the receiver's copy: whenever no new event waits, it sends one of
-    /// the events that this subscription had when it was opened. Machines get no creations, and people get only the
-    /// records that were restored.
-    #[must_use]
-    pub fn with_repairs(
-        self,
-        next_repair: impl FnMut() -> Option<Subscription> + Send + Sync + 'static,
-    ) -> Sink {
-        Sink {
-            next_repair: Box::new(next_repair),
-            ..self
-        }
-    }
-
-    /// Sets a function that returns the time at which the site last released a quarantine. To people, a message about an
-    /// older change is then no repetition of one that was sent before that time.
-    #[must_use]
-    pub fn with_releases(
-        self,
-        last_release: impl Fn() -> Option<WallMs> + Send + Sync + 'static,
-    ) -> Sink {
-        Sink {
-            last_release: Box::new(last_release),
-            ..self
-        }
+    /// # Errors
+    /// Fails if a setting is invalid. The error names the field.
+    pub fn validate(config: &SinkConfig) -> Result<(), FieldError> {
+        Transport::new(config, "").map(drop)
     }
 
     /// Delivers the dead letters in `progress` and the events of `subscription`, and keeps `progress` up to date.
@@ -218,42 +172,38 @@ impl Sink {
         subject: Subject,
         disclosed: Option<(RecordId, Tlp)>,
     ) -> Result<(), String> {
-        if !(self.is_permitted)() {
+        if !self.host.is_permitted() {
             return Err("the sink may no longer deliver".to_owned());
         }
         if let Some((alert, label)) = disclosed
             && !self.recorder.is_retry(&subject)
         {
-            (self.on_sent)(alert, label);
+            self.host.on_sent(alert, label);
         }
 
-        let result = self.attempt(&[page]).await;
+        let started = Instant::now();
+        let result = self.transport.send_envelopes(&[page]).await;
         let reply = self.reply();
-        self.recorder
-            .record(subject, reply.verdict(result.is_ok()), reply);
-        result
+        let verdict = reply.verdict(result.is_ok());
+        tracing::debug!(
+            action = subject.action,
+            ?verdict,
+            status = reply.status,
+            "sent page"
+        );
+
+        // A sibling would meet the same full mailbox, and page the others again.
+        self.host.on_attempt(Attempt {
+            started,
+            is_success: result.is_ok() || reply.is_partial,
+        });
+
+        self.recorder.record(subject, verdict, reply);
+        result.map_err(|error| error.reason().to_owned())
     }
 
     pub(crate) fn reply(&self) -> Reply {
         self.transport.reply()
-    }
-
-    /// Makes one attempt to send events that are not about a record. Only syslog takes more than the first.
-    async fn attempt(&mut self, batch: &[&Envelope]) -> Result<(), String> {
-        if batch.is_empty() {
-            return Ok(());
-        }
-
-        let started = Instant::now();
-        let result = self.transport.send_envelopes(batch).await;
-
-        // A sibling would meet the same full mailbox, and page the others again.
-        (self.on_attempt)(Attempt {
-            started,
-            is_success: result.is_ok() || self.reply().is_partial,
-        });
-
-        result.map_err(|error| error.reason().to_owned())
     }
 
     /// Updates [`Report::dropped`] after an attempt.
@@ -263,7 +213,8 @@ impl Sink {
 
     fn message(&self, event: &Arc<EncodedEvent>) -> Option<Message> {
         let mut message = Message::from_event(event, self.whole, self.transport.size_limits())?;
-        message.released_at = (self.last_release)().filter(|at| message.made_at() < Some(*at));
+        let last_release = self.host.last_release();
+        message.released_at = last_release.filter(|at| message.made_at() < Some(*at));
         Some(message)
     }
 }

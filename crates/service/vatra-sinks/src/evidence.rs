@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use vatra_protocol::RecordId;
 
+use crate::delivery::SinkHost;
 use crate::message::Message;
 
 /// Number of failed messages whose retries are recognised. At this limit, each of them is recorded once more.
@@ -29,7 +30,7 @@ pub struct Evidence {
 /// The results that were recorded for the messages that the receiver has not accepted. Clones share their state, so that a
 /// node does not record them again whenever the sink returns to it.
 #[derive(Clone, Debug, Default)]
-pub struct FailedMessages(Arc<Mutex<BTreeMap<String, Vec<Verdict>>>>);
+pub(crate) struct FailedMessages(Arc<Mutex<BTreeMap<String, Vec<Verdict>>>>);
 
 /// What has become of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +63,7 @@ pub(crate) struct Reply {
 }
 
 pub(crate) struct Recorder {
-    write: Box<dyn Fn(Evidence) + Send + Sync>,
+    host: Arc<dyn SinkHost>,
     failed: FailedMessages,
     is_failing: bool,
 }
@@ -116,12 +117,9 @@ impl Reply {
 }
 
 impl Recorder {
-    pub(crate) fn new(
-        failed: FailedMessages,
-        write: impl Fn(Evidence) + Send + Sync + 'static,
-    ) -> Recorder {
+    pub(crate) fn new(failed: FailedMessages, host: Arc<dyn SinkHost>) -> Recorder {
         Recorder {
-            write: Box::new(write),
+            host,
             failed,
             is_failing: false,
         }
@@ -163,7 +161,7 @@ impl Recorder {
             Verdict::Rejected => "rejected",
         };
         subject.details.extend(reply.detail());
-        (self.write)(Evidence {
+        self.host.on_evidence(&Evidence {
             action: subject.action,
             outcome,
             details: subject.details,
@@ -191,7 +189,7 @@ impl Recorder {
     }
 
     fn write_failure(&self, outcome: &'static str, reply: Reply) {
-        (self.write)(Evidence {
+        self.host.on_evidence(&Evidence {
             action: "sinkFailure",
             outcome,
             details: Vec::from_iter(reply.detail()),

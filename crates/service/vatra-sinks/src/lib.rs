@@ -9,11 +9,11 @@
 //! # Call sequence
 //!
 //! 1. Describe the receiver with a [`SinkConfig`].
-//! 2. Create a [`Sink`] with [`Sink::new`], which validates the configuration without connecting.
+//! 2. Implement [`SinkHost`], and create a [`Sink`] with [`Sink::new`].
 //! 3. Call [`Sink::deliver`] with a subscription. It runs until it is dropped or returns a [`SinkStopReason`].
 //! 4. Watch the [`Progress`] channel. Save its position and [`Report`] to resume after a restart.
 //!
-//! A sink with [`SinkConfig::audit`] has no subscription. The caller passes it lines with [`Sink::send_audit_lines`].
+//! A sink with [`SinkConfig::audit`] has no subscription. The caller passes its lines to an [`AuditSink`].
 //! One with [`SinkConfig::attention`] has none either, and is driven by a [`Pager`].
 //!
 //! # Example
@@ -29,9 +29,9 @@
 //! }))?;
 //!
 //! // Private addresses are rejected unless they are explicitly allowed.
-//! assert!(Sink::new(&config, "ua-1").is_err());
+//! assert!(Sink::validate(&config).is_err());
 //! config.allow_private = true;
-//! assert!(Sink::new(&config, "ua-1").is_ok());
+//! assert!(Sink::validate(&config).is_ok());
 //!
 //! // The path of a webhook URL is often secret, so it is omitted from status output.
 //! assert_eq!(config.receiver(), "http://127.0.0.1:8080");
@@ -53,8 +53,11 @@ mod transport;
 
 pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
-pub use delivery::{Attempt, DEAD_LETTERS_MAX, Progress, Sink, SinkStopReason};
-pub use evidence::{Evidence, FailedMessages};
+pub use delivery::{
+    Attempt, AuditSink, DEAD_LETTERS_MAX, MessageHistory, Progress, Sink, SinkHost, SinkStopReason,
+};
+pub use evidence::Evidence;
 pub use keys::MessageKeys;
 pub use paging::{Closing, DeskState, OpenPages, Outcome, PagedItem, Pager, PagerReport, Told};
+pub use people::is_for_people;
 pub use report::{Failure, FirstChanges, Report};

@@ -74,6 +74,16 @@ impl PagerReport {
         !self.pages.is_empty()
     }
 
+    /// Records the reason why no page can be sent. The pages stay as they are.
+    pub fn record_failure(&mut self, reason: &str) {
+        let mut errors = Report {
+            failing: self.failing.take(),
+            ..Report::default()
+        };
+        errors.record_failure(reason);
+        self.failing = errors.failing;
+    }
+
     /// Adds the pages of `other` that this report lacks.
     pub fn add_pages(&mut self, other: PagerReport) {
         for (id, page) in other.pages {

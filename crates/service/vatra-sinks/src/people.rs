@@ -21,7 +21,8 @@ pub(crate) enum Occasion {
 }
 
 /// Returns whether people read the messages of a sink.
-pub(crate) fn read_sink(config: &SinkConfig) -> bool {
+#[must_use]
+pub fn is_for_people(config: &SinkConfig) -> bool {
     config.kind == SinkKind::Email || config.preset == Some(SinkPreset::Slack)
 }
 

@@ -213,8 +213,9 @@ mod tests {
             });
             serde_json::from_value(config).unwrap()
         };
-        assert!(Sink::new(&config("slack"), "ua-1").unwrap().is_for_people());
-        assert!(Sink::new(&config("splunk-hec"), "ua-1").is_err());
+        assert!(Sink::validate(&config("slack")).is_ok());
+        assert!(crate::is_for_people(&config("slack")));
+        assert!(Sink::validate(&config("splunk-hec")).is_err());
 
         let template = Template::new(&config("slack"), "ua-1").unwrap().unwrap();
         let body = template.render(&created(json!({"data": {"title": "Flood"}})));

@@ -70,8 +70,7 @@ pub(crate) async fn put(
             );
         }
 
-        // Build the sink only to validate its configuration.
-        Sink::new(sink, "")?;
+        Sink::validate(sink)?;
         if sink.kind == SinkKind::Email && sink.attention.is_none() && request.filter.is_empty() {
             request.filter.push("class=flash".to_owned());
         }

@@ -192,7 +192,7 @@ impl Admin {
             revoked: health::ListedToken::revoked(&config.api),
         };
 
-        let mut tls_certificates = self.subscriptions.client_certificates();
+        let mut tls_certificates = self.delivery.connectors.client_certificates();
         tls_certificates.extend(TlsCertificate::of_mesh(&config));
 
         Facts {
@@ -277,8 +277,8 @@ impl Admin {
                 .overdue_epoch
                 .map(|(epoch, node)| (epoch, name_of(&trust, &node))),
             search_problem: self.catalog.search_problem(),
-            subscriptions: self.subscriptions.list(),
-            delays: self.subscriptions.delays(),
+            subscriptions: self.delivery.subscriptions.list(),
+            delays: self.delivery.subscriptions.delays(),
             sources: self.sources.list(),
             lists_to_renew: self.sources.due_for_renewal(),
             ageing_lists: Vec::new(),
@@ -344,7 +344,7 @@ impl Admin {
             raft_log: site.rows.map(|error| error.to_string()),
             rows: self.driver.unreadable_rows.clone(),
             files: health::unreadable_files(&config.dir),
-            subscriptions: self.subscriptions.unreadable(),
+            subscriptions: self.delivery.subscriptions.unreadable(),
             sources: self.sources.unreadable(),
             siblings: siblings.collect(),
         }

@@ -150,7 +150,7 @@ impl Admin {
         };
 
         if self.context.site().is_cut_off() {
-            self.subscriptions.overrule_progress_of_siblings();
+            self.delivery.progress.overrule_siblings();
         }
         self.set_rule(origin, QuarantineRule::default()).await
     }

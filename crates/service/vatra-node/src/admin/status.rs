@@ -82,7 +82,7 @@ impl Admin {
             .map(incarnation_status)
             .collect();
 
-        self.subscriptions.measure_delays(&self.logs);
+        self.delivery.lateness.measure(&self.logs);
         let facts = self.facts(replica, health, incarnations);
         let diagnosis = health::diagnose(&facts);
 

@@ -58,7 +58,8 @@ impl Admin {
         let mut created = Vec::new();
         if keep && let Some(sha256) = &sha256 {
             created = self
-                .subscriptions
+                .delivery
+                .connectors
                 .take_over(caller, name, sha256)
                 .await
                 .map_err(|error| ServiceError {
@@ -69,7 +70,7 @@ impl Admin {
         self.revoke_locally(name, &revoked).await?;
 
         if let Some(sha256) = &sha256 {
-            let paused = self.subscriptions.created_by(sha256).into_iter();
+            let paused = self.delivery.connectors.created_by(sha256).into_iter();
             created.extend(paused.map(|(_, connector)| connector));
         }
 

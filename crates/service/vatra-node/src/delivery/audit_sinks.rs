@@ -13,11 +13,10 @@ use vatra_config::layout::AUDIT_CURSORS_DIR;
 use vatra_protocol::Sha256;
 use vatra_protocol::pacing::Backoff;
 use vatra_runtime::audit::Cursor;
-use vatra_sinks::{Report, Sink, SinkConfig};
-use vatra_site::Subscription;
-use vatra_stream::Origin;
+use vatra_sinks::{AuditSink, Report};
 
-use super::Subscriptions;
+use super::Connectors;
+use super::selected_sink::SelectedSink;
 
 /// Interval at which the log is checked for new lines. CLI commands also append to it, so the node cannot signal them.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,63 +28,43 @@ const BACKOFF: Backoff = Backoff {
     max_ms: 30_000,
 };
 
-/// One audit sink on this node.
-struct Forwarder {
-    name: String,
-    config: SinkConfig,
-    origin: Origin,
+pub(super) struct AuditSinkTask {
+    sink: SelectedSink,
     /// The node directory.
     dir: PathBuf,
-    /// Identifies the receiver and the last replay. If either changes, the saved cursor no longer applies.
-    reader: String,
 }
 
-impl Subscriptions {
-    /// Clears the failure of a sink that has stopped, and deletes its cursor if the sink was removed.
-    pub(super) fn clean_up_audit_sink(&self, name: &str) {
-        self.context.audit().sink_failures().remove(name);
-        if self.connectors.find(name).is_err() {
-            // Only audit sinks have such a file, and one that is left behind is never used again.
-            let path = cursor_path(&self.context.config().dir, name);
-            spawn_blocking(move || drop(std::fs::remove_file(path)));
-        }
+impl AuditSinkTask {
+    pub(super) fn new(sink: SelectedSink) -> AuditSinkTask {
+        let dir = sink.context.config().dir.clone();
+        AuditSinkTask { sink, dir }
     }
 
-    /// Forwards this node's audit log to one sink. Never returns; dropping the future stops the sink.
-    pub(super) async fn run_audit_sink(
-        &self,
-        name: String,
-        subscription: &Subscription,
-        config: &SinkConfig,
-    ) {
-        let node = self.context.config();
-
-        // Store only a hash, because the path of a webhook URL is often secret.
-        let reader = serde_json::json!([config.url, config.subject, subscription.place.at]);
-        let forwarder = Forwarder {
-            name,
-            config: config.clone(),
-            origin: Origin {
-                member: node.member,
-                node: node.certificate.certificate().key,
-            },
-            dir: node.dir.clone(),
-            reader: hex::encode(Sha256::digest(reader.to_string())),
+    /// Forwards this node's audit log. Dropping the future stops the sink.
+    pub(super) async fn run(self) {
+        let Some(found) = self.sink.begin().await else {
+            return;
         };
 
-        let path = cursor_path(&forwarder.dir, &forwarder.name);
-        let reader = forwarder.reader.clone();
-        let mut cursor = spawn_blocking(move || Cursor::load(&path, &reader))
-            .await
-            .unwrap_or_default();
+        // This identifies the receiver and the last replay. If either changes, the saved cursor no longer applies. It is a
+        // hash, because the path of a webhook URL is often secret.
+        let config = &self.sink.config;
+        let reader = serde_json::json!([config.url, config.subject, found.place.at]);
+        let reader = hex::encode(Sha256::digest(reader.to_string()));
+
+        let path = cursor_path(&self.dir, &self.sink.name);
+        let load = {
+            let reader = reader.clone();
+            move || Cursor::load(&path, &reader)
+        };
+        let mut cursor = spawn_blocking(load).await.unwrap_or_default();
+
         let mut sink = None;
         let mut report = Report::default();
         let mut failures = 0;
         loop {
             let before = cursor.clone();
-            let result = forwarder
-                .forward_batch(&mut sink, &self.context.name, &mut cursor)
-                .await;
+            let result = self.forward_batch(&mut sink, &reader, &mut cursor).await;
             if result.is_ok() || cursor != before {
                 report.failing = None;
                 failures = 0;
@@ -99,13 +78,11 @@ impl Subscriptions {
                 failures += 1;
             }
 
+            let name = &self.sink.name;
+            let audit = self.sink.context.audit();
             match report.failing.clone() {
-                Some(failure) => self
-                    .context
-                    .audit()
-                    .sink_failures()
-                    .insert(forwarder.name.clone(), failure),
-                None => self.context.audit().sink_failures().remove(&forwarder.name),
+                Some(failure) => audit.sink_failures().insert(name.clone(), failure),
+                None => audit.sink_failures().remove(name),
             };
 
             if !matches!(result, Ok(BATCH_LINES)) {
@@ -113,20 +90,18 @@ impl Subscriptions {
             }
         }
     }
-}
 
-impl Forwarder {
     /// Sends the next lines after `cursor`, advances it past those that were accepted, and saves it. Returns the
     /// number of lines sent. `sink` caches the connection between calls.
     async fn forward_batch(
         &self,
-        sink: &mut Option<Sink>,
-        node: &str,
+        sink: &mut Option<AuditSink>,
+        reader: &str,
         cursor: &mut Cursor,
     ) -> anyhow::Result<usize> {
         let sink = match sink {
             Some(sink) => sink,
-            None => sink.insert(Sink::new(&self.config, node)?),
+            None => sink.insert(AuditSink::new(&self.sink.config, &self.sink.context.name)?),
         };
 
         let dir = self.dir.clone();
@@ -137,7 +112,7 @@ impl Forwarder {
         let mut sent = 0;
         let mut failure = None;
         while sent < lines.len() && failure.is_none() {
-            match sink.send_audit_lines(self.origin, &lines[sent..]).await {
+            match sink.send(self.sink.origin(), &lines[sent..]).await {
                 Ok(count) => sent += count,
                 Err(reason) => failure = Some(anyhow!(reason)),
             }
@@ -146,14 +121,26 @@ impl Forwarder {
         if let Some((_, last)) = batch[..sent].last() {
             cursor.clone_from(last);
             let last = last.clone();
-            let path = cursor_path(&self.dir, &self.name);
-            let reader = self.reader.clone();
+            let path = cursor_path(&self.dir, &self.sink.name);
+            let reader = reader.to_owned();
             spawn_blocking(move || last.save(&path, &reader))
                 .await?
                 .context("failed to save the cursor")?;
+            tracing::debug!(lines = sent, "saved progress");
         }
 
         failure.map_or(Ok(sent), Err)
+    }
+}
+
+/// Clears the failure of the audit sink `name`, which has stopped, and deletes its cursor if the sink was removed.
+pub(super) fn clean_up(connectors: &Connectors, name: &str) {
+    let context = &connectors.context;
+    context.audit().sink_failures().remove(name);
+    if connectors.find(name).is_err() {
+        // A file that is left behind is never used again.
+        let path = cursor_path(&context.config().dir, name);
+        spawn_blocking(move || drop(std::fs::remove_file(path)));
     }
 }
 

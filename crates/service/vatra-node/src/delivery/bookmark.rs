@@ -4,14 +4,15 @@
 //! what the next node needs to continue (ADR 0124). Version 0.1.0 drops that member whenever it saves progress, but copies
 //! it into a new generation, even for a replay. The member therefore names its generation.
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use vatra_protocol::WallMs;
-use vatra_sinks::{MessageKeys, PagerReport, Report};
+use vatra_sinks::{MessageHistory, PagerReport, Report};
 use vatra_site::{REPORT_BYTES_MAX, StreamPosition, Subscription};
 use vatra_stream::{Frontier, ResumePoint, Start};
 
-use crate::sink_trust::decode_progress;
+use crate::sink_trust::{Settings, decode_progress};
 
 const HANDOVER_MEMBER: &str = "handover";
 /// Size of the member `settled` in a report, without its value.
@@ -44,7 +45,7 @@ pub(super) struct Handover {
     pub(super) expired_to: Option<WallMs>,
     /// The same for [`Report::settled`].
     pub(super) settled_expired_to: Option<WallMs>,
-    /// See [`MessageKeys::encode`].
+    /// See [`MessageKeys::encode`](vatra_sinks::MessageKeys::encode).
     pub(super) accepted: String,
     /// The same for the messages that were set aside.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -52,6 +53,20 @@ pub(super) struct Handover {
     /// See [`Report::encode_first_changes`]. Version 0.2.0 drops this member whenever it changes the dead letters.
     #[serde(skip_serializing_if = "String::is_empty")]
     first_changes: String,
+}
+
+/// The messages of a record sink that any node has sent. This node keeps it while the job moves between nodes.
+#[derive(Default)]
+pub(super) struct SharedHistory {
+    pub(super) messages: MessageHistory,
+    learned: Mutex<LearnedReport>,
+}
+
+/// The report whose keys were last added to a [`SharedHistory`].
+#[derive(Default)]
+struct LearnedReport {
+    json: String,
+    keys: String,
 }
 
 impl Bookmark {
@@ -128,8 +143,7 @@ impl Bookmark {
         mut report: Report,
         generation: u64,
         settle: impl FnOnce(usize) -> Option<String>,
-        accepted: &MessageKeys,
-        set_aside: &MessageKeys,
+        messages: &MessageHistory,
     ) {
         self.handover.accepted.clear();
         self.handover.set_aside.clear();
@@ -140,9 +154,9 @@ impl Bookmark {
         self.set_state(State::Sink(report));
 
         // A missing key of an acceptance repeats a message, whereas that of a failure costs only a request.
-        self.handover.accepted = accepted.encode(self.room(generation));
+        self.handover.accepted = messages.accepted.encode(self.room(generation));
         let room = self.room(generation).saturating_sub(SET_ASIDE_MEMBER_BYTES);
-        self.handover.set_aside = set_aside.encode(room);
+        self.handover.set_aside = messages.set_aside.encode(room);
     }
 
     fn room(&self, generation: u64) -> usize {
@@ -248,6 +262,38 @@ impl State {
     }
 }
 
+impl SharedHistory {
+    /// Adds the messages that were accepted or set aside according to the report of `sink`.
+    pub(super) fn learn_from(&self, sink: &Subscription) {
+        let mut learned = self.learned.lock();
+        if learned.json != sink.report {
+            learned.json.clone_from(&sink.report);
+            let handover = Bookmark::of(sink).handover;
+            self.messages.set_aside.merge(&handover.set_aside);
+
+            learned.keys = handover.accepted;
+            self.messages.accepted.merge(&learned.keys);
+        }
+    }
+
+    /// Returns the history for `sink`, which is in its next generation. It has the accepted messages, unless a replay has
+    /// dropped their keys.
+    pub(super) fn successor(&self, sink: &Subscription) -> SharedHistory {
+        let mut successor = SharedHistory::default();
+        let keys = Bookmark::of(sink).handover.accepted;
+        if !keys.is_empty() && self.learned.lock().keys == keys {
+            successor.messages.accepted = self.messages.accepted.clone();
+        }
+        successor
+    }
+}
+
+/// Returns whether this version can read the settings and the report of a subscription or sink. If not, this node
+/// neither delivers nor changes it.
+pub(super) fn is_readable(subscription: &Subscription) -> bool {
+    Settings::of(subscription).is_some() && Bookmark::of(subscription).is_readable()
+}
+
 /// Returns the start of a stream that follows the `portable` cursor, and the expiries up to `expired_to`.
 fn start_beyond(portable: &str, expired_to: Option<WallMs>) -> Start {
     match portable.parse() {
@@ -325,10 +371,11 @@ mod tests {
         let first_changes = "AQEB".repeat(66) + "AQE";
         members["handover"]["first_changes"] = first_changes.clone().into();
 
-        let keys = MessageKeys::default();
-        keys.merge("AQEBAQEBAQE");
+        let messages = MessageHistory::default();
+        messages.accepted.merge("AQEBAQEBAQE");
+        messages.set_aside.merge("AQEBAQEBAQE");
         let mut bookmark = Bookmark::of(&consumer(&members));
-        bookmark.set_sink_state(bookmark.report(), u64::MAX, |_| None, &keys, &keys);
+        bookmark.set_sink_state(bookmark.report(), u64::MAX, |_| None, &messages);
 
         assert!(bookmark.encode_report(u64::MAX).len() <= REPORT_BYTES_MAX);
         assert_eq!(bookmark.handover.first_changes, first_changes);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
-use vatra_config::SSO_PREFIX;
+use vatra_config::{SSO_PREFIX, TokenRole};
 use vatra_protocol::WallMs;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
@@ -38,7 +38,7 @@ pub(crate) const USE_READING_NODE: &str =
 
 /// The subscriptions, sinks and sources of this node's site.
 pub(crate) struct Connectors {
-    context: Arc<Context>,
+    pub(super) context: Arc<Context>,
     inspector: SinkInspector,
 }
 
@@ -83,6 +83,13 @@ impl Connectors {
     pub(crate) fn authority(&self) -> Arc<SinkAuthority> {
         self.inspector
             .authority(self.context.config(), self.context.trust())
+    }
+
+    /// Returns whether the token that is called `name` on this node is that of a constituent.
+    pub(super) fn is_constituent(&self, name: Option<&str>) -> bool {
+        let config = self.context.config();
+        let mut tokens = config.api.tokens.iter();
+        tokens.any(|token| name == Some(&token.name) && token.role == TokenRole::Constituent)
     }
 
     /// Decrypts and verifies a sink or source. A named subscription is never opened, and never on hold.
@@ -142,6 +149,26 @@ impl Connectors {
 
         self.inspector.remember(&inspected).await;
         inspected
+    }
+
+    /// Pauses the sink or source `name` without a quorum, unless it has left `generation` or this node does not trust it.
+    pub(super) fn pause_automatically(&self, name: &str, generation: u64, reason: &str) {
+        let Some(sink) = self.in_generation(name, generation) else {
+            return;
+        };
+        let inspection = self.inspect(name, &sink);
+        let Some(opened) = inspection.trusted() else {
+            return;
+        };
+
+        let paused = sink.paused.clone().or_else(|| Some(reason.to_owned()));
+        let mut revised = Subscription {
+            version: sink.version.revised(),
+            paused,
+            ..sink
+        };
+        self.authority().authenticate(name, &mut revised, opened);
+        self.context.site().revise(name.to_owned(), revised);
     }
 
     /// Checks that `caller` is cleared for `known`, and that this node may change or remove it.

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use vatra_config::TokenRole;
 use vatra_projection::lineage::Lineage;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::clock::wall;
@@ -22,10 +21,11 @@ use vatra_stream::{
     Backlog, Consumption, CursorPart, Filter, Interest, Receipts, ResumePoint, WaitingEvent,
 };
 
-use super::Subscriptions;
 use super::bookmark::Bookmark;
+use super::{Connectors, ProgressStore};
+use crate::context::Context;
 use crate::health::DeliveryDelay;
-use crate::read::StoredLogs;
+use crate::read::{Catalog, StoredLogs};
 use crate::sink_trust::{Kind, Settings};
 
 /// Minimum interval between measurements. Each request for the status runs a health check.
@@ -41,8 +41,11 @@ const ARRIVALS_MAX: usize = 4_096;
 const UNKNOWN_CLEARANCE: Tlp = Tlp::Green;
 
 /// The measurements, and the evidence on which they rely. Only `watches` is locked while the disk is read.
-#[derive(Default)]
-pub(super) struct Lateness {
+pub(crate) struct Lateness {
+    context: Arc<Context>,
+    catalog: Arc<Catalog>,
+    connectors: Arc<Connectors>,
+    progress: Arc<ProgressStore>,
     evidence: Mutex<BTreeMap<String, Evidence>>,
     watches: Mutex<Watches>,
     delays: Mutex<Vec<DeliveryDelay>>,
@@ -93,22 +96,38 @@ pub(super) struct PagerProgress {
     unsent: BTreeMap<String, Instant>,
 }
 
-impl Subscriptions {
-    /// Returns the delay of each sink, pager and named subscription at the last health check. Does not block.
-    #[must_use]
-    pub fn delays(&self) -> Vec<DeliveryDelay> {
-        self.lateness.delays.lock().clone()
+impl Lateness {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        catalog: &Arc<Catalog>,
+        connectors: &Arc<Connectors>,
+        progress: &Arc<ProgressStore>,
+    ) -> Lateness {
+        Lateness {
+            context: context.clone(),
+            catalog: catalog.clone(),
+            connectors: connectors.clone(),
+            progress: progress.clone(),
+            evidence: Mutex::default(),
+            watches: Mutex::default(),
+            delays: Mutex::default(),
+        }
+    }
+
+    /// Returns the result of the last [measurement](Self::measure). Does not block.
+    pub(super) fn delays(&self) -> Vec<DeliveryDelay> {
+        self.delays.lock().clone()
     }
 
     /// Returns whether the last health check has found an urgent event late for the consumer `name`.
     pub(super) fn is_late(&self, name: &str) -> bool {
-        let delays = self.lateness.delays.lock();
+        let delays = self.delays.lock();
         delays.iter().any(|it| it.name == name && it.is_late())
     }
 
     /// Updates the [delays](Self::delays). Blocks on the disk.
-    pub(crate) fn measure_delays(&self, logs: &StoredLogs) {
-        let mut watches = self.lateness.watches.lock();
+    pub(crate) fn measure(&self, logs: &StoredLogs) {
+        let mut watches = self.watches.lock();
         let now = Instant::now();
         let elapsed = watches.measured_at.map(|at| now - at);
         if elapsed.is_some_and(|elapsed| elapsed < INTERVAL_MIN) {
@@ -140,7 +159,7 @@ impl Subscriptions {
             }
 
             // The pages that this node has left unsent are now its sibling's.
-            if !is_judge && let Some(evidence) = self.lateness.evidence.lock().get_mut(&name) {
+            if !is_judge && let Some(evidence) = self.evidence.lock().get_mut(&name) {
                 evidence.unsent_since = None;
             }
 
@@ -155,7 +174,7 @@ impl Subscriptions {
             watches.by_name.insert(name, watch);
         }
 
-        *self.lateness.delays.lock() = delays;
+        *self.delays.lock() = delays;
     }
 
     /// Returns how well this node can tell what waits for a subscription that a client consumes.
@@ -163,7 +182,7 @@ impl Subscriptions {
         // A node that cannot store or decrypt an alert does not know that it waits.
         let is_ready = self.context.health().is_ready();
         let has_key = self.connectors.authority().current_key().is_some();
-        let has_cursor = self.is_local(&subscription.place);
+        let has_cursor = self.progress.is_local(&subscription.place);
 
         let mut rank = 1;
         for (applies, weight) in [(is_ready, 4), (has_key, 2), (has_cursor, 1)] {
@@ -174,10 +193,32 @@ impl Subscriptions {
         rank
     }
 
+    /// Returns the receipts for a new stream of the consumer `name`. They replace those of its previous stream.
+    pub(super) fn open(&self, name: &str, generation: u64) -> Receipts {
+        let mut all = self.evidence.lock();
+        let evidence = all.entry(name.to_owned()).or_default();
+        let receipts = evidence.receipts.take().unwrap_or_default().successor();
+
+        evidence.generation = generation;
+        evidence.receipts = Some(receipts.clone());
+        receipts
+    }
+
+    /// Records the progress of the pager `name`.
+    pub(super) fn note_pager(&self, name: &str, generation: u64, progress: &PagerProgress) {
+        let evidence = Evidence {
+            generation,
+            receipts: None,
+            examined_to: progress.examined_to,
+            unsent_since: progress.unsent.values().min().copied(),
+        };
+        self.evidence.lock().insert(name.to_owned(), evidence);
+    }
+
     /// Returns the consumers of events, each with the evidence of its current generation.
     fn consumers(&self) -> Vec<(String, Subscription, Evidence)> {
         // The lock comes first, so that the evidence of a new consumer is not taken for that of a removed one.
-        let mut evidence = self.lateness.evidence.lock();
+        let mut evidence = self.evidence.lock();
         let all = self
             .context
             .site()
@@ -210,7 +251,7 @@ impl Subscriptions {
         // Nothing is delivered with settings that this version cannot read, so everything waits.
         let settings = Settings::of(subscription).unwrap_or_default();
         let place = &subscription.place;
-        let saved = self.usable_progress(place);
+        let saved = self.progress.usable_progress(place);
         let report = Bookmark::of(subscription).report();
 
         // A connection may narrow the stored filter.
@@ -258,18 +299,11 @@ impl Subscriptions {
 
         // Nothing is delivered with a filter that this version cannot parse, so everything waits.
         let mut filter = Filter::default().with(&settings.filter).unwrap_or_default();
-        if self.is_constituent(settings.token.as_deref()) {
+        if self.connectors.is_constituent(settings.token.as_deref()) {
             filter = filter.for_constituent();
         }
 
         Interest { filter, clearance }
-    }
-
-    /// Returns whether the token that is called `name` on this node is that of a constituent.
-    pub(super) fn is_constituent(&self, name: Option<&str>) -> bool {
-        let config = self.context.config();
-        let mut tokens = config.api.tokens.iter();
-        tokens.any(|token| name == Some(&token.name) && token.role == TokenRole::Constituent)
     }
 }
 
@@ -283,30 +317,6 @@ fn frontier(portable: Option<&str>, lineage: &Lineage) -> Vec<CursorPart> {
         part.heights = lineage.expand(part);
     }
     parts
-}
-
-impl Lateness {
-    /// Returns the receipts for a new stream of the consumer `name`. They replace those of its previous stream.
-    pub(super) fn open(&self, name: &str, generation: u64) -> Receipts {
-        let mut all = self.evidence.lock();
-        let evidence = all.entry(name.to_owned()).or_default();
-        let receipts = evidence.receipts.take().unwrap_or_default().successor();
-
-        evidence.generation = generation;
-        evidence.receipts = Some(receipts.clone());
-        receipts
-    }
-
-    /// Records the progress of the pager `name`.
-    pub(super) fn note_pager(&self, name: &str, generation: u64, progress: &PagerProgress) {
-        let evidence = Evidence {
-            generation,
-            receipts: None,
-            examined_to: progress.examined_to,
-            unsent_since: progress.unsent.values().min().copied(),
-        };
-        self.evidence.lock().insert(name.to_owned(), evidence);
-    }
 }
 
 /// Returns whether this node reports the delay of a consumer. It does unless it knows that a sibling does.

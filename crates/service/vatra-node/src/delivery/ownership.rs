@@ -5,12 +5,11 @@ use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_site::Subscription;
 
-use super::Subscriptions;
-use super::connectors::{USE_READING_NODE, Update, not_found_error, successor};
+use super::connectors::{Connectors, USE_READING_NODE, Update, not_found_error, successor};
 use crate::health::{CertificateUser, TlsCertificate};
 use crate::sink_trust::{Connector, SinkSummary, source_name};
 
-impl Subscriptions {
+impl Connectors {
     /// Makes `caller` the creator of the sinks and sources of the token `token`, whose hash is `sha256`, except those that
     /// wait for approval. Returns them.
     ///
@@ -30,16 +29,16 @@ impl Subscriptions {
 
         let mut kept = Vec::new();
         for (key, connector) in self.created_by(sha256) {
-            if self.connectors.is_on_hold(&key) {
+            if self.is_on_hold(&key) {
                 continue;
             }
 
             let take_over = |known: Option<&Subscription>, version| {
                 let known = known.ok_or_else(|| not_found_error(&key))?;
-                self.connectors.check_may_change(caller, &key, known)?;
+                self.check_may_change(caller, &key, known)?;
 
                 // The sink may have changed since it was listed, and only an explicit approval may end a hold.
-                let inspection = self.connectors.inspect(&key, known);
+                let inspection = self.inspect(&key, known);
                 let Some(opened) = inspection.trusted().filter(|_| inspection.hold.is_none())
                 else {
                     let detail = format!("this node cannot take over {key}");
@@ -48,11 +47,10 @@ impl Subscriptions {
 
                 let mut new = successor(Some(known), version, &known.place);
                 let filter = inspection.settings.filter.clone();
-                self.connectors
-                    .create(caller, &key, &mut new, filter, opened.connector())?;
+                self.create(caller, &key, &mut new, filter, opened.connector())?;
                 Ok(Update::Put(Box::new(new)))
             };
-            self.connectors.update(&key, take_over).await?;
+            self.update(&key, take_over).await?;
 
             let subjects = vec![
                 key,
@@ -75,7 +73,7 @@ impl Subscriptions {
         let site = self.context.site();
         let mut certificates = Vec::new();
         for (key, known) in site.read(|state| state.subscriptions.clone()) {
-            let inspection = self.connectors.inspect(&key, &known);
+            let inspection = self.inspect(&key, &known);
             let Some(opened) = &inspection.opened else {
                 continue;
             };

@@ -1,19 +1,27 @@
-//! The task of a sink that receives attention events.
+//! The task of a pager: it follows the attention list, and keeps the state of its pages in the sink's report.
 
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::{AttentionKind, Failure};
+use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
-use vatra_sinks::{Attempt, DeskState, Pager, PagerReport, Sink, SinkConfig};
-use vatra_site::{Standby, StreamPosition};
-use vatra_stream::{Filter, Origin};
+use vatra_schema::enums::Tlp;
+use vatra_sinks::{
+    Attempt, DeskState, Evidence, MessageHistory, Pager, PagerReport, Sink, SinkHost,
+};
+use vatra_site::{SinkTest, Standby};
+use vatra_stream::Filter;
 
-use super::bookmark::{Bookmark, State};
-use super::lateness::PagerProgress;
-use super::{Subscriptions, Turn};
+use super::lateness::{Lateness, PagerProgress};
+use super::progress::{ProgressWriter, kind};
+use super::selected_sink::{RETRY_DELAY, SelectedSink};
+use crate::desk::Desk;
+use crate::read::RecordReader;
+use crate::unshared_pages::UnsharedPages;
 
 /// Interval at which the attention list is evaluated.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -23,33 +31,91 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// that a node needs to notice a split.
 const SHARING_TIME: Duration = Duration::from_secs(5);
 
-impl Subscriptions {
-    /// Pages until the future is dropped, and keeps the state of the pages in the sink's report.
+pub(super) struct PagerTask {
+    pub(super) sink: SelectedSink,
+    pub(super) reader: RecordReader,
+    pub(super) desk: Desk,
+    pub(super) lateness: Arc<Lateness>,
+    pub(super) writer: ProgressWriter<kind::Pager>,
+    pub(super) unshared_pages: Arc<UnsharedPages>,
+    pub(super) memory: Arc<PagerMemory>,
+}
+
+/// What this node remembers of a pager while the job moves between nodes.
+pub(super) struct PagerMemory {
+    /// The pages that this node has not closed. The site's report lacks them if a sibling has replaced it.
+    open_pages: Mutex<PagerReport>,
+    messages: MessageHistory,
+}
+
+impl PagerMemory {
+    /// `open_pages` are those that the previous process has left.
+    pub(super) fn new(open_pages: PagerReport) -> PagerMemory {
+        PagerMemory {
+            open_pages: Mutex::new(open_pages),
+            messages: MessageHistory::default(),
+        }
+    }
+
+    pub(super) fn has_open_pages(&self) -> bool {
+        self.open_pages.lock().has_pages()
+    }
+}
+
+impl PagerTask {
+    /// Pages until the future is dropped.
     ///
     /// Once another node has taken over, it only closes its own pages. That node may not know them, after a split.
-    pub(super) async fn run_pager(
-        self: &Arc<Self>,
-        name: &str,
-        generation: u64,
-        sink: Sink,
-        config: &SinkConfig,
-        filter: Filter,
-        turn: &Turn,
-    ) -> Infallible {
-        // `run_sink` does not start a pager whose report is unreadable.
-        let mut saved = PagerReport::default();
-        if !turn.is_displaced() {
-            saved = self.saved_pages(name);
+    pub(super) async fn run(self) {
+        if self.sink.begin().await.is_none() {
+            return;
         }
-        saved.add_pages(turn.open_pages.lock().clone());
 
-        let site = self.context.site();
+        let task = Arc::new(self);
+        loop {
+            let error = match task.start() {
+                Ok((pager, filter)) => match task.page(pager, filter).await {},
+                Err(error) => error,
+            };
+
+            tracing::debug!("failed to start; retrying");
+            task.sink.turn.record_failure();
+            if !task.sink.turn.is_displaced() {
+                task.writer.save_failure(&error.to_string());
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Creates a pager that continues the open pages, and the filter for its items.
+    fn start(self: &Arc<Self>) -> anyhow::Result<(Pager, Filter)> {
+        let config = &self.sink.config;
+        let node = &self.sink.context.name;
+        let sink = Sink::new(config, node, &self.memory.messages, self.clone())?;
+
+        let mut saved = PagerReport::default();
+        if !self.sink.turn.is_displaced() {
+            saved = self.writer.saved();
+        }
+        saved.add_pages(self.memory.open_pages.lock().clone());
+
+        let origin = self.sink.origin();
+        let pager = Pager::new(sink, config.clone(), origin, self.console_url(), saved);
+        let task = self.clone();
+        let pager = pager.before_opening(move |report| task.announce(report));
+        Ok((pager, self.sink.filter()?))
+    }
+
+    async fn page(&self, mut pager: Pager, filter: Filter) -> Infallible {
+        let SelectedSink {
+            context,
+            name,
+            config,
+            turn,
+            ..
+        } = &self.sink;
+        let site = context.site();
         let mut run = Some(site.begin_run(name));
-        let mut pager = self.pager(sink, config, saved).before_opening({
-            let subscriptions = self.clone();
-            let name = name.to_owned();
-            move |report| subscriptions.share_pages(&name, generation, report)
-        });
 
         let mut shared_at = Instant::now() + SHARING_TIME;
         let mut tests = site.sink_tests(name);
@@ -63,7 +129,7 @@ impl Subscriptions {
 
             // An unfinished read is continued, because a new one would block another thread.
             let read = unfinished_read.get_or_insert_with(|| {
-                progress.begin_read(self.context.last_position(), Instant::now());
+                progress.begin_read(context.last_position(), Instant::now());
                 let open_pages = Some(pager.open_pages());
                 Box::pin(self.desk.state_for_sink(config, filter.clone(), open_pages))
             });
@@ -103,16 +169,16 @@ impl Subscriptions {
             }
 
             desk.items
-                .retain(|item| item.kind != AttentionKind::PageFailed || item.title != name);
+                .retain(|item| item.kind != AttentionKind::PageFailed || item.title != *name);
             if turn.is_displaced() {
                 run.take();
-                pager.step_down(&self.saved_pages(name));
+                pager.step_down(&self.writer.saved());
             }
             let explain = |items| self.desk.closings(items);
             let is_busy = pager.step(desk.clone(), explain).await;
 
             let mut report = pager.report();
-            turn.open_pages.lock().clone_from(&report);
+            self.memory.open_pages.lock().clone_from(&report);
 
             let is_idle = |standby| matches!(standby, Standby::Idle { .. });
             if is_busy || turn.is_displaced() || !site.standbys(name).into_values().all(is_idle) {
@@ -132,20 +198,15 @@ impl Subscriptions {
             report.failing = report.failing.or(read_failure.clone());
             if !turn.is_displaced() {
                 progress.finish_step(pager.unsent_pages(), report.failing.is_some());
-                self.lateness.note_pager(name, generation, &progress);
-
-                // The site may have the report of a sibling that has paged during a split.
-                let report = State::Pager(report).encode();
-                if report != self.saved_report(name) {
-                    site.advance(name, generation, place_now(), report).await;
-                }
+                self.lateness
+                    .note_pager(name, self.sink.generation, &progress);
+                self.writer.save(report).await;
             }
 
             if let Some(test) = test
                 && !turn.is_displaced()
             {
-                self.run_test(name, generation, test, &mut pager, &desk)
-                    .await;
+                self.run_test(test, &mut pager, &desk).await;
             } else if !is_busy {
                 sleep(INTERVAL).await;
             }
@@ -153,47 +214,38 @@ impl Subscriptions {
     }
 
     /// Records `report` and sends it to the siblings. A page waits neither for them nor for the disk.
-    fn share_pages(&self, name: &str, generation: u64, report: PagerReport) {
-        let site = self.context.site();
-        if site.has_siblings() {
-            self.unshared_pages.set(name, &report);
+    fn announce(&self, report: PagerReport) {
+        if self.sink.context.site().has_siblings() {
+            self.unshared_pages.set(&self.sink.name, &report);
+        }
+        self.writer.announce(report);
+    }
+
+    /// Sends the pages of `test` through `pager`, or declines it if its requester does not have the same settings.
+    async fn run_test(&self, mut test: SinkTest, pager: &mut Pager, desk: &DeskState) {
+        // The result names people, which a sibling without the sealing key must not learn.
+        let Some(current) = self.sink.current() else {
+            return;
+        };
+        let inspection = self.sink.connectors.inspect(&self.sink.name, &current);
+        if inspection.opened.as_ref().map(|it| it.proof_of_access()) != Some(test.proof) {
+            return;
         }
 
-        site.acknowledge(name, generation, place_now(), State::Pager(report).encode());
-        site.share_progress(name);
-    }
-
-    fn saved_pages(&self, name: &str) -> PagerReport {
-        let known = self.connectors.find(name).unwrap_or_default();
-        Bookmark::of(&known).pager_report()
-    }
-
-    fn saved_report(&self, name: &str) -> String {
-        let known = self.connectors.find(name);
-        known.map(|known| known.report).unwrap_or_default()
-    }
-
-    fn pager(&self, sink: Sink, config: &SinkConfig, saved: PagerReport) -> Pager {
-        let origin = Origin {
-            member: self.context.member,
-            node: self.context.key,
+        // Real pages wait meanwhile, so the test ends when nobody waits for its result.
+        let pages = tokio::select! {
+            biased;
+            () = test.result.closed() => return,
+            pages = pager.test(desk) => pages,
         };
-        Pager::new(
-            sink,
-            config.clone(),
-            origin,
-            self.console_url(config),
-            saved,
-        )
+        let _ = test.result.send(serde_json::json!(pages).to_string());
     }
 
-    /// Returns the address of the console to which the pages of a sink link.
-    fn console_url(&self, sink: &SinkConfig) -> String {
-        let api = &self.context.config().api;
-        let chosen = sink
-            .attention
-            .as_ref()
-            .and_then(|policy| policy.console_url.clone());
+    /// Returns the address of the console to which the pages link.
+    fn console_url(&self) -> String {
+        let api = &self.sink.context.config().api;
+        let policy = self.sink.config.attention.as_ref();
+        let chosen = policy.and_then(|policy| policy.console_url.clone());
         let of_sign_on = api.oidc.as_ref().map(|oidc| oidc.redirect_url.clone());
 
         chosen.or(of_sign_on).unwrap_or_else(|| match &api.tls {
@@ -203,10 +255,31 @@ impl Subscriptions {
     }
 }
 
-/// Returns the place of a pager, which has no cursor.
-fn place_now() -> StreamPosition {
-    StreamPosition {
-        at: wall(),
-        ..StreamPosition::default()
+impl SinkHost for PagerTask {
+    /// A pager may send after a handover, because it closes its own pages.
+    fn is_permitted(&self) -> bool {
+        let current = self.sink.current();
+        current.is_some_and(|it| self.sink.is_trusted(&it))
+    }
+
+    fn on_sent(&self, record: RecordId, label: Tlp) {
+        self.reader.audit_disclosure(record, label);
+    }
+
+    fn on_evidence(&self, evidence: &Evidence) {
+        self.reader.audit_delivery(evidence);
+    }
+
+    fn on_attempt(&self, attempt: Attempt) {
+        self.sink.turn.record(attempt);
+    }
+
+    /// A pager follows no stream, so it has nothing to repeat.
+    fn next_repair(&self) -> Option<vatra_stream::Subscription> {
+        None
+    }
+
+    fn last_release(&self) -> Option<WallMs> {
+        None
     }
 }

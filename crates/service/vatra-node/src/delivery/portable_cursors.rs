@@ -7,25 +7,24 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
 use vatra_core::StreamPoint;
 use vatra_protocol::Position;
 use vatra_site::SUBSCRIPTIONS_MAX;
 
 /// For each subscription, the recorded stream point that it has not reached yet.
 #[derive(Default)]
-pub(crate) struct PortableCursors(Mutex<BTreeMap<String, StreamPoint>>);
+pub(super) struct PortableCursors(BTreeMap<String, StreamPoint>);
 
 impl PortableCursors {
     /// Records that `reader` has consumed the stream up to `at`, while the stream ends at `now`. Returns the recorded
     /// point that it has reached, if there is one.
-    pub(crate) fn advance(
-        &self,
+    pub(super) fn advance(
+        &mut self,
         reader: &str,
         at: Position,
         now: StreamPoint,
     ) -> Option<StreamPoint> {
-        let mut points = self.0.lock();
+        let points = &mut self.0;
         if at >= now.position {
             points.remove(reader);
             return Some(now);
@@ -44,8 +43,8 @@ impl PortableCursors {
     }
 
     /// Lowers the recorded point of `reader` to the heights that the stream has `now`.
-    pub(crate) fn cap(&self, reader: &str, now: &StreamPoint) {
-        if let Some(pending) = self.0.lock().get_mut(reader) {
+    pub(super) fn cap(&mut self, reader: &str, now: &StreamPoint) {
+        if let Some(pending) = self.0.get_mut(reader) {
             for (log, height) in &mut pending.heights {
                 *height = now.heights.get(log).map_or(0, |it| *it.min(height));
             }
@@ -53,35 +52,30 @@ impl PortableCursors {
     }
 
     /// Drops the point of `reader`, because another node has served it since. The point would move its cursor back.
-    pub(crate) fn forget(&self, reader: &str) {
-        self.0.lock().remove(reader);
+    pub(super) fn forget(&mut self, reader: &str) {
+        self.0.remove(reader);
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use std::cell::RefCell;
     use std::sync::Arc;
 
     use vatra_projection::lineage::Lineage;
-    use vatra_protocol::LogId;
+    use vatra_protocol::{LogId, NodeKey};
 
     use super::*;
 
-    /// Returns a point at `heights`, in logs that have no predecessors.
-    fn point_at(heights: BTreeMap<LogId, u64>) -> StreamPoint {
-        let mut lineage = Lineage::default();
+    /// Returns a point at `height` in a single log.
+    pub(in crate::delivery) fn point_at(height: u64) -> StreamPoint {
+        let log = LogId([1; 16]);
         let member = "UA".parse().expect("valid member code");
-        for log in heights.keys() {
-            lineage.insert(
-                *log,
-                member,
-                vatra_protocol::NodeKey([1; 32]),
-                Some(Vec::new().into()),
-            );
-        }
+        let mut lineage = Lineage::default();
+        lineage.insert(log, member, NodeKey([1; 32]), Some(Vec::new().into()));
 
         StreamPoint {
-            heights,
+            heights: BTreeMap::from([(log, height)]),
             lineage: Arc::new(lineage),
             ..StreamPoint::default()
         }
@@ -89,12 +83,12 @@ mod tests {
 
     #[test]
     fn portable_cursor_is_returned_once_point_is_reached() {
-        let cursors = PortableCursors::default();
+        let cursors = RefCell::new(PortableCursors::default());
         let point = |position: u64, height: u64| StreamPoint {
             position: Position(position),
-            ..point_at(BTreeMap::from([(LogId([1; 16]), height)]))
+            ..point_at(height)
         };
-        let advance = |at, now| cursors.advance("siem", at, now)?.portable();
+        let advance = |at, now| cursors.borrow_mut().advance("siem", at, now)?.portable();
         let portable = |height| point(0, height).portable();
         assert_eq!(
             advance(Position(5), point(5, 3)),
@@ -111,7 +105,7 @@ mod tests {
         assert_eq!(advance(Position(20), point(20, 15)), portable(15));
 
         assert_eq!(advance(Position(21), point(25, 17)), None);
-        cursors.forget("siem");
+        cursors.borrow_mut().forget("siem");
         assert_eq!(advance(Position(80), point(90, 70)), None);
     }
 }

@@ -13,11 +13,16 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use vatra_protocol::{NodeKey, WallMs};
 use vatra_runtime::clock::wall;
-use vatra_site::{Standby, Version};
+use vatra_sinks::is_for_people;
+use vatra_site::Standby;
 use vatra_stream::{ResumePoint, Start};
 
-use super::Subscriptions;
-use super::connectors::successor;
+use super::Connectors;
+use super::bookmark::Bookmark;
+use super::checkpoints::SiblingStores;
+use super::selected_sink::SelectedSink;
+use crate::context::Context;
+use crate::read::Catalog;
 use crate::sink_trust::Kind;
 
 /// Time after which a repair begins although a sibling may still be delivering. It doubles with each such repair.
@@ -25,15 +30,29 @@ const ABSENCE_REPAIR_DELAY: Duration = Duration::from_secs(60);
 /// Time before a sibling's absence from which people hear of restorations again, in milliseconds. It covers a backlog of
 /// retractions that the sibling was still sending.
 const RESTORATION_DOUBT_MS: u64 = 5 * 60_000;
-/// Number of generations by which a release puts this node ahead. A sibling that is cut off too adds one whenever a consumer
-/// moves to it, and must not win.
-const RELEASE_LEAD: u64 = 1_000;
+/// Minimum interval at which a sink looks at the runs of its siblings.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval at which the offer of the stored entries is updated.
 const STORED_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The repairs of one run of a record sink.
+pub(super) struct Repairs {
+    sink: Arc<SelectedSink>,
+    catalog: Arc<Catalog>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    schedule: RepairSchedule,
+    checked_at: Option<Instant>,
+    sibling_stores: Option<SiblingStores>,
+    due_for_people: Option<Start>,
+}
+
 /// What one run of a sink knows about the runs of the siblings.
 #[derive(Default)]
-pub(super) struct RepairSchedule {
+struct RepairSchedule {
     /// The last stamp of each sibling that a repair has covered, or `None` before the first repair.
     stamps: Option<BTreeMap<NodeKey, Option<u64>>>,
     /// While a sibling offers no stamp: the time of the next repair, and the delay before it.
@@ -42,22 +61,18 @@ pub(super) struct RepairSchedule {
 
 /// What a sink does next about its receiver's copy.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
+enum Decision {
     /// It sends the changes that are not settled again.
     Repair,
     /// It settles what it has delivered, as far as each of these portable cursors of the siblings covers it.
-    Settle(Vec<Arc<str>>),
+    Settle(SiblingStores),
     /// Neither, because a sibling may be delivering, or is recovering.
     Wait,
 }
 
 impl RepairSchedule {
     /// Decides what to do at `now`. Call it again only once a repair that it has asked for is complete.
-    pub(super) fn decide(
-        &mut self,
-        standbys: &BTreeMap<NodeKey, Standby>,
-        now: Instant,
-    ) -> Decision {
+    fn decide(&mut self, standbys: &BTreeMap<NodeKey, Standby>, now: Instant) -> Decision {
         // The first repair covers the earlier runs of this node.
         let mut needs_repair = self.stamps.is_none() && !standbys.is_empty();
 
@@ -98,52 +113,74 @@ impl RepairSchedule {
     }
 }
 
-impl Subscriptions {
-    /// Makes the site continue each sink and subscription from this node's progress once its nodes meet.
-    ///
-    /// The siblings may never learn of a quarantine that has begun and ended here. They would then not send what this node
-    /// has retracted and not yet restored.
-    pub(crate) fn overrule_progress_of_siblings(&self) {
-        let site = self.context.site();
-        for (name, known) in site.read(|state| state.subscriptions.clone()) {
-            let inspection = self.connectors.inspect(&name, &known);
-            if known.paused.is_some() {
-                continue;
-            }
-
-            // Any change by an operator has a later generation, and still wins.
-            let based_on = known.version.generation;
-            let version = Version::after(based_on.saturating_add(RELEASE_LEAD), WallMs(0));
-            let mut new = successor(Some(&known), version, &known.place);
-
-            match (inspection.kind, inspection.trusted()) {
-                (Kind::RecordSink, Some(opened)) if inspection.hold.is_none() => {
-                    let authority = self.connectors.authority();
-                    authority.authenticate(&name, &mut new, opened);
-                }
-                // A client that follows a sibling has received no retractions from this node.
-                (Kind::Subscription, _) if self.is_local(&known.place) => {}
-                _ => continue,
-            }
-
-            site.put_locally(&name, based_on, Box::new(new));
+impl Repairs {
+    pub(super) fn new(sink: &Arc<SelectedSink>, catalog: &Arc<Catalog>) -> Repairs {
+        Repairs {
+            sink: sink.clone(),
+            catalog: catalog.clone(),
+            state: Mutex::default(),
         }
     }
 
-    /// Puts the start of a replay into `due` whenever the sink `name`, which people read, needs a repair.
+    /// Forgets the earlier repairs, because the sink has opened a new stream.
+    pub(super) fn restart(&self) {
+        let mut state = self.state.lock();
+        let mut sibling_stores = state.sibling_stores.take();
+
+        // People are better served by a stale edit than by a repeated one, so all that they get is settled at once.
+        if is_for_people(&self.sink.config) {
+            sibling_stores = Some(Vec::new());
+        }
+
+        *state = State {
+            sibling_stores,
+            ..State::default()
+        };
+    }
+
+    /// Returns the portable cursors of what the siblings store, while changes may be [settled](Decision::Settle).
+    pub(super) fn sibling_stores(&self) -> Option<SiblingStores> {
+        self.state.lock().sibling_stores.clone()
+    }
+
+    /// Returns the start of the replay for a repair, if one is due. Call it again only once that repair is complete.
+    pub(super) fn take_due(&self) -> Option<Start> {
+        let mut state = self.state.lock();
+        if is_for_people(&self.sink.config) {
+            return state.due_for_people.take();
+        }
+
+        let now = Instant::now();
+        if state.checked_at.is_some_and(|at| now < at + CHECK_INTERVAL) {
+            return None;
+        }
+        state.checked_at = Some(now);
+
+        let standbys = self.sink.context.site().standbys(&self.sink.name);
+        state.sibling_stores = None;
+        match state.schedule.decide(&standbys, now) {
+            Decision::Repair => Bookmark::of(&self.sink.current()?).start_beyond_settled(),
+            Decision::Settle(stores) => {
+                state.sibling_stores = Some(stores);
+                None
+            }
+            Decision::Wait => None,
+        }
+    }
+
+    /// Makes a repair [due](Self::take_due) whenever a sink that people read needs one. Does nothing for other sinks.
     ///
     /// Repetitions annoy people, so there is one repair for each disturbance, once every sibling is back.
-    pub(super) async fn schedule_repairs_for_people(
-        &self,
-        name: &str,
-        due: &Mutex<Option<Start>>,
-    ) -> Infallible {
+    pub(super) async fn schedule_for_people(&self) -> Infallible {
+        if !is_for_people(&self.sink.config) {
+            return std::future::pending().await;
+        }
+
         let mut schedule = RepairSchedule::default();
         let mut settled_at = wall();
         let mut needs_repair = false;
-
         loop {
-            let standbys = self.context.site().standbys(name);
+            let standbys = self.sink.context.site().standbys(&self.sink.name);
             match schedule.decide(&standbys, Instant::now()) {
                 Decision::Repair => needs_repair = true,
                 Decision::Wait => {}
@@ -151,9 +188,10 @@ impl Subscriptions {
                 Decision::Settle(_) => {
                     // The sink reports a store that cannot be read, and the next round tries again.
                     let since = WallMs(settled_at.0.saturating_sub(RESTORATION_DOUBT_MS));
-                    if let Ok(point) = self.point_before(Some(since)).await {
+                    if let Ok(point) = self.catalog.point_before(since).await {
                         let cursor = ResumePoint::Cursor(self.catalog.cursor(point.position));
-                        due.lock().get_or_insert(Start::After(cursor));
+                        let mut state = self.state.lock();
+                        state.due_for_people.get_or_insert(Start::After(cursor));
                         needs_repair = false;
                     }
                 }
@@ -161,24 +199,24 @@ impl Subscriptions {
             sleep(STORED_INTERVAL).await;
         }
     }
+}
 
-    /// Keeps the siblings informed of the entries that this node stores, while the site has sinks. Never returns.
-    pub(super) async fn offer_stored(self: Arc<Self>) {
-        let site = self.context.site();
-        let mut offered_at = None;
-        loop {
-            let position = Some(self.context.last_position());
-            if position != offered_at
-                && self.connectors.any(|kind| kind == Kind::RecordSink)
-                && site.has_siblings()
-                && !self.context.is_recovering()
-                && let Ok(point) = self.context.stream_point().await
-            {
-                site.offer_stored(point.portable().unwrap_or_default());
-                offered_at = position;
-            }
-            sleep(STORED_INTERVAL).await;
+/// Keeps the siblings informed of the entries that this node stores, while the site has sinks. Never returns.
+pub(super) async fn offer_stored(context: Arc<Context>, connectors: Arc<Connectors>) {
+    let site = context.site();
+    let mut offered_at = None;
+    loop {
+        let position = Some(context.last_position());
+        if position != offered_at
+            && connectors.any(|kind| kind == Kind::RecordSink)
+            && site.has_siblings()
+            && !context.is_recovering()
+            && let Ok(point) = context.stream_point().await
+        {
+            site.offer_stored(point.portable().unwrap_or_default());
+            offered_at = position;
         }
+        sleep(STORED_INTERVAL).await;
     }
 }
 

@@ -8,24 +8,55 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::Instrument;
 use vatra_api_types::SourceConfig;
 use vatra_runtime::audit::AuditEvent;
-use vatra_sinks::MessageKeys;
 use vatra_site::{Deliverer, Standby, Subscription};
 
-use super::{Subscriptions, Turn};
-use crate::sink_trust::{Inspection, Kind, ROLLED_BACK, source_name};
+use super::audit_sinks::{self, AuditSinkTask};
+use super::bookmark::SharedHistory;
+use super::lateness::Lateness;
+use super::paging::{PagerMemory, PagerTask};
+use super::record_sinks::{FINISH_TIMEOUT, RecordSinkTask};
+use super::selected_sink::SelectedSink;
+use super::{Connectors, ProgressStore, Turn, repairs};
+use crate::context::Context;
+use crate::desk::Desk;
+use crate::read::Catalog;
+use crate::sink_trust::{Connector, Inspection, Kind, ROLLED_BACK, source_name};
+use crate::unshared_pages::UnsharedPages;
+
+pub(crate) struct Scheduler {
+    context: Arc<Context>,
+    catalog: Arc<Catalog>,
+    desk: Desk,
+    connectors: Arc<Connectors>,
+    progress: Arc<ProgressStore>,
+    lateness: Arc<Lateness>,
+    unshared_pages: Arc<UnsharedPages>,
+    /// Whether the node is stopping. Each task that must save its progress first has a receiver.
+    is_stopping: watch::Sender<bool>,
+}
 
 /// This node's part in one generation of a sink or source.
 struct Job {
-    kind: Kind,
+    kind: JobKind,
     turn: Arc<Turn>,
     task: Task,
     /// Whether no sibling had responded at the last review.
     was_alone: bool,
+}
+
+/// The kind of a job, with what this node remembers between its tasks.
+#[derive(Clone)]
+enum JobKind {
+    RecordSink(Arc<SharedHistory>),
+    Pager(Arc<PagerMemory>),
+    AuditSink,
+    Source,
 }
 
 #[derive(Default)]
@@ -37,13 +68,33 @@ enum Task {
     Displaced(AbortHandle),
 }
 
-impl Subscriptions {
+impl Scheduler {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        catalog: &Arc<Catalog>,
+        desk: &Desk,
+        connectors: &Arc<Connectors>,
+        progress: &Arc<ProgressStore>,
+        lateness: &Arc<Lateness>,
+    ) -> Scheduler {
+        Scheduler {
+            context: context.clone(),
+            catalog: catalog.clone(),
+            desk: desk.clone(),
+            connectors: connectors.clone(),
+            progress: progress.clone(),
+            lateness: lateness.clone(),
+            unshared_pages: Arc::new(UnsharedPages::load(&context.config().dir)),
+            is_stopping: watch::Sender::default(),
+        }
+    }
+
     /// Starts and stops sinks and sources as they change and as nodes come and go. Never returns; dropping the future
     /// stops them all.
     ///
     /// `poll_source` receives the key, the generation, the settings and this node's turn of a source, and returns the
     /// task that polls it.
-    pub(crate) async fn run_connectors<F>(
+    pub(crate) async fn run<F>(
         self: Arc<Self>,
         poll_source: impl Fn(String, u64, SourceConfig, Arc<Turn>) -> F,
     ) where
@@ -57,41 +108,53 @@ impl Subscriptions {
         let mut tasks = JoinSet::new();
         let mut jobs = BTreeMap::<(String, u64), Job>::new();
         tasks.spawn(self.unshared_pages.writer());
-        tasks.spawn(self.clone().offer_stored());
+        tasks.spawn(repairs::offer_stored(
+            self.context.clone(),
+            self.connectors.clone(),
+        ));
+
         loop {
             self.pause_after_rollback();
             self.unshared_pages
                 .retain(|name| self.connectors.find(name).is_ok());
 
             let mut outdated = std::mem::take(&mut jobs);
-            let offered = self.connectors.offer(|it| self.rank_as_judge(it)).await;
+            let rank_as_judge = |it: &Subscription| self.lateness.rank_as_judge(it);
+            let offered = self.connectors.offer(rank_as_judge).await;
             for (name, entry, inspection) in offered {
                 // A changed sink has a new generation, so it gets a new task.
                 let generation = entry.version.generation;
                 let id = (name.clone(), generation);
                 let mut job = outdated.remove(&id).unwrap_or_else(|| {
                     let earlier = outdated.iter().find(|((it, _), _)| *it == name);
-                    let accepted = earlier.and_then(|(_, it)| it.turn.accepted_for(&entry));
-                    self.new_job(&name, inspection.kind, accepted.unwrap_or_default())
+                    self.new_job(&name, &entry, earlier.map(|(_, job)| job))
                 });
-                job.turn.learn_from(&entry);
+                if let JobKind::RecordSink(history) = &job.kind {
+                    history.learn_from(&entry);
+                }
+
+                let span = span_of(&name);
+                let _entered = span.enter();
                 self.review_turn(&name, &mut job);
 
-                let source = inspection.opened.as_ref().and_then(|it| it.source());
+                let kind = job.kind.clone();
                 let turn = job.turn.clone();
-                let spawn = || match source {
-                    Some(source) => {
-                        let span = tracing::warn_span!("source", source = source_name(&name));
-                        let task = poll_source(name.clone(), generation, source.clone(), turn);
-                        tasks.spawn(task.instrument(span))
+                let spawn = || match inspection.opened.as_ref()?.connector() {
+                    Connector::Source(source) => {
+                        let task = poll_source(name.clone(), generation, *source.clone(), turn);
+                        Some(tasks.spawn(task.in_current_span()))
                     }
-                    None => {
-                        // In JSON logs, the key `name` holds the name of the span.
-                        let span = tracing::warn_span!("sink", sink = name);
-                        let task =
-                            self.clone()
-                                .run_sink(name.clone(), entry, inspection.clone(), turn);
-                        tasks.spawn(task.instrument(span))
+                    Connector::Sink(config) => {
+                        let sink = SelectedSink {
+                            context: self.context.clone(),
+                            connectors: self.connectors.clone(),
+                            name: name.clone(),
+                            generation,
+                            config: *config.clone(),
+                            inspection: inspection.clone(),
+                            turn,
+                        };
+                        self.spawn_sink(&mut tasks, sink, kind)
                     }
                 };
                 self.reconcile(&name, &inspection, &mut job, spawn);
@@ -99,9 +162,10 @@ impl Subscriptions {
             }
 
             for ((name, _), job) in outdated {
+                let _entered = span_of(&name).entered();
                 match job.task {
                     Task::Idle => {}
-                    Task::Running(task) => self.abort(&name, job.kind, &task),
+                    Task::Running(task) => self.abort(&name, &job.kind, &task),
                     Task::Displaced(task) => task.abort(),
                 }
             }
@@ -118,16 +182,72 @@ impl Subscriptions {
         }
     }
 
-    fn new_job(&self, name: &str, kind: Kind, accepted: MessageKeys) -> Job {
-        let mut turn = Turn::default();
-        turn.accepted = accepted;
-        *turn.open_pages.lock() = self.unshared_pages.take_inherited(name);
+    /// Lets the sinks finish their requests and pass their progress on. Takes at most two seconds.
+    pub(crate) async fn stop_sinks(&self) {
+        self.is_stopping.send_replace(true);
+        let _ = timeout(2 * FINISH_TIMEOUT, self.is_stopping.closed()).await;
+    }
+
+    /// `earlier` is the job for the previous generation of `entry`.
+    fn new_job(&self, name: &str, entry: &Subscription, earlier: Option<&Job>) -> Job {
+        let kind = match Kind::of(name, entry) {
+            Kind::RecordSink | Kind::Subscription => {
+                let history = match earlier.map(|job| &job.kind) {
+                    Some(JobKind::RecordSink(history)) => history.successor(entry),
+                    _ => SharedHistory::default(),
+                };
+                JobKind::RecordSink(Arc::new(history))
+            }
+            Kind::Pager => {
+                let open_pages = self.unshared_pages.take_inherited(name);
+                JobKind::Pager(Arc::new(PagerMemory::new(open_pages)))
+            }
+            Kind::AuditSink => JobKind::AuditSink,
+            Kind::Source => JobKind::Source,
+        };
+
         Job {
             kind,
-            turn: Arc::new(turn),
+            turn: Arc::default(),
             task: Task::Idle,
             was_alone: true,
         }
+    }
+
+    fn spawn_sink(
+        &self,
+        tasks: &mut JoinSet<()>,
+        sink: SelectedSink,
+        kind: JobKind,
+    ) -> Option<AbortHandle> {
+        let handle = match kind {
+            JobKind::RecordSink(history) => {
+                let task = RecordSinkTask {
+                    writer: self.progress.writer(&sink.name, sink.generation),
+                    sink: Arc::new(sink),
+                    catalog: self.catalog.clone(),
+                    lateness: self.lateness.clone(),
+                    history,
+                    is_stopping: self.is_stopping.clone(),
+                };
+                tasks.spawn(task.run().in_current_span())
+            }
+            JobKind::Pager(memory) => {
+                let task = PagerTask {
+                    writer: self.progress.writer(&sink.name, sink.generation),
+                    reader: self.catalog.reader(&sink.caller()),
+                    sink,
+                    desk: self.desk.clone(),
+                    lateness: self.lateness.clone(),
+                    unshared_pages: self.unshared_pages.clone(),
+                    memory,
+                };
+                tasks.spawn(task.run().in_current_span())
+            }
+            JobKind::AuditSink => tasks.spawn(AuditSinkTask::new(sink).run().in_current_span()),
+            JobKind::Source => return None,
+        };
+        Some(handle)
     }
 
     /// Notices a task that has ended, and moves this node back in the queue if a sibling should go first.
@@ -140,6 +260,7 @@ impl Subscriptions {
         if !matches!(job.task, Task::Running(_)) {
             job.turn.restart();
         } else if job.turn.end_if_over(Instant::now()) {
+            tracing::debug!("attempts keep failing; letting a sibling try");
             site.hand_over(name);
         }
 
@@ -148,34 +269,43 @@ impl Subscriptions {
             .standbys(name)
             .values()
             .all(|it| *it == Standby::Absent);
-        if job.was_alone && !is_alone && job.kind == Kind::RecordSink {
+        if job.was_alone && !is_alone && matches!(job.kind, JobKind::RecordSink(_)) {
             site.rejoin_queue(name);
         }
         job.was_alone = is_alone;
     }
 
-    /// Starts or stops the task of `job`, according to the site's selection.
+    /// Starts or stops the task of `job`, according to the site's selection. `spawn` fails if this node cannot decrypt the
+    /// settings.
     fn reconcile(
         &self,
         name: &str,
         inspection: &Inspection,
         job: &mut Job,
-        spawn: impl FnOnce() -> AbortHandle,
+        spawn: impl FnOnce() -> Option<AbortHandle>,
     ) {
         let is_running = matches!(job.task, Task::Running(_));
         let is_selected = self.is_selected(name, inspection, is_running);
 
         job.task = match std::mem::take(&mut job.task) {
-            Task::Idle if is_selected => Task::Running(spawn()),
-            Task::Idle if self.must_close_pages(name, inspection, &job.turn) => {
-                job.turn.set_displaced(true);
-                Task::Displaced(spawn())
+            Task::Idle if is_selected => {
+                tracing::debug!("this node is selected; starting");
+                spawn().map_or(Task::Idle, Task::Running)
             }
-            Task::Running(task) if !is_selected => self.step_down(name, job, task),
+            Task::Idle if self.must_close_pages(name, inspection, job) => {
+                tracing::debug!("closing the pages of an earlier process");
+                job.turn.set_displaced(true);
+                spawn().map_or(Task::Idle, Task::Displaced)
+            }
+            Task::Running(task) if !is_selected => {
+                tracing::debug!("this node is no longer selected; stepping down");
+                self.step_down(name, job, task)
+            }
             Task::Displaced(task) if is_selected => {
+                tracing::debug!("this node is selected again; restarting");
                 task.abort();
                 job.turn.set_displaced(false);
-                Task::Running(spawn())
+                spawn().map_or(Task::Idle, Task::Running)
             }
             unchanged => unchanged,
         };
@@ -187,8 +317,8 @@ impl Subscriptions {
             self.context.site().hand_over(name);
         }
 
-        if !matches!(job.kind, Kind::RecordSink | Kind::Pager) {
-            self.abort(name, job.kind, &task);
+        if matches!(job.kind, JobKind::AuditSink | JobKind::Source) {
+            self.abort(name, &job.kind, &task);
             return Task::Idle;
         }
 
@@ -197,18 +327,25 @@ impl Subscriptions {
         Task::Displaced(task)
     }
 
-    fn abort(&self, name: &str, kind: Kind, task: &AbortHandle) {
+    fn abort(&self, name: &str, kind: &JobKind, task: &AbortHandle) {
+        tracing::debug!("stopping");
         task.abort();
-        if kind != Kind::Source {
-            self.clean_up_audit_sink(name);
+
+        // The sink may have replaced an audit sink.
+        if !matches!(kind, JobKind::Source) {
+            audit_sinks::clean_up(&self.connectors, name);
             self.audit_stop(name);
         }
     }
 
     /// Returns whether this node has left pages open in an earlier process, although a sibling delivers the pager `name`.
-    fn must_close_pages(&self, name: &str, inspection: &Inspection, turn: &Turn) -> bool {
+    fn must_close_pages(&self, name: &str, inspection: &Inspection, job: &Job) -> bool {
+        let JobKind::Pager(memory) = &job.kind else {
+            return false;
+        };
+
         let is_sibling = matches!(self.context.site().deliverer(name), Deliverer::Sibling(_));
-        is_sibling && inspection.rank > 0 && turn.open_pages.lock().has_pages()
+        is_sibling && inspection.rank > 0 && memory.has_open_pages()
     }
 
     fn audit_stop(&self, name: &str) {
@@ -245,30 +382,18 @@ impl Subscriptions {
             .read(|state| state.subscriptions.clone())
         {
             if Kind::of(&name, &sink) != Kind::AuditSink {
-                self.pause_automatically(&name, sink.version.generation, ROLLED_BACK);
+                self.connectors
+                    .pause_automatically(&name, sink.version.generation, ROLLED_BACK);
             }
         }
         has_unchecked_sinks.store(false, Ordering::Relaxed);
     }
+}
 
-    pub(super) fn pause_automatically(&self, name: &str, generation: u64, reason: &str) {
-        let Some(sink) = self.connectors.in_generation(name, generation) else {
-            return;
-        };
-        let inspection = self.connectors.inspect(name, &sink);
-        let Some(opened) = inspection.trusted() else {
-            return;
-        };
-
-        let paused = sink.paused.clone().or_else(|| Some(reason.to_owned()));
-        let mut revised = Subscription {
-            version: sink.version.revised(),
-            paused,
-            ..sink
-        };
-        self.connectors
-            .authority()
-            .authenticate(name, &mut revised, opened);
-        self.context.site().revise(name.to_owned(), revised);
+/// Returns the span for the logs of the sink or source `key`. In JSON logs, the key `name` holds the name of the span.
+fn span_of(key: &str) -> tracing::Span {
+    match source_name(key) {
+        Some(source) => tracing::warn_span!("source", source),
+        None => tracing::warn_span!("sink", sink = key),
     }
 }

@@ -7,9 +7,9 @@ use vatra_schema::enums::Tlp;
 use vatra_sinks::{Failure, Report, SinkConfig};
 use vatra_site::{Deliverer, Subscription};
 
+use super::SubscriptionAction;
 use super::bookmark::Bookmark;
-use super::connectors::{USE_READING_NODE, Update};
-use super::{SubscriptionAction, Subscriptions};
+use super::connectors::{Connectors, USE_READING_NODE, Update};
 use crate::sink_trust::ConnectorKind;
 
 /// Returns the name, destinations and clearance of a sink, for the audit log. A URL's path is omitted, because it is
@@ -24,7 +24,7 @@ pub(super) fn audit_subjects(name: &str, config: &SinkConfig) -> Vec<String> {
     subjects
 }
 
-impl Subscriptions {
+impl Connectors {
     pub(super) fn audit_sink(
         &self,
         caller: &Caller,
@@ -38,7 +38,7 @@ impl Subscriptions {
 
     /// Checks that this node may create a sink with `config`.
     pub(super) fn check_new_sink(&self, config: &SinkConfig) -> Result<(), ServiceError> {
-        let authority = self.connectors.authority();
+        let authority = self.authority();
         // A relay-only node may forward its own audit log, which names no sealed record.
         if authority.config.is_relay_only && config.tlp > Tlp::Green && !config.audit {
             let detail = format!(
@@ -77,7 +77,7 @@ impl Subscriptions {
         mut new: Subscription,
         action: SubscriptionAction,
     ) -> Result<Update, ServiceError> {
-        let inspection = self.connectors.inspect(name, known);
+        let inspection = self.inspect(name, known);
         let untrusted = match &inspection.opened {
             Some(opened) if !opened.is_trusted => inspection.obstacle.as_ref(),
             _ => None,
@@ -93,10 +93,7 @@ impl Subscriptions {
 
         let Some(reason) = inspection.hold.as_ref().or(untrusted) else {
             match &inspection.opened {
-                Some(opened) => self
-                    .connectors
-                    .authority()
-                    .authenticate(name, &mut new, opened),
+                Some(opened) => self.authority().authenticate(name, &mut new, opened),
 
                 None => return Err(cannot_open()),
             }
@@ -124,7 +121,7 @@ impl Subscriptions {
 
                 self.check_new_sink(config)?;
                 new.is_unconfirmed = false;
-                self.connectors.create(
+                self.create(
                     caller,
                     name,
                     &mut new,
@@ -151,7 +148,7 @@ impl Subscriptions {
         name: &str,
         sink: &Subscription,
     ) -> Option<(SinkStatus, Option<String>)> {
-        let inspection = self.connectors.inspect(name, sink);
+        let inspection = self.inspect(name, sink);
         let summary = inspection.settings.sink.clone()?;
         let ConnectorKind::Sink(kind) = summary.kind else {
             return None;

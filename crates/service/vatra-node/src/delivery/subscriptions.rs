@@ -1,27 +1,53 @@
 //! Named subscriptions: their settings, and the cursors from which consumers resume.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 
-use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
+use parking_lot::Mutex;
+use vatra_api_types::{
+    NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest, TestPage,
+};
 use vatra_core::StreamPoint;
 use vatra_protocol::WallMs;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_runtime::errors::cursor_error;
-use vatra_site::{CURSOR_BYTES_MAX, StreamPosition, Subscription, Version};
+use vatra_site::{StreamPosition, Subscription, Version};
 use vatra_store::StreamRow;
 use vatra_stream::{
-    Cursor, CursorError, Filter, KeyTag, PositionSet, Receipts, ResumePoint, SavedProgress, Start,
+    Cursor, CursorError, Filter, KeyTag, Receipts, ResumePoint, SavedProgress, Start,
 };
 
-use super::Subscriptions;
-use super::bookmark::{Bookmark, Handover, State};
-use super::connectors::{Update, not_found_error, successor};
+use super::bookmark::{Bookmark, Handover, is_readable};
+use super::connectors::{Connectors, Update, not_found_error, successor};
+use super::lateness::Lateness;
+use super::progress::{ProgressStore, kind};
+use super::test_pages::TestRequest;
+use crate::context::Context;
+use crate::desk::Desk;
+use crate::health::DeliveryDelay;
+use crate::read::Catalog;
 use crate::sink_trust::{Kind, Settings, SinkSummary, UNREADABLE, source_name};
 
 /// Time for which a sibling may have received nothing before its link was found to be down, in milliseconds.
 const LINK_SILENCE_MS: u64 = 10_000;
+
+/// The site's named subscriptions. Changes require a quorum, but listing and consuming do not.
+///
+/// A sink is listed and changed like any of them, but a node consumes it, and not a client.
+pub struct Subscriptions {
+    context: Arc<Context>,
+    catalog: Arc<Catalog>,
+    /// Resolves the recipients of a new pager.
+    desk: Desk,
+    connectors: Arc<Connectors>,
+    progress: Arc<ProgressStore>,
+    lateness: Arc<Lateness>,
+    /// The connections to each named subscription whose items can be acknowledged.
+    opened: Mutex<BTreeMap<String, Vec<Connection>>>,
+}
 
 /// A named subscription that has been opened for consumption.
 pub struct OpenedSubscription {
@@ -40,7 +66,7 @@ pub struct OpenedSubscription {
 }
 
 /// A connection to a named subscription at this node.
-pub(super) struct Connection {
+struct Connection {
     /// The generation in which it has opened the subscription.
     generation: u64,
     receipts: Receipts,
@@ -65,6 +91,25 @@ pub enum SubscriptionAction {
 }
 
 impl Subscriptions {
+    pub(super) fn new(
+        context: &Arc<Context>,
+        catalog: &Arc<Catalog>,
+        desk: &Desk,
+        connectors: &Arc<Connectors>,
+        progress: &Arc<ProgressStore>,
+        lateness: &Arc<Lateness>,
+    ) -> Subscriptions {
+        Subscriptions {
+            context: context.clone(),
+            catalog: catalog.clone(),
+            desk: desk.clone(),
+            connectors: connectors.clone(),
+            progress: progress.clone(),
+            lateness: lateness.clone(),
+            opened: Mutex::default(),
+        }
+    }
+
     /// Lists all subscriptions and sinks, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<NamedSubscription> {
@@ -77,6 +122,12 @@ impl Subscriptions {
         subscriptions
             .map(|(name, subscription)| self.describe(name, subscription))
             .collect()
+    }
+
+    /// Returns the delay of each sink, pager and named subscription at the last health check. Does not block.
+    #[must_use]
+    pub fn delays(&self) -> Vec<DeliveryDelay> {
+        self.lateness.delays()
     }
 
     /// Returns the names of the subscriptions and sinks that this version cannot read.
@@ -112,7 +163,7 @@ impl Subscriptions {
             .with_field("token")
             .with_remedy("run `vatra token list` to see the available tokens"));
         }
-        if self.is_constituent(request.token.as_deref())
+        if self.connectors.is_constituent(request.token.as_deref())
             && let Ok(filter) = Filter::default().with(&request.filter)
             && let Some(condition) = filter.internal_condition()
         {
@@ -122,7 +173,7 @@ impl Subscriptions {
                 .with_remedy("remove it"));
         }
         if let Some(config) = &mut request.sink {
-            self.check_new_sink(config)?;
+            self.connectors.check_new_sink(config)?;
             if let Some(policy) = &mut config.attention {
                 self.desk.resolve_recipients(caller, policy).await?;
             }
@@ -199,7 +250,8 @@ impl Subscriptions {
         let subscription = self.connectors.update(&name, put).await?;
 
         if let Some(config) = &request.sink {
-            self.audit_sink(caller, "configureSink", &name, config);
+            self.connectors
+                .audit_sink(caller, "configureSink", &name, config);
         }
         Ok(self.describe(&name, &subscription))
     }
@@ -272,7 +324,7 @@ impl Subscriptions {
         });
 
         Ok(OpenedSubscription {
-            start: self.start_at(&subscription),
+            start: self.progress.start_at(&subscription),
             filter: settings.filter,
             changed,
             incomplete,
@@ -291,7 +343,7 @@ impl Subscriptions {
     ) -> Result<Subscription, ServiceError> {
         let site = self.context.site();
         let place = &subscription.place;
-        let has_failed_over = !self.is_local(place) || self.is_foreign(presented);
+        let has_failed_over = !self.progress.is_local(place) || self.is_foreign(presented);
 
         let after_reset = self.place_after_reset(place, presented);
         let needs_generation = after_reset.is_some() || (has_failed_over && site.is_cut_off());
@@ -316,12 +368,12 @@ impl Subscriptions {
                 return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail));
             }
         } else if let Some(place) = replacement {
-            bookmark.place = place.clone();
+            bookmark.place = place;
             bookmark.save_in(&mut subscription);
 
             // If the generation has changed, the stream ends at once, and the consumer reconnects.
-            site.acknowledge(name, based_on, place, subscription.report.clone());
-            site.share_progress(name);
+            let writer = self.progress.writer::<kind::Subscriber>(name, based_on);
+            writer.record_move(&subscription);
         }
 
         Ok(subscription)
@@ -336,7 +388,7 @@ impl Subscriptions {
         handover: &mut Handover,
     ) -> Option<StreamPosition> {
         let out_of_touch_since = self.unrecorded_visit(place, presented);
-        let has_moved = !self.is_local(place) || out_of_touch_since.is_some();
+        let has_moved = !self.progress.is_local(place) || out_of_touch_since.is_some();
         if !has_moved || !self.context.site().has_siblings() {
             return None;
         }
@@ -410,7 +462,7 @@ impl Subscriptions {
             _ => {
                 // Only the saved place shows where this consumer was. One that is already void need not change again.
                 let is_resumable = saved.as_ref().is_some_and(|it| it.cursor.history.is_some());
-                is_resumable && !self.is_local(place)
+                is_resumable && !self.progress.is_local(place)
             }
         };
         let has_moved_during_replay = has_moved && place.portable.is_none();
@@ -495,7 +547,10 @@ impl Subscriptions {
         action: SubscriptionAction,
     ) -> Result<NamedSubscription, ServiceError> {
         let place = match action {
-            SubscriptionAction::Replay(since) => self.progress_at(&self.point_before(since).await?),
+            SubscriptionAction::Replay(None) => self.progress_at(&StreamPoint::default()),
+            SubscriptionAction::Replay(Some(since)) => {
+                self.progress_at(&self.catalog.point_before(since).await?)
+            }
             _ => StreamPosition::default(),
         };
 
@@ -522,7 +577,8 @@ impl Subscriptions {
             bookmark.save_in(&mut new);
 
             if Kind::of(&name, known).is_connector() {
-                self.control_sink(caller, &name, known, new, action)
+                self.connectors
+                    .control_sink(caller, &name, known, new, action)
             } else {
                 Ok(Update::Put(Box::new(new)))
             }
@@ -533,6 +589,25 @@ impl Subscriptions {
             self.connectors.update(&name, control).await?
         };
         Ok(self.describe(&name, &subscription))
+    }
+
+    /// Has the node that delivers a sink send a test page to the people on shift, and returns the outcome for each.
+    ///
+    /// If none is accepted and a sibling takes over the sink, the outcomes of a second test at that sibling follow.
+    ///
+    /// Fails with `Conflict` if the sink does not page, if no node delivers it, or if the test does not finish.
+    pub async fn test_page(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<Vec<TestPage>, ServiceError> {
+        let request = TestRequest {
+            site: self.context.site(),
+            connectors: &self.connectors,
+            caller,
+            name,
+        };
+        request.send().await
     }
 
     fn describe(&self, name: &str, subscription: &Subscription) -> NamedSubscription {
@@ -546,12 +621,12 @@ impl Subscriptions {
             at,
         } = subscription.place.clone();
 
-        let (sink, hold) = self.describe_sink(name, subscription).unzip();
+        let (sink, hold) = self.connectors.describe_sink(name, subscription).unzip();
         let is_audit_sink = sink.as_ref().is_some_and(|sink| sink.audit);
-        let is_here = !is_audit_sink && self.is_local(&subscription.place);
+        let is_here = !is_audit_sink && self.progress.is_local(&subscription.place);
 
         let incomplete = token.is_some()
-            && !self.is_constituent(token.as_deref())
+            && !self.connectors.is_constituent(token.as_deref())
             && self.opened.lock().contains_key(name)
             && is_here
             && self.connectors.authority().current_key().is_none();
@@ -580,7 +655,7 @@ impl Subscriptions {
             token,
             sink,
             paused,
-            late: self.is_late(name),
+            late: self.lateness.is_late(name),
             cursor,
             portable_cursor: portable,
             at,
@@ -619,58 +694,12 @@ impl Subscriptions {
         config.map(|it| &it.to) == request.sink.as_ref().map(|it| &it.to)
     }
 
-    /// Returns whether `place` was recorded in this store. Does not read from disk.
-    pub(super) fn is_local(&self, place: &StreamPosition) -> bool {
-        let saved = place.cursor.parse::<SavedProgress>();
-        saved.is_ok_and(|saved| saved.cursor.store == self.context.store_id)
-    }
-
-    /// Returns the progress in `place`, if it refers to the history that this store has.
-    pub(super) fn usable_progress(&self, place: &StreamPosition) -> Option<SavedProgress> {
-        let saved: SavedProgress = place.cursor.parse().ok()?;
-        self.catalog.check_cursor(&saved.cursor).ok()?;
-        Some(saved)
-    }
-
-    /// Returns the point at which a subscription resumes on this node. If neither of its cursors is usable, the stream
-    /// reports the loss and starts again.
-    pub(super) fn start_at(&self, subscription: &Subscription) -> Start {
-        let place = &subscription.place;
-        match Bookmark::of(subscription).start_beyond_portable() {
-            Some(start) if self.usable_progress(place).is_none() => start,
-            _ => place
-                .cursor
-                .parse()
-                .map_or_else(Start::InvalidCursor, Start::Saved),
-        }
-    }
-
-    /// Returns the progress of a consumer that has completed the positions `done` of this store.
-    pub(super) fn progress_of(&self, done: PositionSet) -> SavedProgress {
-        let cursor = self.catalog.cursor(done.prefix_end());
-        SavedProgress { cursor, done }
-    }
-
     fn progress_at(&self, point: &StreamPoint) -> StreamPosition {
         StreamPosition {
             cursor: self.catalog.cursor(point.position).to_string(),
             portable: point.portable(),
             at: wall(),
         }
-    }
-
-    /// Returns the stream point just before `since`, or the start of the stream if `since` is `None`.
-    pub(super) async fn point_before(
-        &self,
-        since: Option<WallMs>,
-    ) -> Result<StreamPoint, ServiceError> {
-        let Some(since) = since else {
-            return Ok(StreamPoint::default());
-        };
-
-        let end = self.context.stream_point().await?;
-        let is_later = move |row: &StreamRow| row.received >= since;
-        self.catalog.rewind(end, is_later).await
     }
 
     /// Returns the position at which a new subscription starts.
@@ -774,88 +803,18 @@ impl Subscriptions {
         };
 
         // Idle consumers acknowledge every checkpoint, and a second connection what the first has. Neither needs a write.
-        let saved = self.usable_progress(&subscription.place);
+        let saved = self.progress.usable_progress(&subscription.place);
         if let Some(saved) = &saved {
             done.merge(&saved.done);
         }
         if saved.is_none_or(|saved| saved.done != done) {
             let end = self.context.stream_point().await?;
-            self.record_progress(name, generation, Some(done), end, |_, _, bookmark| {
-                bookmark.set_state(State::Subscriber);
-            })?;
+            let writer = self.progress.writer::<kind::Subscriber>(name, generation);
+            writer.acknowledge(done, end)?;
         }
 
         Ok(self.describe(name, &self.connectors.find(name)?))
     }
-
-    /// Adds the positions `done` of this store to the progress in the site's state, while the stream ends at `end`.
-    ///
-    /// `set_state` completes the new bookmark. It also receives the subscription as it was, and its new portable cursor if
-    /// there is one.
-    pub(super) fn record_progress(
-        &self,
-        name: &str,
-        generation: u64,
-        done: Option<PositionSet>,
-        mut end: StreamPoint,
-        set_state: impl FnOnce(&Subscription, Option<&str>, &mut Bookmark),
-    ) -> Result<(), ServiceError> {
-        // Concurrent acknowledgements must not overwrite each other.
-        let _guard = self.opened.lock();
-        let known = self.connectors.find(name)?;
-        let mut bookmark = Bookmark::of(&known);
-
-        let mut portable = None;
-        if let Some(mut done) = done {
-            let place = &mut bookmark.place;
-            match self.usable_progress(place) {
-                Some(saved) => done.merge(&saved.done),
-                None => self.cursors.forget(name),
-            }
-
-            // The consumer loses what a quarantine withholds. A sibling that is away until the release has no restorations,
-            // so no cursor may cover those entries any more, even in the middle of a backlog.
-            if self
-                .context
-                .site()
-                .read(|state| !state.quarantined().is_empty())
-            {
-                self.cursors.cap(name, &end);
-                let capped = place.portable.as_deref().and_then(|it| end.cap(it));
-                place.portable = capped.or(place.portable.take());
-            }
-
-            end.carry_over(place.portable.as_deref());
-            if let Some(reached) = self.cursors.advance(name, done.prefix_end(), end) {
-                portable = reached.portable();
-                bookmark.handover.expired_to = Some(reached.expired_to);
-            }
-            place.portable = portable.clone().or(place.portable.take());
-
-            // The two cursors share their space in the site's state.
-            let portable_bytes = place.portable.as_ref().map_or(0, String::len);
-            let bytes_max = CURSOR_BYTES_MAX.saturating_sub(portable_bytes);
-            place.cursor = self.progress_of(done).encode(bytes_max);
-            place.at = wall();
-        }
-
-        set_state(&known, portable.as_deref(), &mut bookmark);
-        let report = bookmark.encode_report(generation);
-        let site = self.context.site();
-        if site.acknowledge(name, generation, bookmark.place, report) {
-            return Ok(());
-        }
-
-        let detail = format!("subscription {name} has changed since this event was delivered");
-        Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
-            .with_remedy("reconnect to the subscription"))
-    }
-}
-
-/// Returns whether this version can read the settings and the report of a subscription or sink. If not, this node
-/// neither delivers nor changes it.
-pub(super) fn is_readable(subscription: &Subscription) -> bool {
-    Settings::of(subscription).is_some() && Bookmark::of(subscription).is_readable()
 }
 
 fn unreadable_error(name: &str) -> ServiceError {

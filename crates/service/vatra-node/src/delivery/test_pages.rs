@@ -5,10 +5,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use vatra_api_types::{ServiceError, ServiceErrorKind, TestPage};
 use vatra_runtime::caller::Caller;
-use vatra_sinks::{DeskState, Pager};
-use vatra_site::{Deliverer, SinkTest, SinkTestError};
+use vatra_site::{Deliverer, SinkTestError, Site};
 
-use super::Subscriptions;
+use super::Connectors;
 
 /// Time for which a test waits for a pager that is starting, or moving to another node.
 const START_TIMEOUT: Duration = Duration::from_secs(8);
@@ -17,21 +16,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Time from the start of a failed test until it stops waiting for a sibling's result. The CLI waits for 30 seconds.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(25);
 
-impl Subscriptions {
-    /// Has the node that delivers a sink send a test page to the people on shift, and returns the outcome for each.
-    ///
-    /// If none is accepted and a sibling takes over the sink, the outcomes of a second test at that sibling follow.
-    ///
-    /// Fails with `Conflict` if the sink does not page, if no node delivers it, or if the test does not finish.
-    pub async fn test_page(
-        &self,
-        caller: &Caller,
-        name: &str,
-    ) -> Result<Vec<TestPage>, ServiceError> {
-        let deadline = Instant::now() + FAILOVER_TIMEOUT;
-        let mut pages = self.test_at_deliverer(caller, name).await?;
+/// A request for a test page through the pager `name`.
+pub(super) struct TestRequest<'a> {
+    pub(super) site: &'a Site,
+    pub(super) connectors: &'a Connectors,
+    pub(super) caller: &'a Caller,
+    pub(super) name: &'a str,
+}
 
-        let site = self.context.site();
+impl TestRequest<'_> {
+    /// See [`Subscriptions::test_page`](super::Subscriptions::test_page).
+    pub(super) async fn send(&self) -> Result<Vec<TestPage>, ServiceError> {
+        let deadline = Instant::now() + FAILOVER_TIMEOUT;
+        let mut pages = self.send_at_deliverer().await?;
+
+        let TestRequest { site, name, .. } = *self;
         let has_failed = pages.iter().all(|page| page.error.is_some());
         if !has_failed || !site.has_siblings() {
             return Ok(pages);
@@ -43,7 +42,7 @@ impl Subscriptions {
             while [failed, Deliverer::Undecided].contains(&site.deliverer(name)) {
                 sleep(RETRY_DELAY).await;
             }
-            self.test_at_deliverer(caller, name).await
+            self.send_at_deliverer().await
         };
 
         if let Ok(Ok(repeated)) = timeout_at(deadline, after_failover).await {
@@ -55,15 +54,12 @@ impl Subscriptions {
         Ok(pages)
     }
 
-    async fn test_at_deliverer(
-        &self,
-        caller: &Caller,
-        name: &str,
-    ) -> Result<Vec<TestPage>, ServiceError> {
+    async fn send_at_deliverer(&self) -> Result<Vec<TestPage>, ServiceError> {
+        let name = self.name;
         let deadline = Instant::now() + START_TIMEOUT;
         let result = loop {
-            let proof = self.proof_for_test(caller, name)?;
-            match self.context.site().test_sink(name, proof).await {
+            let proof = self.proof()?;
+            match self.site.test_sink(name, proof).await {
                 Err(SinkTestError::Declined) if Instant::now() < deadline => {
                     sleep(RETRY_DELAY).await;
                 }
@@ -89,35 +85,9 @@ impl Subscriptions {
         }
     }
 
-    /// Sends the pages of `test` through `pager`, or declines it if its requester does not have the same settings.
-    pub(super) async fn run_test(
-        &self,
-        name: &str,
-        generation: u64,
-        mut test: SinkTest,
-        pager: &mut Pager,
-        desk: &DeskState,
-    ) {
-        // The result names people, which a sibling without the sealing key must not learn.
-        let Some(sink) = self.connectors.in_generation(name, generation) else {
-            return;
-        };
-        let inspection = self.connectors.inspect(name, &sink);
-        if inspection.opened.as_ref().map(|it| it.proof_of_access()) != Some(test.proof) {
-            return;
-        }
-
-        // Real pages wait meanwhile, so the test ends when nobody waits for its result.
-        let pages = tokio::select! {
-            biased;
-            () = test.result.closed() => return,
-            pages = pager.test(desk) => pages,
-        };
-        let _ = test.result.send(serde_json::json!(pages).to_string());
-    }
-
-    /// Checks that `caller` may test the sink `name`, and returns the proof that the delivering node requires.
-    fn proof_for_test(&self, caller: &Caller, name: &str) -> Result<[u8; 32], ServiceError> {
+    /// Checks that the caller may test the sink, and returns the proof that the delivering node requires.
+    fn proof(&self) -> Result<[u8; 32], ServiceError> {
+        let TestRequest { caller, name, .. } = *self;
         let known = self.connectors.find(name)?;
         self.connectors.check_may_change(caller, name, &known)?;
 
@@ -127,8 +97,8 @@ impl Subscriptions {
         };
 
         let is_pager = opened.config().is_some_and(|it| it.attention.is_some());
-        let is_deliverable = inspection.rank > 0
-            || matches!(self.context.site().deliverer(name), Deliverer::Sibling(_));
+        let is_deliverable =
+            inspection.rank > 0 || matches!(self.site.deliverer(name), Deliverer::Sibling(_));
         if !is_pager || !is_deliverable {
             return Err(not_paging_error(name));
         }

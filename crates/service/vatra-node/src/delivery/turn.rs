@@ -5,10 +5,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use vatra_sinks::{Attempt, FailedMessages, MessageKeys, PagerReport};
-use vatra_site::Subscription;
-
-use super::bookmark::Bookmark;
+use vatra_sinks::Attempt;
 
 /// Time for which a node keeps failing before it hands over. It outlasts the restart of a receiver.
 const TURN: Duration = Duration::from_secs(10);
@@ -25,21 +22,6 @@ pub(crate) struct Turn {
     failures: Mutex<Failures>,
     /// Whether another node has the job, while the task of this one saves its progress or closes its pages.
     is_displaced: watch::Sender<bool>,
-    /// The pages that this node has not closed. The site's report lacks them if a sibling has replaced it.
-    pub(super) open_pages: Mutex<PagerReport>,
-    /// The messages that the receiver has accepted from any node.
-    pub(super) accepted: MessageKeys,
-    /// The messages that any node has set aside.
-    pub(super) set_aside: MessageKeys,
-    pub(super) failed: FailedMessages,
-    learned: Mutex<LearnedReport>,
-}
-
-/// The report whose keys were last added to [`Turn::accepted`].
-#[derive(Debug, Default)]
-struct LearnedReport {
-    json: String,
-    keys: String,
 }
 
 #[derive(Debug, Default)]
@@ -63,6 +45,14 @@ impl Turn {
         }
     }
 
+    /// Records an attempt that has failed at once, before any request.
+    pub(crate) fn record_failure(&self) {
+        self.record(Attempt {
+            started: Instant::now(),
+            is_success: false,
+        });
+    }
+
     /// Returns whether the node must hand over at `now`. If so, its next turn begins.
     pub(super) fn end_if_over(&self, now: Instant) -> bool {
         let mut failures = self.failures.lock();
@@ -80,26 +70,6 @@ impl Turn {
             failures.handed_over_at = Some(now);
         }
         is_over
-    }
-
-    /// Remembers the messages that were accepted or set aside according to the report of `sink`.
-    pub(super) fn learn_from(&self, sink: &Subscription) {
-        let mut learned = self.learned.lock();
-        if learned.json != sink.report {
-            learned.json.clone_from(&sink.report);
-            let handover = Bookmark::of(sink).handover;
-            self.set_aside.merge(&handover.set_aside);
-
-            learned.keys = handover.accepted;
-            self.accepted.merge(&learned.keys);
-        }
-    }
-
-    /// Returns the accepted messages if `sink`, in its next generation, has kept their keys. A replay drops them.
-    pub(super) fn accepted_for(&self, sink: &Subscription) -> Option<MessageKeys> {
-        let keys = Bookmark::of(sink).handover.accepted;
-        let is_kept = !keys.is_empty() && self.learned.lock().keys == keys;
-        is_kept.then(|| self.accepted.clone())
     }
 
     pub(super) fn set_displaced(&self, is_displaced: bool) {

@@ -17,7 +17,6 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::AlertView;
-use vatra_site::StreamPosition;
 use vatra_sources::{Absence, Consumer, Cursor, Document, Inventory, PollError};
 
 use super::chains::Link;
@@ -26,6 +25,7 @@ use super::pipeline::{Import, Mode, Provenance};
 use super::plan::{ABSENT, Doubt};
 use super::source_report::Report;
 use super::{Sources, add_left_out, admit};
+use crate::delivery::kind;
 use crate::read::ImportScope;
 use crate::records::Keep;
 use crate::sink_trust::source_name;
@@ -178,16 +178,9 @@ impl<'a> Intake<'a> {
 
     /// Records the cursor and the report in the site's state.
     pub(super) async fn save(&self, cursor: &Cursor) {
-        let place = StreamPosition {
-            cursor: String::new(),
-            portable: Some(serde_json::json!(cursor).to_string()),
-            at: wall(),
-        };
-        self.sources
-            .context
-            .site()
-            .advance(self.key, self.generation, place, self.report.encode())
-            .await;
+        let progress = &self.sources.progress;
+        let writer = progress.writer::<kind::Source>(self.key, self.generation);
+        writer.save(cursor, self.report.encode()).await;
     }
 
     fn provenance(&self, document: Option<String>) -> Provenance {

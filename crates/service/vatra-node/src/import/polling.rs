@@ -53,10 +53,7 @@ impl Sources {
             };
             let Some((mut cursor, mut report)) = progress_of(&source) else {
                 // A poll would replace what this version cannot read. A newer sibling may take over.
-                turn.record(Attempt {
-                    started: Instant::now(),
-                    is_success: false,
-                });
+                turn.record_failure();
                 sleep(interval).await;
                 continue;
             };

@@ -22,7 +22,7 @@ use super::polling::progress_of;
 use super::source_report::Report;
 use super::{Imports, Inbox};
 use crate::context::Context;
-use crate::delivery::{Connectors, USE_READING_NODE, Update, successor};
+use crate::delivery::{Connectors, Delivery, ProgressStore, USE_READING_NODE, Update, successor};
 use crate::read::Catalog;
 use crate::records::{Keep, Records};
 use crate::sink_trust::{Connector, ConnectorKind, Settings, UNREADABLE, source_key, source_name};
@@ -33,6 +33,7 @@ pub struct Sources {
     pub(super) catalog: Arc<Catalog>,
     pub(super) records: Arc<Records>,
     pub(super) connectors: Arc<Connectors>,
+    pub(super) progress: Arc<ProgressStore>,
     pub(super) inbox: Arc<Inbox>,
     pub(super) imports: Arc<Imports>,
 }
@@ -42,7 +43,7 @@ impl Sources {
         context: Arc<Context>,
         catalog: Arc<Catalog>,
         records: Arc<Records>,
-        connectors: Arc<Connectors>,
+        delivery: &Delivery,
         inbox: Arc<Inbox>,
         imports: Arc<Imports>,
     ) -> Sources {
@@ -50,7 +51,8 @@ impl Sources {
             context,
             catalog,
             records,
-            connectors,
+            connectors: delivery.connectors.clone(),
+            progress: delivery.progress.clone(),
             inbox,
             imports,
         }

@@ -212,6 +212,13 @@ impl Catalog {
         self.hub.close();
     }
 
+    /// Returns the point of the stream just before the events that were stored at `since` or later.
+    pub(crate) async fn point_before(&self, since: WallMs) -> Result<StreamPoint, ServiceError> {
+        let end = self.context.stream_point().await?;
+        let is_later = move |row: &StreamRow| row.received >= since;
+        self.rewind(end, is_later).await
+    }
+
     /// Moves `point` back to the last event for which `is_later` returns `false`.
     pub(crate) async fn rewind(
         &self,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use vatra_protocol::{Position, RecordId};
 use vatra_runtime::audit::{AuditClass, AuditEvent, SUBJECTS_MAX, is_restricted};
 use vatra_schema::enums::Tlp;
-use vatra_sinks::{Evidence, FailedMessages, Sink};
+use vatra_sinks::Evidence;
 use vatra_stream::{
     Backlog, Cursor, CursorError, EncodedEvent, Filter, Item, Receipts, Start, StreamError,
     SubscribeError, Subscription,
@@ -143,43 +143,38 @@ impl RecordReader {
         })
     }
 
-    /// Opens a subscription for a sink that was passed through [`RecordReader::audit_deliveries`]. It does not count
-    /// towards the limit on subscribers.
+    /// Opens a subscription for a sink, whose host must call [`RecordReader::audit_disclosure`]. It does not count towards
+    /// the limit on subscribers.
     pub(crate) fn subscribe_sink(&self, start: &Start, filter: Filter) -> Subscription {
         self.catalog
             .hub
             .subscribe_sink(start, filter, self.caller.clearance())
     }
 
-    /// Makes `sink` audit its results, and each restricted record when it sends it, which may be long after it was read.
-    pub(crate) fn audit_deliveries(&self, sink: Sink, failed: FailedMessages) -> Sink {
-        let context = self.catalog.context.clone();
-        let actor = self.caller.actor();
-        let audit = move |evidence: Evidence| {
-            for subjects in audit_subjects(&evidence) {
-                let event = AuditEvent {
-                    actor: actor.clone(),
-                    action: evidence.action.to_owned(),
-                    outcome: evidence.outcome,
-                    subjects,
-                };
-                context
-                    .audit()
-                    .record_request(event, AuditClass::Essential, None);
-            }
-        };
+    /// Audits that a sink is about to send `record`, if its `label` is restricted. That may be long after it was read.
+    pub(crate) fn audit_disclosure(&self, record: RecordId, label: Tlp) {
+        if is_restricted(label) {
+            self.audit_delivery(&Evidence {
+                action: "deliver",
+                outcome: "attempted",
+                details: Vec::new(),
+                records: vec![record],
+            });
+        }
+    }
 
-        let sink = sink.on_evidence(failed, audit.clone());
-        sink.on_sent(move |record: RecordId, label: Tlp| {
-            if is_restricted(label) {
-                audit(Evidence {
-                    action: "deliver",
-                    outcome: "attempted",
-                    details: Vec::new(),
-                    records: vec![record],
-                });
-            }
-        })
+    /// Audits a result of a sink.
+    pub(crate) fn audit_delivery(&self, evidence: &Evidence) {
+        let audit = self.catalog.context.audit();
+        for subjects in audit_subjects(evidence) {
+            let event = AuditEvent {
+                actor: self.caller.actor(),
+                action: evidence.action.to_owned(),
+                outcome: evidence.outcome,
+                subjects,
+            };
+            audit.record_request(event, AuditClass::Essential, None);
+        }
     }
 }
 

@@ -74,8 +74,11 @@ impl<'a> Run<'a> {
             let is_for_people = self.sink.is_for_people;
             let may_repair = !is_for_people || people::may_begin_repair(&self.subscription);
             if self.repair.is_none() && may_repair {
-                let replay = (self.sink.next_repair)();
-                self.repair = replay.map(|replay| Repair::new(replay, is_for_people));
+                let replay = self.sink.host.next_repair();
+                if let Some(replay) = replay {
+                    tracing::debug!("repairing the receiver's copy");
+                    self.repair = Some(Repair::new(replay, is_for_people));
+                }
             }
 
             // The next event is chosen afterwards, so that an urgent one can still overtake.
@@ -169,9 +172,11 @@ impl<'a> Run<'a> {
             message.position = self.subscription.last_sent();
         }
         if !self.is_wanted(&mut message, occasion).await? {
+            trace(&message, None, "skipped: no news to people");
             return Ok(None);
         }
 
+        trace(&message, None, "selected");
         self.look_up_retractions(&mut message).await?;
         Ok(Some(message))
     }
@@ -297,6 +302,7 @@ impl<'a> Run<'a> {
                     break;
                 }
                 Decision::Wait(delay) => {
+                    tracing::debug!(?delay, answer = ?refusal.answer, "holding the sink until the retry");
                     self.report_failure(&refusal);
                     sleep(delay).await;
                 }
@@ -309,7 +315,7 @@ impl<'a> Run<'a> {
     }
 
     fn check_permission(&self) -> Result<(), SinkStopReason> {
-        if (self.sink.is_permitted)() {
+        if self.sink.host.is_permitted() {
             Ok(())
         } else {
             Err(SinkStopReason::Closed)
@@ -358,6 +364,7 @@ impl<'a> Run<'a> {
             && people::skip_if_undone(message, &self.subscription, &self.sink.accepted);
         let is_obsolete = is_undone || self.subscription.is_withdrawn(&message.encoded);
         if is_obsolete {
+            trace(message, None, "skipped: replaced by a later event");
             self.subscription.park(message.record);
             self.obsolete.insert(message.record);
             self.replacements_end = self.subscription.stream_end();
@@ -371,6 +378,7 @@ impl<'a> Run<'a> {
             return true;
         };
         if self.sink.accepted.contains(key) {
+            trace(message, None, "skipped: accepted before");
             return false;
         }
         let Some(mailboxes) = self.sink.transport.mailboxes() else {
@@ -397,7 +405,7 @@ impl<'a> Run<'a> {
             if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok())
                 && !self.sink.recorder.is_retry(&Subject::of(message))
             {
-                (self.sink.on_sent)(message.record, tlp);
+                self.sink.host.on_sent(message.record, tlp);
             }
         }
     }
@@ -410,21 +418,19 @@ impl<'a> Run<'a> {
         let result = self.transmit(batch).await;
 
         let is_accepted = result.is_ok();
+        let outcome = if is_accepted {
+            "delivered"
+        } else {
+            "not delivered"
+        };
         for message in &*batch {
+            trace(message, self.sink.reply().status, outcome);
             self.record_attempt(message, is_accepted);
             self.record_keys(message, is_accepted, &served_before);
             if is_accepted {
                 self.accept(message);
             }
         }
-        trace_attempt(
-            batch,
-            if is_accepted {
-                "delivered"
-            } else {
-                "not delivered"
-            },
-        );
 
         let is_success = is_accepted || batch[0].served != served_before;
         self.progress.send_modify(|progress| {
@@ -454,7 +460,7 @@ impl<'a> Run<'a> {
         let may_sibling_help =
             |refusal: &Refusal| self.may_sibling_help(batch[0].record, refusal.answer);
         if is_success || refusal.as_ref().is_some_and(may_sibling_help) {
-            (self.sink.on_attempt)(Attempt {
+            self.sink.host.on_attempt(Attempt {
                 started: sent_at,
                 is_success,
             });
@@ -532,16 +538,16 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Logs the outcome of an attempt for each message. The ID of a sealed record is omitted, because it can reveal the
-/// record's subject.
-fn trace_attempt(batch: &[Message], outcome: &str) {
-    for message in batch {
-        let summary = message.encoded.summary();
-        let is_unsealed = summary.is_some_and(|summary| !summary.is_sealed);
-        tracing::debug!(
-            record = is_unsealed.then_some(tracing::field::display(message.record)),
-            position = message.encoded.position().0,
-            "{outcome}"
-        );
-    }
+/// Logs a decision about `message`, with the receiver's `status` code if it has answered.
+///
+/// The ID of a sealed record is omitted, because it can reveal the record's subject. A receiver's reason is never logged.
+fn trace(message: &Message, status: Option<u16>, decision: &str) {
+    let summary = message.encoded.summary();
+    let is_unsealed = summary.is_some_and(|summary| !summary.is_sealed);
+    tracing::debug!(
+        record = is_unsealed.then_some(tracing::field::display(message.record)),
+        position = message.encoded.position().0,
+        status,
+        "{decision}"
+    );
 }

@@ -155,6 +155,43 @@ struct Received {
     at: Instant,
 }
 
+#[derive(Default)]
+struct TestHost {
+    /// Whether the sink has lost its permission to deliver.
+    is_revoked: AtomicBool,
+    /// Whether each attempt has succeeded, according to the sink.
+    outcomes: Mutex<Vec<bool>>,
+    /// The replay for one repair.
+    replay: Mutex<Option<Subscription>>,
+}
+
+impl SinkHost for TestHost {
+    fn is_permitted(&self) -> bool {
+        !self.is_revoked.load(Ordering::Relaxed)
+    }
+
+    fn on_sent(&self, _: RecordId, _: Tlp) {}
+
+    fn on_evidence(&self, _: &Evidence) {}
+
+    fn on_attempt(&self, attempt: Attempt) {
+        self.outcomes.lock().push(attempt.is_success);
+    }
+
+    fn next_repair(&self) -> Option<Subscription> {
+        self.replay.lock().take()
+    }
+
+    fn last_release(&self) -> Option<WallMs> {
+        None
+    }
+}
+
+fn sink_with(config: Value, host: Arc<TestHost>) -> Sink {
+    let config = serde_json::from_value(config).unwrap();
+    Sink::new(&config, "ua-1", &MessageHistory::default(), host).unwrap()
+}
+
 /// A sink that delivers a fixed number of alerts, and its receiver.
 struct Delivery {
     /// The receiver's socket. It refuses connections until [`Delivery::listen`] is called.
@@ -163,10 +200,7 @@ struct Delivery {
     progress: watch::Receiver<Progress>,
     sink: JoinHandle<SinkStopReason>,
     alerts: Arc<Alerts>,
-    /// Whether the sink has lost its permission to deliver.
-    is_revoked: Arc<AtomicBool>,
-    /// Whether each attempt has succeeded, according to the sink.
-    outcomes: Arc<Mutex<Vec<bool>>>,
+    host: Arc<TestHost>,
     _hub: Hub,
 }
 
@@ -196,25 +230,17 @@ impl Delivery {
             "allow_private": true,
         });
 
-        let sink = Sink::new(&serde_json::from_value(config).unwrap(), "ua-1").unwrap();
         let alerts = Arc::new(Alerts {
             durable: watch::Sender::new(Position(alerts)),
             new_labels: Mutex::default(),
         });
         let hub = Hub::start(alerts.clone(), origin(), HubConfig::default());
-        let (subscription, mut replay) = subscribe(&hub);
-        let sink = sink.with_repairs(move || replay.take());
-
-        let is_revoked = Arc::new(AtomicBool::new(false));
-        let sink = sink.only_while({
-            let is_revoked = is_revoked.clone();
-            move || !is_revoked.load(Ordering::Relaxed)
+        let (subscription, replay) = subscribe(&hub);
+        let host = Arc::new(TestHost {
+            replay: Mutex::new(replay),
+            ..TestHost::default()
         });
-        let outcomes = Arc::new(Mutex::new(Vec::new()));
-        let sink = sink.on_attempt({
-            let outcomes = outcomes.clone();
-            move |attempt| outcomes.lock().push(attempt.is_success)
-        });
+        let sink = sink_with(config, host.clone());
 
         let (sender, progress) = watch::channel(Progress {
             report,
@@ -228,8 +254,7 @@ impl Delivery {
             progress,
             sink,
             alerts,
-            is_revoked,
-            outcomes,
+            host,
             _hub: hub,
         }
     }
@@ -410,7 +435,7 @@ async fn withdrawn_event_is_not_done_before_the_events_that_follow_it() {
 #[test]
 fn only_a_creation_counts_as_a_repetition_for_a_machine() {
     let config = json!({"kind": "webhook", "url": "http://a.example", "tlp": "green"});
-    let sink = Sink::new(&serde_json::from_value(config).unwrap(), "ua-1").unwrap();
+    let sink = sink_with(config, Arc::default());
 
     for (number, has_key) in [(1, true), (FIRST_EDIT, false)] {
         let encoded = Arc::new(EncodedEvent::new(&event(number), StoreId([7; 16])));
@@ -422,7 +447,7 @@ fn only_a_creation_counts_as_a_repetition_for_a_machine() {
 #[tokio::test]
 async fn sink_that_is_revoked_during_the_backoff_sends_nothing() {
     let mut delivery = Delivery::in_backoff().await;
-    delivery.is_revoked.store(true, Ordering::Relaxed);
+    delivery.host.is_revoked.store(true, Ordering::Relaxed);
 
     let reason = timeout(DEADLINE, &mut delivery.sink)
         .await
@@ -437,7 +462,7 @@ async fn sink_that_is_revoked_during_the_backoff_sends_nothing() {
 async fn outcome_of_every_attempt_is_reported() {
     let mut delivery = Delivery::with_responses(1, &[503, 403]);
     delivery.wait_for(|it| it.delivered == 1).await;
-    assert_eq!(*delivery.outcomes.lock(), [false, false, true]);
+    assert_eq!(*delivery.host.outcomes.lock(), [false, false, true]);
 }
 
 #[tokio::test]
@@ -449,7 +474,7 @@ async fn only_a_lost_route_counts_towards_a_handover_in_mid_backlog() {
             .wait_for(|it| it.report.failing.is_some() || it.delivered == 2)
             .await;
 
-        let has_failure = delivery.outcomes.lock().contains(&false);
+        let has_failure = delivery.host.outcomes.lock().contains(&false);
         assert_eq!(has_failure, is_counted, "status {status}");
     }
 }
@@ -457,7 +482,7 @@ async fn only_a_lost_route_counts_towards_a_handover_in_mid_backlog() {
 #[tokio::test]
 async fn revoked_sink_retries_no_dead_letter() {
     let mut delivery = Delivery::start(1, &Start::Now, dead_letters(1..=1));
-    delivery.is_revoked.store(true, Ordering::Relaxed);
+    delivery.host.is_revoked.store(true, Ordering::Relaxed);
     delivery.listen(&[]);
 
     // The wait also ends when the sink stops.
@@ -569,15 +594,13 @@ fn large_record_keeps_its_text_and_links_to_its_indicators() {
         "indicators": vec![json!({"value": "bad.example"}); 900], "indicators_total": 900,
     });
     let data = |view: &Value, kind: &str, url: &str| {
-        let config =
-            serde_json::from_value(json!({"kind": kind, "url": url, "tlp": "green"})).unwrap();
+        let config = json!({"kind": kind, "url": url, "tlp": "green"});
         let stored = StoredEvent {
             view: view.to_string().into_bytes().into(),
             ..event(1)
         };
         let encoded = Arc::new(EncodedEvent::new(&stored, StoreId([7; 16])));
-        Sink::new(&config, "ua-1")
-            .unwrap()
+        sink_with(config, Arc::default())
             .message(&encoded)
             .unwrap()
             .event["data"]

@@ -6,7 +6,7 @@ use vatra_schema::change::RecordKind;
 use vatra_schema::event::DeliveredType;
 use vatra_stream::StreamError;
 
-use super::{Refusal, Run};
+use super::{Refusal, Run, trace};
 use crate::delivery::SinkStopReason;
 use crate::delivery::letters::{
     Letter, Waiting, follows_cancellation, is_cancellation, withdrawal_of,
@@ -47,6 +47,11 @@ impl Run<'_> {
         let Some(letter) = self.letters.get_mut(record) else {
             return Ok(());
         };
+        trace(
+            message,
+            None,
+            "queued behind an earlier event of its record",
+        );
         letter.add(message);
         let has_turn = letter.schedule.claim_turn(Instant::now());
 
@@ -93,6 +98,7 @@ impl Run<'_> {
             return false;
         };
 
+        trace(message, None, "parked: failed in an earlier run");
         self.letters.insert_inherited(message, is_blamed);
         self.keep_events(message.record);
         true
@@ -113,6 +119,13 @@ impl Run<'_> {
         if is_blamed && has_room && refusal.answer != Answer::Partial {
             letter.make_dead();
         }
+
+        let decision = if letter.is_parked {
+            "parked"
+        } else {
+            "kept as a dead letter"
+        };
+        trace(message, None, decision);
 
         self.keep_events(message.record);
         self.share_failure(message);
@@ -183,6 +196,7 @@ impl Run<'_> {
             return Ok(None);
         }
 
+        trace(&message, None, "selected from the waiting events");
         let mut batch = [message];
         self.disclose(&batch);
         let Some(refusal) = self.attempt(&mut batch).await? else {

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-use crate::Sink;
 use crate::message::Envelope;
+use crate::transport::Transport;
 
 /// Returns the reason why the sink with `config` fails to send a message to a server that [serves](serve) it.
 async fn reason_of(
@@ -24,10 +24,11 @@ async fn reason_of(
     config["url"] = json!(format!("{scheme}://{address}"));
     config["tlp"] = json!("red");
     let config = serde_json::from_value(config).unwrap();
-    let mut sink = Sink::new(&config, "ua-1").unwrap();
+    let mut transport = Transport::new(&config, "ua-1").unwrap();
 
     let event = json!({"id": "1", "subject": "1", "type": "vatra.attention.opened"});
-    sink.attempt(&[&Envelope::new(event)]).await.unwrap_err()
+    let result = transport.send_envelopes(&[&Envelope::new(event)]).await;
+    result.err().unwrap().reason().to_owned()
 }
 
 /// Sends `greeting` on one connection, and then the response to each line that has one.
