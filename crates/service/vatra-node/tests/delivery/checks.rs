@@ -65,11 +65,20 @@ pub(crate) fn check_complete(receiver: &Receiver, alerts: &Alerts) -> Result<()>
     Ok(())
 }
 
-/// Checks that a machine has got an event of the right type for each change, in order. Up to `skips_max` alerts may lack
-/// one, but never their cancellation.
-pub(crate) fn check_types(receiver: &Receiver, alerts: &Alerts, skips_max: usize) -> Result<()> {
+/// The number of alerts that may lack an event.
+#[derive(Default)]
+pub(crate) struct Skips {
+    /// Those that may lack any but their cancellation.
+    pub(crate) of_any_event: usize,
+    /// Further ones that may lack only `updated`.
+    pub(crate) of_updates: usize,
+}
+
+/// Checks that a machine has got an event of the right type for each change, in order, apart from `skips_max`.
+pub(crate) fn check_types(receiver: &Receiver, alerts: &Alerts, skips_max: &Skips) -> Result<()> {
     let state = receiver.state();
     let mut incomplete = Vec::new();
+    let mut lacking_more_than_updates = 0;
     for (record, alert) in alerts {
         let thread = state.messages.iter().filter(|it| it.record == *record);
         let types = Vec::from_iter(thread.filter_map(|it| it.headline.rsplit('.').next()));
@@ -78,17 +87,24 @@ pub(crate) fn check_types(receiver: &Receiver, alerts: &Alerts, skips_max: usize
             "{record} is not cancelled: {types:?}"
         );
 
-        let mut remaining = types.iter();
-        if !alert
-            .changes
-            .iter()
-            .all(|it| remaining.any(|got| got == it))
-        {
+        let has_all_but = |exempt: Option<&str>| {
+            let mut remaining = types.iter();
+            let mut expected = alert.changes.iter().filter(|it| Some(**it) != exempt);
+            expected.all(|it| remaining.any(|got| got == it))
+        };
+        if !has_all_but(None) {
             incomplete.push(format!("{record} has {types:?} for {:?}", alert.changes));
+        }
+        if !has_all_but(Some("updated")) {
+            lacking_more_than_updates += 1;
         }
     }
 
-    ensure!(incomplete.len() <= skips_max, "{incomplete:#?}");
+    let total_max = skips_max.of_any_event.saturating_add(skips_max.of_updates);
+    ensure!(
+        incomplete.len() <= total_max && lacking_more_than_updates <= skips_max.of_any_event,
+        "{incomplete:#?}"
+    );
     Ok(())
 }
 

@@ -67,6 +67,8 @@ enum Measure {
     Handovers,
     /// 1 if the sink is reported as failing.
     Failing,
+    /// The number of missing changes that are not edits.
+    Lost,
 }
 
 type Figures = BTreeMap<Measure, f64>;
@@ -87,6 +89,11 @@ fn alert_that_times_out_holds_back_no_other() {
 #[test]
 fn event_that_was_rejected_keeps_its_type() {
     check("403, then a restart", 1);
+}
+
+#[test]
+fn failing_edit_holds_back_no_urgent_event() {
+    check("404 for", 1);
 }
 
 #[test]
@@ -196,7 +203,7 @@ fn are_final(figures: &Figures, limits: &[(Measure, f64)]) -> bool {
     let is_complete = figures[&Measure::Missing] == 0.0;
     let is_final = |(measure, _): &(Measure, f64)| match measure {
         Measure::Watched => figures[measure].is_finite(),
-        Measure::Failing => figures[measure] == 0.0,
+        Measure::Failing | Measure::Lost => figures[measure] == 0.0,
         Measure::Extreme => true,
         _ => is_complete,
     };
@@ -248,7 +255,8 @@ impl Play {
             "responded" => {
                 // A response that changes nothing has no event.
                 let previous = view(&node, record).await.unwrap();
-                let note = json!({"note": previous["status"]}).to_string();
+                let text = format!("{} at {}", previous["status"], change.at);
+                let note = json!({"note": text}).to_string();
                 let response = ResponseDraft::from_json(note.as_bytes()).unwrap();
                 node.records()
                     .respond(&admin(), record, response, IfMatch::default())
@@ -256,7 +264,7 @@ impl Play {
                     .unwrap();
                 return;
             }
-            "updated" => json!({"body": "More details"}),
+            "updated" => json!({"body": "More details", "severity": change.severity}),
             status => json!({"status": status}),
         };
         assert!(edit(&node, record, fields).await);
@@ -273,6 +281,7 @@ impl Play {
             (Measure::Repeats, f64::from(log.repeats)),
             (Measure::Handovers, f64::from(log.handovers)),
             (Measure::Failing, f64::from(self.is_failing())),
+            (Measure::Lost, 0.0),
         ]);
 
         for (record, change) in &self.written {
@@ -287,7 +296,9 @@ impl Play {
             let finish = figures[&Measure::Finish].max(arrived_at);
             figures.insert(Measure::Finish, finish);
             if arrival.is_none() {
+                let is_edit = matches!(change.kind, "updated" | "responded");
                 *figures.entry(Measure::Missing).or_default() += 1.0;
+                *figures.entry(Measure::Lost).or_default() += f64::from(!is_edit);
             }
         }
         figures

@@ -254,21 +254,26 @@ impl Scenario {
         steps.filter(|(_, step)| is_counted(*step)).count()
     }
 
-    /// Returns the number of alerts that may skip an event: one whenever the receiver stops rejecting.
-    fn skips_max(&self, kind: Kind, behaviour: Behaviour) -> usize {
-        // The restoration of a record repeats only its creation.
-        if self.count_steps(|step| matches!(step, Step::Quarantine)) > 0 {
-            return usize::MAX;
+    /// Returns the number of alerts that may skip an event: one whenever the receiver stops rejecting, and one that may
+    /// skip an update whenever an outage with HTTP 502 ends.
+    fn skips_max(&self, kind: Kind, behaviour: Behaviour) -> checks::Skips {
+        let mut skips = checks::Skips::default();
+        if behaviour.is_selective && behaviour.when_filtered.is_rejection() {
+            skips.of_any_event += 1;
         }
 
-        let mut count = 0;
-        if behaviour.is_selective && behaviour.when_filtered.is_rejection() {
-            count += 1;
-        }
+        let outages = self.count_steps(|step| matches!(step, Step::Outage(it) if it == kind));
         if behaviour.when_down.is_rejection() {
-            count += self.count_steps(|step| matches!(step, Step::Outage(it) if it == kind));
+            skips.of_any_event += outages;
+        } else if behaviour.when_down == Answer::Status(502) {
+            skips.of_updates = outages;
         }
-        count
+
+        // The restoration of a record repeats only its creation.
+        if self.count_steps(|step| matches!(step, Step::Quarantine)) > 0 {
+            skips.of_any_event = usize::MAX;
+        }
+        skips
     }
 
     /// Plays the steps, and checks that every consumer ends with every alert, and that no report outlasts its cause.
@@ -460,7 +465,7 @@ impl Play {
             checks::check_refusal_rate(receiver, deliverers * REFUSALS_MAX).unwrap();
             if !kind.is_for_people() {
                 let skips_max = scenario.skips_max(kind, behaviour);
-                checks::check_types(receiver, &alerts, skips_max).unwrap();
+                checks::check_types(receiver, &alerts, &skips_max).unwrap();
             }
 
             let longest_series = receiver.state().refusals.iter().map(Vec::len).max();

@@ -18,7 +18,7 @@ use vatra_stream::{EventType, PastEvent};
 
 use super::DEAD_LETTERS_MAX;
 use super::policy::{
-    FailurePolicy, REJECTIONS_MAX, Schedule, Standing, Urgency, age, redelivery_delay,
+    Answer, FailurePolicy, REJECTIONS_MAX, Schedule, Standing, Urgency, age, redelivery_delay,
 };
 use crate::keys::Key;
 use crate::message::{Message, is_edit};
@@ -63,8 +63,10 @@ pub(super) struct Waiting {
     pub(super) repaired_at: Option<WallMs>,
     /// See [`Message::change_key`].
     change: Option<Key>,
-    is_edit: bool,
-    rejection_count: u32,
+    /// The type of the event, if it is an edit.
+    edit: Option<EventType>,
+    /// The number of its rejections. For an edit, it includes other failures.
+    failure_count: u32,
 }
 
 impl Letters {
@@ -248,7 +250,7 @@ impl Letter {
             self.insert(Waiting {
                 position: Some(event.position),
                 change: change_of(event),
-                is_edit: is_edit(event.event_type),
+                edit: Some(event.event_type).filter(|it| is_edit(*it)),
                 ..Waiting::default()
             });
         }
@@ -258,7 +260,7 @@ impl Letter {
     /// Lets later events try after the next rejection of the first. Retries of an old letter are minutes apart.
     fn inherit_rejections(&mut self) {
         if let Some(first) = self.events.first_mut() {
-            first.rejection_count = first.rejection_count.max(REJECTIONS_MAX);
+            first.failure_count = first.failure_count.max(REJECTIONS_MAX);
         }
     }
 
@@ -279,8 +281,8 @@ impl Letter {
             served: message.served.clone(),
             repaired_at: message.repaired_at,
             change: message.position.and(message.change_key()),
-            is_edit: message.change().is_some_and(is_edit),
-            rejection_count: 0,
+            edit: message.change().filter(|it| is_edit(*it)),
+            failure_count: 0,
         });
     }
 
@@ -298,7 +300,7 @@ impl Letter {
 
         if self.events.len() > EVENTS_MAX {
             let between_ends = &self.events[1..EVENTS_MAX];
-            let oldest_edit = between_ends.iter().position(|it| it.is_edit);
+            let oldest_edit = between_ends.iter().position(|it| it.edit.is_some());
             self.events.remove(1 + oldest_edit.unwrap_or(0));
         }
     }
@@ -318,22 +320,46 @@ impl Letter {
         unserved.or(self.events.first())
     }
 
-    /// Counts rejections of the event at `position`.
-    pub(super) fn count_rejections(&mut self, position: Option<Position>, count: u32) {
-        if let Some(event) = self.event_mut(position) {
-            event.rejection_count = event.rejection_count.saturating_add(count);
+    /// Counts `count` attempts for the event at `position`, the last of which has got `answer`.
+    pub(super) fn count_failures(
+        &mut self,
+        position: Option<Position>,
+        answer: Answer,
+        count: u32,
+    ) {
+        let Some(event) = self.event_mut(position) else {
+            return;
+        };
+
+        if answer == Answer::Rejected || (answer == Answer::Failed && event.edit.is_some()) {
+            event.failure_count = event.failure_count.saturating_add(count);
         }
     }
 
-    /// Returns the later event that may try instead of the one at `position`, if the receiver keeps rejecting that.
-    pub(super) fn substitute_for(&self, position: Option<Position>) -> Option<&Waiting> {
-        let mut events = self.events.iter();
-        let rejected = events.find(|it| it.position == position)?;
-        if rejected.rejection_count < REJECTIONS_MAX {
+    /// Returns the later event that may try instead of the one at `position`, if that keeps failing, now with `answer`.
+    pub(super) fn substitute_for(
+        &self,
+        position: Option<Position>,
+        answer: Answer,
+    ) -> Option<&Waiting> {
+        let mut later = self.events.iter();
+        let failed = later.find(|it| it.position == position)?;
+        if failed.failure_count < REJECTIONS_MAX {
             return None;
         }
 
-        events.min_by_key(|it| it.rejection_count)
+        // A conflict over a repeated creation, for example, must not block the cancellation.
+        if answer == Answer::Rejected {
+            return later.min_by_key(|it| it.failure_count);
+        }
+
+        // Any other failure may be an outage that ends between the two requests, so only edits may be passed. The count does
+        // not show that, because the first event of an inherited letter has one whatever its type.
+        if failed.edit.is_none() || !self.schedule.lets_edit_give_way(answer) {
+            return None;
+        }
+        let first_other_event = later.clone().find(|it| it.edit.is_none());
+        first_other_event.or_else(|| later.find(|it| it.edit != failed.edit))
     }
 
     /// Removes the event at `position`.
@@ -408,6 +434,45 @@ mod tests {
     use vatra_protocol::ChangeId;
 
     use super::*;
+
+    #[test]
+    fn only_an_urgent_edit_gives_way_after_a_failure_and_only_to_pass_other_edits() {
+        use EventType::{
+            AlertCancelled as Cancelled, AlertCreated as Created, AlertResolved as Resolved,
+            AlertResponded as Responded, AlertUpdated as Updated,
+        };
+
+        for (types, urgency, expected) in [
+            (
+                vec![Responded, Updated, Resolved, Cancelled],
+                Urgency::Urgent,
+                Some(2),
+            ),
+            (
+                vec![Responded, Responded, Updated, Updated],
+                Urgency::Extreme,
+                Some(2),
+            ),
+            (vec![Responded, Responded], Urgency::Urgent, None),
+            (vec![Responded, Resolved], Urgency::Routine, None),
+            (vec![Created, Cancelled], Urgency::Urgent, None),
+        ] {
+            let event = |(number, event_type): (u8, &EventType)| PastEvent {
+                position: Position(number.into()),
+                event_type: *event_type,
+                change: Some(ChangeId([number; 16])),
+            };
+
+            let mut letter = Letter::new(failure_of("HTTP 404"), Schedule::new(Instant::now()));
+            letter.schedule.raise_urgency(urgency);
+            letter.inherited_change = Some(Key::of_change(ChangeId([0; 16])));
+            letter.load(&Vec::from_iter((0..).zip(&types).map(event)));
+
+            let substitute = letter.substitute_for(Some(Position(0)), Answer::Failed);
+            let position = substitute.and_then(|it| it.position);
+            assert_eq!(position, expected.map(Position), "{types:?}");
+        }
+    }
 
     #[test]
     fn long_letter_coalesces_its_oldest_edits() {

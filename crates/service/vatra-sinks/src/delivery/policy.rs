@@ -13,8 +13,8 @@ use super::DEAD_LETTERS_MAX;
 use crate::report::Failure;
 use crate::transport::SendError;
 
-/// Number of failures after which a new message steps aside, and of rejections after which a waiting one lets a later
-/// event of its record try.
+/// Number of failures after which a new message steps aside, and after which a waiting one may let a later event of its
+/// record try.
 pub(super) const REJECTIONS_MAX: u32 = 4;
 /// Time after which a new message steps aside, however few attempts it has had.
 const OFFER_TIME_MAX: Duration = Duration::from_secs(10);
@@ -219,6 +219,13 @@ impl Schedule {
             self.retry_by(now);
         }
         !self.has_timed_out
+    }
+
+    /// Returns whether an edit that keeps failing, now with `answer`, lets a later event try although it is not rejected.
+    ///
+    /// After a timeout, a second request would double the time for which the letter occupies the sink.
+    pub(super) fn lets_edit_give_way(&self, answer: Answer) -> bool {
+        answer == Answer::Failed && !self.has_timed_out && self.urgency != Urgency::Routine
     }
 
     /// Records that the receiver has not looked at the letter. It may have a new event, which must follow the outage soon.

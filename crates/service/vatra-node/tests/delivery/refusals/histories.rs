@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::Measure::{
-    self, Extreme, Failing, Finish, Handovers, Missing, Refused, Repeats, Watched,
+    self, Extreme, Failing, Finish, Handovers, Lost, Missing, Refused, Repeats, Watched,
 };
 use super::webhook::Script;
 use super::{Change, History};
@@ -21,6 +21,7 @@ const LIFE: [&str; 3] = ["created", "resolved", "responded"];
 pub(super) fn all(site_size: usize) -> Vec<History> {
     let mut histories = Vec::new();
     histories.extend(failing_alerts());
+    histories.extend(failing_edits());
     histories.extend(rejected_alerts());
     histories.extend(outages());
     histories.extend(long_outages());
@@ -82,6 +83,44 @@ fn failing_alerts() -> Vec<History> {
             .limits([(Missing, 1)]),
     ]);
     histories
+}
+
+/// A quiet receiver has no route for some types of edit.
+fn failing_edits() -> Vec<History> {
+    let change = |second, kind| at(second, series(severe("watched", 1), [kind]));
+    let responses = (1..=12).flat_map(|second| change(f64::from(second), "responded"));
+    let mut rise = change(10.0, "updated");
+    rise[0].severity = "extreme";
+
+    let for_responses = || without_route(&["responded"]);
+    let for_edits = || without_route(&["responded", "updated"]);
+    vec![
+        History::new("404 for twelve responses", for_responses(), 90)
+            .with(severe("watched", 1))
+            .with(responses.collect())
+            .with(change(40.0, "cancelled"))
+            .limits([(Watched, 35)]),
+        History::new("404 for both edits", for_edits(), 90)
+            .with(severe("watched", 1))
+            .with(change(1.0, "responded"))
+            .with(change(2.0, "updated"))
+            .with(change(4.0, "cancelled"))
+            .limits([(Watched, 35)]),
+        History::new("404 for a response, then a rise", for_responses(), 90)
+            .with(minor("watched", 1))
+            .with(change(1.0, "responded"))
+            .with(rise)
+            .limits([(Watched, 35)]),
+        History::new(
+            "404 for a creation, a restart",
+            outage(Status(404), 0..40, healthy()),
+            120,
+        )
+        .with(cancelled("good"))
+        .restart(20.0)
+        .outage()
+        .limits([(Lost, 0)]),
+    ]
 }
 
 fn rejected_alerts() -> Vec<History> {
@@ -278,6 +317,12 @@ fn uncertain_receivers() -> Vec<History> {
         History::new("30% get 502", flaky(502), 400)
             .with(series(minor("good", 100), LIFE))
             .limits([(Missing, 0), (Failing, 0)]),
+        History::new("30% of severe ones get 502", flaky(502), 400)
+            .with(series(
+                severe("good", 100),
+                ["created", "updated", "resolved"],
+            ))
+            .limits([(Lost, 0), (Failing, 0)]),
         History::new("30% get 500", flaky(500), 200)
             .with(series(minor("good", 100), LIFE))
             .limits([(Missing, 3), (Failing, 0)]),
@@ -408,6 +453,13 @@ fn selective(answer: Answer) -> Script {
     Box::new(move |request| {
         let is_bad = request.title.starts_with("bad");
         if is_bad { answer } else { Answer::OK }
+    })
+}
+
+fn without_route(kinds: &'static [&'static str]) -> Script {
+    Box::new(move |request| {
+        let has_route = !kinds.contains(&request.kind.as_str());
+        if has_route { Answer::OK } else { Status(404) }
     })
 }
 

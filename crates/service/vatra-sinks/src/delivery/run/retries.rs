@@ -108,9 +108,7 @@ impl Run<'_> {
     pub(super) fn set_aside(&mut self, message: &Message, refusal: &Refusal, failure_count: u32) {
         let has_room = self.letters.has_room_for_dead();
         let letter = self.letters.insert(message, &refusal.reason);
-        if refusal.answer == Answer::Rejected {
-            letter.count_rejections(message.position, failure_count);
-        }
+        letter.count_failures(message.position, refusal.answer, failure_count);
 
         let now = Instant::now();
         self.policy
@@ -160,30 +158,25 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Sends the next event of a letter and, if the receiver keeps rejecting that, a later one. Returns the last failure.
+    /// Sends the next event of a letter and, if that keeps failing, possibly a later one. Returns the last failure.
     async fn take_turn(&mut self, record: RecordId) -> Result<Option<Refusal>, SinkStopReason> {
         let Some(message) = self.next_message(record).await? else {
             return Ok(None);
         };
 
         let position = message.position;
-        let refusal = self.attempt_waiting(message).await?;
-        if refusal
-            .as_ref()
-            .is_none_or(|it| it.answer != Answer::Rejected)
-        {
-            return Ok(refusal);
-        }
+        let Some(refusal) = self.attempt_waiting(message).await? else {
+            return Ok(None);
+        };
 
-        // A conflict over a repeated creation, for example, must not block the cancellation.
         let letter = self.letters.get(record);
-        let substitute = letter.and_then(|it| it.substitute_for(position)).cloned();
-        let Some(substitute) = substitute else {
-            return Ok(refusal);
+        let substitute = letter.and_then(|it| it.substitute_for(position, refusal.answer));
+        let Some(substitute) = substitute.cloned() else {
+            return Ok(Some(refusal));
         };
         match self.read_waiting(record, substitute).await? {
             Some(message) => self.attempt_waiting(message).await,
-            None => Ok(refusal),
+            None => Ok(Some(refusal)),
         }
     }
 
