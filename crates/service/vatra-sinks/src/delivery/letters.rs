@@ -301,7 +301,8 @@ impl Letter {
         if self.events.len() > EVENTS_MAX {
             let between_ends = &self.events[1..EVENTS_MAX];
             let oldest_edit = between_ends.iter().position(|it| it.edit.is_some());
-            self.events.remove(1 + oldest_edit.unwrap_or(0));
+            let removed = self.events.remove(1 + oldest_edit.unwrap_or(0));
+            removed.trace("skipped: too many events of its record wait");
         }
     }
 
@@ -358,8 +359,11 @@ impl Letter {
         if failed.edit.is_none() || !self.schedule.lets_edit_give_way(answer) {
             return None;
         }
-        let first_other_event = later.clone().find(|it| it.edit.is_none());
-        first_other_event.or_else(|| later.find(|it| it.edit != failed.edit))
+
+        // The first of the others tries, until it has been rejected often enough to give way itself.
+        let others = later.clone().filter(|it| it.edit.is_none());
+        let other = others.min_by_key(|it| it.failure_count / REJECTIONS_MAX);
+        other.or_else(|| later.find(|it| it.edit != failed.edit))
     }
 
     /// Removes the event at `position`.
@@ -367,10 +371,14 @@ impl Letter {
         self.events.retain(|it| it.position != position);
     }
 
-    /// Removes the events up to the one at `position`, or all if that is `None`.
+    /// Removes the events up to the one at `position`, which was accepted, or all if that is `None`.
     pub(super) fn remove_events_up_to(&mut self, position: Option<Position>) {
-        self.events
-            .retain(|it| position.is_some() && it.position > position);
+        let is_replaced = |it: &mut Waiting| position.is_none() || it.position <= position;
+        for event in self.events.extract_if(.., is_replaced) {
+            if event.position != position {
+                event.trace("skipped: a later event of its record was accepted");
+            }
+        }
     }
 
     /// Notes that the receiver does not need `message` any more. Returns whether it needs nothing else of this letter.
@@ -393,6 +401,10 @@ impl Letter {
 }
 
 impl Waiting {
+    pub(super) fn trace(&self, decision: &str) {
+        tracing::debug!(position = self.position.map(|it| it.0), "{decision}");
+    }
+
     /// Returns whether later events wait for this one. A full mailbox must not delay them for the other recipients.
     fn holds_back(&self) -> bool {
         self.position.is_some() && self.served.is_empty()
@@ -471,6 +483,13 @@ mod tests {
             let substitute = letter.substitute_for(Some(Position(0)), Answer::Failed);
             let position = substitute.and_then(|it| it.position);
             assert_eq!(position, expected.map(Position), "{types:?}");
+
+            // A resolution that keeps being rejected must not block the cancellation in its turn.
+            if types.contains(&Resolved) && types.contains(&Cancelled) {
+                letter.count_failures(position, Answer::Rejected, REJECTIONS_MAX);
+                let substitute = letter.substitute_for(Some(Position(0)), Answer::Failed);
+                assert_eq!(substitute.and_then(|it| it.position), Some(Position(3)));
+            }
         }
     }
 

@@ -544,9 +544,12 @@ impl<'a> Run<'a> {
 fn trace(message: &Message, status: Option<u16>, decision: &str) {
     let summary = message.encoded.summary();
     let is_unsealed = summary.is_some_and(|summary| !summary.is_sealed);
+
+    // The cursor of an event that has overtaken others has a lower position than the event itself.
+    let position = message.position.unwrap_or(message.encoded.position());
     tracing::debug!(
         record = is_unsealed.then_some(tracing::field::display(message.record)),
-        position = message.encoded.position().0,
+        position = position.0,
         status,
         "{decision}"
     );

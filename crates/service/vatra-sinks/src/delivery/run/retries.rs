@@ -247,7 +247,7 @@ impl Run<'_> {
         let mut message = event.and_then(|event| self.sink.message(&event));
         if let Some(message) = &mut message {
             message.position = waiting.position;
-            message.served = waiting.served;
+            message.served.clone_from(&waiting.served);
             message.repaired_at = waiting.repaired_at;
         }
         if let Some(candidate) = &mut message
@@ -255,6 +255,8 @@ impl Run<'_> {
         {
             return Ok(message);
         }
+
+        waiting.trace("skipped: withdrawn, or no longer needed");
 
         // If the event cannot be read, the letter stays even without another, and sends the record's latest.
         if let Some(letter) = self.letters.get_mut(record) {
