@@ -9,6 +9,7 @@ mod clients;
 mod consumers;
 mod director;
 mod disk;
+mod effects;
 mod federation;
 pub mod history;
 mod machine;

@@ -17,6 +17,8 @@ pub struct Latencies {
     reached: BTreeSet<(usize, (LogId, u64))>,
     /// The latency of each delivery, with the time at which its entry was written.
     pub samples: Vec<Delivery>,
+    /// The node and the time of each arrival of an entry that the node had lost.
+    pub refills: Vec<(usize, u64)>,
 }
 
 impl Latencies {
@@ -30,27 +32,38 @@ impl Latencies {
 
     /// Records that the entry at `slot` (log and sequence number) became durable at its origin.
     pub fn written(&mut self, node: usize, at: u64, slot: (LogId, u64)) {
-        if self.is_enabled {
-            self.written.entry(slot).or_insert((node, at));
+        if !self.is_enabled {
+            return;
+        }
+
+        if self.written.contains_key(&slot) {
+            self.refills.push((node, at));
+        } else {
+            self.written.insert(slot, (node, at));
         }
     }
 
     /// Records that the entry at `slot` became durable at a node other than its origin.
     pub fn delivered(&mut self, node: usize, at: u64, slot: (LogId, u64)) {
-        if let Some((writer, written)) = self.written.get(&slot)
-            && self.reached.insert((node, slot))
-        {
-            let (log, seq) = slot;
-            self.samples.push(Delivery {
-                write: WriteId::Entry(log, seq),
-                node,
-                sample: Sample {
-                    at_us: *written,
-                    latency_us: at - written,
-                },
-            });
-            self.deliveries.push((*writer, node, at - written));
+        let Some(&(writer, written)) = self.written.get(&slot) else {
+            return;
+        };
+        if !self.reached.insert((node, slot)) {
+            self.refills.push((node, at));
+            return;
         }
+
+        let (log, seq) = slot;
+        self.samples.push(Delivery {
+            write: WriteId::Entry(log, seq),
+            writer,
+            node,
+            sample: Sample {
+                at_us: written,
+                latency_us: at - written,
+            },
+        });
+        self.deliveries.push((writer, node, at - written));
     }
 
     /// Returns the writer, receiver and latency in microseconds of each delivery, in arrival order.

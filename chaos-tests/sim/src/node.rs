@@ -70,6 +70,10 @@ pub struct Node {
     pub slow_sync_us: Option<(u64, u64)>,
     /// Writes per 1,000 that fail with an I/O error.
     pub write_errors_permille: u32,
+    /// Number of writes that a slow disk has delayed.
+    pub slow_sync_count: u64,
+    /// Number of writes that have failed because of a full or faulty disk.
+    pub failed_write_count: u64,
     /// Whether the node has been stopped permanently.
     pub is_retired: bool,
     last_beacon: Option<SignatureBytes>,
@@ -122,6 +126,8 @@ impl Node {
             deferred: Vec::new(),
             slow_sync_us: None,
             write_errors_permille: 0,
+            slow_sync_count: 0,
+            failed_write_count: 0,
             is_retired: false,
             last_beacon: None,
             last_pulse: None,
@@ -138,6 +144,14 @@ impl Node {
             serving: BTreeMap::new(),
             pushed: BTreeMap::new(),
         }
+    }
+
+    /// Returns whether the node is down or paused, or its clock or disk has a fault.
+    #[must_use]
+    pub fn has_fault(&self) -> bool {
+        let fails_writes = self.disk.is_full || self.write_errors_permille > 0;
+        let has_bad_disk = fails_writes || self.slow_sync_us.is_some() || self.disk.is_lying();
+        !self.is_running() || self.skew_ms != 0 || has_bad_disk
     }
 
     /// Returns the node's clock readings at virtual time `world_us`, including skew and drift.

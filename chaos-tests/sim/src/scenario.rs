@@ -38,6 +38,7 @@ pub mod library;
 pub mod network;
 pub mod trace;
 
+pub mod effects;
 pub mod plan;
 pub mod swarm;
 
@@ -46,6 +47,7 @@ pub mod simulated;
 pub mod batch;
 pub mod shrink;
 
+pub mod lanes;
 pub mod report;
 pub mod timings;
 pub mod verdict;

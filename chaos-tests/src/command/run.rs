@@ -14,7 +14,7 @@ use vatra_sim::scenario::format::error::FileError;
 use vatra_sim::scenario::format::{Backend, Scenario};
 use vatra_sim::scenario::library::{self, LoadedScenario};
 use vatra_sim::scenario::verdict::{HARNESS_EXIT_CODE, Outcome, Verdict};
-use vatra_sim::scenario::{report, simulated};
+use vatra_sim::scenario::{effects, report, simulated};
 
 use crate::command::out;
 use crate::netns::{self, history};
@@ -133,6 +133,8 @@ impl RunArgs {
         for file in &self.files {
             let loaded = library::load(file)?;
             let seed = self.seed.unwrap_or(loaded.scenario.seed);
+            effects::check(&loaded.scenario)
+                .map_err(|it| it.in_file(&loaded.name, &loaded.text))?;
 
             // Whoever passes a previous version must not be told that all went well without it having run.
             let is_required = self.previous.is_some() && uses_previous(&loaded.scenario);

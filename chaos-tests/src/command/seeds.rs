@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressStyle};
 use vatra_sim::scenario::batch::{self, RunRequest, jobs};
-use vatra_sim::scenario::report;
 use vatra_sim::scenario::verdict::{Outcome, Verdict};
+use vatra_sim::scenario::{effects, report};
 
 use crate::command::replay::write_report;
 use crate::command::{Seeds, Swarm, load, out};
@@ -151,24 +151,18 @@ impl<'r> Progress<'r> {
     }
 }
 
-/// Executes `requests` and records each outcome. Stops at the first error in reporting.
-fn run(requests: &[RunRequest], jobs: usize, progress: &mut Progress<'_>) -> anyhow::Result<()> {
-    let mut result = Ok(());
-    batch::run(requests, jobs, |request, outcome| {
-        result = progress.record(request, &outcome);
-        result.is_ok()
-    })?;
-    result
-}
-
 /// Runs a range of seeds.
 pub(super) fn seeds(args: &Seeds) -> anyhow::Result<u8> {
     let mut requests = match &args.kept {
         Some(dir) => regressions(dir)?,
         None => Vec::new(),
     };
+    let mut kept_remaining = requests.len();
 
     let loaded = args.scenario.as_deref().map(load).transpose()?;
+    if let Some(loaded) = &loaded {
+        effects::check(&loaded.scenario).map_err(|it| it.in_file(&loaded.name, &loaded.text))?;
+    }
     requests.extend(args.seeds.clone().map(|seed| match &loaded {
         Some(loaded) => RunRequest {
             scenario: Some(loaded.scenario.clone()),
@@ -183,7 +177,18 @@ pub(super) fn seeds(args: &Seeds) -> anyhow::Result<u8> {
         args.report.as_deref(),
         Some(requests.len() as u64),
     );
-    run(&requests, jobs(args.jobs), &mut progress)?;
+    let mut result = Ok(());
+    batch::run(&requests, jobs(args.jobs), |request, mut outcome| {
+        // The outcomes arrive in the order of the requests.
+        if kept_remaining > 0 {
+            kept_remaining -= 1;
+            outcome = outcome.ignoring_ineffective_steps();
+        }
+
+        result = progress.record(request, &outcome);
+        result.is_ok()
+    })?;
+    result?;
     progress.finish()
 }
 

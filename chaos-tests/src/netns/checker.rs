@@ -164,10 +164,12 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
         Event::Ended {
             bitten: step_counters,
             counters,
-        } => Some((record.at, step_counters, counters)),
+            ineffective_steps,
+        } => Some((record.at, step_counters, counters, ineffective_steps)),
         _ => None,
     });
-    let (end, step_counters, counters) = ended.context("the run did not finish")?;
+    let (end, step_counters, counters, ineffective_steps) =
+        ended.context("the run did not finish")?;
 
     let mut scenario = Scenario::read("scenario in the history", scenario)?;
     let mut outcome = Outcome {
@@ -182,6 +184,7 @@ pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
             .into_iter()
             .filter(|(_, count)| *count > 0)
             .collect(),
+        ineffective_steps: ineffective_steps.clone(),
         nodes: nodes.clone(),
         reproduce: reproduce.clone(),
         limitations: LIMITATIONS.map(str::to_owned).into(),
@@ -449,6 +452,7 @@ impl<'h> Checker<'h> {
                 timings.final_heal_ms = timings.final_heal_ms.max(until / 1_000);
             }
             Event::Write(write) if write.is_fair => self.check_response(at, write),
+            Event::Write(_) => self.outcome.timings.omitted_write_count += 1,
             Event::Read {
                 node,
                 reader,
@@ -525,10 +529,7 @@ impl<'h> Checker<'h> {
             Event::Leak { file } => self.require("S9", at, false, || {
                 format!("found the plaintext of a sealed alert in {file}")
             }),
-            Event::Began { .. }
-            | Event::Write(_)
-            | Event::Compared { .. }
-            | Event::Ended { .. } => {}
+            Event::Began { .. } | Event::Compared { .. } | Event::Ended { .. } => {}
         }
     }
 
@@ -569,11 +570,16 @@ impl<'h> Checker<'h> {
         let marks = self.marks_of(alert);
         let (events, alerts) = self.nodes[node].read.entry(reader).or_default();
         // The rest of an event ID depends on the state of the record at the time of the read.
-        events.insert(id.split_once('.').map_or(id, |(change, _)| change));
+        let is_new = events.insert(id.split_once('.').map_or(id, |(change, _)| change));
         alerts.extend(marks);
 
         if reader != Reader::Subscriber(0) {
             return;
+        }
+
+        // The subscriber of a node that has lost its store starts again, and so shows what has returned.
+        if !is_new && self.nodes[node].intact_since > 0 {
+            self.outcome.timings.refills.push((node, at));
         }
 
         for mark in self.marks_of(alert) {
@@ -819,6 +825,7 @@ impl<'h> Checker<'h> {
             {
                 self.outcome.timings.deliveries.push(Delivery {
                     write: WriteId::Mark(write.mark),
+                    writer: write.node,
                     node,
                     sample: Sample {
                         at_us: write.began,

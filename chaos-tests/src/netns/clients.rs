@@ -212,7 +212,7 @@ impl Machine {
     }
 
     /// Erases up to `count` random alerts of this member.
-    pub(super) fn erase(&self, run: &Run, count: usize) {
+    pub(super) fn erase(&self, run: &Run, count: usize) -> usize {
         let mut own = Vec::from_iter(
             self.state()
                 .alerts
@@ -226,13 +226,15 @@ impl Machine {
         // The erasure of an alert that another member has acknowledged affects that member's log and desk.
         own.sort_by_key(|(alert, _)| alert.acknowledged_by.is_empty());
 
-        for (alert, _) in own.into_iter().take(count) {
+        own.truncate(count);
+        for (alert, _) in &own {
             let write = self.attempt(run, Verb::Erase, run.next_mark(), alert.mark);
             let path = format!("erasures/{}", alert.id);
             self.send(run, write, Method::POST, &path, &json!({"reason": "test"}));
             self.state().alerts.remove(&alert.mark);
             run.count("erasures", 1);
         }
+        own.len()
     }
 
     /// Performs one random write of the workload.

@@ -15,6 +15,7 @@ use anyhow::ensure;
 use parking_lot::Mutex;
 use vatra_protocol::Class;
 use vatra_sim::rng::SimRng;
+use vatra_sim::scenario::effects::UnprovenSteps;
 use vatra_sim::scenario::format::Scenario;
 use vatra_sim::scenario::format::compare::Condition;
 use vatra_sim::scenario::format::mesh::{Engine, Version};
@@ -43,6 +44,8 @@ use crate::lab::{Wan, text};
 
 /// Timeout for the nodes to link at the start, and minimum timeout for the final convergence.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum interval at which the effects of the active steps are looked for, in microseconds.
+const OBSERVATION_INTERVAL_US: u64 = 50_000;
 /// Maximum number of writes queued for an unresponsive node. Further writes are dropped.
 const WRITES_QUEUED_MAX: usize = 64;
 /// Maximum number of log lines shown for each node if the nodes do not link.
@@ -188,6 +191,7 @@ impl Director {
         let history_file = File::create(args.report.join(history::FILE))?;
         let history = Mutex::new(BufWriter::new(history_file));
         let run = Arc::new(Run {
+            unproven: Mutex::new(UnprovenSteps::new(&scenario)),
             scenario,
             federation,
             machines,
@@ -382,6 +386,7 @@ impl Director {
         self.run_timeline()?;
         self.wait_for(&self.operators)?;
         let step_counters = self.counters();
+        let ineffective_steps = run.unproven.lock().describe(&run.scenario);
 
         for machine in &run.machines {
             if machine.original != machine.index {
@@ -418,6 +423,7 @@ impl Director {
         run.record(Event::Ended {
             bitten: step_counters,
             counters: self.counters(),
+            ineffective_steps,
         });
         self.wait_for(&[])
     }
@@ -458,9 +464,23 @@ impl Director {
         }
     }
 
+    /// Lets the active steps work until `at_us`, and looks for their effects meanwhile.
     fn sleep_until(&self, at_us: u64) {
-        let remaining_us = at_us.saturating_sub(self.run.now());
-        std::thread::sleep(Duration::from_micros(remaining_us));
+        let run = &self.run;
+        while let remaining_us @ 1.. = at_us.saturating_sub(run.now()) {
+            let step_us = remaining_us.min(OBSERVATION_INTERVAL_US);
+            std::thread::sleep(Duration::from_micros(step_us));
+
+            if run.unproven.lock().awaits_any() {
+                let is_running = |node: usize| run.machines[node].is_running();
+                let faults = &self.network_faults;
+                let mut steps = faults.effective_steps(&run.scenario, &self.names, is_running);
+                steps.extend(run.machines.iter().flat_map(Machine::effective_steps));
+                for fault_id in steps {
+                    run.prove(fault_id);
+                }
+            }
+        }
     }
 
     fn schedule_write(&mut self, now_ms: u64, mut rng: SimRng) {
@@ -554,11 +574,13 @@ impl Director {
         let action = &step.action;
         let nodes = self.nodes_of(&step.action);
         run.note(step.brief());
+        run.unproven.lock().begin(fault_id, step);
 
         let rng = run.rng(&format!("{} at {now_ms}", action.brief()));
         let cuts = switches(step, &nodes, &self.names, &self.wan, rng);
-        let interval =
-            StepInterval::of(step, now_ms).with_reconnections(cuts.as_deref().unwrap_or_default());
+        let interval = StepInterval::of(step, now_ms)
+            .with_nodes(step, &self.names, &self.wan)
+            .with_reconnections(cuts.as_deref().unwrap_or_default());
         run.record(Event::Step(interval));
 
         match (cuts, action) {
@@ -577,19 +599,22 @@ impl Director {
                 self.network_faults
                     .reshape(&mut self.wan, &run.scenario, &self.names);
             }
-            (
-                _,
-                Action::Heal {
-                    link: Some(link), ..
-                },
-            ) => self.heal(&[], |a, b| {
-                link.matches(&run.machines[a].name, &run.machines[b].name)
-            }),
-            (_, Action::Heal { .. }) => self.heal(&nodes, |from, to| {
-                nodes.contains(&from) || nodes.contains(&to)
-            }),
+            (_, Action::Heal { link, .. }) => {
+                let had_faults = match link {
+                    Some(link) => self.heal(&[], |from, to| {
+                        link.matches(&run.machines[from].name, &run.machines[to].name)
+                    }),
+                    None => self.heal(&nodes, |from, to| {
+                        nodes.contains(&from) || nodes.contains(&to)
+                    }),
+                };
+                if had_faults {
+                    run.prove(fault_id);
+                }
+            }
             (_, Action::Check { within, .. }) => {
                 run.count("checks", 1);
+                run.prove(fault_id);
                 if let Some(within) = within {
                     self.set_deadline(nodes.iter().copied(), Vec::new(), within.low.0);
                 }
@@ -608,6 +633,7 @@ impl Director {
                 let writable =
                     Vec::from_iter(nodes.into_iter().filter(|node| self.can_write(*node)));
                 for node in writable {
+                    run.prove(fault_id);
                     let marks = Vec::from_iter((0..count).map(|_| run.next_mark()));
                     if let Some(within) = within {
                         self.set_deadline(
@@ -648,7 +674,10 @@ impl Director {
 
             let action = action.clone();
             self.operate(node, move |run, machine| {
-                machine.perform(run, fault_id, &action)
+                if machine.perform(run, fault_id, &action)? {
+                    run.prove(fault_id);
+                }
+                Ok(())
             });
         }
     }
@@ -671,18 +700,21 @@ impl Director {
         });
     }
 
-    /// Heals the directions selected by `is_selected`, ends all faults of `nodes`, and starts them.
-    fn heal(&mut self, nodes: &[usize], is_selected: impl FnMut(usize, usize) -> bool) {
-        self.network_faults.clear(&mut self.wan, is_selected);
+    /// Heals the directions selected by `is_selected`, ends all faults of `nodes`, and starts them. Returns whether any of
+    /// them had a fault.
+    fn heal(&mut self, nodes: &[usize], is_selected: impl FnMut(usize, usize) -> bool) -> bool {
+        let mut had_faults = self.network_faults.clear(&mut self.wan, is_selected);
         self.network_faults
             .reshape(&mut self.wan, &self.run.scenario, &self.names);
 
         for node in nodes {
+            had_faults |= self.run.machines[*node].state().needs_heal();
             self.operate(*node, |run, machine| {
                 machine.change_faults(run, BTreeMap::clear)?;
                 machine.start(run)
             });
         }
+        had_faults
     }
 
     fn condition_holds(&self, condition: &Condition) -> bool {

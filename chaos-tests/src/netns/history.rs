@@ -117,6 +117,9 @@ pub enum Event {
     Ended {
         bitten: BTreeMap<String, u64>,
         counters: BTreeMap<String, u64>,
+        /// The steps that have had no effect.
+        #[serde(default)]
+        ineffective_steps: Vec<String>,
     },
 }
 
@@ -127,6 +130,7 @@ impl Event {
             Event::Write(write) => write.sealed_for.into_iter().chain([write.node]).collect(),
             Event::Revoked { node, witness, .. } => vec![*node, *witness],
             Event::Deadline { nodes, .. } | Event::Agreed { nodes, .. } => nodes.clone(),
+            Event::Step(step) => step.nodes.iter().copied().collect(),
             Event::Read { node, .. }
             | Event::Down { node }
             | Event::Destroyed { node }
@@ -142,11 +146,9 @@ impl Event {
             | Event::Started { node, .. }
             | Event::Ran { node, .. }
             | Event::Died { node, .. } => vec![*node],
-            Event::Began { .. }
-            | Event::Note { .. }
-            | Event::Step(_)
-            | Event::Leak { .. }
-            | Event::Ended { .. } => Vec::new(),
+            Event::Began { .. } | Event::Note { .. } | Event::Leak { .. } | Event::Ended { .. } => {
+                Vec::new()
+            }
         }
     }
 }

@@ -73,8 +73,8 @@ pub(super) struct State {
     pub pid: Option<Pid>,
     pub starts: u64,
     pub acknowledged: u64,
-    /// Active steps on this machine, with their start times.
-    pub faults: BTreeMap<FaultId, (u64, Action)>,
+    /// Active steps on this machine.
+    pub faults: BTreeMap<FaultId, Fault>,
     /// Number of times that the set of active steps has changed.
     changes: u64,
     /// Time at which the last disk fault ended.
@@ -85,18 +85,55 @@ pub(super) struct State {
     pub received: BTreeMap<Reader, BTreeSet<u64>>,
 }
 
+/// An active step on a machine.
+pub(super) struct Fault {
+    pub action: Action,
+    /// The time of its start.
+    pub since: u64,
+    /// See [`Machine::affected_requests`], at its start.
+    pub affected_before: u64,
+    /// Whether the node has shown that the step has moved its clock.
+    pub has_moved_clock: bool,
+}
+
 impl State {
+    /// Returns whether the node is a member that is down or has a fault.
+    pub(super) fn needs_heal(&self) -> bool {
+        self.is_member && (self.pid.is_none() || !self.faults.is_empty())
+    }
+
+    /// Returns the skew of the clock at `now` that the active steps other than `except` cause, in microseconds.
+    pub(super) fn skew_us(&self, now: u64, except: Option<FaultId>) -> i64 {
+        let mut skew_us = 0;
+        for (fault_id, fault) in &self.faults {
+            if let Action::Clock {
+                drift,
+                jump,
+                offset,
+                ..
+            } = &fault.action
+                && except != Some(*fault_id)
+            {
+                let seconds = (now.saturating_sub(fault.since) / 1_000_000).cast_signed();
+                let gained = drift.unwrap_or_default().0 / 3_600 * seconds;
+                skew_us = offset.map_or(skew_us, |offset| offset.0);
+                skew_us += jump.unwrap_or_default().0 + gained;
+            }
+        }
+        skew_us
+    }
+
     /// Returns the first `Some` that `select` yields for the active steps, newest first.
     pub(super) fn fault<T>(&self, select: impl Fn(&Action) -> Option<T>) -> Option<T> {
         self.faults
             .values()
             .rev()
-            .find_map(|(_, action)| select(action))
+            .find_map(|fault| select(&fault.action))
     }
 
     /// Returns whether `is_selected` holds for any active step.
     pub(super) fn has_fault(&self, is_selected: impl Fn(&Action) -> bool) -> bool {
-        self.faults.values().any(|(_, action)| is_selected(action))
+        self.faults.values().any(|fault| is_selected(&fault.action))
     }
 
     /// Returns a generation number if the node is currently required to respond promptly.
@@ -167,7 +204,7 @@ impl State {
     /// Returns the faults that the active steps inject into the emulated disk.
     fn disk_faults(&self) -> anyhow::Result<Faults> {
         let mut faults = Faults::default();
-        for (_, action) in self.faults.values() {
+        for Fault { action, .. } in self.faults.values() {
             let Action::Disk {
                 delay,
                 fault,
@@ -510,7 +547,7 @@ impl Machine {
     pub(super) fn change_faults(
         &self,
         run: &Run,
-        change: impl FnOnce(&mut BTreeMap<FaultId, (u64, Action)>),
+        change: impl FnOnce(&mut BTreeMap<FaultId, Fault>),
     ) -> anyhow::Result<()> {
         let mut state = self.state();
         if state.has_fault(|action| matches!(action, Action::Disk { .. })) {
@@ -564,25 +601,9 @@ impl Machine {
             return Ok(());
         };
 
+        // The lock also keeps two threads from writing the file at once.
         let state = self.state();
-        let mut skew_us = 0;
-        for (since, action) in state.faults.values() {
-            let Action::Clock {
-                drift,
-                jump,
-                offset,
-                ..
-            } = action
-            else {
-                continue;
-            };
-
-            let gained = drift.unwrap_or_default().0 / 3_600
-                * (now.saturating_sub(*since) / 1_000_000).cast_signed();
-            skew_us =
-                offset.map_or(skew_us, |offset| offset.0) + jump.unwrap_or_default().0 + gained;
-        }
-
+        let skew_us = state.skew_us(now, None);
         fs::write(
             file.with_extension("next"),
             format!("{:+.3}\n", skew_us as f64 / 1e6),
@@ -686,6 +707,7 @@ impl Machine {
                 continue;
             }
 
+            self.observe_clock(run);
             let Ok(metrics) = self.client.get("/metrics") else {
                 continue;
             };

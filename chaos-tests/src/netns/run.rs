@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use vatra_sim::rng::SimRng;
+use vatra_sim::scenario::effects::UnprovenSteps;
 use vatra_sim::scenario::format::Scenario;
+use vatra_sim::scenario::network::FaultId;
 
 use super::federation::Federation;
 use super::history::{Event, Record};
@@ -29,6 +31,7 @@ pub(super) struct Run {
     pub began: OnceLock<Instant>,
     pub history: Mutex<BufWriter<File>>,
     pub counts: Mutex<BTreeMap<&'static str, u64>>,
+    pub unproven: Mutex<UnprovenSteps>,
     /// The most recently assigned mark.
     pub marks: AtomicU64,
     /// The first failure of the harness itself.
@@ -67,6 +70,11 @@ impl Run {
 
     pub(super) fn count(&self, name: &'static str, more: u64) {
         *self.counts.lock().entry(name).or_default() += more;
+    }
+
+    /// Records that the step `fault_id` has had an effect.
+    pub(super) fn prove(&self, fault_id: FaultId) {
+        self.unproven.lock().prove(fault_id);
     }
 
     pub(super) fn fail_on(&self, result: anyhow::Result<()>) {

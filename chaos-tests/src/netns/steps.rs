@@ -17,7 +17,7 @@ use vatra_store::engine::{Batch, Direction, EngineError, KeyRange};
 use vatra_store::{OpenError, OpenOptions, Space, Store};
 
 use super::history::Event;
-use super::machine::Machine;
+use super::machine::{Fault, Machine};
 use super::run::Run;
 use crate::lab::system::{command, execute};
 
@@ -26,33 +26,40 @@ fn label(name: &Option<Label>) -> &str {
 }
 
 impl Machine {
-    /// Starts a step on this machine.
+    /// Starts a step on this machine, and returns whether it has had an effect already.
     pub(super) fn perform(
         &self,
         run: &Run,
         fault_id: FaultId,
         action: &Action,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         let federation = &run.federation;
         let is_member = self.state().is_member;
         let activate = || {
-            self.change_faults(run, |faults| {
-                faults.insert(fault_id, (run.now(), action.clone()));
-            })
+            let fault = Fault {
+                action: action.clone(),
+                since: run.now(),
+                affected_before: self.affected_requests(action).unwrap_or(0),
+                has_moved_clock: false,
+            };
+            self.change_faults(run, |faults| drop(faults.insert(fault_id, fault)))
         };
 
         let (counter, took_effect) = match action {
             Action::Kill { .. } => ("kills", self.kill(run)?),
             Action::Stop { .. } => ("kills", self.stop(run)?),
-            Action::Start { .. } | Action::PowerOn { .. } => return self.start(run),
+            Action::Start { .. } | Action::PowerOn { .. } => {
+                let was_down = is_member && !self.is_running();
+                self.start(run)?;
+                return Ok(was_down);
+            }
             Action::Pause { .. } => {
                 activate()?;
                 ("pauses", self.is_running())
             }
-            Action::Unplug { .. } => return activate(),
-            Action::Clock { .. } => {
+            Action::Unplug { .. } | Action::Clock { .. } => {
                 activate()?;
-                ("clock_changes", true)
+                return Ok(false);
             }
             Action::Byz { .. } => {
                 activate()?;
@@ -110,8 +117,8 @@ impl Machine {
                 ("rotated_keys", rotated.is_ok())
             }
             Action::Erase { alerts, .. } => {
-                self.erase(run, alerts.map_or(1, |count| count.0 as usize));
-                return Ok(());
+                let count = self.erase(run, alerts.map_or(1, |count| count.0 as usize));
+                return Ok(count > 0);
             }
             Action::ReplaceRoot { .. } if is_member => {
                 self.stop(run)?;
@@ -125,10 +132,12 @@ impl Machine {
             }
         };
         run.count(counter, took_effect.into());
-        Ok(())
+
+        // The effect of a lasting fault is observed while it lasts.
+        Ok(took_effect && !self.state().faults.contains_key(&fault_id))
     }
 
-    fn perform_on_files(&self, run: &Run, action: &Action) -> anyhow::Result<()> {
+    fn perform_on_files(&self, run: &Run, action: &Action) -> anyhow::Result<bool> {
         let vatra = |arguments: String| self.vatra(run, &arguments).map(drop);
         let artifact = |kind: &str, name| format!("{kind}-{}-{}", self.name, label(name));
         let work = &run.federation.work;
@@ -136,17 +145,20 @@ impl Machine {
         let remove = |name: &str| execute(command("rm -rf").arg(work.join(name)));
         match action {
             Action::SnapshotDisk { name, .. } => {
-                return self.copy(run, "store", &work.join(artifact("snapshot", name)));
+                self.copy(run, "store", &work.join(artifact("snapshot", name)))?;
+                return Ok(true);
             }
             Action::Backup { name, .. } => {
                 let backup = artifact("backup", name);
                 remove(&backup)?;
-                return vatra(format!("node backup --to {backup}"));
+                vatra(format!("node backup --to {backup}"))?;
+                return Ok(true);
             }
             Action::Bundle { name, .. } if self.is_running() => {
                 let file = format!("bundle-{}", label(name));
                 remove(&file)?;
-                return vatra(format!("bundle export {file}"));
+                vatra(format!("bundle export {file}"))?;
+                return Ok(true);
             }
             Action::Import {
                 damage,
@@ -155,13 +167,13 @@ impl Machine {
                 ..
             } if self.is_running() => {
                 let Ok(bundle) = fs::read(work.join(format!("bundle-{}", label(name)))) else {
-                    return Ok(());
+                    return Ok(false);
                 };
 
                 for _ in 0..times.map_or(1, |times| times.0) {
                     self.import(run, bundle.clone(), *damage)?;
                 }
-                return Ok(());
+                return Ok(true);
             }
             Action::Clone { .. } => return self.start_clone(run),
             Action::RestoreDisk { name, .. } if work.join(artifact("snapshot", name)).exists() => {
@@ -194,32 +206,36 @@ impl Machine {
             }
             Action::Bitflip { count, rows, .. } if store.exists() => {
                 let ran = self.stop(run)?;
-                self.flip(run, count.map_or(1, |count| count.0 as usize), *rows)?;
+                let flipped = self.flip(run, count.map_or(1, |count| count.0 as usize), *rows)?;
                 // The fault lasts until the node has detected the corrupt rows and has refetched them or restarted to
                 // rebuild its store.
                 self.state().disk_healed = Some(Instant::now() + Duration::from_secs(4));
                 if *rows != Some(Rows::Index) {
                     run.record(Event::Destroyed { node: self.index });
                 }
-                return if ran { self.start(run) } else { Ok(()) };
+                if ran {
+                    self.start(run)?;
+                }
+                return Ok(flipped > 0);
             }
             // The step's precondition does not hold, so it has no effect.
-            _ => return Ok(()),
+            _ => return Ok(false),
         }
 
         run.record(Event::Destroyed { node: self.index });
 
         // Files written by the harness must survive a later power loss.
-        execute(command("sync -f").arg(&self.dir)).map(drop)
+        execute(command("sync -f").arg(&self.dir))?;
+        Ok(true)
     }
 
-    /// Starts this machine's clone on a copy of its store. Does nothing if there is no clone or it is already running.
-    fn start_clone(&self, run: &Run) -> anyhow::Result<()> {
+    /// Starts this machine's clone on a copy of its store. Returns `false` if there is no clone or it is already running.
+    fn start_clone(&self, run: &Run) -> anyhow::Result<bool> {
         let Some(copy) = self.clone_machine(run) else {
-            return Ok(());
+            return Ok(false);
         };
         if copy.is_running() {
-            return Ok(());
+            return Ok(false);
         }
 
         let snapshot = run.federation.work.join(&copy.name);
@@ -233,7 +249,8 @@ impl Machine {
 
         copy.state().is_member = true;
         run.count("clones", 1);
-        copy.start(run)
+        copy.start(run)?;
+        Ok(true)
     }
 
     /// Returns the machine reserved for this machine's clone.
@@ -293,10 +310,10 @@ impl Machine {
         copied.and(self.change_faults(run, |_| ()))
     }
 
-    /// Flips one bit in each of `count` random rows without updating their checksums.
+    /// Flips one bit in each of `count` random rows without updating their checksums, and returns their number.
     ///
     /// Goes through the storage engine, because most bits of its file do not belong to any row.
-    fn flip(&self, run: &Run, count: usize, rows: Option<Rows>) -> anyhow::Result<()> {
+    fn flip(&self, run: &Run, count: usize, rows: Option<Rows>) -> anyhow::Result<usize> {
         let (spaces, counter) = if rows == Some(Rows::Index) {
             (&INDEX[..], "index_flips")
         } else {
@@ -309,7 +326,7 @@ impl Machine {
             Err(OpenError::Engine {
                 source: EngineError::Corrupt { .. },
                 ..
-            }) => return Ok(()),
+            }) => return Ok(0),
             Err(error) => return Err(error.into()),
         };
 
@@ -336,7 +353,8 @@ impl Machine {
         }
 
         run.count(counter, batch.len() as u64);
-        Ok(store.engine().commit(&batch)?)
+        store.engine().commit(&batch)?;
+        Ok(batch.len())
     }
 
     fn import(&self, run: &Run, mut bundle: Vec<u8>, damage: Option<Damage>) -> anyhow::Result<()> {

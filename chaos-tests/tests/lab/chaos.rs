@@ -80,6 +80,19 @@ fn partition_and_restore_pass_and_tampered_history_fails() {
     );
     expect_exit_code(0, chaos(dir.path(), "check report"));
 
+    // The manual's example of a checker.
+    let page = include_str!("../../../docs/reference/history.md");
+    let (_, rest) = page.split_once("```python\n").unwrap();
+    let (script, _) = rest.split_once("```").unwrap();
+    let check_with_limit = |seconds: &str| {
+        let mut command = Command::new("python3");
+        command.args(["-c", script, "report/history.jsonl", seconds]);
+        command.current_dir(dir.path());
+        command
+    };
+    expect_exit_code(0, check_with_limit("300"));
+    assert!(expect_exit_code(1, check_with_limit("1")).contains("pl"));
+
     let history = fs::read_to_string(dir.path().join("report/history.jsonl")).unwrap();
     let emptied = history.lines().map(|line| {
         let mut line: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -160,6 +173,28 @@ fn ext4_power_loss_and_clock_jump_lose_no_data() {
         return;
     };
     expect_exit_code(0, run);
+}
+
+#[test]
+fn steps_without_effect_make_the_run_void() {
+    let dir = tempfile::tempdir().unwrap();
+    let steps = r#"
+        step = [
+            { at = "1s", do = "kill", node = "ua" },
+            { at = "2s", do = "disk", node = "ua", fault = "full", for = "2s" },
+            { at = "1s", do = "clock", node = "lt", drift = "+10ms" },
+            { at = "1s", do = "clock", node = "pl", jump = "+5s" },
+        ]
+    "#;
+    let Some(run) = scenario(dir.path(), &[Injector::Clocks], steps) else {
+        return;
+    };
+
+    // The drift amounts to less than a millisecond.
+    let report = expect_exit_code(3, run);
+    let named = [1, 2, 3, 4].map(|step| report.contains(&format!("step[{step}]")));
+    assert_eq!(named, [false, true, true, false], "{report}");
+    assert!(report.contains("clock_changes 1,"), "{report}");
 }
 
 #[test]

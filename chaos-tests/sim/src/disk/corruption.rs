@@ -133,6 +133,12 @@ impl Disk {
         is_new
     }
 
+    /// Returns whether the disk reports writes as durable that a power loss would destroy.
+    #[must_use]
+    pub fn is_lying(&self) -> bool {
+        self.platter.is_some()
+    }
+
     /// Flushes the falsely acknowledged writes and makes syncs reliable again.
     pub fn stop_lying(&mut self) {
         self.platter = None;

@@ -135,19 +135,54 @@ impl NetworkFaults {
         }
     }
 
-    /// Removes all cuts and changes from the directions for which `is_selected` returns `true`.
+    /// Returns the steps that now cut or change a direction between two nodes for which `is_running` returns `true`.
+    ///
+    /// A cut counts only for the oldest of its steps, and a change only if it alters the conditions.
+    pub fn effective_steps(
+        &self,
+        scenario: &Scenario,
+        names: &[String],
+        is_running: impl Fn(usize) -> bool,
+    ) -> BTreeSet<FaultId> {
+        let is_used = |(from, to): Direction| is_running(from) && is_running(to);
+        let cuts = self
+            .cuts
+            .iter()
+            .filter(|(direction, _)| is_used(**direction));
+        let mut steps = BTreeSet::from_iter(cuts.filter_map(|(_, cut_by)| cut_by.first().copied()));
+
+        let mut lines = BTreeMap::new();
+        for &(fault_id, (from, to), change) in &self.changes {
+            let configured = || configured_conditions(scenario, &names[from], &names[to]);
+            let line = lines.entry((from, to)).or_insert_with(configured);
+            let changed = change.over(*line);
+            if changed != *line && is_used((from, to)) {
+                steps.insert(fault_id);
+            }
+            *line = changed;
+        }
+
+        steps
+    }
+
+    /// Removes all cuts and changes from the directions for which `is_selected` returns `true`. Returns whether they had any.
     pub fn clear(
         &mut self,
         network: &mut impl Network,
         mut is_selected: impl FnMut(usize, usize) -> bool,
-    ) {
+    ) -> bool {
+        let mut had_cuts = false;
         for (direction, cut_by) in &mut self.cuts {
             if is_selected(direction.0, direction.1) && !std::mem::take(cut_by).is_empty() {
                 network.set_cut(*direction, false);
+                had_cuts = true;
             }
         }
+
+        let change_count = self.changes.len();
         self.changes
             .retain(|(_, direction, _)| !is_selected(direction.0, direction.1));
+        had_cuts || self.changes.len() < change_count
     }
 }
 
@@ -264,6 +299,36 @@ pub fn switches(
         }
         _ => return None,
     })
+}
+
+/// Returns the ends of the links that `step` cuts, changes or heals, or `None` if it does not select links.
+pub fn linked_nodes(
+    step: &Occurrence,
+    names: &[String],
+    network: &impl Network,
+) -> Option<BTreeSet<usize>> {
+    let mut directions = network.directions();
+    if let Action::Set { link, .. }
+    | Action::Heal {
+        link: Some(link), ..
+    } = &step.action
+    {
+        directions.retain(|(from, to)| link.matches(&names[*from], &names[*to]));
+    } else {
+        let nodes = step.selected_nodes(names);
+        let nodes = nodes.unwrap_or_else(|| (0..names.len()).collect());
+
+        // The random choices concern only the times.
+        let switches = switches(step, &nodes, names, network, SimRng::new(0, "times"))?;
+        directions = switches.into_iter().flat_map(|it| it.directions).collect();
+    }
+
+    Some(
+        directions
+            .into_iter()
+            .flat_map(<[usize; 2]>::from)
+            .collect(),
+    )
 }
 
 /// Returns the largest connected component of the subgraph induced by `nodes`.

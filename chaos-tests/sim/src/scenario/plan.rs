@@ -37,6 +37,8 @@ pub struct Occurrence {
     pub duration: Option<Span>,
     /// The action, with its random choices resolved.
     pub action: Action,
+    /// The index of its step in the scenario. The `[swarm]` table follows the last step.
+    pub step_index: usize,
 }
 
 impl Occurrence {
@@ -48,6 +50,14 @@ impl Occurrence {
                 .duration
                 .map(|duration| format!(" for {}", duration.readable()))
                 .unwrap_or_default()
+    }
+
+    /// Returns the indices in `names` of the nodes that the action selects, or `None` if it has no selector.
+    #[must_use]
+    pub fn selected_nodes(&self, names: &[String]) -> Option<Vec<usize>> {
+        let index = |name: &String| names.iter().position(|other| other == name);
+        let selector = self.action.nodes()?;
+        Some(selector.names().iter().filter_map(index).collect())
     }
 
     /// Converts the occurrence to a step with a fixed time.
@@ -74,6 +84,7 @@ impl Plan {
         let mut resolver = Resolver {
             scenario,
             links: links_of(scenario),
+            step_index: 0,
         };
         let mut plan = Plan {
             timed: Vec::new(),
@@ -89,6 +100,7 @@ impl Plan {
             let mut rng = SimRng::new(seed, &format!("step {number} {text}"));
             *number += 1;
             resolver.step(&mut rng, step, &mut plan);
+            resolver.step_index += 1;
         }
 
         if let Some(swarm) = &scenario.swarm {
@@ -103,12 +115,15 @@ impl Plan {
         plan
     }
 
-    /// Returns the actions of all timed and conditional occurrences.
+    /// Returns all timed and conditional occurrences.
+    pub fn occurrences(&self) -> impl Iterator<Item = &Occurrence> {
+        let conditional = self.conditional.iter().map(|(_, occurrence)| occurrence);
+        self.timed.iter().chain(conditional)
+    }
+
+    /// Returns the actions of all occurrences.
     pub fn actions(&self) -> impl Iterator<Item = &Action> {
-        self.timed
-            .iter()
-            .chain(self.conditional.iter().map(|(_, occurrence)| occurrence))
-            .map(|occurrence| &occurrence.action)
+        self.occurrences().map(|occurrence| &occurrence.action)
     }
 
     /// Returns the names of the nodes that steps with `verb` affect.
@@ -176,6 +191,7 @@ pub fn links_of(scenario: &Scenario) -> Vec<(String, String)> {
 struct Resolver<'s> {
     scenario: &'s Scenario,
     links: Vec<(String, String)>,
+    step_index: usize,
 }
 
 impl Resolver<'_> {
@@ -210,6 +226,7 @@ impl Resolver<'_> {
             at: Span(at.0 / 1_000 * 1_000),
             duration,
             action,
+            step_index: self.step_index,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Reports of a run, as text and as JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use anstyle::{AnsiColor, Style};
@@ -9,6 +9,7 @@ use vatra_protocol::text::truncate;
 
 use super::format::Backend;
 use super::format::quantity::Span;
+use super::lanes::{Lane, lanes};
 use crate::scenario::verdict::{
     INVARIANTS, Invariant, InvariantStatus, LATENCY_TARGET, Outcome, Verdict, Violation,
 };
@@ -118,6 +119,8 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
     out.push('\n');
     write_other_invariants(&mut out, outcome);
     out.push('\n');
+    write_nodes(&mut out, outcome);
+    out.push('\n');
     write_figures(&mut out, outcome);
 
     if verbose {
@@ -136,7 +139,7 @@ fn with_status(outcome: &Outcome, status: InvariantStatus) -> Vec<&'static Invar
     all.filter(|it| outcome.status(it) == status).collect()
 }
 
-/// Writes each violated invariant and expectation, with its evidence.
+/// Writes each violated invariant and expectation with its evidence, and the steps that had no effect.
 fn write_failures(out: &mut String, outcome: &Outcome) {
     for Invariant { id, statement, .. } in with_status(outcome, InvariantStatus::Fail) {
         let _ = writeln!(out, "\n  {id:<4} {BAD}FAIL{BAD:#} {statement}");
@@ -151,6 +154,13 @@ fn write_failures(out: &mut String, outcome: &Outcome) {
             let _ = writeln!(out, "\n       {BAD}FAIL{BAD:#} {subject} of the scenario");
             write_evidence(out, outcome, id);
         }
+    }
+
+    if !outcome.ineffective_steps.is_empty() {
+        out.push('\n');
+    }
+    for step in &outcome.ineffective_steps {
+        let _ = writeln!(out, "  {WARNING}no effect{WARNING:#}    {step}");
     }
 }
 
@@ -204,6 +214,77 @@ fn write_evidence(out: &mut String, outcome: &Outcome, id: &str) {
     }
 }
 
+/// Writes one line for each node, with its faults and its slowest recovery.
+fn write_nodes(out: &mut String, outcome: &Outcome) {
+    for lane in lanes(outcome) {
+        let summary = wrap_words(&summarise(&lane), WIDTH - 15);
+        for (index, line) in summary.iter().enumerate() {
+            let name = if index == 0 { lane.node.as_str() } else { "" };
+            let _ = writeln!(out, "  {name:<12} {line}");
+        }
+    }
+}
+
+fn summarise(lane: &Lane) -> String {
+    let verbs = lane
+        .faults
+        .iter()
+        .filter_map(|it| it.step.split(' ').next());
+    let verbs = Vec::from_iter(BTreeSet::from_iter(verbs)).join(", ");
+    let faults = match lane.faults.len() {
+        0 => "no fault".to_owned(),
+        1 => format!("1 fault ({verbs})"),
+        count => format!("{count} faults ({verbs})"),
+    };
+
+    let Some(recoveries) = &lane.recoveries else {
+        return format!("{faults}; not seen to agree at the end");
+    };
+    let (interrupted, complete): (Vec<_>, Vec<_>) =
+        recoveries.iter().partition(|it| it.is_interrupted);
+    let Some(slowest_ms) = complete.iter().map(|it| it.to_ms - it.from_ms).max() else {
+        return faults;
+    };
+
+    let mut summary = format!(
+        "{faults}; agreed again within {}",
+        Span(slowest_ms * 1_000).readable()
+    );
+    if !interrupted.is_empty() {
+        let _ = write!(
+            summary,
+            ", except when the next fault came first ({} of {})",
+            interrupted.len(),
+            recoveries.len()
+        );
+    }
+    summary
+}
+
+/// Describes what the latency figures leave out.
+fn omissions(outcome: &Outcome) -> Vec<String> {
+    let mut omissions = Vec::new();
+    let count = outcome.timings.omitted_write_count;
+    if count > 0 {
+        let reason = match outcome.backend {
+            Backend::Sim => "whose node went down before it responded",
+            _ => "at nodes with a fault of the process or disk, or in batches",
+        };
+        omissions.push(format!("write latency omits {count} writes {reason}"));
+    }
+
+    let unconverged = lanes(outcome)
+        .into_iter()
+        .filter(|it| it.recoveries.is_none());
+    let names = Vec::from_iter(unconverged.map(|it| it.node)).join(", ");
+    if !names.is_empty() {
+        omissions.push(format!(
+            "propagation latency omits the writes that never reached {names}"
+        ));
+    }
+    omissions
+}
+
 fn write_figures(out: &mut String, outcome: &Outcome) {
     for effect in &outcome.effects {
         let (color, label) = if effect.holds {
@@ -242,6 +323,12 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
     for (name, times) in outcome.timings.summary() {
         if let Some([p50, p99, max]) = times.map(|times| times.map(Span::readable)) {
             let _ = writeln!(out, "  {name:<12} median {p50}, p99 {p99}, maximum {max}");
+        }
+    }
+
+    for omission in omissions(outcome) {
+        for line in wrap_words(&omission, WIDTH - 15) {
+            let _ = writeln!(out, "  {:<12} {line}", "");
         }
     }
 
@@ -412,6 +499,7 @@ pub fn json_report(outcome: &Outcome, scenario: &str) -> Value {
         "violations": outcome.violations,
         "invariants": statuses,
         "required_effects": outcome.effects,
+        "ineffective_steps": outcome.ineffective_steps,
         "counters": outcome.counters,
         "nodes": outcome.nodes,
         "binaries": outcome.binaries,
@@ -426,7 +514,9 @@ pub fn json_report(outcome: &Outcome, scenario: &str) -> Value {
         "write_latency_ms": writes,
         "propagation_ms": deliveries,
         "own_heal_ms": healed,
+        "latency_omissions": omissions(outcome),
         "steps": outcome.timings.steps,
+        "lanes": lanes(outcome),
         "timeline": outcome.timeline,
         "limitations": outcome.limitations,
         "reproduce": outcome.reproduce,

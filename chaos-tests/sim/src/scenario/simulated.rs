@@ -3,6 +3,7 @@
 mod charter;
 mod counters;
 mod deadlines;
+mod effects;
 mod link_limits;
 mod node_faults;
 mod phases;
@@ -170,6 +171,7 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
         wall_s,
         violations,
         effects,
+        ineffective_steps: simulation.unproven.describe(scenario),
         counters: counted.filter(|(_, value)| *value > 0).collect(),
         nodes: simulation.names.clone(),
         binaries: Default::default(),
@@ -186,6 +188,8 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
             final_heal_ms: convergence.began_ms.unwrap_or(scenario.duration.ms()),
             writes: simulation.work.latencies.clone(),
             deliveries,
+            omitted_write_count: simulation.work.interrupted,
+            refills: simulation.world.latencies.refills.clone(),
         },
         timeline: simulation.timeline.clone(),
         reproduce: String::new(),

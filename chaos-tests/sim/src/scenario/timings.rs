@@ -8,7 +8,7 @@ pub use vatra_timeline::Sample;
 
 use super::format::quantity::Span;
 use super::format::verbs::{Action, Lasting, ROWS};
-use super::network::Switch;
+use super::network::{Network, Switch, linked_nodes};
 use super::plan::Occurrence;
 
 /// The interval of a step on the timeline.
@@ -25,6 +25,9 @@ pub struct StepInterval {
     /// Times in milliseconds at which a `swizzle` reconnects a node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reconnections_ms: Vec<u64>,
+    /// Indices of the nodes that the step selects, or else of the ends of the links that it affects.
+    #[serde(default)]
+    pub nodes: BTreeSet<usize>,
 }
 
 impl StepInterval {
@@ -46,7 +49,25 @@ impl StepInterval {
             to_ms,
             heals,
             reconnections_ms: Vec::new(),
+            nodes: BTreeSet::new(),
         }
+    }
+
+    /// Records the nodes that `step` concerns.
+    #[must_use]
+    pub fn with_nodes(
+        mut self,
+        step: &Occurrence,
+        names: &[String],
+        network: &impl Network,
+    ) -> StepInterval {
+        self.nodes = match step.selected_nodes(names) {
+            Some(nodes) => nodes.into_iter().collect(),
+            None => {
+                linked_nodes(step, names, network).unwrap_or_else(|| (0..names.len()).collect())
+            }
+        };
+        self
     }
 
     /// Records the reconnections among the step's `switches`.
@@ -80,16 +101,19 @@ impl StepInterval {
     }
 
     /// Returns whether the step starts a fault that does not end by itself.
-    fn needs_heal(&self) -> bool {
+    pub(super) fn needs_heal(&self) -> bool {
+        self.to_ms.is_none() || (self.stops_node() && !self.heals)
+    }
+
+    /// Returns whether the step leaves its nodes down until they are started.
+    pub(super) fn stops_node(&self) -> bool {
         let row = ROWS.iter().find(|row| row.name == self.verb());
-        let stops_node =
-            row.is_some_and(|row| row.parameters.iter().any(|it| it.key == "restart_after"));
-        self.to_ms.is_none() || (stops_node && !self.heals)
+        row.is_some_and(|row| row.parameters.iter().any(|it| it.key == "restart_after"))
     }
 }
 
 /// The name of a write in the history of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WriteId {
     /// The log and sequence number of a simulated entry.
     Entry(LogId, u64),
@@ -102,6 +126,8 @@ pub enum WriteId {
 pub struct Delivery {
     /// The write that arrived.
     pub write: WriteId,
+    /// Index of the node that has acknowledged it.
+    pub writer: usize,
     /// Index of the receiving node.
     pub node: usize,
     /// The time of the write or of a later heal, and the latency from then.
@@ -124,7 +150,7 @@ impl Delivery {
         }
     }
 
-    fn arrival_us(&self) -> u64 {
+    pub(super) fn arrival_us(&self) -> u64 {
         self.sample.at_us + self.sample.latency_us
     }
 
@@ -151,6 +177,10 @@ pub struct Timings {
     pub writes: Vec<Sample>,
     /// The deliveries of the writes within the scenario's `duration`.
     pub deliveries: Vec<Delivery>,
+    /// The number of writes that `writes` omits, because a fault affected their node.
+    pub omitted_write_count: u64,
+    /// The node and the time in microseconds of each arrival of a write that the node had lost.
+    pub refills: Vec<(usize, u64)>,
 }
 
 impl Timings {
@@ -274,12 +304,13 @@ mod tests {
                 .map(|step| StepInterval::of(step, step.at.ms()))
                 .collect(),
             final_heal_ms: 20_000,
-            writes: Vec::new(),
             deliveries: vec![Delivery {
                 write: WriteId::Mark(1),
+                writer: 0,
                 node: 1,
                 sample,
             }],
+            ..Timings::default()
         }
     }
 

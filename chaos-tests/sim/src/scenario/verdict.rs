@@ -137,6 +137,8 @@ pub struct Outcome {
     pub violations: Vec<Violation>,
     /// Results of the `[required_effects]` conditions.
     pub effects: Vec<EffectCheck>,
+    /// The steps that have had no effect, each with its key and its action.
+    pub ineffective_steps: Vec<String>,
     /// Final values of the non-zero counters.
     pub counters: BTreeMap<String, u64>,
     /// Node names, by the indices that violations use.
@@ -233,16 +235,31 @@ impl Outcome {
             }
         }
 
-        self.verdict = if self.violations.iter().any(|found| !found.is_liveness()) {
+        self.verdict = self.judge();
+        self
+    }
+
+    /// Returns the outcome without the rule that each step must have an effect.
+    ///
+    /// That rule does not apply to a regression case, because a fix can take the effect from a step that once mattered.
+    #[must_use]
+    pub fn ignoring_ineffective_steps(mut self) -> Outcome {
+        self.ineffective_steps.clear();
+        self.verdict = self.judge();
+        self
+    }
+
+    fn judge(&self) -> Verdict {
+        let lacks_effect = self.effects.iter().any(|effect| !effect.holds);
+        if self.violations.iter().any(|found| !found.is_liveness()) {
             Verdict::Safety
         } else if !self.violations.is_empty() {
             Verdict::Liveness
-        } else if self.effects.iter().any(|effect| !effect.holds) {
+        } else if lacks_effect || !self.ineffective_steps.is_empty() {
             Verdict::Void
         } else {
             Verdict::Pass
-        };
-        self
+        }
     }
 
     /// Returns the longest time from a heal until convergence, which `converge_after_heal` limits.

@@ -126,6 +126,7 @@ impl World {
         } else {
             "write_errors"
         };
+        node.failed_write_count += failed_writes;
         self.tally.count_faults(fault, failed_writes);
 
         match result {
@@ -146,10 +147,10 @@ impl World {
     fn begin_sync(&mut self, index: usize, batch: Arc<Batch>, outputs: Vec<Output>) {
         let run = self.nodes[index].run;
         let (low, high) = self.nodes[index].slow_sync_us.unwrap_or(self.setup.sync_us);
-        self.tally.count_faults(
-            "slow_syncs",
-            u64::from(self.nodes[index].slow_sync_us.is_some()),
-        );
+        if self.nodes[index].slow_sync_us.is_some() {
+            self.nodes[index].slow_sync_count += 1;
+            self.tally.count_fault("slow_syncs");
+        }
 
         let wait = self.fault_rng.between(low, high);
         let own = self.nodes[index].key();

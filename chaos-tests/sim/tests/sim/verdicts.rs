@@ -9,7 +9,7 @@ use vatra_sim::scenario::format::verbs::Action;
 use vatra_sim::scenario::library::LIBRARY;
 use vatra_sim::scenario::plan::Plan;
 use vatra_sim::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
-use vatra_sim::scenario::{report, simulated};
+use vatra_sim::scenario::{effects, lanes, report, simulated};
 
 /// A scenario with five members, two of which the harness keeps faulty in the phase after the steps.
 const FIVE: &str = r#"
@@ -49,6 +49,7 @@ fn fault_counts(more: &str, counters: &[&str]) -> Vec<u64> {
         .map(|counter| format!("{counter} = \">= 0\"\n"))
         .collect();
     let outcome = run(&scenario(&format!("{more}[required_effects]\n{wanted}")));
+    let outcome = outcome.ignoring_ineffective_steps();
     assert_eq!(outcome.verdict, Verdict::Pass, "{:?}", outcome.violations);
 
     outcome
@@ -164,6 +165,11 @@ fn no_op_step_is_not_counted() {
             "clock_changes",
             2,
         ),
+        (
+            "do = \"clock\"\nnode = \"c\"\ndrift = \"+10ms\"",
+            "clock_changes",
+            0,
+        ),
         ("do = \"wipe_disk\"\nnode = \"c\"", "wiped_disks", 1),
     ] {
         assert_eq!(one(text, counter), count, "{text}");
@@ -188,6 +194,162 @@ fn no_op_step_is_not_counted() {
         fault_counts(&format!("{}{}", lie("5s"), lie("6s")), &["lies"]),
         [1],
         "the disk was already lying"
+    );
+}
+
+/// Returns a scenario with three nodes in a line, and `steps`, which are the contents of inline tables.
+fn line_with(steps: &[&str]) -> Scenario {
+    let steps = steps.join(" }, { ");
+    let text = format!(
+        "schema = 1\nname = 'line'\nduration = '10s'\nworkload.alerts = '5/s'\ncore.keep_broken = []\n\
+         mesh = {{ nodes = ['a', 'b', 'c'], topology = 'line' }}\nstep = [{{ {steps} }}]"
+    );
+    Scenario::read("line", &text).unwrap_or_else(|error| panic!("{error}"))
+}
+
+#[test]
+fn step_that_can_have_no_effect_is_refused() {
+    for (action, is_refused) in [
+        ("do = 'cut', link = 'a<->c'", true),
+        ("do = 'cut', link = 'a<->*'", false),
+        ("do = 'cut', link = 'a<->b', for = '0s'", true),
+        (
+            "do = 'flap', link = 'a->c', period = '1s', for = '3s'",
+            true,
+        ),
+        ("do = 'set', link = 'a<->c', loss = '5%'", true),
+        ("do = 'heal', link = 'a<->c'", true),
+        ("do = 'line'", true),
+        ("do = 'star'", false),
+        ("do = 'partition', groups = [['a', 'b'], ['b', 'c']]", true),
+        ("do = 'partition', groups = [['a', 'b'], ['a', 'c']]", false),
+        (
+            "do = 'partition', groups = [['a', 'b', 'c'], ['minority']]",
+            false,
+        ),
+    ] {
+        let result = effects::check(&line_with(&[&format!("at = '1s', {action}")]));
+        assert_eq!(result.is_err(), is_refused, "{action}");
+    }
+}
+
+#[test]
+fn step_that_has_had_no_effect_makes_the_run_void() {
+    let kill = "at = '1s', do = 'kill', node = 'c'";
+    let brief_kill = "at = '1s', do = 'kill', node = 'c', restart_after = '3s'";
+    let cut = "at = '1s', do = 'cut', link = 'a<->b', for = '4s'";
+    let errors = "at = '2s', do = 'disk', node = 'c', fault = 'eio', share = '100%', for = '5s'";
+    let jump = "at = '2s', do = 'clock', node = 'c', jump = '1h', for = '5s'";
+
+    for (first, second, has_effect) in [
+        (kill, errors, false),
+        (brief_kill, errors, true),
+        (kill, jump, false),
+        (brief_kill, jump, true),
+        (
+            kill,
+            "at = '2s', do = 'pause', node = 'c', for = '1s'",
+            false,
+        ),
+        (kill, "at = '2s', do = 'isolate', node = 'c'", false),
+        (kill, "at = '2s', do = 'write', node = 'c'", false),
+        (kill, "at = '2s', do = 'kill', node = 'c'", false),
+        (kill, "at = '2s', do = 'kill', node = ['b', 'c']", true),
+        (kill, "at = '2s', do = 'heal'", true),
+        (
+            brief_kill,
+            "from = '2s', to = '5s', every = '3s', do = 'stop', node = 'c'",
+            true,
+        ),
+        (brief_kill, "at = '5s', do = 'start', node = 'c'", false),
+        (
+            cut,
+            "at = '2s', do = 'cut', link = 'a->b', for = '1s'",
+            false,
+        ),
+        (
+            cut,
+            "at = '2s', do = 'cut', link = 'a->b', for = '5s'",
+            true,
+        ),
+        (cut, "at = '6s', do = 'heal'", false),
+        (cut, "at = '10s', do = 'cut', link = 'b<->c'", false),
+        (
+            cut,
+            "at = '2s', do = 'set', link = 'b<->c', loss = '0%'",
+            false,
+        ),
+        (
+            cut,
+            "at = '2s', do = 'set', link = 'b<->c', loss = '1%'",
+            true,
+        ),
+        (
+            cut,
+            "when = 'kills >= 1', do = 'isolate', node = 'c'",
+            false,
+        ),
+    ] {
+        let outcome = run(&line_with(&[first, second]));
+        let text = report::text(&outcome, false);
+        let expected = if has_effect {
+            Verdict::Pass
+        } else {
+            Verdict::Void
+        };
+        assert_eq!(outcome.verdict, expected, "{second}: {text}");
+        assert!(
+            !text.contains("step[1]") && text.contains("step[2]") != has_effect,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn lane_has_the_faults_of_its_node_and_the_time_until_it_agreed() {
+    let outcome = run(&line_with(&[
+        "at = '1s', do = 'kill', node = 'a'",
+        "at = '2s', do = 'cut', link = 'a<->b', for = '1s'",
+        "at = '4s', do = 'start', node = 'a'",
+        "at = '7s', do = 'wipe_disk', node = 'c', restart_after = '1ms'",
+    ]));
+
+    let lanes = lanes::lanes(&outcome);
+    let faults =
+        |node: usize| Vec::from_iter(lanes[node].faults.iter().map(|it| (it.from_ms, it.to_ms)));
+    assert_eq!(faults(0), [(1_000, 4_000), (2_000, 3_000)]);
+    assert_eq!(faults(1), [(2_000, 3_000)]);
+    assert_eq!(faults(2), [(7_000, 7_001)]);
+
+    // The first node has missed writes, and the last has lost those that it had.
+    for (node, from_ms) in [(0, 4_000), (2, 7_001)] {
+        let [recovery] = lanes[node].recoveries.as_deref().unwrap() else {
+            panic!("{lanes:?}");
+        };
+        assert_eq!(recovery.from_ms, from_ms);
+        assert!(
+            (10..3_000).contains(&(recovery.to_ms - from_ms)),
+            "{recovery:?}"
+        );
+    }
+}
+
+#[test]
+fn report_says_what_the_latencies_omit() {
+    let outcome = run(&line_with(&[
+        "at = '1s', do = 'disk', node = 'a', fault = 'slow', delay = '5s', for = '4s'",
+        "at = '4s', do = 'kill', node = 'a', restart_after = '2s'",
+        "at = '5s', do = 'revoke', key = 'c'",
+    ]));
+
+    let text = report::text(&outcome, false);
+    assert!(
+        text.contains("writes whose node went down before it responded"),
+        "{text}"
+    );
+    assert!(
+        text.contains("omits the writes that never reached c"),
+        "{text}"
     );
 }
 

@@ -64,6 +64,7 @@ fn violated_invariants(injected: Vec<Event>, more: &[Alert]) -> Vec<String> {
     events.push(Event::Ended {
         bitten: BTreeMap::new(),
         counters: BTreeMap::new(),
+        ineffective_steps: Vec::new(),
     });
 
     check((300_000..).zip(events).collect())
@@ -259,6 +260,7 @@ fn check_ending(events: Vec<(u64, Event)>) -> Vec<String> {
     let ended = Event::Ended {
         bitten: BTreeMap::new(),
         counters: BTreeMap::new(),
+        ineffective_steps: Vec::new(),
     };
 
     let mut all = vec![(0, began), (1, Event::Write(write(Verb::Publish, 1, 1)))];
@@ -282,6 +284,7 @@ fn repetition_is_allowed_only_until_the_site_has_been_calm() {
             to_ms: Some(60_000),
             heals: true,
             reconnections_ms: Vec::new(),
+            nodes: BTreeSet::new(),
         });
         let events = vec![(2, post()), (killed_at, kill), (61, post())];
         assert_eq!(check_ending(events), expected);
@@ -296,6 +299,7 @@ fn repetitions_do_not_extend_their_own_exemption() {
         to_ms: Some(10_000),
         heals: true,
         reconnections_ms: Vec::new(),
+        nodes: BTreeSet::new(),
     });
 
     let mut events = vec![(5, kill)];
@@ -408,6 +412,7 @@ fn slow_recovery_from_a_step_misses_the_latency_target() {
             to_ms: Some(3_000),
             heals: true,
             reconnections_ms: Vec::new(),
+            nodes: BTreeSet::new(),
         };
         let arrived = read(1, Reader::Subscriber(0), "e", alert(1, &[], false));
         let agreed = Event::Agreed {
@@ -419,6 +424,7 @@ fn slow_recovery_from_a_step_misses_the_latency_target() {
         let ended = Event::Ended {
             bitten: BTreeMap::new(),
             counters: BTreeMap::new(),
+            ineffective_steps: Vec::new(),
         };
 
         check(vec![

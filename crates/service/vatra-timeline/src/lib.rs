@@ -46,6 +46,17 @@ pub struct Band {
     pub to_ms: Option<u64>,
 }
 
+/// What happened to one node.
+#[derive(Clone, Debug)]
+pub struct Lane {
+    /// The name of the node.
+    pub name: String,
+    /// Its faults.
+    pub faults: Vec<Band>,
+    /// The periods from the end of a fault until the node agreed with the others.
+    pub recoveries: Vec<Band>,
+}
+
 /// The measurements of one run.
 #[derive(Debug)]
 pub struct Timeline<'a> {
@@ -53,6 +64,8 @@ pub struct Timeline<'a> {
     pub title: &'static str,
     /// The marked periods.
     pub bands: &'a [Band],
+    /// The nodes. Without any, their chart is omitted.
+    pub lanes: &'a [Lane],
     /// Latencies from each write to its first arrival at each other node.
     pub deliveries: &'a [Sample],
     /// Latencies from writes to their responses.
@@ -67,14 +80,19 @@ impl Timeline<'_> {
             .deliveries
             .iter()
             .map(|sample| (sample.at_us + sample.latency_us) / 1_000);
-        let band_ends_ms = self.bands.iter().filter_map(|band| band.to_ms);
+        let recoveries = self.lanes.iter().flat_map(|lane| &lane.recoveries);
+        let band_ends_ms = self
+            .bands
+            .iter()
+            .chain(recoveries)
+            .filter_map(|band| band.to_ms);
         let last_ms = arrivals_ms.chain(band_ends_ms).max().unwrap_or(0);
 
         let layout = Charts {
             bands: self.bands,
             end_ms: last_ms + 1_000,
         };
-        let charts = [
+        let mut charts = vec![
             layout.bands(self.title),
             layout.missing(self.deliveries),
             layout.slowest(
@@ -83,6 +101,9 @@ impl Timeline<'_> {
             ),
             layout.slowest("Maximum write latency", self.writes),
         ];
+        if !self.lanes.is_empty() {
+            charts.insert(0, layout.lanes(self.lanes));
+        }
 
         let fragment = Fragment {
             charts,
@@ -95,7 +116,7 @@ impl Timeline<'_> {
 #[derive(Template)]
 #[template(path = "timeline.html")]
 struct Fragment {
-    charts: [Chart; 4],
+    charts: Vec<Chart>,
     /// Position and value, in seconds, of each mark on the time axis.
     ticks: Vec<(f64, u64)>,
 }
@@ -166,6 +187,28 @@ impl Charts<'_> {
         Chart {
             title,
             height: labels.len() * 18,
+            labels,
+            rects,
+        }
+    }
+
+    fn lanes(&self, lanes: &[Lane]) -> Chart {
+        let mut labels = Vec::new();
+        let mut rects = Vec::new();
+        for (row, lane) in lanes.iter().enumerate() {
+            labels.push((row * 18 + 12, lane.name.clone()));
+            for (class, bands) in [("layer", &lane.faults), ("bar", &lane.recoveries)] {
+                rects.extend(
+                    bands
+                        .iter()
+                        .map(|it| self.band(it, class, row * 18 + 2, 12.0)),
+                );
+            }
+        }
+
+        Chart {
+            title: "Nodes: faults (orange), and the time until each agreed again (blue)",
+            height: lanes.len() * 18,
             labels,
             rects,
         }

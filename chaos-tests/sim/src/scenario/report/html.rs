@@ -5,9 +5,11 @@ use askama::Template;
 use vatra_timeline::{Band, Timeline};
 
 use super::{
-    duration_summary, headline, write_evidence, write_failures, write_figures,
+    duration_summary, headline, write_evidence, write_failures, write_figures, write_nodes,
     write_other_invariants,
 };
+use crate::scenario::format::quantity::Span;
+use crate::scenario::lanes::{Lane, Period, lanes};
 use crate::scenario::timings::{StepInterval, samples};
 use crate::scenario::verdict::{INVARIANTS, InvariantStatus, LATENCY_TARGET, Outcome, Verdict};
 
@@ -19,6 +21,7 @@ struct Page<'a> {
     failures: String,
     invariants: String,
     charts: String,
+    nodes: String,
     figures: String,
     timeline: String,
     scenario: &'a str,
@@ -61,6 +64,34 @@ fn band(step: &StepInterval) -> Band {
     }
 }
 
+fn drawn_lane(lane: &Lane) -> vatra_timeline::Lane {
+    let band = |period: &Period, description| Band {
+        row: lane.node.clone(),
+        description,
+        from_ms: period.from_ms,
+        to_ms: Some(period.to_ms),
+    };
+    let recovery = |period: &Period| {
+        let time = Span((period.to_ms - period.from_ms) * 1_000).readable();
+        let result = if period.is_interrupted {
+            "had not agreed"
+        } else {
+            "agreed"
+        };
+        band(period, format!("{result} {time} after {}", period.step))
+    };
+
+    vatra_timeline::Lane {
+        name: lane.node.clone(),
+        faults: lane
+            .faults
+            .iter()
+            .map(|it| band(it, it.step.clone()))
+            .collect(),
+        recoveries: lane.recoveries.iter().flatten().map(recovery).collect(),
+    }
+}
+
 /// Renders the HTML report. `scenario` is the TOML text that was run.
 #[must_use]
 pub fn html(outcome: &Outcome, scenario: &str) -> String {
@@ -69,6 +100,7 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
     let charts = Timeline {
         title: "Steps",
         bands: &bands,
+        lanes: &Vec::from_iter(lanes(outcome).iter().map(drawn_lane)),
         deliveries: &samples(&timings.deliveries),
         writes: &timings.writes,
     };
@@ -86,13 +118,14 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
         charts: charts.to_html(),
         failures: section(write_failures),
         invariants: section(write_other_invariants),
+        nodes: section(write_nodes),
         figures: section(write_figures),
         timeline,
         scenario,
     })
 }
 
-/// Renders the JUnit report, with one test case per invariant, one for `[expect]` and one for `[required_effects]`.
+/// Renders the JUnit report, with one test case per invariant, one for `[expect]` and one for the effects of the faults.
 ///
 /// A void run therefore counts as a failure.
 #[must_use]
@@ -118,6 +151,9 @@ pub fn junit(outcome: &Outcome) -> String {
                 effect.wanted
             )
         });
+
+    let idle_steps = outcome.ineffective_steps.iter();
+    let ineffective = ineffective.chain(idle_steps.map(|step| format!("no effect: {step}\n")));
 
     let others = [
         (

@@ -170,7 +170,7 @@ pub const COUNTERS: &[Counter] = &[
     own!("wiped_disks", "non-empty stores that were erased"),
     own!(
         "clock_changes",
-        "wall clocks that were skewed or started to drift"
+        "wall clocks of running nodes that a step has moved"
     ),
     own!("joined", "members that joined"),
     own!("left", "members that left"),

@@ -205,6 +205,9 @@ impl Simulation {
         let mut count = 0;
         for active in self.acts.iter_mut().filter(|active| active.node == node) {
             count += u64::from(!std::mem::replace(&mut active.is_counted, true));
+            if !self.are_steps_over {
+                self.unproven.prove(active.fault_id);
+            }
         }
 
         self.count("hostile_acts", count);

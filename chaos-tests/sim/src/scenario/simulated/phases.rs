@@ -50,6 +50,7 @@ impl Simulation {
         self.stop_workload();
         self.check_all();
         self.capture_step_counters();
+        self.are_steps_over = true;
 
         let mut convergence = Convergence::default();
         self.liveness(plan, &mut convergence);

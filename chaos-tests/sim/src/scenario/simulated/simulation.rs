@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::World;
 use crate::disk::{Backup, Image};
+use crate::scenario::effects::UnprovenSteps;
 use crate::scenario::format::Scenario;
 use crate::scenario::format::compare::Condition;
 use crate::scenario::format::quantity::Span;
@@ -11,6 +12,7 @@ use crate::scenario::format::selector::Label;
 use crate::scenario::network::{FaultId, NetworkFaults, Switch};
 use crate::scenario::plan::{Occurrence, Plan};
 use crate::scenario::simulated::deadlines::Deadline;
+use crate::scenario::simulated::effects::Watch;
 use crate::scenario::simulated::node_faults::ActiveAct;
 use crate::scenario::simulated::setup::{InitialState, build_world};
 use crate::scenario::simulated::workload::WorkloadState;
@@ -59,6 +61,11 @@ pub struct Simulation {
     pub(super) deadlines: Vec<Deadline>,
     /// Clock skews from before each `clock` step, to restore when it ends.
     pub(super) clocks: BTreeMap<FaultId, Vec<(usize, i64)>>,
+    pub(super) unproven: UnprovenSteps,
+    /// The faults of nodes whose effect is still to be seen.
+    pub(super) watches: Vec<Watch>,
+    /// Whether the safety phase has ended.
+    pub(super) are_steps_over: bool,
     pub(super) drifting: BTreeSet<FaultId>,
     conditional: Vec<(Condition, Occurrence)>,
     next: u64,
@@ -126,6 +133,9 @@ impl Simulation {
             active_steps: BTreeMap::new(),
             deadlines: Vec::new(),
             clocks: BTreeMap::new(),
+            unproven: UnprovenSteps::new(scenario),
+            watches: Vec::new(),
+            are_steps_over: false,
             drifting: BTreeSet::new(),
             conditional: plan.conditional,
             next: 0,
@@ -194,8 +204,13 @@ impl Simulation {
     }
 
     fn run_to(&mut self, at_ms: u64) {
-        self.world
-            .run_for(at_ms.saturating_sub(self.world.now_ms()));
+        let duration_ms = at_ms.saturating_sub(self.world.now_ms());
+        self.world.run_for(duration_ms);
+
+        // A fault that ends in the millisecond in which it begins has no effect.
+        if duration_ms > 0 {
+            self.observe_effects();
+        }
     }
 
     fn act(&mut self, task: Task) {

@@ -8,6 +8,7 @@ use crate::scenario::format::selector::{Label, Links, Nodes};
 use crate::scenario::format::verbs::{Action, Rows, Unsynced};
 use crate::scenario::network::{FaultId, Switch, switches};
 use crate::scenario::plan::{Occurrence, offset_ms};
+use crate::scenario::simulated::effects::Evidence;
 use crate::scenario::simulated::simulation::{Simulation, Task};
 use crate::scenario::timings::StepInterval;
 use crate::{World, checks};
@@ -31,12 +32,17 @@ impl Simulation {
             self.step_rng(&action),
         );
         let interval = StepInterval::of(&occurrence, self.world.now_ms())
+            .with_nodes(&occurrence, &self.names, &self.world)
             .with_reconnections(cuts.as_deref().unwrap_or_default());
         self.bands.push(interval);
+        self.unproven.begin(fault_id, &occurrence);
         self.active_steps.insert(fault_id, occurrence);
 
         let Some(cuts) = cuts else {
-            return self.perform(fault_id, &action);
+            if self.perform(fault_id, &action) {
+                self.unproven.prove(fault_id);
+            }
+            return;
         };
 
         for switch in cuts {
@@ -48,8 +54,11 @@ impl Simulation {
     }
 
     /// Performs an action that does not cut links. The `support` module has already rejected unsupported verbs.
-    fn perform(&mut self, fault_id: FaultId, action: &Action) {
+    ///
+    /// Returns whether it has had an effect already.
+    fn perform(&mut self, fault_id: FaultId, action: &Action) -> bool {
         let nodes = self.nodes_of(action);
+        let count_before = self.effect_count();
         match action {
             Action::Set { link, line } => {
                 self.network_faults
@@ -69,8 +78,12 @@ impl Simulation {
                 ..
             } => {
                 for node in nodes.iter() {
-                    self.start_disk_fault(*node, *fault, *delay, *share);
+                    let count = self.affected_writes(*node, *fault);
+                    let fault = *fault;
+                    self.watch(fault_id, *node, Evidence::Disk { fault, count });
+                    self.start_disk_fault(*node, fault, *delay, *share);
                 }
+                return false;
             }
             Action::Clone { .. } => {
                 for node in nodes.iter() {
@@ -87,6 +100,7 @@ impl Simulation {
                 for node in nodes.iter() {
                     self.start_act(fault_id, *node, *act);
                 }
+                return false;
             }
             Action::Quarantine {
                 backdate, origin, ..
@@ -96,8 +110,19 @@ impl Simulation {
                     self.world.quarantine(node, origin, backdate_ms);
                 }
             }
+            Action::Heal { link, node } => return self.heal(link.as_ref(), node.is_none(), &nodes),
             _ => self.perform_instant(&nodes, action),
         }
+
+        // These have no counter, and work in any state of the nodes.
+        let always_works = matches!(
+            action,
+            Action::SnapshotDisk { .. }
+                | Action::Backup { .. }
+                | Action::Bundle { .. }
+                | Action::Retention { .. }
+        );
+        always_works || self.effect_count() > count_before
     }
 
     /// Performs an instantaneous action, which leaves nothing to undo.
@@ -221,7 +246,6 @@ impl Simulation {
                     self.change_records(*node, action);
                 }
             }
-            Action::Heal { link, node } => self.heal(link.as_ref(), node.is_none(), nodes),
             Action::Check { within, .. } => self.check(nodes, *within),
             _ => unreachable!("unsupported verbs are rejected when the scenario is loaded"),
         }
@@ -234,6 +258,7 @@ impl Simulation {
         };
 
         self.log(&format!("end of {}", occurrence.action.brief()));
+        self.watches.retain(|watch| watch.fault_id != fault_id);
         let nodes = self.nodes_of(&occurrence.action);
         match occurrence.action {
             Action::Set { .. } => {
@@ -394,8 +419,7 @@ impl Simulation {
             .collect();
         self.clocks.insert(fault_id, before.clone());
 
-        for (node, skew_before) in before {
-            let mut gain_us = 0;
+        for (node, before_ms) in before {
             let skew = &mut self.world.nodes[node].skew_ms;
             if let Some(offset) = offset {
                 *skew = offset_ms(offset);
@@ -404,18 +428,13 @@ impl Simulation {
                 *skew = skew.saturating_add(offset_ms(jump));
             }
 
-            if let Some(drift) = drift {
-                gain_us = drift.0 / 3_600;
-                self.drifting.insert(fault_id);
-                self.drift(fault_id, node, gain_us, 0);
+            if *skew != before_ms || drift.is_some_and(|it| it.0 / 3_600 != 0) {
+                self.watch(fault_id, node, Evidence::Clock { before_ms });
             }
-
-            let is_skewed = gain_us != 0 || self.world.nodes[node].skew_ms != skew_before;
-            // The clock of a stopped non-member is never read, so changing it has no effect.
-            self.count(
-                "clock_changes",
-                u64::from(is_skewed && (self.members[node] || self.is_started(node))),
-            );
+            if let Some(drift) = drift {
+                self.drifting.insert(fault_id);
+                self.drift(fault_id, node, drift.0 / 3_600, 0);
+            }
         }
     }
 
@@ -445,32 +464,35 @@ impl Simulation {
         );
     }
 
-    /// Performs a `heal` step: heals only `link` if it is given, and otherwise `nodes` and their links.
-    fn heal(&mut self, link: Option<&Links>, is_all: bool, nodes: &[usize]) {
+    /// Performs a `heal` step: heals only `link` if it is given, and otherwise `nodes` and their links. Returns whether
+    /// they had a fault.
+    fn heal(&mut self, link: Option<&Links>, is_all: bool, nodes: &[usize]) -> bool {
         if let Some(links) = link {
-            self.network_faults.clear(&mut self.world, |from, to| {
+            let had_faults = self.network_faults.clear(&mut self.world, |from, to| {
                 links.matches(&self.names[from], &self.names[to])
             });
             self.network_faults
                 .reshape(&mut self.world, &self.scenario, &self.names);
-            return;
+            return had_faults;
         }
         self.repair(nodes, |from, to| {
             is_all || nodes.contains(&from) || nodes.contains(&to)
-        });
+        })
     }
 
-    /// Heals the directions selected by `is_selected` and the disks and clocks of `nodes`, and starts those nodes.
+    /// Heals the directions selected by `is_selected` and the disks and clocks of `nodes`, and starts those nodes. Returns
+    /// whether any of them had a fault.
     pub(super) fn repair(
         &mut self,
         nodes: &[usize],
         is_selected: impl FnMut(usize, usize) -> bool,
-    ) {
-        self.network_faults.clear(&mut self.world, is_selected);
+    ) -> bool {
+        let mut had_faults = self.network_faults.clear(&mut self.world, is_selected);
         self.network_faults
             .reshape(&mut self.world, &self.scenario, &self.names);
 
         for &node in nodes {
+            had_faults |= self.members[node] && self.world.nodes[node].has_fault();
             self.world.nodes[node].skew_ms = 0;
             if self.members[node] {
                 self.count("restarts", u64::from(!self.is_started(node)));
@@ -480,6 +502,7 @@ impl Simulation {
         }
 
         self.admit_new_roots(nodes);
+        had_faults
     }
 
     fn check(&mut self, nodes: &[usize], within: Option<Between<Span>>) {

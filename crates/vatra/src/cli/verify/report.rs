@@ -204,6 +204,7 @@ impl Report {
         let timeline = Timeline {
             title: "Outages and interruptions",
             bands: &bands,
+            lanes: &[],
             deliveries: &deliveries,
             writes: &self.writes,
         };
