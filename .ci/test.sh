@@ -8,7 +8,7 @@
 source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
 # The process tests that prove the main job. `rest` runs the others.
-quick_process_tests=(partitions:: restarts:: streams:: sealing::)
+quick_process_tests=(partitions:: restarts:: streams:: sealing:: markers::)
 # `rest` runs this many of the simulator's first 500 seeds.
 seeds=30
 

@@ -54,6 +54,7 @@ mod leak_sequences;
 mod lineage;
 mod load_balancer;
 mod many_audiences;
+mod markers;
 mod markings;
 mod merging_consumers;
 mod meshes;

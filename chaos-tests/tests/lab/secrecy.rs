@@ -1,25 +1,22 @@
 //! Leak detection for sealed records.
 //!
-//! Twenty secret markers are written into sealed records, then searched for in every location that is accessible
-//! without the key or the clearance. The same test without an audience is the positive control: it must find every
-//! marker.
+//! Sealed records with [markers](crate::markers) are written across relays, and the markers are then searched for in every
+//! location that is accessible without the key or the clearance. The same test without an audience is the positive control.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine};
-use chaos_tests::lab::{Lab, LabConfig, Topology, text};
+use chaos_tests::lab::{Lab, LabConfig, Topology};
 use serde_json::{Value, json};
 use vatra_bundle::{BundleItem, BundleReader, ReadLimits};
-use vatra_client::reqwest::Method;
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_protocol::pack::Packer;
 use vatra_protocol::{Position, Seq};
 use vatra_store::{OpenOptions, PageLimits, Store};
 
+use crate::markers::{Markers, Records};
 use crate::sealing::wait_relayed;
-use crate::search::look_up;
 
 /// UA and LT are the ends of a line of six nodes. Between them are their border nodes and the two nodes of PL.
 const UA: usize = 0;
@@ -27,23 +24,15 @@ const LT: usize = 5;
 const BORDERS: [usize; 2] = [1, 4];
 
 struct Search {
-    markers: Vec<String>,
-    /// Indices of the markers that were found, by location.
-    found: BTreeMap<&'static str, BTreeSet<usize>>,
+    markers: Markers,
+    /// The fields whose markers were found, by location.
+    found: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
 impl Search {
     fn scan(&mut self, location: &'static str, bytes: &[u8]) {
-        let text = String::from_utf8_lossy(bytes);
-        for (number, marker) in self.markers.iter().enumerate() {
-            // In base64, a marker can start at any of the three byte offsets of a group.
-            let base64 = (0..3).map(|skip| BASE64_STANDARD_NO_PAD.encode(&marker[skip..skip + 12]));
-            if base64
-                .chain([marker.clone(), hex::encode(marker)])
-                .any(|form| text.contains(&form))
-            {
-                self.found.entry(location).or_default().insert(number);
-            }
+        for field in self.markers.find(bytes) {
+            self.found.entry(location).or_default().insert(field);
         }
     }
 
@@ -113,58 +102,19 @@ impl Search {
     }
 }
 
-/// Creates and edits an alert and a contact at UA, and responds from LT, using the markers `m`. Returns the alert's ID.
-fn write(lab: &Lab, m: &[String], tlp: &str, audience: &Value) -> anyhow::Result<String> {
-    let ua = lab.client(UA);
-    let alert = json!({
-        "kind": "threat", "severity": "severe", "sectors": ["energy"], "tlp": tlp, "audience": audience,
-        "title": m[0], "body": m[1], "instruction": m[2], "external_id": m[3], "vulnerabilities": [m[4]],
-        "indicators": [{"iid": "i", "type": "domain", "value": format!("{}.example", m[5])}],
-        "references": [{"url": format!("https://example.org/{}", m[6])}],
-    });
-    let id = ua.publish(&alert)?.id;
-    ua.update(
-        &id,
-        &json!({"translations": {"uk": {"title": m[7], "body": m[8]}}}),
-    )?;
+/// Creates an alert and a contact at UA, responds from LT, and ends the alert.
+fn write(lab: &Lab, markers: &mut Markers, sharing: &Value) -> anyhow::Result<Records> {
+    let records = Records::create(markers, lab.client(UA), sharing)?;
+    lab.wait_alert(LT, &records.alert, 20)?;
 
-    let contact = json!({"tlp": tlp, "audience": audience, "name": m[9], "agency": m[10], "team": m[11], "external_id": m[12]});
-    let contact = text(
-        &ua.post("/api/v1/contacts", &contact)?.expect_status(201)?,
-        "id",
-    );
-    ua.json(
-        Method::PATCH,
-        &format!("/api/v1/contacts/{contact}"),
-        &json!({"note": m[13]}),
-    )?
-    .expect_status(200)?;
-    lab.wait_alert(LT, &id, 20)?;
-
-    let response = json!({"note": m[14], "contact": m[15], "assistance_text": m[16], "acknowledged": {"by": m[17]}, "impact": {"text": m[18]}});
-    lab.client(LT).respond(&id, &response)?;
-    ua.post(
-        &format!("/api/v1/alerts/{id}/resolve"),
-        &json!({"reason": m[19]}),
-    )?
-    .expect_status(200)?;
-
-    lab.wait_until(20, "response at UA", || {
-        Ok(ua.alert(&id)?.to_string().contains(&m[14]))
-    })?;
+    records.discuss(markers, lab.client(LT))?;
+    records.post(markers, lab.client(UA), "resolve", "Closing")?;
     wait_relayed(lab)?;
-    Ok(id)
+    Ok(records)
 }
 
-fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, BTreeSet<usize>>> {
-    let markers = (0..20)
-        .map(|_| format!("m{:016x}", rand::random::<u64>()))
-        .collect();
-    let mut search = Search {
-        markers,
-        found: BTreeMap::new(),
-    };
-
+/// `sharing` has the label and the audience of the records.
+fn search(sharing: &Value) -> anyhow::Result<Search> {
     let mut lab = Lab::new(
         &LabConfig::of(&["UA", "PL", "LT"])
             .with_topology(Topology::Line)
@@ -180,80 +130,20 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
 
     lab.start_all()?;
     lab.wait_linked(Topology::Line)?;
-    let id = write(&lab, &search.markers, tlp, audience)?;
+    let mut search = Search {
+        markers: Markers::new(lab.client(UA).read("/api/v1/openapi.json")?),
+        found: BTreeMap::new(),
+    };
+
+    let records = write(&lab, &mut search.markers, sharing)?;
     for node in 0..lab.len() {
-        let admin = lab.client(node).clone();
-        for path in [
-            "/metrics",
-            "/api/v1/status",
-            "/api/v1/doctor",
-            "/api/v1/logs",
-            "/api/v1/mesh",
-        ] {
-            search.scan("health", admin.get(path)?.text.as_bytes());
-        }
-
-        let green = lab.token(node, "--name green --role operator")?;
         let unauthorised = if [UA, LT].contains(&node) {
-            green
+            lab.token(node, "--name green --role operator")?
         } else {
-            admin
+            lab.client(node).clone()
         };
-
-        let of_alert = [
-            "",
-            "/history",
-            "/indicators",
-            "/reach",
-            "/comments",
-            "/related",
-            "/attachments",
-        ]
-        .map(|part| format!("alerts/{id}{part}"));
-        for path in of_alert.iter().map(String::as_str).chain([
-            "alerts",
-            "contacts",
-            "board",
-            "duty",
-            "attention",
-            "roster/UA",
-            "audiences",
-        ]) {
-            search.scan(
-                "answers",
-                unauthorised
-                    .get(&format!("/api/v1/{path}"))?
-                    .text
-                    .as_bytes(),
-            );
-        }
-
-        search.scan(
-            "answers",
-            unauthorised.get("/api/v1/alerts?text=m*")?.text.as_bytes(),
-        );
-
-        let found = look_up(
-            &lab,
-            &unauthorised,
-            "",
-            &[&format!("{}.example", search.markers[5])],
-        )?;
-        search.scan("lookups", found.to_string().as_bytes());
-
-        let stale = [("content-type", "application/json"), ("if-match", "\"0\"")];
-        search.scan(
-            "errors",
-            unauthorised
-                .send_with(
-                    Method::PATCH,
-                    &format!("/api/v1/alerts/{id}"),
-                    &stale,
-                    br#"{"lang":"en"}"#.into(),
-                )?
-                .text
-                .as_bytes(),
-        );
+        let texts = records.read_everything(&lab, &search.markers, &unauthorised)?;
+        search.scan("answers", String::from_iter(texts.into_values()).as_bytes());
 
         let bundle = lab.dir().join(format!("{node}.bundle"));
         lab.cli(node)
@@ -279,31 +169,23 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
 
     // This covers stores, journals, logs, bundles and the backup.
     search.scan_files(lab.dir())?;
-    Ok(search.found)
+    Ok(search)
 }
 
 #[test]
 fn sealed_records_leak_no_marker() -> anyhow::Result<()> {
-    assert_eq!(search("red", &json!(["LT"]))?, BTreeMap::new());
+    let search = search(&json!({"tlp": "red", "audience": ["LT"]}))?;
+    assert_eq!(search.found, BTreeMap::new());
     Ok(())
 }
 
 #[test]
 fn leak_search_finds_unsealed_markers() -> anyhow::Result<()> {
-    let found = search("green", &Value::Null)?;
+    let Search { markers, found } = search(&json!({"tlp": "green"}))?;
     for location in ["entries", "documents", "bundles", "answers"] {
-        assert_eq!(
-            found.get(location).map(BTreeSet::len),
-            Some(20),
-            "{location}: {found:?}"
-        );
+        assert_eq!(found[location], markers.fields(), "{location}");
     }
 
-    assert!(
-        ["files", "errors", "lookups"]
-            .iter()
-            .all(|location| found.contains_key(location)),
-        "{found:?}"
-    );
+    assert!(found.contains_key("files"), "{found:?}");
     Ok(())
 }
