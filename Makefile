@@ -91,6 +91,10 @@ audit: ## Check dependencies against the advisory database (requires network acc
 coverage: ## Measure test coverage. PACKAGE=CRATE and FILTER=NEXTEST_FILTERSET select tests.
 	@$(SCRIPTS)/coverage.sh '$(PACKAGE)' '$(FILTER)'
 
+mutants: ## Check that the quick tests notice every defect that cargo-mutants plants in the guards (pre-release).
+	@$(SCRIPTS)/setup.sh
+	@$(SCRIPTS)/mutants.sh $(PACKAGE)
+
 fuzz: ## Fuzz the decoders with cargo-fuzz (coverage-guided). SECONDS_EACH=60, TARGET=NAME.
 	@$(SCRIPTS)/fuzz.sh $(or $(SECONDS_EACH),60) $(TARGET)
 

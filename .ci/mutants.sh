@@ -1,0 +1,45 @@
+#!/usr/bin/env bash
+# Runs cargo-mutants on the guards in .cargo/mutants.toml, and fails if a mutant survives the quick tests of its crate.
+#
+# Usage: mutants.sh [CRATE]...
+#
+# It edits the working tree, so that it can reuse the build. The results are in target/mutants/CRATE/. MUTANTS_ARGS has
+# further options for cargo-mutants, such as --iterate to repeat only the survivors.
+source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
+
+# Version 27.1.0 also mutates the fields of every struct in the workspace, whatever the list of guards says.
+install_crate cargo-mutants 25.3.1
+
+if [ -n "$(git status --porcelain --untracked-files=no)" ]; then
+  echo "commit your changes first, because an interrupted run can leave a mutant in the working tree" >&2
+  exit 1
+fi
+
+crates=("$@")
+if [ $# -eq 0 ]; then
+  mapfile -t crates < <("${cargo[@]}" mutants --workspace --list | cut -d / -f 3 | uniq)
+fi
+
+mkdir -p "$out/mutants"
+failed=()
+for crate in "${crates[@]}"; do
+  case $crate in
+    # A core needs a simulated world around it.
+    vatra-core) tests=(--package=vatra-sim --test=guards) ;;
+    vatra-record) tests=(--lib --test=record) ;;
+    *) tests=(--lib) ;;
+  esac
+
+  # The two other packages keep the features of the whole workspace, as in `cargo unit`.
+  arguments=("${tests[@]}" --package=vatra --package=vatra-features)
+
+  echo "== $crate"
+  "${cargo[@]}" mutants --in-place --package "$crate" --output "$out/mutants/$crate" \
+    "${arguments[@]/#/--cargo-arg=}" ${MUTANTS_ARGS:-} || failed+=("$crate")
+done
+
+if [ "${#failed[@]}" -gt 0 ]; then
+  echo "FAILED: ${failed[*]}"
+  exit 1
+fi
+echo "no mutant has survived"
