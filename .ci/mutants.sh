@@ -20,6 +20,9 @@ if [ $# -eq 0 ]; then
   mapfile -t crates < <("${cargo[@]}" mutants --workspace --list | cut -d / -f 3 | uniq)
 fi
 
+# A property that fails for a mutant needs no smaller example, and must not leave its seed in the working tree.
+export PROPTEST_MAX_SHRINK_ITERS=0 PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 RUST_BACKTRACE=0
+
 mkdir -p "$out/mutants"
 failed=()
 for crate in "${crates[@]}"; do

@@ -221,7 +221,9 @@ impl Federation {
             .expect("the member has a site")
     }
 
-    fn root_of(&self, member: MemberCode) -> &Secret {
+    /// Returns the current root key of `member`.
+    #[must_use]
+    pub fn root_of(&self, member: MemberCode) -> &Secret {
         &self.roots[self.index_of(member)]
     }
 }

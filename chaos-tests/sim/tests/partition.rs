@@ -1,4 +1,4 @@
-//! The one simulator test that `cargo test` runs. It is short enough to need no optimisation.
+//! A simulated partition that is short enough to need no optimisation, so that `cargo test` runs it.
 
 use vatra_sim::{Setup, World, seeds};
 

@@ -16,7 +16,7 @@ use vatra_protocol::{
 use vatra_replica::{Batch, LogRow};
 use vatra_schema::change::{Create, Edit, IdSeed, Initiator, RecordKind, Seen};
 use vatra_schema::foreign::NoFormats;
-use vatra_schema::view::{AlertView, View};
+use vatra_schema::view::{AlertView, Summary, View};
 use vatra_schema::{Change, Op, SectionId, Value};
 use vatra_store::{Commit, EntryRow, MemoryDisk, PAGE_ROWS_MAX, Store};
 use vatra_stream::{EventType, StoredEvent};
@@ -408,6 +408,13 @@ pub fn create(number: u32) -> Create {
         initiator: Initiator::Person,
         audience: None,
     }
+}
+
+/// Returns the summary of an open alert that is labelled green.
+pub fn summary() -> Summary {
+    let batch = batch_from_another_node(create(1));
+    let created = ProjectorFixture::new().commit_chunk(&batch).remove(0);
+    created.summary.expect("the alert should be visible")
 }
 
 pub fn edit(record: RecordId, section: SectionId, deps: Vec<ChangeId>, op: Op) -> Change {

@@ -150,3 +150,41 @@ impl FromStr for Role {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid role: expected one of {}", Role::ALL.map(Role::as_str).join(", "))]
 pub struct ParseRoleError;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::routes::ROUTES;
+
+    #[test]
+    fn general_role_includes_exactly_those_before_it() {
+        use Role::{Admin, Contributor, Operator, Subscriber};
+
+        for role in Role::ALL {
+            let expected: &[Role] = match role {
+                Role::AlarmSender | Role::Verifier | Role::Constituent => &[],
+                Subscriber => &[Subscriber],
+                Contributor => &[Subscriber, Contributor],
+                Operator => &[Subscriber, Contributor, Operator],
+                Admin => &[Subscriber, Contributor, Operator, Admin],
+            };
+
+            let included = Role::ALL.into_iter().filter(|other| role.includes(*other));
+            assert_eq!(Vec::from_iter(included), expected, "{role}");
+            assert_eq!(role.is_restricted(), expected.is_empty(), "{role}");
+        }
+    }
+
+    #[test]
+    fn role_may_call_only_its_own_routes() {
+        for route in ROUTES {
+            let is_open = route.access == Access::Open;
+            let is_for_alarms = route.operation == Operation::ImportAlarms;
+            let is_for_reading = route.access == Access::Role(Role::Subscriber);
+
+            assert_eq!(Role::AlarmSender.may_call(route), is_open || is_for_alarms);
+            assert_eq!(Role::Subscriber.may_call(route), is_open || is_for_reading);
+            assert!(Role::Admin.may_call(route));
+        }
+    }
+}

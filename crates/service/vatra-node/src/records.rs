@@ -205,3 +205,16 @@ fn api_write_result(written: local::WriteResult) -> WriteResult {
         limit_used_percent: written.limit_used_percent,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_cannot_write_above_its_clearance() {
+        let caller = Caller::of_source("feed", Tlp::Green);
+
+        assert!(check_clearance(&caller, Tlp::Green).is_ok());
+        assert!(check_clearance(&caller, Tlp::Amber).is_err());
+    }
+}

@@ -324,7 +324,81 @@ fn revoked_error() -> ServiceError {
 
 #[cfg(test)]
 mod tests {
+    use vatra_api_types::routes::ROUTES;
+    use vatra_projection::testing::summary;
+    use vatra_schema::enums::AlertKind;
+
     use super::*;
+
+    /// Returns the roles with which a client that has `clearance` passes `check`.
+    fn roles(clearance: Tlp, check: impl Fn(Caller) -> bool) -> Vec<Role> {
+        let passes = |role: &Role| check(Caller::new("desk", *role, clearance));
+        Role::ALL.into_iter().filter(passes).collect()
+    }
+
+    #[test]
+    fn reading_needs_both_the_role_and_the_clearance() {
+        let open = summary();
+        let sealed = Summary {
+            is_sealed: true,
+            ..open
+        };
+        let probe = Summary {
+            is_exercise: true,
+            alert_kind: Some(AlertKind::Note),
+            ..sealed
+        };
+
+        for (record, restricted) in [
+            (open, Some(Role::Constituent)),
+            (sealed, None),
+            (probe, Some(Role::Verifier)),
+        ] {
+            let expected = Vec::from_iter(restricted.into_iter().chain(Role::GENERAL));
+            assert_eq!(roles(Tlp::Green, |it| it.may_read(&record)), expected);
+            assert_eq!(roles(Tlp::Clear, |it| it.may_read(&record)), []);
+        }
+
+        assert_eq!(
+            roles(Tlp::Red, |it| it.may_read_every_record()),
+            Role::GENERAL
+        );
+        assert_eq!(roles(Tlp::AmberStrict, |it| it.may_read_every_record()), []);
+    }
+
+    #[test]
+    fn only_a_cleared_operator_inspects_a_sink() {
+        let may_inspect = |it: Caller| it.may_inspect_sink(Tlp::Amber);
+
+        assert_eq!(
+            roles(Tlp::Amber, may_inspect),
+            [Role::Operator, Role::Admin]
+        );
+        assert_eq!(roles(Tlp::Green, may_inspect), []);
+    }
+
+    #[test]
+    fn checks_refuse_other_roles() {
+        let operators = roles(Tlp::Red, |it| it.check_role(Role::Operator).is_ok());
+        assert_eq!(operators, [Role::Operator, Role::Admin]);
+
+        let outsiders = roles(Tlp::Red, |it| it.check_insider("text").is_err());
+        assert_eq!(outsiders, [Role::Constituent]);
+    }
+
+    #[test]
+    fn route_must_be_allowed_by_both_the_role_and_the_token() {
+        let mut helper = Caller::unrestricted("helper");
+        helper.restrictions.operations = Some(&[Operation::ReadStatus]);
+
+        for route in ROUTES {
+            let allowed = roles(Tlp::Red, |it| it.check_route(route).is_ok());
+            assert_eq!(allowed, roles(Tlp::Red, |it| it.role.may_call(route)));
+
+            let is_listed = route.operation == Operation::ReadStatus;
+            assert_eq!(helper.check_route(route).is_ok(), is_listed);
+        }
+    }
 
     #[test]
     fn clearance_covers_exactly_the_labels_up_to_it() {

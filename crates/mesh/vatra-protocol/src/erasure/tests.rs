@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::charter::{
-    Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Retention, Revocation,
-    SealingPublicKey, SignedEpoch, Writer,
+    Charter, CharterEpoch, CharterMember, Cutoff, LogEnd, MemberRole, OwnRevocation, Retention,
+    Revocation, SealingPublicKey, SignedEpoch, Writer,
 };
 use crate::entry::EntryDraft;
 use crate::{Class, Hlc, NodeKey, Realm};
@@ -68,11 +68,15 @@ fn charter(epochs: u64) -> Charter {
 }
 
 fn revoke(charter: &mut Charter, key: NodeKey) {
+    revoke_after(charter, key, Cutoff::default());
+}
+
+fn revoke_after(charter: &mut Charter, key: NodeKey, cutoff: Cutoff) {
     let revocation = Revocation {
         name: String::new(),
         only_of: None,
         key,
-        cutoff: Default::default(),
+        cutoff,
     };
     let own = OwnRevocation::sign(charter.founding_hash(), ua(), revocation, &secret(0))
         .expect("valid revocation");
@@ -193,6 +197,11 @@ fn immediate_deletion_needs_root_key_and_covers_only_named_erasures() {
             Some(InvalidStatement::Unauthorised)
         );
     }
+    assert!(was_deletion_authorised(
+        &charter,
+        ua(),
+        &delete(named, named, 0)
+    ));
 
     // The authorisation overtakes its erasure.
     apply(&mut ledger, 1, 5, &delete(named, named, 0), &charter);
@@ -201,6 +210,49 @@ fn immediate_deletion_needs_root_key_and_covers_only_named_erasures() {
         [1, 2].map(|seq| ledger.deleted(ua()).contains(&change(seq))),
         [true, false]
     );
+
+    // The authorisation has served its purpose, so it no longer counts against the limits.
+    assert_eq!(ledger.all_statements().count(), 2);
+
+    // A second one changes nothing, and a later charter could still make the first two valid.
+    apply(&mut ledger, 1, 6, &delete(named, named, 0), &charter);
+    assert!(ledger.deleted(ua()).contains(&change(1)));
+    assert_eq!(ledger.inactive_statements(ua()).count(), 2);
+}
+
+#[test]
+fn erasure_must_name_a_change() {
+    let (_, invalid) = apply(
+        &mut ErasureLedger::default(),
+        1,
+        1,
+        &erase(0..0),
+        &charter(1),
+    );
+    assert_eq!(invalid, Some(InvalidStatement::Malformed));
+}
+
+#[test]
+fn erasure_by_a_revoked_key_needs_its_entry_and_its_id_in_the_cutoff() {
+    let statement = erase(1..2);
+    let hash = entry(1, 1, statement.encode()).hash();
+    let revoked = Some(InvalidStatement::Revoked);
+
+    for (pinned, is_listed, expected) in [
+        (hash, true, None),
+        (hash, false, revoked),
+        (EntryHash([2; 32]), true, revoked),
+    ] {
+        let cutoff = Cutoff {
+            logs: BTreeMap::from([(LogId([1; 16]), LogEnd::after(Seq(1), pinned))]),
+            statements: BTreeSet::from_iter(is_listed.then(|| ChangeId::derive(&hash, 0))),
+        };
+        let mut charter = charter(1);
+        revoke_after(&mut charter, secret(1).node_key(), cutoff);
+
+        let (_, invalid) = apply(&mut ErasureLedger::default(), 1, 1, &statement, &charter);
+        assert_eq!(invalid, expected);
+    }
 }
 
 #[test]

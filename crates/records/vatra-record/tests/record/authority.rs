@@ -1,12 +1,15 @@
 //! Tests of write authorisation and dependency buffering.
 
-use vatra_protocol::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, PENDING_CHANGES_MAX};
-use vatra_protocol::{ChangeId, RecordId};
+use vatra_protocol::limits::{
+    CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX, PENDING_CHANGES_MAX,
+};
+use vatra_protocol::{Audience, ChangeId, RecordId};
 use vatra_record::{ApplyOutcome, Record, RejectReason};
 use vatra_schema::SectionId;
-use vatra_schema::change::{Change, Create, Edit, IdSeed, Initiator, RecordKind, Seen};
-use vatra_schema::enums::Tlp;
+use vatra_schema::change::{ActorId, Change, Create, Edit, IdSeed, Initiator, RecordKind, Seen};
+use vatra_schema::enums::{AlertStatus, ContactStatus, Tlp};
 use vatra_schema::part::{PartName, part_id};
+use vatra_schema::view::View;
 
 use crate::support::*;
 
@@ -332,4 +335,154 @@ fn audience_must_include_every_writer() {
         };
         assert_eq!(Record::new(id).apply(signed.authored()), expected);
     }
+}
+
+fn modified(mut signed: TestChange, modify: impl FnOnce(&mut Edit)) -> TestChange {
+    if let Change::Edit(edit) = &mut signed.change {
+        modify(edit);
+    }
+    signed
+}
+
+#[test]
+fn edit_counts_only_if_it_is_sealed_for_the_audience_of_its_record() {
+    let audience = |codes: &[&str]| {
+        let members = Vec::from_iter(codes.iter().copied().map(member));
+        Audience::try_from(members).ok()
+    };
+    let audiences = [None, audience(&["LT", "UA"]), audience(&["LT", "PL", "UA"])];
+
+    for readers in &audiences {
+        let creation = Create {
+            audience: readers.clone(),
+            ..joint_create(alert_ops())
+        };
+        let id = vatra_schema::record_id(member("UA"), &creation);
+        let creation = TestChange {
+            change: Change::Create(creation),
+            ..create_template()
+        };
+
+        for sealed_for in &audiences {
+            let expected = if sealed_for == readers {
+                ApplyOutcome::Applied
+            } else {
+                ApplyOutcome::Rejected(RejectReason::OtherAudience)
+            };
+
+            for signed in [
+                edit(2, "LT", 1, &[1], vec![set("title", "x")]),
+                respond(2, "LT", 1, &[], vec![set("note", "x")]),
+            ] {
+                let signed = modified(signed, |edit| {
+                    edit.record = id;
+                    edit.audience = sealed_for.clone();
+                });
+
+                let mut record = built_of(id, std::slice::from_ref(&creation));
+                assert_eq!(record.apply(signed.authored()), expected, "{signed:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn limits_of_a_change_are_inclusive() {
+    let is_refused = |signed: TestChange| {
+        let outcome = Record::new(joint_record()).apply(signed.authored());
+        outcome == ApplyOutcome::Rejected(RejectReason::TooMany)
+    };
+
+    for excess in 0..=2 {
+        let ops = vec![set("title", "x"); CHANGE_OPS_MAX + excess];
+        let deps = Vec::from_iter((0..CHANGE_DEPS_MAX + excess).map(link));
+        let actors = (0..CHANGE_SEEN_MAX + excess).map(|number| (ActorId(number as u64), 1));
+
+        let changes = [
+            create(1, 0, ops.clone()),
+            modified(edit_template(), |edit| edit.ops = ops),
+            modified(edit_template(), |edit| edit.deps = deps),
+            modified(edit_template(), |edit| edit.seen.actors = actors.collect()),
+        ];
+        assert_eq!(changes.map(is_refused), [excess > 0; 4]);
+    }
+}
+
+#[test]
+fn response_of_another_member_is_rejected_before_the_create_arrives() {
+    let section = SectionId::Response(member("PL"));
+    let forged = edit_in(joint_record(), section, 2, "UA", 1, &[], vec![]);
+
+    assert_eq!(
+        Record::new(joint_record()).apply(forged.authored()),
+        ApplyOutcome::Rejected(RejectReason::NotOwnResponse)
+    );
+}
+
+#[test]
+fn withheld_edit_applies_only_a_writers_label_and_the_owners_ending() {
+    let ops = || {
+        vec![
+            set("tlp", "red"),
+            set("status", "cancelled"),
+            set("title", "x"),
+        ]
+    };
+    let misdirected = edit_of(RecordId([0; 16]), 2, "UA", 1, &[1], ops());
+    let resealed = modified(edit(2, "UA", 1, &[1], ops()), |edit| {
+        edit.audience = Audience::try_from(vec![member("UA")]).ok();
+    });
+    let mut stolen = create(2, 1, ops());
+    stolen.author = member("PL");
+
+    for (withheld, tlp, status) in [
+        (
+            edit(2, "UA", 1, &[1], ops()),
+            Tlp::Red,
+            AlertStatus::Cancelled,
+        ),
+        (edit(2, "LT", 1, &[1], ops()), Tlp::Red, AlertStatus::Active),
+        (
+            create(2, 1, vec![set("tlp", "red")]),
+            Tlp::Red,
+            AlertStatus::Active,
+        ),
+        (
+            edit(2, "PL", 1, &[1], ops()),
+            Tlp::Green,
+            AlertStatus::Active,
+        ),
+        (
+            respond(2, "UA", 1, &[], ops()),
+            Tlp::Green,
+            AlertStatus::Active,
+        ),
+        (misdirected, Tlp::Green, AlertStatus::Active),
+        (resealed, Tlp::Green, AlertStatus::Active),
+        (stolen, Tlp::Green, AlertStatus::Active),
+    ] {
+        let mut record = built(&[create(1, 0, alert_ops())]);
+        record.restrict(withheld.authored());
+
+        let view = alert(&record);
+        assert_eq!((view.tlp, view.status), (tlp, status), "{withheld:?}");
+        assert_eq!(view.title, "Grid control down");
+    }
+}
+
+#[test]
+fn withheld_edit_restricts_and_ends_a_contact() {
+    let (id, creation) = contact_create(1, vec![set("name", "Duty"), set("tlp", "green")]);
+    let mut record = built_of(id, &[creation]);
+
+    let ops = vec![set("tlp", "red"), set("status", "left")];
+    record.restrict(edit_of(id, 2, "UA", 1, &[1], ops).authored());
+
+    let Some(View::Contact(contact)) = record.view() else {
+        panic!("the record should be a contact");
+    };
+    assert_eq!(
+        (contact.tlp, contact.status),
+        (Tlp::Red, ContactStatus::Left)
+    );
 }

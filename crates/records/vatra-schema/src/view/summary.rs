@@ -551,6 +551,24 @@ mod tests {
     }
 
     #[test]
+    fn only_a_real_unsealed_alert_is_open() {
+        let open = Summary::of_alert(&alert(&json!({})));
+        assert!(open.is_open_alert());
+
+        let changes: [fn(&mut Summary); 4] = [
+            |it| it.is_sealed = true,
+            |it| it.is_exercise = true,
+            |it| it.alert_kind = Some(AlertKind::Note),
+            |it| it.record_kind = RecordKind::Contact,
+        ];
+        for change in changes {
+            let mut other = open;
+            change(&mut other);
+            assert!(!other.is_open_alert(), "{other:?}");
+        }
+    }
+
+    #[test]
     fn summary_round_trips_through_bytes() {
         let summary = Summary {
             record_kind: RecordKind::Alert,

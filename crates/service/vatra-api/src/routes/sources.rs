@@ -112,3 +112,31 @@ fn redact_for(caller: &Caller, mut source: SourceStatus) -> SourceStatus {
     }
     source
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use vatra_api_types::Role;
+    use vatra_schema::enums::Tlp;
+
+    use super::*;
+
+    #[test]
+    fn status_of_a_source_names_items_and_readers_only_to_a_cleared_client() {
+        let at = "2027-01-04T00:00:00Z";
+        let source = json!({
+            "name": "feed", "kind": "misp", "origin": "https://misp.example", "tlp": "amber", "audience": ["secret"],
+            "created_by": {"node": "ua1", "token": "admin"}, "pending": false, "stalled": false, "last_poll": {},
+            "failing": {"since": at, "reason": "secret"},
+            "left_out": {"secret": 1},
+            "problems": [{"kind": "rejected", "item": "secret", "reason": "secret", "at": at}],
+        });
+        let source: SourceStatus = serde_json::from_value(source).unwrap();
+
+        for (clearance, secrets) in [(Tlp::Amber, 5), (Tlp::Green, 0)] {
+            let shown = redact_for(&Caller::new("desk", Role::Admin, clearance), source.clone());
+            let text = json!(shown).to_string();
+            assert_eq!(text.matches("secret").count(), secrets, "{text}");
+        }
+    }
+}

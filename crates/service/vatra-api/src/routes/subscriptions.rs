@@ -215,3 +215,43 @@ pub(crate) async fn test(call: Call, TestSink { name }: TestSink) -> Handled<Tes
         .await?;
     Ok(Reply::json(&TestPages { items }))
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use vatra_api_types::Role;
+
+    use super::*;
+
+    #[test]
+    fn status_of_a_sink_names_receivers_and_records_only_to_a_cleared_operator() {
+        let failure =
+            json!({"since": "2027-01-04T00:00:00Z", "reason": "secret", "withdrawal": "secret"});
+        let record = RecordId([7; 16]).to_string();
+        let sink = json!({
+            "kind": "email", "receiver": "secret", "tlp": "amber", "audit": false, "sealed": false,
+            "created_by": {"node": "ua1", "token": "admin"},
+            "failing": failure, "dropped": failure, "dead_letters": {&record: failure},
+        });
+        let subscription = NamedSubscription {
+            sink: serde_json::from_value(sink).unwrap(),
+            late: true,
+            ..NamedSubscription::default()
+        };
+
+        for (role, clearance, is_cleared) in [
+            (Role::Operator, Tlp::Red, true),
+            (Role::Operator, Tlp::Amber, true),
+            (Role::Operator, Tlp::Green, false),
+            (Role::Contributor, Tlp::Red, false),
+        ] {
+            let shown = redact_for(&Caller::new("desk", role, clearance), subscription.clone());
+            assert_eq!(shown.late, clearance == Tlp::Red);
+
+            let text = json!(shown).to_string();
+            assert_eq!(text.contains("secret"), is_cleared, "{text}");
+            assert_eq!(text.contains(&record), is_cleared, "{text}");
+            assert_eq!(text.matches("since").count(), 3, "{text}");
+        }
+    }
+}

@@ -107,3 +107,59 @@ impl Realm {
         row.summary.is_exercise == self.is_exercise() && !row.summary.is_note()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::watch;
+    use vatra_api_types::Role;
+    use vatra_projection::listing::Listing;
+    use vatra_projection::testing::summary;
+    use vatra_protocol::{Position, RecordId, WallMs};
+    use vatra_runtime::caller::Restrictions;
+
+    use super::*;
+
+    #[test]
+    fn record_that_was_once_visible_keeps_only_a_placeholder() {
+        let record = RecordId([1; 16]);
+        let mut listing = Listing::default();
+        listing.upsert(record, Position(1), WallMs(1), summary());
+        let open = *listing.get(record).unwrap();
+
+        let [mut erased, mut raised, mut sealed] = [open; 3];
+        erased.is_hidden = true;
+        raised.summary.tlp = Tlp::Amber;
+        sealed.summary.is_sealed = true;
+
+        for (role, clearance, row, is_shown, was_shown) in [
+            (Role::Subscriber, Tlp::Green, open, true, true),
+            (Role::Subscriber, Tlp::Clear, open, false, false),
+            (Role::Subscriber, Tlp::Green, erased, false, true),
+            (Role::Subscriber, Tlp::Green, raised, false, true),
+            (Role::Subscriber, Tlp::Green, sealed, true, true),
+            (Role::Constituent, Tlp::Green, open, true, true),
+            (Role::Constituent, Tlp::Green, sealed, false, false),
+        ] {
+            let caller = Caller::new("desk", role, clearance);
+            let scope = Scope::new(&caller);
+            assert_eq!(scope.shows_row(&row), is_shown, "{caller:?} {row:?}");
+            assert_eq!(scope.has_shown_row(&row), was_shown, "{caller:?} {row:?}");
+        }
+    }
+
+    #[test]
+    fn token_is_for_exactly_one_realm() {
+        for is_for_exercises in [false, true] {
+            let restrictions = Restrictions {
+                is_for_exercises,
+                ..Restrictions::default()
+            };
+            let (_, lifetime) = watch::channel(());
+            let caller =
+                Caller::unrestricted("desk").with_credential(restrictions, false, lifetime);
+
+            assert_eq!(Realm::Exercises.check(&caller).is_ok(), is_for_exercises);
+            assert_eq!(Realm::Operations.check(&caller).is_err(), is_for_exercises);
+        }
+    }
+}

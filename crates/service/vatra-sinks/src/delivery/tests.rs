@@ -588,6 +588,33 @@ async fn gone_stops_sink_without_retry() {
 }
 
 #[test]
+fn sealed_record_has_its_content_only_if_whole() {
+    let at = "2027-01-04T20:00:00.000000Z";
+    let thin = json!({
+        "id": record(1), "code": "108M-SBXH", "owner": "UA", "status": "active", "severity": "severe", "tlp": "amber",
+        "modified_at": at, "thin": true,
+    });
+    let view = json!({
+        "id": record(1), "code": "108M-SBXH", "owner": "UA", "status": "active", "severity": "severe", "tlp": "amber",
+        "modified_at": at, "issued_at": at, "audience": ["UA"], "writers": ["UA"], "kind": "incident", "title": "Wiper",
+        "class": "flash", "sectors": ["energy"], "version": [], "cancel_disputed": false, "newer_than_node": false,
+    });
+    let stored = StoredEvent {
+        view: view.to_string().into_bytes().into(),
+        ..event(1)
+    };
+    let encoded = Arc::new(EncodedEvent::new(&stored, StoreId([7; 16])));
+
+    for (whole, expected) in [(false, thin), (true, view)] {
+        let config =
+            json!({"kind": "webhook", "url": "https://a.example", "tlp": "amber", "whole": whole});
+        let message = sink_with(config, Arc::default()).message(&encoded).unwrap();
+        assert_eq!(message.event["data"], expected);
+        assert_eq!(message.brief().is_some(), whole);
+    }
+}
+
+#[test]
 fn large_record_keeps_its_text_and_links_to_its_indicators() {
     let mut view = json!({
         "tlp": "green", "title": "Botnet", "body": "я".repeat(15_000), "sectors": ["energy"],

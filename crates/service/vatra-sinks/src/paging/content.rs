@@ -328,13 +328,61 @@ mod tests {
     use std::collections::BTreeMap;
 
     use serde_json::Value;
-    use vatra_api_types::{AttentionKind, OnShift};
+    use vatra_api_types::{AttentionKind, DiffSpan, OnShift};
     use vatra_protocol::NodeKey;
-    use vatra_schema::enums::ShiftDuty;
+    use vatra_schema::enums::{Handling, ShiftDuty};
 
     use super::*;
     use crate::paging::DeskState;
     use crate::paging::recipients::{PRIMARY, recipients};
+
+    fn composer(config: Value) -> Composer {
+        Composer {
+            config: serde_json::from_value(config).unwrap(),
+            origin: Origin {
+                member: "UA".parse().unwrap(),
+                node: NodeKey([1; 32]),
+            },
+            console_url: String::new(),
+        }
+    }
+
+    fn pager(tlp: Tlp, whole: bool) -> Composer {
+        composer(
+            json!({"kind": "webhook", "url": "https://gateway.example", "tlp": tlp, "whole": whole}),
+        )
+    }
+
+    fn test_notice() -> Notice {
+        Notice {
+            page: "page".to_owned(),
+            action: Action::Test,
+            item: None,
+            alerts: Vec::new(),
+            is_announcement: false,
+            is_withdrawal: false,
+            is_continued: false,
+            closings: Vec::new(),
+            may_name_people: false,
+            others: 0,
+            level: 0,
+            version: 0,
+            opened_at: 0,
+            duties: PRIMARY,
+            reference: String::new(),
+            is_exercise: false,
+        }
+    }
+
+    fn plain_item() -> AttentionItem {
+        let owner = "UA".parse().unwrap();
+        AttentionItem::new(
+            AttentionKind::Changed,
+            "changed=".to_owned(),
+            owner,
+            WallMs(0),
+        )
+    }
 
     /// Returns the data of the pages to primaries with these `names`, whose contacts name other destinations.
     fn pages(kind: &str, listed: Value, names: &[&str]) -> Vec<Value> {
@@ -345,14 +393,7 @@ mod tests {
             "to": ["olena@cert.example", "other@cert.example"],
             "attention": {"escalate_seconds": 60, "recipients": listed, "contacts": contacts},
         });
-        let composer = Composer {
-            config: serde_json::from_value(config).unwrap(),
-            origin: Origin {
-                member: "UA".parse().unwrap(),
-                node: NodeKey([1; 32]),
-            },
-            console_url: String::new(),
-        };
+        let composer = composer(config);
 
         let on_shift = |name: &&str| OnShift {
             contact: if *name == "Olena" {
@@ -375,28 +416,12 @@ mod tests {
             may_name_people: true,
             is_observer: false,
         };
-        let notice = Notice {
-            page: "page".to_owned(),
-            action: Action::Test,
-            item: None,
-            alerts: Vec::new(),
-            is_announcement: false,
-            is_withdrawal: false,
-            is_continued: false,
-            closings: Vec::new(),
-            may_name_people: false,
-            others: 0,
-            level: 0,
-            version: 0,
-            opened_at: 0,
-            duties: PRIMARY,
-            reference: String::new(),
-            is_exercise: false,
-        };
 
         let mut pages = Vec::new();
         for recipient in recipients(&composer.config, &desk, PRIMARY) {
-            let mut event = composer.compose(&notice, &recipient, WallMs(0)).event;
+            let mut event = composer
+                .compose(&test_notice(), &recipient, WallMs(0))
+                .event;
             let text = event.to_string();
             assert!(
                 !text.contains("+15550199") && !text.contains("other@"),
@@ -436,12 +461,7 @@ mod tests {
             areas: Some(areas),
             text: Some("ї".repeat(2_000)),
             brief: serde_json::from_value(brief).unwrap(),
-            ..AttentionItem::new(
-                AttentionKind::Changed,
-                String::new(),
-                "UA".parse().unwrap(),
-                WallMs(0),
-            )
+            ..plain_item()
         };
 
         let mut lines = vec!["Headline".to_owned()];
@@ -461,5 +481,103 @@ mod tests {
         let sent = pages("email", json!({}), &["Olena", "Taras"]);
         assert_eq!(sent.len(), 1);
         assert_eq!(sent[0]["address"], Value::Null);
+    }
+
+    #[test]
+    fn page_has_sealed_content_only_if_whole_and_never_that_of_its_calls() {
+        let call = |tlp| AttentionItem {
+            alert: Some(RecordId([1; 16])),
+            key: "changed=secret".to_owned(),
+            title: "secret".to_owned(),
+            areas: Some("secret".to_owned()),
+            handling: vec![Handling::ChathamHouse],
+            tlp,
+            ..plain_item()
+        };
+        let brief =
+            json!({"status": "active", "severity": "extreme", "tlp": "amber", "title": "secret"});
+
+        for (sealed, whole) in [(false, false), (true, false), (true, true)] {
+            let item = AttentionItem {
+                sealed,
+                text: Some("secret".to_owned()),
+                diff: vec![DiffSpan::Added("secret".to_owned())],
+                brief: serde_json::from_value(brief.clone()).unwrap(),
+                fields: ["handling", "onset", "title"].map(str::to_owned).to_vec(),
+                calls: [Tlp::Green, Tlp::Amber, Tlp::Red].map(call).to_vec(),
+                ..call(Tlp::Amber)
+            };
+            let notice = Notice {
+                item: Some(item.clone()),
+                ..test_notice()
+            };
+            assert_eq!(pager(Tlp::Green, whole).disclosed(&notice), None);
+
+            let pager = pager(Tlp::Amber, whole);
+            assert_eq!(pager.disclosed(&notice), item.alert.zip(Some(Tlp::Amber)));
+
+            let sent = pager.sendable(&item).unwrap();
+            let is_shown = whole || !sealed;
+            assert_eq!(sent.calls.len(), 2);
+            assert_eq!(sent.fields.last().unwrap(), "title");
+            assert_eq!(sent.fields.len(), if is_shown { 3 } else { 1 });
+
+            let text = json!(sent).to_string();
+            assert_eq!(
+                text.matches("secret").count(),
+                if is_shown { 6 } else { 0 },
+                "{text}"
+            );
+            assert_eq!(
+                text.matches("chatham").count(),
+                usize::from(is_shown),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn closing_has_a_reason_within_the_label_and_a_name_only_with_the_content() {
+        let alert = RecordId([1; 16]);
+        let acknowledged = Notice {
+            closings: vec![Closing {
+                alert: Some(alert),
+                outcome: Outcome::Acknowledged {
+                    by: "Olena".to_owned(),
+                },
+                tlp: Tlp::Amber,
+                is_sealed: false,
+            }],
+            may_name_people: true,
+            ..test_notice()
+        };
+        let [mut sealed, mut anonymous, mut withdrawn, mut continued] =
+            [(); 4].map(|()| acknowledged.clone());
+        sealed.closings[0].is_sealed = true;
+        anonymous.may_name_people = false;
+        withdrawn.is_withdrawal = true;
+        continued.is_continued = true;
+
+        let mut moved = continued.clone();
+        moved.closings[0].outcome = Outcome::Expired;
+
+        for (notice, clearance, whole, has_reason, has_name) in [
+            (&acknowledged, Tlp::Amber, false, true, true),
+            (&acknowledged, Tlp::Green, true, false, false),
+            (&sealed, Tlp::Red, false, true, false),
+            (&sealed, Tlp::Red, true, true, true),
+            (&anonymous, Tlp::Red, true, true, false),
+            (&withdrawn, Tlp::Red, true, false, false),
+            (&continued, Tlp::Red, true, true, true),
+            (&moved, Tlp::Red, true, false, false),
+        ] {
+            let pager = pager(clearance, whole);
+            let disclosed = has_reason.then_some((alert, Tlp::Amber));
+            assert_eq!(pager.disclosed(notice), disclosed, "{notice:?}");
+            assert_eq!(pager.closing_label(notice) == Tlp::Amber, has_reason);
+
+            let name = pager.acknowledger(notice).map(|(_, name)| name);
+            assert_eq!(name, has_name.then_some("Olena"), "{notice:?}");
+        }
     }
 }

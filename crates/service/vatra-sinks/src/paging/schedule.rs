@@ -50,6 +50,7 @@ impl Action {
 }
 
 /// An event that is due.
+#[derive(Clone, Debug)]
 pub(super) struct Notice {
     /// The ID of the page, which is the same on every node.
     pub(super) page: String,

@@ -161,3 +161,73 @@ async fn record_that_leaves_during_a_first_replay_gets_its_left_event() {
         assert_eq!(kinds(&received).last(), Some(&"left"));
     }
 }
+
+#[test]
+fn constituent_receives_no_response() {
+    let interest = Interest {
+        filter: Filter::default().for_constituent(),
+        clearance: Tlp::Green,
+    };
+
+    for (event_type, expected) in [
+        (EventType::AlertUpdated, Some(json!({"title": "grid"}))),
+        (EventType::AlertResponded, None),
+    ] {
+        let view = json!({"title": "grid", "responses": {"UA": {"note": "Ours"}}});
+        let event = StoredEvent {
+            event_type,
+            view: view.to_string().into_bytes().into(),
+            ..stored(1, Severity::Severe)
+        };
+
+        let selected = interest.select(Arc::new(EncodedEvent::new(&event, STORE)));
+        let view = selected.map(|it| serde_json::from_slice::<Value>(it.view()).unwrap());
+        assert_eq!(view, expected);
+    }
+}
+
+#[test]
+fn void_event_is_skipped_and_a_precaution_has_no_view() {
+    let interest = Interest {
+        filter: Filter::default(),
+        clearance: Tlp::Green,
+    };
+    let select = |summary, is_void, is_precaution| {
+        let event = StoredEvent {
+            summary,
+            earlier: [Some(crate::testing::summary()), None],
+            is_void,
+            is_precaution,
+            ..stored(1, Severity::Severe)
+        };
+
+        let selected = interest.select(Arc::new(EncodedEvent::new(&event, STORE)))?;
+        Some(selected.view() == &*event.view)
+    };
+
+    assert_eq!(select(Some(summary()), true, false), None);
+    assert_eq!(select(Some(summary()), false, true), Some(true));
+    assert_eq!(select(None, false, false), Some(true));
+    assert_eq!(select(None, true, true), Some(false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn event_is_withdrawn_once_its_record_is_above_the_clearance() {
+    let (hub, provider) = SingleRecordProvider::start();
+    let subscribe = |clearance| hub.subscribe(&Start::Now, active(), clearance).unwrap();
+    let read_under = |tlp| {
+        let event = StoredEvent {
+            summary: Some(Summary { tlp, ..summary() }),
+            ..stored(1, Severity::Severe)
+        };
+        EncodedEvent::new(&event, STORE)
+    };
+
+    provider.change(|now| now.tlp = Tlp::Green, "grid");
+    provider.change(|now| now.tlp = Tlp::Amber, "grid");
+    assert!(subscribe(Tlp::Green).is_withdrawn(&read_under(Tlp::Green)));
+    assert!(!subscribe(Tlp::Amber).is_withdrawn(&read_under(Tlp::Green)));
+
+    // This one is sent as a `left` event, without content.
+    assert!(!subscribe(Tlp::Green).is_withdrawn(&read_under(Tlp::Amber)));
+}
