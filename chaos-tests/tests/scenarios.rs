@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use chaos_tests::netns;
-use serde_json::Value;
+use serde_json::{Value, json};
 use vatra_sim::scenario::format::{Backend, Scenario};
 use vatra_sim::scenario::library::LIBRARY;
 
@@ -367,9 +367,11 @@ fn last_full_member_cannot_leave() {
     let run = &lines(&chaos(&["run", text(&path), "--json"]))[0];
     assert_eq!(
         (&run["verdict"], &run["counters"]["left"]),
-        (&"pass".into(), &2.into()),
+        (&"void".into(), &2.into()),
         "{run}"
     );
+    assert_eq!(run["violations"], json!([]), "{run}");
+    assert_eq!(run["ineffective_steps"], json!(["step[6]: leave node=lt"]));
 }
 
 #[test]
@@ -378,7 +380,7 @@ fn conditional_step_waits_for_fork_proof() {
     let path = dir.path().join("forked.toml");
 
     // Remove the convergence check, because a revoked node is not required to converge.
-    let small = SMALL.replace("do = \"check\"\nwithin = \"1s\"", "do = \"heal\"");
+    let small = SMALL.replace("within = \"1s\"", "");
     let forked = small.replace("\"lt\"]", "\"lt\", \"pl\"]\nbyzantine = [\"pl\"]");
     let steps = "[[step]]\nat = \"1s\"\ndo = \"byz\"\nnode = \"pl\"\nact = \"equivocate\"\n\n\
                  [[step]]\nwhen = \"lv.fork_proofs >= 1\"\ndo = \"revoke\"\nkey = \"pl\"\n\n\

@@ -11,7 +11,7 @@ use super::format::line::LineChange;
 use super::format::quantity::Span;
 use super::format::selector::{Links, Nodes};
 use super::format::verbs::{Action, Open};
-use super::network::{Direction, FaultId, Network, linked_nodes};
+use super::network::{Direction, FaultId, Network, selected_directions};
 use super::plan::{Occurrence, Plan, links_of};
 
 /// The steps of a run that have not had an effect yet.
@@ -96,8 +96,8 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
         let Some(occurrence) = occurrences.find(|it| it.step_index == index) else {
             continue;
         };
-        let linked = linked_nodes(occurrence, &names, &topology);
-        if is_random(&step.action) || linked.is_none_or(|nodes| !nodes.is_empty()) {
+        let links = selected_directions(occurrence, &names, &topology);
+        if is_random(&step.action) || links.is_none_or(|it| !it.is_empty()) {
             continue;
         }
 

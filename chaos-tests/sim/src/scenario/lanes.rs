@@ -7,6 +7,8 @@ use serde::Serialize;
 use super::timings::{StepInterval, Timings};
 use super::verdict::Outcome;
 
+/// The name of the fault that keeps some nodes apart while the others converge at the end.
+pub(super) const FINAL_ISOLATION: &str = "isolation by the harness";
 /// The verbs that disturb no node.
 const HARMLESS_VERBS: [&str; 13] = [
     "backup",
@@ -65,7 +67,7 @@ pub fn lanes(outcome: &Outcome) -> Vec<Lane> {
         if outcome.kept_broken.contains(name) {
             let from_ms = outcome.timings.final_heal_ms;
             let to_ms = from_ms + outcome.core_converged_ms.unwrap_or(0);
-            faults.push(Period::new("isolation by the harness", from_ms, to_ms));
+            faults.push(Period::new(FINAL_ISOLATION, from_ms, to_ms));
         }
 
         lanes.push(Lane {
@@ -89,16 +91,21 @@ impl Period {
 }
 
 fn faults(timings: &Timings, node: usize) -> Vec<Period> {
-    let steps = Vec::from_iter(timings.steps.iter().filter(|it| it.nodes.contains(&node)));
-
     let mut faults = Vec::new();
-    for (index, step) in steps.iter().enumerate() {
-        if HARMLESS_VERBS.contains(&step.verb()) {
+    for (index, step) in timings.steps.iter().enumerate() {
+        if !step.nodes.contains(&node) || HARMLESS_VERBS.contains(&step.verb()) {
             continue;
         }
 
-        let heal = steps[index..].iter().find(|later| ends(later, step));
-        let healed_ms = heal.map_or(timings.final_heal_ms, |it| it.from_ms);
+        let later = &timings.steps[index + 1..];
+        let healed_ms = if step.links.is_empty() {
+            let later = later.iter().filter(|it| it.nodes.contains(&node));
+            later.filter_map(|it| end_at_node(it, step)).min()
+        } else {
+            end_on_links(later, step, node)
+        };
+
+        let healed_ms = healed_ms.unwrap_or(timings.final_heal_ms);
         let own_end_ms = step.to_ms.filter(|_| !step.needs_heal());
         let to_ms = own_end_ms.map_or(healed_ms, |it| it.min(healed_ms));
         faults.push(Period::new(
@@ -110,14 +117,38 @@ fn faults(timings: &Timings, node: usize) -> Vec<Period> {
     faults
 }
 
-/// Returns whether the step `later` ends `fault` at a node that both concern.
-fn ends(later: &StepInterval, fault: &StepInterval) -> bool {
-    match later.verb() {
+/// Returns the time at which the step `later` ends `fault` at a node that both concern, if it does.
+fn end_at_node(later: &StepInterval, fault: &StepInterval) -> Option<u64> {
+    let is_ended = match later.verb() {
         "start" | "power_on" => fault.stops_node(),
-        "heal" if later.description.contains("link=") => !fault.description.contains("node="),
-        "heal" => fault.verb() != "quarantine",
-        _ => false,
+        "heal" => later.links.is_empty() && fault.verb() != "quarantine",
+        _ => fault.stops_node() && later.stops_node() && later.heals,
+    };
+    later.to_ms.filter(|_| is_ended)
+}
+
+/// Returns the time at which the `later` steps have healed all links of `node` that `fault` affects, if they do.
+fn end_on_links(later: &[StepInterval], fault: &StepInterval, node: usize) -> Option<u64> {
+    // These cut their links again after a heal.
+    if matches!(fault.verb(), "flap" | "swizzle") {
+        return None;
     }
+
+    let mut faulty = fault.links.clone();
+    faulty.retain(|&(from, to)| from == node || to == node);
+
+    for heal in later.iter().filter(|it| it.verb() == "heal") {
+        if heal.links.is_empty() {
+            faulty.retain(|(from, to)| !heal.nodes.contains(from) && !heal.nodes.contains(to));
+        } else {
+            faulty.retain(|link| !heal.links.contains(link));
+        }
+
+        if faulty.is_empty() {
+            return Some(heal.from_ms);
+        }
+    }
+    None
 }
 
 fn recoveries(timings: &Timings, node: usize, faults: &[Period]) -> Vec<Period> {
@@ -133,6 +164,10 @@ fn recoveries(timings: &Timings, node: usize, faults: &[Period]) -> Vec<Period> 
 
         let next_ms = faults.get(index + 1).map_or(u64::MAX, |it| it.from_ms);
         if next_ms <= last.to_ms {
+            continue;
+        }
+        // No sample shows when corrupt rows have been repaired.
+        if last.step.starts_with("bitflip") {
             continue;
         }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::format::Scenario;
 use super::format::line::{LineChange, Profile};
-use super::format::quantity::Span;
+use super::format::quantity::{Share, Span};
 use super::format::selector::Links;
 use super::format::verbs::Action;
 use super::plan::{OCCURRENCES_MAX, Occurrence, sample_span};
@@ -137,7 +137,7 @@ impl NetworkFaults {
 
     /// Returns the steps that now cut or change a direction between two nodes for which `is_running` returns `true`.
     ///
-    /// A cut counts only for the oldest of its steps, and a change only if it alters the conditions.
+    /// A cut counts only for the oldest of its steps, and a change only if an open direction would differ without it.
     pub fn effective_steps(
         &self,
         scenario: &Scenario,
@@ -151,15 +151,33 @@ impl NetworkFaults {
             .filter(|(direction, _)| is_used(**direction));
         let mut steps = BTreeSet::from_iter(cuts.filter_map(|(_, cut_by)| cut_by.first().copied()));
 
-        let mut lines = BTreeMap::new();
-        for &(fault_id, (from, to), change) in &self.changes {
-            let configured = || configured_conditions(scenario, &names[from], &names[to]);
-            let line = lines.entry((from, to)).or_insert_with(configured);
-            let changed = change.over(*line);
-            if changed != *line && is_used((from, to)) {
-                steps.insert(fault_id);
+        let mut changes = BTreeMap::<_, Vec<_>>::new();
+        for &(fault_id, direction, change) in &self.changes {
+            if is_used(direction) && self.cuts.get(&direction).is_none_or(BTreeSet::is_empty) {
+                changes
+                    .entry(direction)
+                    .or_default()
+                    .push((fault_id, change));
             }
-            *line = changed;
+        }
+
+        for ((from, to), changes) in changes {
+            let mut configured = configured_conditions(scenario, &names[from], &names[to]);
+            for share in [
+                &mut configured.duplicate,
+                &mut configured.reorder,
+                &mut configured.corrupt,
+            ] {
+                share.get_or_insert(Share(0));
+            }
+
+            let line_without = |omitted| {
+                let kept = changes.iter().filter(|(id, _)| Some(*id) != omitted);
+                kept.fold(configured, |line, (_, change)| change.over(line))
+            };
+
+            let ids = changes.iter().map(|(id, _)| *id);
+            steps.extend(ids.filter(|id| line_without(Some(*id)) != line_without(None)));
         }
 
         steps
@@ -301,12 +319,12 @@ pub fn switches(
     })
 }
 
-/// Returns the ends of the links that `step` cuts, changes or heals, or `None` if it does not select links.
-pub fn linked_nodes(
+/// Returns the directions that `step` cuts, changes or heals, or `None` if it does not select links.
+pub fn selected_directions(
     step: &Occurrence,
     names: &[String],
     network: &impl Network,
-) -> Option<BTreeSet<usize>> {
+) -> Option<BTreeSet<Direction>> {
     let mut directions = network.directions();
     if let Action::Set { link, .. }
     | Action::Heal {
@@ -323,12 +341,7 @@ pub fn linked_nodes(
         directions = switches.into_iter().flat_map(|it| it.directions).collect();
     }
 
-    Some(
-        directions
-            .into_iter()
-            .flat_map(<[usize; 2]>::from)
-            .collect(),
-    )
+    Some(BTreeSet::from_iter(directions))
 }
 
 /// Returns the largest connected component of the subgraph induced by `nodes`.

@@ -9,7 +9,7 @@ use vatra_protocol::text::truncate;
 
 use super::format::Backend;
 use super::format::quantity::Span;
-use super::lanes::{Lane, lanes};
+use super::lanes::{FINAL_ISOLATION, Lane, lanes};
 use crate::scenario::verdict::{
     INVARIANTS, Invariant, InvariantStatus, LATENCY_TARGET, Outcome, Verdict, Violation,
 };
@@ -226,10 +226,10 @@ fn write_nodes(out: &mut String, outcome: &Outcome) {
 }
 
 fn summarise(lane: &Lane) -> String {
-    let verbs = lane
-        .faults
-        .iter()
-        .filter_map(|it| it.step.split(' ').next());
+    let verbs = lane.faults.iter().filter_map(|it| match it.step.as_str() {
+        FINAL_ISOLATION => Some(FINAL_ISOLATION),
+        step => step.split(' ').next(),
+    });
     let verbs = Vec::from_iter(BTreeSet::from_iter(verbs)).join(", ");
     let faults = match lane.faults.len() {
         0 => "no fault".to_owned(),
@@ -271,6 +271,17 @@ fn omissions(outcome: &Outcome) -> Vec<String> {
             _ => "at nodes with a fault of the process or disk, or in batches",
         };
         omissions.push(format!("write latency omits {count} writes {reason}"));
+    }
+
+    // The simulator's clients do not even try such a node.
+    let steps = outcome.timings.steps.iter();
+    let outages = steps.filter(|it| it.stops_node() || it.verb() == "pause");
+    let nodes = BTreeSet::from_iter(outages.flat_map(|it| &it.nodes));
+    if outcome.backend == Backend::Sim && !nodes.is_empty() {
+        let names = Vec::from_iter(nodes.into_iter().map(|it| &*outcome.nodes[*it])).join(", ");
+        omissions.push(format!(
+            "write latency omits the outages and pauses of {names}"
+        ));
     }
 
     let unconverged = lanes(outcome)

@@ -8,7 +8,7 @@ pub use vatra_timeline::Sample;
 
 use super::format::quantity::Span;
 use super::format::verbs::{Action, Lasting, ROWS};
-use super::network::{Network, Switch, linked_nodes};
+use super::network::{Direction, Network, Switch, selected_directions};
 use super::plan::Occurrence;
 
 /// The interval of a step on the timeline.
@@ -28,6 +28,9 @@ pub struct StepInterval {
     /// Indices of the nodes that the step selects, or else of the ends of the links that it affects.
     #[serde(default)]
     pub nodes: BTreeSet<usize>,
+    /// The directions of links that the step selects. A `heal` of whole nodes selects none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub links: BTreeSet<Direction>,
 }
 
 impl StepInterval {
@@ -50,10 +53,11 @@ impl StepInterval {
             heals,
             reconnections_ms: Vec::new(),
             nodes: BTreeSet::new(),
+            links: BTreeSet::new(),
         }
     }
 
-    /// Records the nodes that `step` concerns.
+    /// Records the nodes and the links that `step` concerns.
     #[must_use]
     pub fn with_nodes(
         mut self,
@@ -61,12 +65,13 @@ impl StepInterval {
         names: &[String],
         network: &impl Network,
     ) -> StepInterval {
-        self.nodes = match step.selected_nodes(names) {
-            Some(nodes) => nodes.into_iter().collect(),
-            None => {
-                linked_nodes(step, names, network).unwrap_or_else(|| (0..names.len()).collect())
-            }
+        let links = selected_directions(step, names, network);
+        self.nodes = match (step.selected_nodes(names), &links) {
+            (Some(nodes), _) => nodes.into_iter().collect(),
+            (None, Some(links)) => links.iter().flat_map(|&(from, to)| [from, to]).collect(),
+            (None, None) => (0..names.len()).collect(),
         };
+        self.links = links.unwrap_or_default();
         self
     }
 

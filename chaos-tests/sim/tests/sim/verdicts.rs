@@ -286,6 +286,16 @@ fn step_that_has_had_no_effect_makes_the_run_void() {
         ),
         (
             cut,
+            "at = '2s', do = 'set', link = 'b<->c', corrupt = '0%'",
+            false,
+        ),
+        (
+            cut,
+            "at = '2s', do = 'set', link = 'a<->b', loss = '9%', for = '1s'",
+            false,
+        ),
+        (
+            cut,
             "when = 'kills >= 1', do = 'isolate', node = 'c'",
             false,
         ),
@@ -335,6 +345,35 @@ fn lane_has_the_faults_of_its_node_and_the_time_until_it_agreed() {
 }
 
 #[test]
+fn fault_ends_in_a_lane_only_with_the_step_that_ends_it() {
+    let split = "at = '1s', do = 'partition', groups = [['a'], ['b'], ['c']], for = '5s'";
+    let flap = "at = '1s', do = 'flap', link = 'a<->b', period = '2s', for = '5s'";
+    let wipe = "at = '2s', do = 'wipe_disk', node = 'a', restart_after = '1s'";
+
+    for (fault, later, expected_s) in [
+        (
+            split,
+            "at = '2s', do = 'heal', link = 'a<->b'",
+            [Some(2), Some(6), Some(6)],
+        ),
+        (split, "at = '2s', do = 'heal', node = 'b'", [Some(2); 3]),
+        (flap, "at = '2s', do = 'heal'", [Some(6), Some(6), None]),
+        (
+            "at = '1s', do = 'kill', node = 'a'",
+            wipe,
+            [Some(3), None, None],
+        ),
+    ] {
+        let lanes = lanes::lanes(&run(&line_with(&[fault, later])));
+        let ends_s = lanes.iter().map(|lane| {
+            let injected = lane.faults.first().filter(|it| it.from_ms == 1_000);
+            injected.map(|it| it.to_ms / 1_000)
+        });
+        assert_eq!(Vec::from_iter(ends_s), expected_s, "{fault}; {later}");
+    }
+}
+
+#[test]
 fn report_says_what_the_latencies_omit() {
     let outcome = run(&line_with(&[
         "at = '1s', do = 'disk', node = 'a', fault = 'slow', delay = '5s', for = '4s'",
@@ -347,6 +386,7 @@ fn report_says_what_the_latencies_omit() {
         text.contains("writes whose node went down before it responded"),
         "{text}"
     );
+    assert!(text.contains("omits the outages and pauses of a"), "{text}");
     assert!(
         text.contains("omits the writes that never reached c"),
         "{text}"

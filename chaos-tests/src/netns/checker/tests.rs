@@ -285,6 +285,7 @@ fn repetition_is_allowed_only_until_the_site_has_been_calm() {
             heals: true,
             reconnections_ms: Vec::new(),
             nodes: BTreeSet::new(),
+            links: BTreeSet::new(),
         });
         let events = vec![(2, post()), (killed_at, kill), (61, post())];
         assert_eq!(check_ending(events), expected);
@@ -300,6 +301,7 @@ fn repetitions_do_not_extend_their_own_exemption() {
         heals: true,
         reconnections_ms: Vec::new(),
         nodes: BTreeSet::new(),
+        links: BTreeSet::new(),
     });
 
     let mut events = vec![(5, kill)];
@@ -413,6 +415,7 @@ fn slow_recovery_from_a_step_misses_the_latency_target() {
             heals: true,
             reconnections_ms: Vec::new(),
             nodes: BTreeSet::new(),
+            links: BTreeSet::new(),
         };
         let arrived = read(1, Reader::Subscriber(0), "e", alert(1, &[], false));
         let agreed = Event::Agreed {

@@ -420,7 +420,7 @@ verbs! {
         mode: Receiving,
         node: Nodes,
     }
-    /// undoes all faults of links, clocks and disks, and starts the nodes that are down
+    /// undoes all faults of links, clocks and disks, and starts the nodes that are down; a flap or swizzle goes on
     Heal = "heal", No {
         /// heal only these links
         link: Option<Links>,

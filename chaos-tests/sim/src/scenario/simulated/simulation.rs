@@ -66,7 +66,7 @@ pub struct Simulation {
     pub(super) watches: Vec<Watch>,
     /// Whether the safety phase has ended.
     pub(super) are_steps_over: bool,
-    pub(super) drifting: BTreeSet<FaultId>,
+    pub(super) drifting: BTreeSet<(FaultId, usize)>,
     conditional: Vec<(Condition, Occurrence)>,
     next: u64,
 }

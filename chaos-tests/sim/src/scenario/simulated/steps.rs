@@ -288,7 +288,7 @@ impl Simulation {
                 }
             }
             Action::Clock { .. } => {
-                self.drifting.remove(&fault_id);
+                self.drifting.retain(|(id, _)| *id != fault_id);
                 for (node, skew_ms) in self.clocks.remove(&fault_id).unwrap_or_default() {
                     self.world.nodes[node].skew_ms = skew_ms;
                 }
@@ -432,7 +432,7 @@ impl Simulation {
                 self.watch(fault_id, node, Evidence::Clock { before_ms });
             }
             if let Some(drift) = drift {
-                self.drifting.insert(fault_id);
+                self.drifting.insert((fault_id, node));
                 self.drift(fault_id, node, drift.0 / 3_600, 0);
             }
         }
@@ -446,7 +446,7 @@ impl Simulation {
         gain_us: i64,
         remainder_us: i64,
     ) {
-        if !self.drifting.contains(&fault_id) {
+        if !self.drifting.contains(&(fault_id, node)) {
             return;
         }
 
@@ -475,6 +475,8 @@ impl Simulation {
                 .reshape(&mut self.world, &self.scenario, &self.names);
             return had_faults;
         }
+
+        self.drifting.retain(|(_, node)| !nodes.contains(node));
         self.repair(nodes, |from, to| {
             is_all || nodes.contains(&from) || nodes.contains(&to)
         })
