@@ -35,6 +35,11 @@ fn api_is_compatible_with_version_0_3_0() {
     assert_compatible_with("golden/openapi-0.3.0.json");
 }
 
+#[test]
+fn api_is_compatible_with_version_0_4_0() {
+    assert_compatible_with("golden/openapi-0.4.0.json");
+}
+
 fn assert_compatible_with(document: &str) {
     let mut released = load(document);
     let paths = released["paths"]
