@@ -88,22 +88,36 @@ fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
     lab.check_everywhere(&ids)
 }
 
-/// Runs two copies of UA's disk, the first beside PL and the second beside LT, and leaves all nodes stopped.
-///
-/// Returns the IDs of UA's alerts: one before the fork, one of the first copy, and two of the second.
+/// Returns a federation of stopped nodes in which UA's log has forked, and the IDs that [`fork_log`] returns.
 fn forked_lab() -> anyhow::Result<(Lab, [String; 4])> {
-    let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let mut ids = lab.publish(&corpus, UA, 0..1)?;
-    lab.wait_alert_count(1, SECONDS_MAX)?;
-    for node in [UA, LT, PL] {
+    let ids = fork_log(&mut lab, UA, [PL, LT])?;
+    Ok((lab, ids))
+}
+
+/// Runs two copies of the disk of the node `forked`, each beside one of the `witnesses`, and leaves these nodes stopped.
+///
+/// Only these three nodes may be running. Returns the IDs of the forked node's alerts: one before the fork, one of the
+/// first copy, and two of the second.
+pub(crate) fn fork_log(
+    lab: &mut Lab,
+    forked: usize,
+    witnesses: [usize; 2],
+) -> anyhow::Result<[String; 4]> {
+    let corpus = Corpus::load()?;
+    let member = lab.node(forked).member().to_owned();
+    let mut ids = lab.publish(&corpus, forked, 0..1)?;
+    for witness in witnesses {
+        lab.wait_alert(witness, &ids[0], SECONDS_MAX)?;
+    }
+    for node in [forked, witnesses[0], witnesses[1]] {
         lab.node_mut(node).stop()?;
     }
 
-    let snapshot = Snapshot::take(&lab, UA)?;
-    for (witness, numbers) in [(PL, 1..2), (LT, 2..4)] {
-        snapshot.restore(&lab, UA)?;
-        lab.start(UA)?;
+    let snapshot = Snapshot::take(lab, forked)?;
+    for (witness, numbers) in witnesses.into_iter().zip([1..2, 2..4]) {
+        snapshot.restore(lab, forked)?;
+        lab.start(forked)?;
         lab.start(witness)?;
 
         let replicate = |from: usize, to: usize, number| {
@@ -113,24 +127,24 @@ fn forked_lab() -> anyhow::Result<(Lab, [String; 4])> {
         };
 
         // A node continues its log only once a peer has confirmed that it has all of it.
-        replicate(witness, UA, 100 + numbers.start)?;
+        replicate(witness, forked, 100 + numbers.start)?;
 
         // The branches change the first alert only by a response.
         let response = serde_json::json!({"note": format!("Copy {witness}")});
-        lab.client(UA).respond(&ids[0], &response)?;
+        lab.client(forked).respond(&ids[0], &response)?;
         lab.wait_until(SECONDS_MAX, "the response", || {
-            Ok(lab.client(witness).alert(&ids[0])?["responses"]["UA"].is_object())
+            Ok(lab.client(witness).alert(&ids[0])?["responses"][&member].is_object())
         })?;
 
         for number in numbers {
-            ids.push(replicate(UA, witness, number)?);
+            ids.push(replicate(forked, witness, number)?);
         }
 
-        lab.node_mut(UA).stop()?;
+        lab.node_mut(forked).stop()?;
         lab.node_mut(witness).stop()?;
     }
 
-    Ok((lab, ids.try_into().expect("there are four alerts")))
+    Ok(ids.try_into().expect("there are four alerts"))
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! The procedures of `docs/operations/upgrade.md` on a federation that the previous release has founded and used.
 //!
 //! UA has a site of three nodes. LT stays on the previous release. PL is not a recipient of any sealed alert.
-//! `make chaos BASE=COMMIT` runs this test.
+//! `make chaos BASE=COMMIT` runs these tests.
+
+mod desks;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -41,10 +43,7 @@ const CHECKPOINTS_TO_SETTLE: usize = 3;
 
 #[test]
 fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
-    let Some(previous) = env::var_os(PREVIOUS_VARIABLE) else {
-        skip(format_args!(
-            "{PREVIOUS_VARIABLE} is not set; run `make chaos BASE=COMMIT`"
-        ));
+    let Some(previous) = previous_binary() else {
         return Ok(());
     };
     let Some(tools) = tools_dir() else {
@@ -52,10 +51,10 @@ fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     };
 
     let checkout = tempfile::tempdir()?;
-    let old = Release::new(previous.into(), checkout.path())?;
-    let new = Release::new(binary::find()?, &source_path(".."))?;
+    let mut old = Release::new(previous)?;
+    let new = Release::new(binary::find()?)?;
     ensure!(old.version != new.version, "both are {}", old.version);
-    old.extract_python_client()?;
+    old.extract_python_client(checkout.path())?;
 
     // Every consumer gets a position, and then a backlog.
     let mut federation = Federation::found(&old, tools.join("python"))?;
@@ -120,6 +119,18 @@ fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     federation.receivers.stop()
 }
 
+/// Returns the binary of the previous release, or skips the test.
+fn previous_binary() -> Option<PathBuf> {
+    let binary = env::var_os(PREVIOUS_VARIABLE);
+    if binary.is_none() {
+        skip(format_args!(
+            "{PREVIOUS_VARIABLE} is not set; run `make chaos BASE=COMMIT`"
+        ));
+    }
+
+    binary.map(PathBuf::from)
+}
+
 struct Release {
     binary: PathBuf,
     /// The version and the commit, such as `0.1.0+1acdab79`.
@@ -129,18 +140,20 @@ struct Release {
 }
 
 impl Release {
-    fn new(binary: PathBuf, tree: &Path) -> Result<Release> {
+    fn new(binary: PathBuf) -> Result<Release> {
         let output = run(Command::new(&binary).arg("--version"))?;
         let version = output.trim().trim_start_matches("vatra ").to_owned();
         Ok(Release {
             binary,
             version,
-            tree: tree.to_owned(),
+            tree: source_path(".."),
         })
     }
 
-    /// Copies the release's Python client from the Git history.
-    fn extract_python_client(&self) -> Result<()> {
+    /// Copies the release's Python client from the Git history into the directory `tree`, and uses it from then on.
+    fn extract_python_client(&mut self, tree: &Path) -> Result<()> {
+        tree.clone_into(&mut self.tree);
+
         let (_, commit) = self
             .version
             .split_once('+')
