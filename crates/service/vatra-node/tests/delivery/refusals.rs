@@ -94,6 +94,7 @@ fn event_that_was_rejected_keeps_its_type() {
 #[test]
 fn failing_edit_holds_back_no_urgent_event() {
     check("404 for", 1);
+    check("404 for the responses to a storm", 3);
 }
 
 #[test]

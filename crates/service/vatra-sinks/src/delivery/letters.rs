@@ -139,7 +139,10 @@ impl Letters {
         let new = || Letter::new(self.inherited_failure.clone(), schedule);
         let letter = self.by_record.entry(message.record).or_insert_with(new);
         letter.add(message);
-        if is_blamed {
+
+        // A quiet sink blames no message, and hands over before an edit has failed often enough to give way.
+        let starts_with_edit = letter.events.first().is_some_and(|it| it.edit.is_some());
+        if is_blamed || starts_with_edit {
             letter.inherit_rejections();
         }
     }
@@ -342,10 +345,15 @@ impl Letter {
         &self,
         position: Option<Position>,
         answer: Answer,
+        policy: &FailurePolicy,
     ) -> Option<&Waiting> {
         let mut later = self.events.iter();
         let failed = later.find(|it| it.position == position)?;
-        if failed.failure_count < REJECTIONS_MAX {
+
+        // While nothing is accepted, all letters share one probe, so the edits of a series would take minutes to fail four
+        // times each. They count together.
+        let is_in_series = answer == Answer::Failed && policy.keeps_failing();
+        if failed.failure_count < REJECTIONS_MAX && !is_in_series {
             return None;
         }
 
@@ -475,19 +483,20 @@ mod tests {
                 change: Some(ChangeId([number; 16])),
             };
 
+            let policy = FailurePolicy::new(Instant::now());
             let mut letter = Letter::new(failure_of("HTTP 404"), Schedule::new(Instant::now()));
             letter.schedule.raise_urgency(urgency);
             letter.inherited_change = Some(Key::of_change(ChangeId([0; 16])));
             letter.load(&Vec::from_iter((0..).zip(&types).map(event)));
 
-            let substitute = letter.substitute_for(Some(Position(0)), Answer::Failed);
+            let substitute = letter.substitute_for(Some(Position(0)), Answer::Failed, &policy);
             let position = substitute.and_then(|it| it.position);
             assert_eq!(position, expected.map(Position), "{types:?}");
 
             // A resolution that keeps being rejected must not block the cancellation in its turn.
             if types.contains(&Resolved) && types.contains(&Cancelled) {
                 letter.count_failures(position, Answer::Rejected, REJECTIONS_MAX);
-                let substitute = letter.substitute_for(Some(Position(0)), Answer::Failed);
+                let substitute = letter.substitute_for(Some(Position(0)), Answer::Failed, &policy);
                 assert_eq!(substitute.and_then(|it| it.position), Some(Position(3)));
             }
         }

@@ -365,6 +365,11 @@ impl FailurePolicy {
         self.acceptance_count > 0 && self.failures_in_row == 0
     }
 
+    /// Returns whether [`REJECTIONS_MAX`] messages or more have failed since the last acceptance.
+    pub(super) fn keeps_failing(&self) -> bool {
+        self.failures_in_row >= REJECTIONS_MAX
+    }
+
     /// Returns the time at which `letter` is retried.
     pub(super) fn due_at(&self, letter: &Schedule) -> Instant {
         let due_at = letter.due_at.max(self.retries_paused_until);

@@ -100,6 +100,13 @@ fn failing_edits() -> Vec<History> {
             .with(responses.collect())
             .with(change(40.0, "cancelled"))
             .limits([(Watched, 35)]),
+        History::new("404 for the responses to a storm", for_responses(), 120)
+            .with(severe("good", 20))
+            .with(severe("watched", 1))
+            .with(at(5.0, series(severe("good", 20), ["responded"])))
+            .with(change(5.0, "responded"))
+            .with(change(40.0, "cancelled"))
+            .limits([(Watched, 35)]),
         History::new("404 for both edits", for_edits(), 90)
             .with(severe("watched", 1))
             .with(change(1.0, "responded"))

@@ -170,7 +170,8 @@ impl Run<'_> {
         };
 
         let letter = self.letters.get(record);
-        let substitute = letter.and_then(|it| it.substitute_for(position, refusal.answer));
+        let substitute =
+            letter.and_then(|it| it.substitute_for(position, refusal.answer, &self.policy));
         let Some(substitute) = substitute.cloned() else {
             return Ok(Some(refusal));
         };
