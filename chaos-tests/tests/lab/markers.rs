@@ -9,6 +9,7 @@ mod fields;
 mod taps;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
@@ -17,6 +18,7 @@ use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 use vatra_formats::export::blocklist::Format;
 use vatra_formats::export::record_uuid;
+use vatra_testing::http::{self, Response};
 
 pub(crate) use self::fields::Markers;
 use self::taps::{ABSENT, REJECTION, Tap, serve_lines};
@@ -382,9 +384,10 @@ fn add_sinks(lab: &Lab, markers: &Markers, node: usize) -> Result<Vec<TappedSink
 }
 
 /// Adds TLP:AMBER sinks whose failures have markers: a relay that refuses every connection, one that rejects one of two
-/// mailboxes, and one that rejects the only mailbox.
+/// mailboxes, one that rejects the only mailbox, and a NATS server and a webhook that refuse everything.
 fn add_failing_sinks(client: &Client, markers: &mut Markers) -> Result<()> {
-    let greeting = format!("421 {}\r\n", markers.add("Failure.reply"));
+    let reply = markers.add("Failure.reply");
+    let greeting = format!("421 {reply}\r\n");
     let refusing = serve_lines(Arc::default(), &greeting, || |_: &str| String::new())?;
     let mailbox = format!("{ABSENT}{}@cert.example", markers.add("Failure.mailbox"));
     let host = format!("smtps://m{}.invalid", markers.add("Failure.receiver"));
@@ -401,11 +404,34 @@ fn add_failing_sinks(client: &Client, markers: &mut Markers) -> Result<()> {
         config[key] = value;
         put_sink(client, name, &config)?.expect_status(200)?;
     }
+
+    let greeting = format!("INFO {{\"headers\":true}}\r\n-ERR '{reply}'\r\n");
+    let nats = serve_lines(Arc::default(), &greeting, || |_: &str| String::new())?;
+    let webhook = http::serve(Ipv4Addr::LOCALHOST, move |_| {
+        Some(Response::new(503, &reply))
+    })?;
+    for (kind, url) in [
+        ("nats", format!("nats://{nats}")),
+        ("webhook", format!("http://{webhook}")),
+    ] {
+        let mut config = Tap::start(kind)?.config;
+        config["tlp"] = json!("amber");
+        config["url"] = json!(url);
+        put_sink(client, &format!("refusing-{kind}"), &config)?.expect_status(200)?;
+    }
+
     Ok(())
 }
 
-/// Waits until each field of a sink's status that can hold a failure has a marker.
+/// Waits until each refusing receiver has been tried, and each field of a sink's status that can hold a failure has a marker.
 fn wait_for_failures(lab: &Lab, markers: &Markers, node: usize) -> Result<()> {
+    lab.wait_until(SECONDS_MAX, "the refusals", || {
+        let list = lab.client(node).read("/api/v1/subscriptions")?;
+        let mut refused =
+            elements(&list["items"]).filter(|it| text(it, "name").starts_with("refusing"));
+        Ok(refused.all(|it| it["sink"]["failing"].is_object()))
+    })?;
+
     let fields = markers.schema("SinkStatus")["properties"]
         .as_object()
         .into_iter()
@@ -459,6 +485,11 @@ fn no_output_has_a_marker_unless_its_reader_is_cleared() -> Result<()> {
         sinks.extend(add_sinks(&lab, &markers, node)?);
     }
     add_failing_sinks(lab.client(LT), &mut markers)?;
+
+    let mut audit = Tap::start("webhook")?;
+    audit.config["audit"] = json!(true);
+    audit.config["tlp"] = json!("red");
+    put_sink(lab.client(LT), "audit", &audit.config)?.expect_status(200)?;
 
     // No feed for MISP has a stricter label.
     let sharing = json!({"tlp": "amber", "audience": ["UA", "LT", "EE"]});
@@ -540,6 +571,15 @@ fn no_output_has_a_marker_unless_its_reader_is_cleared() -> Result<()> {
             &lab.run(node, "audit export")?.stdout,
         );
     }
+
+    let last_line = lab.json(LT, "audit list --limit 1")?;
+    let last_hash = text(&last_line[0], "hash");
+    ensure!(!last_hash.is_empty(), "{last_line}");
+    lab.wait_until(SECONDS_MAX, "the audit sink", || {
+        Ok(audit.received().contains(&last_hash))
+    })?;
+    findings.search(&markers, "the forwarded audit log", &audit.received());
+
     assert_eq!(findings.leaks(), [""; 0]);
 
     let shown = BTreeSet::from_iter(cleared.0.values().flatten().cloned());

@@ -115,6 +115,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
     };
 
     let has_env_filter = env_filter.is_some();
+    let env_filter = env_filter.map(without_receivers_reasons);
     let (filter, control) = reload::Layer::new(env_filter.unwrap_or_else(|| filter(level)));
     let lines = fmt::layer()
         .with_writer(Stderr {
@@ -155,11 +156,15 @@ fn filter(level: LogLevel) -> Targets {
     };
 
     // The indexer reports the failures of tantivy itself.
-    Targets::new()
+    let targets = Targets::new()
         .with_default(level)
-        // A NATS sink connects for each burst of events, and every connection would be logged.
-        .with_target("async_nats", level.min(LevelFilter::WARN))
         .with_target("openraft", raft)
         .with_target("tantivy", raft)
-        .with_target("quinn", level.min(LevelFilter::WARN))
+        .with_target("quinn", level.min(LevelFilter::WARN));
+    without_receivers_reasons(targets)
+}
+
+/// Silences the NATS client, which logs the server's errors. Only readers who are cleared for a sink may see those.
+fn without_receivers_reasons(targets: Targets) -> Targets {
+    targets.with_target("async_nats", LevelFilter::OFF)
 }
