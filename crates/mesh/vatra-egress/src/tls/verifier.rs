@@ -58,7 +58,7 @@ impl Verifier {
         else {
             let problem = match ca {
                 Some(_) => "contains no usable certificate",
-                None => "is required, because this host trusts no certificate authority",
+                None => "is required: this host trusts no CA",
             };
             return Err(FieldError::new(
                 "ca",
