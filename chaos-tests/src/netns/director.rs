@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use vatra_protocol::Class;
 use vatra_sim::rng::SimRng;
 use vatra_sim::scenario::effects::UnprovenSteps;
+use vatra_sim::scenario::effects::check_has_effect;
 use vatra_sim::scenario::format::Scenario;
 use vatra_sim::scenario::format::compare::Condition;
 use vatra_sim::scenario::format::mesh::{Engine, Version};
@@ -613,8 +614,11 @@ impl Director {
                 }
             }
             (_, Action::Check { within, .. }) => {
-                run.count("checks", 1);
-                run.prove(fault_id);
+                let running = nodes.iter().filter(|it| run.machines[**it].is_running());
+                if check_has_effect(within.is_some(), running.count()) {
+                    run.count("checks", 1);
+                    run.prove(fault_id);
+                }
                 if let Some(within) = within {
                     self.set_deadline(nodes.iter().copied(), Vec::new(), within.low.0);
                 }

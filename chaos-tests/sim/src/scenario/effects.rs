@@ -117,6 +117,14 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
     Ok(())
 }
 
+/// Returns whether a `check` step tests anything while `running_count` of its nodes run.
+///
+/// A deadline for convergence ignores stopped nodes, so it needs two others to compare.
+#[must_use]
+pub fn check_has_effect(has_deadline: bool, running_count: usize) -> bool {
+    !has_deadline || running_count >= 2
+}
+
 /// Returns whether the seed selects any of the nodes or links of `action`.
 fn is_random(action: &Action) -> bool {
     let draws = |nodes: &Nodes| matches!(nodes, Nodes::Random(_) | Nodes::Minority | Nodes::Leader);

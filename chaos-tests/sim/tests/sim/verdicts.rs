@@ -257,6 +257,12 @@ fn step_that_has_had_no_effect_makes_the_run_void() {
         (kill, "at = '2s', do = 'kill', node = ['b', 'c']", true),
         (kill, "at = '2s', do = 'heal'", true),
         (
+            kill,
+            "at = '2s', do = 'check', node = ['b', 'c'], within = '2s'",
+            false,
+        ),
+        (kill, "at = '2s', do = 'check', within = '2s'", true),
+        (
             brief_kill,
             "from = '2s', to = '5s', every = '3s', do = 'stop', node = 'c'",
             true,
@@ -313,6 +319,20 @@ fn step_that_has_had_no_effect_makes_the_run_void() {
             "{text}"
         );
     }
+}
+
+#[test]
+fn step_is_not_credited_with_the_effect_of_a_later_one() {
+    let outcome = run(&line_with(&[
+        "at = '1s', do = 'kill', node = 'c'",
+        "at = '2s', do = 'disk', node = 'c', fault = 'eio', share = '100%'",
+        "at = '3s', do = 'heal'",
+        "at = '5s', do = 'disk', node = 'c', fault = 'full', for = '3s'",
+    ]));
+
+    let text = report::text(&outcome, false);
+    assert_eq!(outcome.verdict, Verdict::Void, "{text}");
+    assert!(text.contains("step[2]"), "{text}");
 }
 
 #[test]

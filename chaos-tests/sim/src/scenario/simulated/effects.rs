@@ -7,7 +7,7 @@ use crate::scenario::simulated::simulation::Simulation;
 /// A fault of one node, and what would show its effect.
 pub(super) struct Watch {
     pub(super) fault_id: FaultId,
-    node: usize,
+    pub(super) node: usize,
     evidence: Evidence,
 }
 

@@ -3,6 +3,7 @@
 use crate::disk::{Backup, Keep};
 use crate::rng::SimRng;
 
+use crate::scenario::effects::check_has_effect;
 use crate::scenario::format::quantity::{Between, Offset, Span};
 use crate::scenario::format::selector::{Label, Links, Nodes};
 use crate::scenario::format::verbs::{Action, Rows, Unsynced};
@@ -493,6 +494,9 @@ impl Simulation {
         self.network_faults
             .reshape(&mut self.world, &self.scenario, &self.names);
 
+        // What happens to these nodes from now on is no effect of their earlier faults.
+        self.watches.retain(|watch| !nodes.contains(&watch.node));
+
         for &node in nodes {
             had_faults |= self.members[node] && self.world.nodes[node].has_fault();
             self.world.nodes[node].skew_ms = 0;
@@ -508,7 +512,11 @@ impl Simulation {
     }
 
     fn check(&mut self, nodes: &[usize], within: Option<Between<Span>>) {
-        self.count("checks", 1);
+        let running = nodes.iter().filter(|node| self.is_started(**node));
+        if check_has_effect(within.is_some(), running.count()) {
+            self.count("checks", 1);
+        }
+
         let found = checks::all(&self.world);
         self.world.violations.extend(found);
         if let Some(within) = within {
