@@ -112,6 +112,15 @@ pub fn brief(alert: &AlertView, known: Option<&Known>) -> Brief {
     let translation = text.lang.and_then(|lang| alert.translations.get(lang));
     let shorten = |text: &str| truncate(text, TEXT_CHARS_MAX);
 
+    // Whoever is shown the other bodies must also see the one that they contradict.
+    let disputed = Vec::from_iter(disputed_instructions(alert).map(shorten));
+    let is_body_disputed = orders_field(alert) == "body" && !disputed.is_empty();
+    let instruction = if is_body_disputed {
+        text.body
+    } else {
+        text.instruction
+    };
+
     Brief {
         status: alert.status,
         severity: alert.severity,
@@ -121,11 +130,26 @@ pub fn brief(alert: &AlertView, known: Option<&Known>) -> Brief {
         areas: area::summary(&alert.areas, translation.map(|it| &it.areas)),
         onset: alert.onset,
         expires: alert.expires,
-        instruction: text.instruction.map(shorten),
-        disputed_instructions: disputed_instructions(alert).map(shorten).collect(),
+        instruction: instruction.map(shorten),
+        disputed_instructions: disputed,
         cancel_disputed: alert.cancel_disputed,
         changed: known.map_or(Vec::new(), |known| known.differences(alert)),
         orders_tag: orders_tag(alert),
+    }
+}
+
+/// Returns the name of the field whose conflict is a dispute about what to do.
+///
+/// That is the instruction, but writers who give none put their orders into the body. The body of an imported alert is not
+/// used, because the nodes of a site can import different readings of one alarm at the same time.
+#[must_use]
+pub fn orders_field(alert: &AlertView) -> &'static str {
+    let has_instruction =
+        alert.instruction.is_some() || alert.conflicts.contains_key("instruction");
+    if has_instruction || alert.external_id.is_some() {
+        "instruction"
+    } else {
+        "body"
     }
 }
 
@@ -144,7 +168,7 @@ fn orders_tag(alert: &AlertView) -> u16 {
 
 /// Returns the concurrent instructions of an active alert, apart from the one that it shows.
 fn disputed_instructions(alert: &AlertView) -> impl Iterator<Item = &str> {
-    let conflict = alert.conflicts.get("instruction");
+    let conflict = alert.conflicts.get(orders_field(alert));
     let values = conflict.filter(|_| !alert.status.is_terminal());
 
     values

@@ -208,6 +208,8 @@ impl Desks {
         let joint = json!({"instruction": "Stand by.", "writers": ["LT", "PL"]});
         let orders = lt.publish(&with(alert("Orders", "green"), joint.clone()))?;
         let ending = lt.publish(&with(alert("Ending", "green"), joint))?;
+        let bare = json!({"body": "Stand by.", "writers": ["LT", "PL"]});
+        let report = lt.publish(&with(alert("Report", "green"), bare))?;
         self.acknowledge_all()?;
 
         pl.cut(json!("all"), 600, "test")?;
@@ -216,24 +218,28 @@ impl Desks {
 
         pl.update(&orders.id, &json!({"instruction": "Close the breaker."}))?;
         lt.update(&orders.id, &json!({"instruction": "Open the breaker."}))?;
+        pl.update(&report.id, &json!({"body": "Close the line."}))?;
+        lt.update(&report.id, &json!({"body": "Close no line."}))?;
         pl.update(&ending.id, &json!({"instruction": "Evacuate."}))?;
         lt.post(&format!("/api/v1/alerts/{}/cancel", ending.id), &json!({}))?
             .expect_status(200)?;
 
         // UA reads only the side of LT.
         self.lab().wait_replicated(&RECIPIENTS, SECONDS_MAX)?;
-        for id in [&orders.id, &ending.id] {
+        for id in [&orders.id, &report.id, &ending.id] {
             self.lab().json(0, &format!("alert ack {id}"))?;
         }
 
         pl.heal()?;
         self.acknowledge_all()?;
 
-        // The writers leave both disputes unsettled.
-        for id in [&orders.id, &ending.id] {
+        // The writers leave the disputes unsettled.
+        for id in [&orders.id, &report.id, &ending.id] {
             let alert = lt.alert(id)?;
-            let is_disputed =
-                alert["conflicts"]["instruction"].is_array() || alert["cancel_disputed"] == true;
+            let is_disputed = alert["conflicts"]
+                .as_object()
+                .is_some_and(|it| !it.is_empty())
+                || alert["cancel_disputed"] == true;
             ensure!(is_disputed, "no dispute in {alert:#}");
 
             self.lab().json(LT, &format!("duty clear {id}"))?;

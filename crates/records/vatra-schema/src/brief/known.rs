@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use vatra_protocol::{MemberCode, Sha256, WallMs};
 
-use super::{Difference, disputed_instructions};
+use super::{Difference, disputed_instructions, orders_field};
 use crate::alert_elements::write_element;
 use crate::enums::{Handling, Severity};
 use crate::response_elements::Answered;
@@ -124,6 +124,9 @@ impl Known {
             let is_learnt = match fact {
                 Fact::Title | Fact::Body | Fact::Wording if knows_wording => writes_wording,
                 Fact::Wording => false,
+                Fact::InstructionDispute => {
+                    fields.contains(field) || fields.contains(orders_field(before))
+                }
                 // The editor of a set need not have seen the elements that others have added.
                 Fact::Handling | Fact::Areas | Fact::Countries => {
                     fields.contains(field) && was_known(fact)

@@ -119,6 +119,33 @@ fn routine_edits_are_no_difference() {
 }
 
 #[test]
+fn disputed_body_stands_in_for_a_missing_instruction() {
+    let before = json!({"instruction": null, "body": "Close line 2."});
+    let mut disputed = before.clone();
+    disputed["conflicts"] = json!({"body": ["Close line 2.", "Close no line."]});
+
+    let told = brief(&alert(&disputed), Some(&Known::of(&alert(&before))));
+    assert_eq!(told.changed, [Dispute]);
+    assert_eq!(told.instruction.as_deref(), Some("Close line 2."));
+    assert_eq!(told.disputed_instructions, ["Close no line."]);
+
+    // Whoever settles it is not told of the settlement.
+    let known = Known::of(&alert(&disputed));
+    let mut settled = alert(&before);
+    let written = known.cleared_by_edit(&alert(&disputed), &settled, &BTreeSet::from(["body"]));
+    store(&mut settled, [known.to_cleared(None)]);
+    store(&mut settled, written);
+    let recorded = Known::recorded(&settled, lithuania());
+    assert_eq!(brief(&settled, recorded.as_ref()).changed, []);
+
+    for (field, value) in [("instruction", "Wait."), ("external_id", "alarm:1")] {
+        let mut other = disputed.clone();
+        other[field] = value.into();
+        assert!(!brief(&alert(&other), None).is_disputed(), "{field}");
+    }
+}
+
+#[test]
 fn stored_state_is_short_and_names_its_acknowledgement() {
     let mut view = alert(
         &json!({"handling": ["pap:red"], "countries": ["LT"], "conflicts": {"instruction": ["a", "b"]}}),

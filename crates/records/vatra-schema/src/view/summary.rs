@@ -9,6 +9,7 @@ use vatra_protocol::{Audience, Sha256};
 
 use super::AttentionLevel;
 use crate::alert_elements::write_element;
+use crate::brief::orders_field;
 use crate::change::{RecordKind, Withdrawal, WithdrawnAlert};
 use crate::enums::{AlertKind, AlertStatus, ContactStatus, Sector, Severity, Tlp};
 use crate::view::{AlertView, ContactView, Contents, PartView, Recency, View};
@@ -469,7 +470,7 @@ fn content_hash(alert: &AlertView) -> u16 {
     let mut hash = hash_of((alert.revision, alert.content_tag()));
 
     // Stored summaries of version 0.3.0 are compared with new ones, so other alerts keep their hash.
-    let orders = alert.conflicts.get("instruction");
+    let orders = alert.conflicts.get(orders_field(alert));
     if orders.is_some() || !alert.handling.is_empty() {
         hash = hash_of((hash, &alert.handling, write_element(&orders)));
     }

@@ -11,7 +11,7 @@ use vatra_api_types::{AttentionAction, AttentionItem, AttentionKind};
 use vatra_config::AttentionConfig;
 use vatra_projection::views::RecordEntry;
 use vatra_protocol::{MemberCode, Sha256, WallMs};
-use vatra_schema::brief::{Brief, Difference, Known, brief};
+use vatra_schema::brief::{Brief, Difference, Known, brief, orders_field};
 use vatra_schema::enums::{AlertStatus, Assistance, Severity, Urgency};
 use vatra_schema::observable::{Observable, defang};
 use vatra_schema::response_elements::Answered;
@@ -276,7 +276,7 @@ impl<'a> Rules<'a> {
         let mut differences = Vec::new();
 
         // An older node shows no dispute in an item, so its acknowledgement covers none.
-        if alert.conflicts.contains_key("instruction") {
+        if alert.conflicts.contains_key(orders_field(alert)) {
             differences.push(Difference::Dispute);
         }
         if seen.version == alert.version_tag() {
@@ -456,9 +456,10 @@ impl<'a> Rules<'a> {
         });
 
         // A diff would present one of the disputed instructions as the new one.
-        let is_disputed = alert.conflicts.contains_key("instruction");
+        let is_disputed =
+            |field| field == orders_field(alert) && alert.conflicts.contains_key(field);
         if let Some((field, current)) = first_text
-            && !(field == "instruction" && is_disputed)
+            && !is_disputed(field)
             && let Some(earlier) = self.earlier_text(field, current, known, order)
         {
             item.diff = word_diff(earlier, current);
