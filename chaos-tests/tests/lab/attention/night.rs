@@ -186,7 +186,7 @@ fn night_with_13_members_pages_as_the_table_says() -> Result<()> {
         "Acknowledged",
         "Answered",
         "The alert was resolved",
-        "Cleared",
+        "The desk knows of the isolation",
     ] {
         gateway.wait_for(&lab, "closed", reason)?;
     }

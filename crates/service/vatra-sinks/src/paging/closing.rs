@@ -65,6 +65,8 @@ pub enum Outcome {
     CallAttempted,
     /// Somebody has cleared the item.
     Cleared,
+    /// Somebody has reacted to an isolation, which does not end it.
+    IsolationKnown,
     /// What the page has said no longer holds, and nobody has reacted to it. The item shows the alert as it is now.
     Corrected(Box<AttentionItem>),
     /// The alert has this status now.
@@ -123,6 +125,7 @@ impl Outcome {
                 | Outcome::Called
                 | Outcome::CallAttempted
                 | Outcome::Cleared
+                | Outcome::IsolationKnown
         )
     }
 }
@@ -135,6 +138,7 @@ impl fmt::Display for Outcome {
             Outcome::Called => f.write_str("The call was recorded or cleared"),
             Outcome::CallAttempted => f.write_str("The call is still to be made"),
             Outcome::Cleared => f.write_str("Cleared"),
+            Outcome::IsolationKnown => f.write_str("The desk knows of the isolation"),
             Outcome::Corrected(_) => f.write_str("The alert is active as follows"),
             Outcome::Status(AlertStatus::Active) => f.write_str("The alert is active again"),
             Outcome::Status(status) => write!(f, "The alert was {status}"),

@@ -60,6 +60,10 @@ impl Desk {
             .get(&item.topic)
             .is_some_and(|cleared| cleared.at >= item.open_at);
         let id = match item.alert {
+            // The first call clears this item, although the node is still cut off and nobody may have answered.
+            _ if is_cleared && item.kind == AttentionKind::Isolated => {
+                return without_alert(item, Outcome::IsolationKnown);
+            }
             _ if is_cleared => return without_alert(item, Outcome::Cleared),
             None => return without_alert(item, Outcome::Recovered),
             Some(id) => id,
