@@ -313,6 +313,16 @@ impl Envelope {
         Some(brief(&alert, None))
     }
 
+    /// Returns the words that introduce the instruction. That of an ended alert must not read like a current order.
+    pub(crate) fn instruction_label(&self) -> &'static str {
+        match self.field("status") {
+            None | Some("active") => "Recommended action",
+            Some("cancelled") => "Withdrawn instruction",
+            // An all-clear may have an instruction of its own.
+            Some(_) => "Last instruction",
+        }
+    }
+
     /// Returns the label, restrictions, state, owner and code of the record, such as
     /// `TLP:GREEN PAP:RED SEVERE UA 108M-SBXH`. It has no free text.
     pub(crate) fn headline(&self, brief: Option<&Brief>) -> String {

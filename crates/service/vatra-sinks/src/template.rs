@@ -25,7 +25,7 @@ const SLACK: &str = r#"{"text": {{ headline ~ ": " ~ (data.title or data.name or
     ~ ("\n" ~ period if period else "")
     ~ ("\n" ~ dispute if dispute else "")
     ~ ("\n> " ~ data.body|chat if data.body else "")
-    ~ ("\n> Recommended action: " ~ data.instruction|chat if data.instruction else "")
+    ~ ("\n> " ~ instruction_label ~ ": " ~ data.instruction|chat if data.instruction else "")
     ~ ("\n> Other instruction: " ~ other_instructions|map("chat")|join("\n> Other instruction: ")
         if other_instructions else "")
     ~ "\nFor full details, run `vatra alert show " ~ event.subject ~ "`" }} }"#;
@@ -130,7 +130,7 @@ impl Template {
         let brief = message.brief();
         let mut context = json!({
             "event": message.event, "data": message.event["data"], "headline": message.headline(brief.as_ref()),
-            "node": self.node, "time": time.0 / 1000,
+            "node": self.node, "time": time.0 / 1000, "instruction_label": message.instruction_label(),
         });
         if let Some(brief) = &brief {
             context["brief"] = json!(brief);
@@ -202,6 +202,23 @@ mod tests {
             json!([body["time"], body["host"], body["event"]["data"]["title"]]),
             json!([60, "ua-1", TITLE])
         );
+    }
+
+    #[test]
+    fn chat_recommends_only_the_instruction_of_an_active_alert() {
+        let config = json!({"kind": "webhook", "url": "https://chat.example", "tlp": "green", "preset": "slack"});
+        let config = serde_json::from_value(config).unwrap();
+        let template = Template::new(&config, "ua-1").unwrap().unwrap();
+
+        for (status, expected) in [
+            ("active", "> Recommended action: Evacuate"),
+            ("cancelled", "> Withdrawn instruction: Evacuate"),
+            ("resolved", "> Last instruction: Evacuate"),
+        ] {
+            let data = json!({"title": "Gas", "instruction": "Evacuate", "status": status});
+            let body = template.render(&created(json!({"data": data}))).unwrap();
+            assert!(body.contains(expected), "{body}");
+        }
     }
 
     #[test]

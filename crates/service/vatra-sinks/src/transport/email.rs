@@ -353,7 +353,7 @@ fn compose(message: &Message) -> Content {
         paragraphs.push(body.to_owned());
     }
     if let Some(instruction) = message.field("instruction") {
-        paragraphs.push(format!("Recommended action: {instruction}"));
+        paragraphs.push(format!("{}: {instruction}", message.instruction_label()));
     }
     for instruction in brief.iter().flat_map(Brief::other_instructions) {
         paragraphs.push(format!("Other instruction: {instruction}"));
