@@ -34,6 +34,22 @@ const TITLE_CHARS: usize = 46;
 /// Maximum length of the areas in the table of incidents, in characters.
 const AREAS_CHARS: usize = 30;
 
+/// The fields of an alert for which `vatra alert update` has an option of the same name.
+const OPTION_FIELDS: [&str; 12] = [
+    "body",
+    "certainty",
+    "confidence",
+    "effective",
+    "event",
+    "expires",
+    "instruction",
+    "kind",
+    "onset",
+    "severity",
+    "title",
+    "urgency",
+];
+
 const OVERVIEW: ReadAttention = ReadAttention {
     unacknowledged: false,
 };
@@ -325,9 +341,14 @@ fn attention_heading(attention: &Attention) -> String {
 }
 
 /// Returns `text` as one line that is safe to print.
-fn detail_line(text: &str) -> String {
+fn whole_line(text: &str) -> String {
     let line = Vec::from_iter(text.split_whitespace()).join(" ");
-    truncate(&print::sanitize(&line), DETAIL_CHARS)
+    print::sanitize(&line)
+}
+
+/// Returns the start of `text` as one line that is safe to print.
+fn detail_line(text: &str) -> String {
+    truncate(&whole_line(text), DETAIL_CHARS)
 }
 
 /// Returns the label, the restrictions, the severity, the place and the times of an alert on one line.
@@ -342,12 +363,14 @@ fn circumstances(brief: &Brief) -> String {
 }
 
 /// Returns the lines that show an alert, with `text` as its current orders.
+///
+/// Orders are not shortened, because two of them may differ only in their last step.
 pub(super) fn brief_lines(brief: &Brief, text: Option<&str>) -> Vec<String> {
     let mut lines = vec![detail_line(&circumstances(brief))];
     lines.extend(brief.dispute().map(str::to_owned));
-    lines.extend(text.map(detail_line));
+    lines.extend(text.map(whole_line));
     for other in brief.other_instructions() {
-        lines.push(format!("Other instruction: {}", detail_line(other)));
+        lines.push(format!("Other instruction: {}", whole_line(other)));
     }
 
     lines
@@ -367,6 +390,26 @@ fn detail_lines(item: &AttentionItem) -> Vec<String> {
     lines
 }
 
+/// Returns the command that settles a conflict of `fields` in the alert `code`.
+fn settling_command(code: &str, fields: &[String]) -> String {
+    if fields.iter().any(|field| field == "status") {
+        return format!(
+            "vatra alert cancel {code}, or resolve it, or keep it active in the console"
+        );
+    }
+
+    let mut command = format!("vatra alert update {code}");
+    for field in fields {
+        if !OPTION_FIELDS.contains(&field.as_str()) {
+            return format!("vatra alert update {code} --file FILE");
+        }
+
+        let _ = write!(command, " --{field} VALUE");
+    }
+
+    command
+}
+
 /// Returns the command that closes an item.
 fn closing_command(item: &AttentionItem) -> String {
     let code = &item.code;
@@ -382,7 +425,7 @@ fn closing_command(item: &AttentionItem) -> String {
             format!("vatra alert comment {code} TEXT --ask {member} --seen {tags}")
         }
         AttentionAction::Call => format!("vatra duty note TEXT --reached {member} --seen {tags}"),
-        AttentionAction::Settle => format!("vatra alert update {code}"),
+        AttentionAction::Settle => settling_command(code, &item.fields),
         AttentionAction::Clear if item.has_content() => format!("vatra duty clear {code}"),
         AttentionAction::Clear => "vatra duty clear".to_owned(),
     }
@@ -749,6 +792,35 @@ mod tests {
         let hour = input::past("1h").expect("valid duration").0;
         assert!(input::now().0 - hour >= 3_600_000);
         assert!(input::past("yesterday").is_err());
+    }
+
+    #[test]
+    fn long_orders_are_shown_to_their_end() {
+        let steps = "Check the gauge. ".repeat(DETAIL_CHARS / 10);
+        let brief = json!({
+            "status": "active", "severity": "severe", "tlp": "green", "title": "Dam",
+            "disputed_instructions": [format!("{steps}Shut the gates.")],
+        });
+        let brief = serde_json::from_value(brief).unwrap();
+
+        let lines = brief_lines(&brief, Some(&format!("{steps}Open the gates.")));
+        assert!(lines[2].ends_with("Open the gates."), "{lines:?}");
+        assert!(lines[3].ends_with("Shut the gates."), "{lines:?}");
+    }
+
+    #[test]
+    fn command_that_settles_a_conflict_names_what_to_write() {
+        let settle = |fields: &[&str]| {
+            let fields = Vec::from_iter(fields.iter().map(|field| (*field).to_owned()));
+            settling_command("108M-SBXH", &fields)
+        };
+
+        assert_eq!(
+            settle(&["instruction", "severity"]),
+            "vatra alert update 108M-SBXH --instruction VALUE --severity VALUE"
+        );
+        assert!(settle(&["status"]).starts_with("vatra alert cancel 108M-SBXH"));
+        assert!(settle(&["title", "translations"]).ends_with("108M-SBXH --file FILE"));
     }
 
     #[test]
