@@ -162,3 +162,41 @@ fn keyed(key: &[u8]) -> hmac::Key {
 fn tag_bytes(tag: hmac::Tag) -> [u8; 32] {
     tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cipher() -> Cipher {
+        Cipher::derive(&[], &[1; 32], "test")
+    }
+
+    #[test]
+    fn text_is_padded_to_the_smallest_size_that_fits() {
+        let cipher = cipher();
+        for (text_bytes, sealed_bytes) in [
+            (0, 256),
+            (225, 256),
+            (226, 512),
+            (49_121, 49_152),
+            (49_122, 65_536),
+        ] {
+            let text = vec![9; text_bytes];
+            let sealed = cipher.seal_padded(&text, 0);
+            assert_eq!(sealed.len(), sealed_bytes, "{text_bytes} bytes");
+            assert_eq!(cipher.open_padded(&sealed), Ok(text));
+            assert_eq!(cipher.seal_padded(&[], text_bytes).len(), sealed_bytes);
+        }
+    }
+
+    #[test]
+    fn authentic_ciphertext_with_another_nonce_is_rejected() {
+        let dishonest = Cipher {
+            nonces: keyed(&[2; 32]),
+            ..cipher()
+        };
+
+        let sealed = dishonest.seal(b"a change");
+        assert_eq!(cipher().open(&sealed), Err(OpenError::Unreadable));
+    }
+}

@@ -1,11 +1,14 @@
 //! Tests of access to content keys and files, including attacks by a dishonest origin or relay.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 
 use hpke::kem::XWing;
 use hpke::{Deserializable, Kem, Serializable};
 use proptest::prelude::*;
-use vatra_protocol::charter::SealingPublicKey;
+use vatra_protocol::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
+};
 use vatra_protocol::control::KeyAnnouncement;
 use vatra_protocol::limits::MEMBERS_MAX;
 use vatra_protocol::pack::Packer;
@@ -16,7 +19,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     ContentKey, OpenError, PLAIN_BYTES_MAX, Readers, SealedReader, SealedWriter, SealingKeys,
-    UnwrapError, keys, public_key,
+    SettingsKey, UnwrapError, keys, passphrase, public_key,
 };
 
 const LOG: LogId = LogId([7; 16]);
@@ -46,6 +49,38 @@ fn readers(members: &[&str]) -> Readers {
     Readers::with_keys(&audience(members), |member| {
         Some(public_key(&secret(member)))
     })
+}
+
+fn charter(members: &[&str]) -> Charter {
+    let root = |member| Secret::from_seed(&secret(code(member)));
+    let listed = members.iter().map(|member| CharterMember {
+        code: code(member),
+        name: format!("Centre {member}"),
+        role: MemberRole::Member,
+        root: root(member).root_key(),
+        sealing: public_key(&secret(code(member))),
+        addresses: Vec::new(),
+    });
+    let epoch = CharterEpoch {
+        epoch: 1,
+        previous: [0; 32],
+        federation: "test".to_owned(),
+        members: listed.collect(),
+        revocations: Vec::new(),
+        cutoffs: Vec::new(),
+        groups: Default::default(),
+        retention: None,
+        grace_seconds: None,
+        erasures: Default::default(),
+        extensions: Default::default(),
+        quota: Default::default(),
+    };
+
+    let mut signed = SignedEpoch::draft(epoch).unwrap();
+    for member in members {
+        signed.sign(&root(member));
+    }
+    Charter::from_first_epoch(signed).unwrap()
 }
 
 /// Returns a key whose secret depends only on `number`, as a dishonest origin could choose it.
@@ -98,6 +133,9 @@ fn sealed_file(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn opened_file(reader: &str, file: &[u8]) -> std::io::Result<Vec<u8>> {
+    let without_keys = SealedReader::new(file, &SealingKeys::new([]), &[2; 32]);
+    assert!(without_keys.is_err(), "the file opens without a key");
+
     let mut bytes = Vec::new();
     SealedReader::new(file, &keys_of(reader), &[2; 32])?.read_to_end(&mut bytes)?;
     Ok(bytes)
@@ -418,4 +456,69 @@ fn rows_and_masks_depend_on_the_content_key() {
 
     assert_ne!(own.mask(b"field"), other.mask(b"field"));
     assert_ne!(own.mask(b"field"), own.mask(b"other field"));
+}
+
+#[test]
+fn charter_gives_no_key_to_withheld_or_unlisted_members() {
+    let charter = charter(&["LT", "PL", "UA"]);
+    let audience = audience(&["EE", "LT", "PL", "UA"]);
+    let readers = Readers::from_charter(&audience, &charter, &[code("PL")]);
+
+    let expected = ["LT", "UA"].map(|member| public_key(&secret(code(member))).id());
+    assert_eq!(Vec::from_iter(readers.keys().copied()), expected);
+    assert_eq!(readers.key_of(code("UA")), Some(&expected[1]));
+    assert_eq!(readers.without_key(&charter), [code("EE"), code("PL")]);
+}
+
+#[test]
+fn member_whose_wrap_is_for_a_foreign_key_counts_as_without_key() {
+    let own_key = public_key(&secret(code("UA")));
+    let readers = Readers::with_keys(&audience(&["LT", "UA"]), |_| Some(own_key.clone()));
+
+    assert_eq!(readers.without_key(&charter(&["LT", "UA"])), [code("LT")]);
+}
+
+#[test]
+fn settings_open_and_verify_only_with_their_key() {
+    let own = SettingsKey::derive(&[1; 32]);
+    let other = SettingsKey::derive(&[2; 32]);
+
+    let sealed = own.seal(b"password");
+    assert_eq!(own.open(&sealed).unwrap(), b"password");
+    assert_eq!(other.open(&sealed), Err(OpenError::Unreadable));
+
+    let tag = own.tag(b"sink");
+    assert!(own.verifies(b"sink", &tag));
+    assert!(!own.verifies(b"other sink", &tag));
+    assert!(!own.verifies(b"sink", &tag[..16]));
+    assert!(!other.verifies(b"sink", &tag));
+}
+
+#[test]
+fn each_sealing_key_has_the_settings_key_of_its_secret() {
+    let secrets = [[1; 32], [2; 32]];
+    let keys = BTreeMap::from_iter(SealingKeys::new(&secrets).settings_keys());
+
+    for secret in secrets {
+        let tag = SettingsKey::derive(&secret).tag(b"sink");
+        assert!(keys[&public_key(&secret).id()].verifies(b"sink", &tag));
+    }
+}
+
+/// The secret `[7; 32]` under the passphrase "correct horse" and the salt `[2; 16]`, computed with OpenSSL.
+const ENCRYPTED_SECRET: &str = "02020202020202020202020202020202010b378aea615eb8359ee4d0fd\
+    d6b0b8e6c9565accca24cc06eee8603e1ee36ff504ae07102f3c59f016882285a0affc904c600edc808d330e15ae330c";
+
+// Deriving a key from a passphrase is slow by design, so each of these tests does it once.
+#[test]
+fn passphrase_encryption_matches_the_specification() {
+    let encrypted = passphrase::encrypt(&[7; 32], "correct horse", &[2; 16]);
+    assert_eq!(hex::encode(encrypted), ENCRYPTED_SECRET);
+}
+
+#[test]
+fn passphrase_decrypts_its_secret() {
+    let encrypted = hex::decode(ENCRYPTED_SECRET).unwrap();
+    let decrypted = passphrase::decrypt(&encrypted, "correct horse");
+    assert_eq!(decrypted, Some([7; 32]));
 }
