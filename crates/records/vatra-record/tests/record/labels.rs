@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 use vatra_record::{ApplyOutcome, Record};
 use vatra_schema::enums::Tlp;
+use vatra_schema::part::PartRef;
 use vatra_schema::{Change, Edit, Op, SectionId};
 
 use crate::support::*;
@@ -145,5 +146,64 @@ fn stamp_is_the_strictest_known_label_whether_merged_or_withheld() {
             let mut loaded = Record::load(&record.save()).unwrap();
             assert_eq!(stamp_of_note(&mut loaded), Some(expected), "{label}");
         }
+    }
+}
+
+#[test]
+fn label_is_the_strictest_one_whether_merged_or_withheld() {
+    assert_eq!(Record::new(joint_record()).label(), None);
+
+    let mut record = built(&[create_under(1, "green")]);
+    assert_eq!(record.label(), Some(Tlp::Green));
+
+    record.apply(edit(2, "UA", 1, &[1], vec![set("tlp", "amber")]).authored());
+    assert_eq!(record.label(), Some(Tlp::Amber));
+
+    record.restrict(edit(3, "LT", 2, &[2], vec![set("tlp", "red")]).authored());
+    assert_eq!(record.label(), Some(Tlp::Red));
+}
+
+#[test]
+fn raise_is_the_earliest_sufficient_change_with_its_dependencies() {
+    let record = built(&[
+        create_under(1, "green"),
+        edit(2, "UA", 1, &[1], vec![set("title", "Second")]),
+        edit(3, "UA", 2, &[2], vec![set("tlp", "amber")]),
+        edit(4, "UA", 3, &[3], vec![set("tlp", "amber+strict")]),
+    ]);
+
+    assert_eq!(record.raise_to(Tlp::Green), []);
+    assert_eq!(record.raise_to(Tlp::Amber), [1, 2, 3].map(id));
+    assert_eq!(record.raise_to(Tlp::AmberStrict), [1, 2, 3, 4].map(id));
+    assert_eq!(record.raise_to(Tlp::Red), []);
+}
+
+#[test]
+fn part_keeps_the_label_under_which_it_was_first_listed() {
+    let list = |owner, counts| vec![add_json("parts", owner, counts)];
+    let record = built(&[
+        create_under(1, "green"),
+        edit(2, "UA", 1, &[1], list("UA", "[5]")),
+        edit(3, "UA", 2, &[2], vec![set("tlp", "amber")]),
+        edit(4, "UA", 3, &[3], list("UA", "[null,5]")),
+        edit(5, "UA", 4, &[4], vec![set("tlp", "red")]),
+        edit(6, "LT", 5, &[5], list("LT", "[5]")),
+    ]);
+
+    let labels = record.part_labels();
+    for (owner, number, expected) in [
+        ("UA", 1, Tlp::Green),
+        ("UA", 2, Tlp::Amber),
+        ("LT", 1, Tlp::Red),
+        ("UA", 3, Tlp::Clear),
+    ] {
+        let part = PartRef {
+            owner: member(owner),
+            number,
+            id: joint_record(),
+            indicators: 5,
+            is_retired: false,
+        };
+        assert_eq!(labels.of(&part), expected, "part {number} of {owner}");
     }
 }

@@ -34,6 +34,13 @@ fn with_unknown_key(change: TestChange) -> TestChange {
     })
 }
 
+fn in_later_section(change: TestChange) -> TestChange {
+    rewritten(change, |bytes| {
+        bytes[0] += 1;
+        bytes.extend(b"\x07\x67liaison");
+    })
+}
+
 /// Replaces the last value of the change, which must be null, with an array.
 fn with_unknown_value_type(change: TestChange) -> TestChange {
     rewritten(change, |bytes| {
@@ -231,14 +238,21 @@ fn unknown_change_of_non_writer_is_rejected() {
 }
 
 #[test]
-fn edit_of_unknown_section_marks_its_record_and_blocks_nothing() {
-    let in_later_section = |change| {
-        rewritten(change, |bytes| {
-            bytes[0] += 1;
-            bytes.extend(b"\x07\x67liaison");
-        })
-    };
+fn only_a_writer_edits_an_unknown_section_of_a_contact() {
+    let (id, creation) = contact_create(1, vec![set("name", "Duty")]);
+    let mut record = built_of(id, &[creation]);
 
+    for (author, expected) in [
+        ("PL", ApplyOutcome::Rejected(RejectReason::NotWriter)),
+        ("UA", ApplyOutcome::Applied),
+    ] {
+        let later = in_later_section(edit_of(id, 2, author, 1, &[], Vec::new()));
+        assert_eq!(record.apply(later.authored()), expected, "{author}");
+    }
+}
+
+#[test]
+fn edit_of_unknown_section_marks_its_record_and_blocks_nothing() {
     for (author, is_writer) in [("UA", true), ("PL", false)] {
         // Its dependency is in a section that this version does not track.
         let later = in_later_section(edit(2, author, 1, &[9], vec![set("title", "Other")]));
