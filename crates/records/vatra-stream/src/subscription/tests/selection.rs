@@ -231,3 +231,17 @@ async fn event_is_withdrawn_once_its_record_is_above_the_clearance() {
     // This one is sent as a `left` event, without content.
     assert!(!subscribe(Tlp::Green).is_withdrawn(&read_under(Tlp::Amber)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_event_before_a_raised_label_is_withdrawn() {
+    let (hub, provider) = SingleRecordProvider::start();
+    for tlp in [Tlp::Green, Tlp::Green, Tlp::Amber] {
+        provider.change(|now| now.tlp = tlp, "grid");
+    }
+
+    let subscription = hub.subscribe(&Start::Now, active(), Tlp::Green).unwrap();
+    for position in [1, 2] {
+        let event = EncodedEvent::new(&stored(position, Severity::Severe), STORE);
+        assert!(subscription.is_withdrawn(&event), "position {position}");
+    }
+}
