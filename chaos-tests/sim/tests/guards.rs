@@ -4,20 +4,26 @@
 
 #![expect(clippy::unwrap_used, reason = "this whole crate is a test")]
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use vatra_core::ReaddressParams;
 use vatra_core::local::{CallOptions, LocalError, LocalOp};
 use vatra_protocol::charter::Retention;
 use vatra_protocol::erasure::{ChangeRef, Statement, authorise_deletion};
-use vatra_protocol::{Audience, Class, RecordId};
+use vatra_protocol::{Audience, Class, MemberCode, RecordId, WallMs};
 use vatra_replica::Input;
+use vatra_schema::change::Initiator;
 use vatra_schema::draft::AlertPatch;
-use vatra_schema::enums::Tlp;
+use vatra_schema::enums::{AlertStatus, Tlp};
+use vatra_seal::Readers;
 use vatra_sim::{Setup, World};
 
 const OWNER: usize = 0;
 const OTHER: usize = 1;
+const THIRD: usize = 2;
 const GRACE_S: u32 = 1_000;
+const RETENTION_S: u32 = 100 * GRACE_S;
 
 struct Fixture(World);
 
@@ -30,11 +36,15 @@ struct Alert {
 
 impl Fixture {
     fn new() -> Fixture {
-        let mut world = World::new(Setup::new(1, 2));
+        Fixture::with_members(2)
+    }
+
+    fn with_members(count: usize) -> Fixture {
+        let mut world = World::new(Setup::new(1, count));
         world.amend_charter(OWNER, |epoch| {
             epoch.grace_seconds = Some(GRACE_S);
             epoch.retention = Some(Retention {
-                seconds: 100 * GRACE_S,
+                seconds: RETENTION_S,
                 waived: Vec::new(),
             });
         });
@@ -42,13 +52,17 @@ impl Fixture {
         Fixture(world)
     }
 
-    fn publish(&mut self, fields: &Value) -> Alert {
+    fn create_op(&mut self, fields: &Value) -> LocalOp {
         let mut draft = json!({"kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
         for (key, value) in fields.as_object().into_iter().flatten() {
             draft[key] = value.clone();
         }
 
-        let op = self.0.create_op(OWNER, &draft);
+        self.0.create_op(OWNER, &draft)
+    }
+
+    fn publish(&mut self, fields: &Value) -> Alert {
+        let op = self.create_op(fields);
         let id = self.call(OWNER, op).unwrap();
         let views = self.0.core(OWNER).views();
         let changes = views
@@ -67,6 +81,27 @@ impl Fixture {
         Ok(written.record)
     }
 
+    /// Publishes the external item in `fields` as a source does.
+    fn import(&mut self, fields: &Value) -> Result<RecordId, LocalError> {
+        let op = self.create_op(fields);
+        self.call(OWNER, op)
+    }
+
+    /// Publishes the external item in `fields` as a person does.
+    fn republish(&mut self, fields: &Value) -> Result<RecordId, LocalError> {
+        let mut op = self.create_op(fields);
+        if let LocalOp::Create { create, .. } = &mut op {
+            create.initiator = Initiator::Person;
+        }
+        self.call(OWNER, op)
+    }
+
+    fn resolve(&mut self, record: RecordId) {
+        let patch = Box::new(AlertPatch::status(AlertStatus::Resolved));
+        self.call(OWNER, LocalOp::PatchAlert { record, patch })
+            .unwrap();
+    }
+
     fn erase(&mut self, alert: Alert) {
         self.0.erase(OWNER, alert.id);
         self.0.run_for(1_000);
@@ -78,6 +113,19 @@ impl Fixture {
             self.0.skip(u64::from(GRACE_S) * percent * 5);
             self.0.run_for(2_000);
         }
+    }
+
+    /// Lets about `percent` of the retention period pass. From 25 upwards, that includes two scans for pruning.
+    fn age(&mut self, percent: u64) {
+        self.wait(percent * u64::from(RETENTION_S / GRACE_S));
+    }
+
+    fn wall_clock(&self) -> WallMs {
+        self.0.nodes[OWNER].now(self.0.now_us()).wall
+    }
+
+    fn is_pruned(&self, record: RecordId) -> bool {
+        self.0.view(OWNER, record).is_none()
     }
 
     /// Returns whether each node still has the bytes of `alert`.
@@ -139,6 +187,11 @@ fn only_the_root_key_of_the_member_ends_a_grace_period() {
         fixture.wait(1);
         assert_eq!(fixture.is_stored(alert), [!is_authorised; 2]);
     }
+
+    // The authorisation hides nothing, so it has no grace period of its own.
+    fixture.wait(20);
+    let progress = fixture.0.core(OWNER).views().origins.deletion_progress();
+    assert!(progress.ages_ms.keys().all(|id| statements.contains(id)));
 }
 
 #[test]
@@ -230,4 +283,174 @@ fn only_the_owner_readdresses_and_only_its_operator_widens_disclosure() {
         };
         assert_eq!(refusal.as_deref(), refused_field, "{audience:?}, {tlp:?}");
     }
+}
+
+#[test]
+fn only_the_audience_reads_an_alert_and_only_a_key_holder_writes_one() {
+    let mut fixture = Fixture::with_members(3);
+    let fields = json!({"tlp": "amber", "audience": ["M00", "M01"]});
+    let alert = fixture.publish(&fields);
+    assert!(fixture.0.view(OTHER, alert.id).is_some());
+    assert!(fixture.0.view(THIRD, alert.id).is_none());
+
+    // The key in the charter is now one whose secret the owner's node lacks.
+    fixture.0.federation.rekey(OWNER);
+    fixture.0.install_charter(OWNER);
+    fixture.0.run_for(1_000);
+    let op = fixture.create_op(&fields);
+    assert_eq!(fixture.call(OWNER, op), Err(LocalError::NoSealingKey));
+}
+
+#[test]
+fn new_alert_for_other_current_members_needs_one_that_can_decrypt_it() {
+    let fixture = Fixture::new();
+    let charter = fixture.0.federation.charter();
+    let [owner, other, former] = ["M00", "M01", "M99"].map(|code| code.parse().unwrap());
+    let check = |members: &[MemberCode], withheld: &[MemberCode], is_new| {
+        let audience = Audience::try_from(members.to_vec()).unwrap();
+        let readers = Readers::from_charter(&audience, charter, withheld);
+        fixture.0.core(OWNER).check_readers(&readers, is_new)
+    };
+
+    assert_eq!(check(&[owner, other], &[], true), Ok(()));
+    assert_eq!(check(&[owner, former], &[], true), Ok(()));
+    assert_eq!(check(&[owner, other], &[other], false), Ok(()));
+    assert!(matches!(
+        check(&[owner, other], &[other], true),
+        Err(LocalError::Invalid(_))
+    ));
+    assert_eq!(
+        check(&[owner, other], &[owner], false),
+        Err(LocalError::NoSealingKey)
+    );
+}
+
+#[test]
+fn alert_is_pruned_only_a_retention_period_after_it_ended_or_expired() {
+    let mut fixture = Fixture::new();
+    let [active, ended, ended_later] = [(); 3].map(|()| fixture.publish(&Value::Null).id);
+    let expires = fixture.wall_clock().plus(60_000);
+    let expired = fixture.publish(&json!({"expires": expires})).id;
+    let alerts = [active, ended_later, ended, expired];
+
+    fixture.resolve(ended);
+    fixture.age(60);
+    fixture.resolve(ended_later);
+    assert_eq!(alerts.map(|id| fixture.is_pruned(id)), [false; 4]);
+
+    fixture.age(60);
+    assert_eq!(
+        alerts.map(|id| fixture.is_pruned(id)),
+        [false, false, true, true]
+    );
+}
+
+#[test]
+fn alert_is_kept_in_the_last_millisecond_of_its_retention_period() {
+    for (excess_ms, is_pruned) in [(0, false), (1, true)] {
+        let mut fixture = Fixture::with_members(1);
+        let id = fixture.publish(&Value::Null).id;
+        fixture.resolve(id);
+
+        // The scan is overdue after the skip, so it starts at exactly this time.
+        let view = fixture.0.view(OWNER, id).unwrap();
+        let ended_at = view.as_alert().unwrap().modified_at.to_ms();
+        let scan_at = ended_at.plus(u64::from(RETENTION_S) * 1_000 + excess_ms);
+        fixture.0.skip(scan_at.0 - fixture.wall_clock().0);
+        fixture.0.run_for(2_000);
+        assert_eq!(fixture.is_pruned(id), is_pruned, "{excess_ms} ms");
+    }
+}
+
+#[test]
+fn alert_is_not_pruned_until_every_member_has_its_ending() {
+    let mut fixture = Fixture::with_members(3);
+    let id = fixture.publish(&Value::Null).id;
+    fixture.age(30);
+
+    fixture.0.isolate(&[THIRD]);
+    fixture.resolve(id);
+    fixture.age(240);
+    assert!(!fixture.is_pruned(id));
+
+    fixture.0.heal_all();
+    fixture.0.run_for(15_000);
+    fixture.age(30);
+    assert!(fixture.is_pruned(id));
+}
+
+#[test]
+fn alert_is_not_pruned_while_the_changes_of_a_writer_are_withheld() {
+    let mut fixture = Fixture::new();
+    let id = fixture.publish(&json!({"writers": ["M00", "M01"]})).id;
+    fixture.resolve(id);
+
+    fixture.0.quarantine(OWNER, OTHER, None);
+    fixture.0.publish(OTHER, Class::Routine);
+    fixture.0.run_for(1_000);
+    fixture.age(120);
+    assert!(!fixture.is_pruned(id));
+
+    fixture.0.release(OWNER, OTHER);
+    fixture.age(30);
+    assert!(fixture.is_pruned(id));
+}
+
+#[test]
+fn pruned_item_returns_only_through_a_person_and_an_erased_one_never() {
+    let mut fixture = Fixture::with_members(1);
+    let [ended, erased] = ["feed:1", "feed:2"].map(|item| json!({"external_id": item}));
+    let ended_id = fixture.import(&ended).unwrap();
+    let erased_id = fixture.import(&erased).unwrap();
+    assert_eq!(fixture.republish(&ended), Ok(ended_id));
+
+    let status = AlertStatus::Resolved;
+    fixture.resolve(ended_id);
+    fixture.0.erase(OWNER, erased_id);
+    assert_eq!(fixture.import(&ended), Ok(ended_id));
+    assert_eq!(fixture.republish(&ended), Err(LocalError::Ended(status)));
+
+    // One scan writes the tombstone, and the next one prunes.
+    fixture.age(240);
+    fixture.age(30);
+    assert!(fixture.is_pruned(ended_id));
+    assert_eq!(fixture.import(&ended), Err(LocalError::Tombstoned(status)));
+    assert_eq!(fixture.republish(&ended), Ok(ended_id));
+    assert!(!fixture.is_pruned(ended_id));
+
+    let refusal = Err(LocalError::Erased(erased_id));
+    assert_eq!(fixture.import(&erased), refusal);
+    assert_eq!(fixture.republish(&erased), refusal);
+}
+
+#[test]
+fn item_that_ended_among_few_readers_is_not_imported_for_more() {
+    let mut fixture = Fixture::new();
+    let sealed = json!({"external_id": "feed:1", "tlp": "amber", "audience": ["M00"]});
+    let id = fixture.import(&sealed).unwrap();
+    fixture.resolve(id);
+
+    assert_eq!(
+        fixture.import(&json!({"external_id": "feed:1"})),
+        Err(LocalError::Tombstoned(AlertStatus::Resolved))
+    );
+}
+
+#[test]
+fn grace_period_is_stored_and_checked_sixteen_times() {
+    let mut fixture = Fixture::with_members(1);
+    fixture
+        .0
+        .amend_charter(OWNER, |epoch| epoch.grace_seconds = Some(160));
+    let alert = fixture.publish(&Value::Null);
+    fixture.erase(alert);
+
+    // Observe a quarter of the period.
+    let mut stored_ages = BTreeSet::new();
+    for _ in 0..40 {
+        fixture.0.run_for(1_000);
+        let progress = fixture.0.core(OWNER).views().origins.deletion_progress();
+        stored_ages.extend(progress.ages_ms.values().copied());
+    }
+    assert!((4..=5).contains(&stored_ages.len()), "{stored_ages:?}");
 }
