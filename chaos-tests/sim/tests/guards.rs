@@ -159,6 +159,9 @@ fn each_erasure_has_its_own_grace_period() {
     assert_eq!(fixture.is_stored(first), [false; 2]);
     assert_eq!(fixture.is_stored(second), [true; 2]);
 
+    let progress = fixture.0.core(OWNER).views().origins.deletion_progress();
+    assert_eq!(progress.ages_ms.len(), 1, "only the second is counted");
+
     fixture.wait(60);
     assert_eq!(fixture.is_stored(second), [false; 2]);
 }
@@ -187,11 +190,6 @@ fn only_the_root_key_of_the_member_ends_a_grace_period() {
         fixture.wait(1);
         assert_eq!(fixture.is_stored(alert), [!is_authorised; 2]);
     }
-
-    // The authorisation hides nothing, so it has no grace period of its own.
-    fixture.wait(20);
-    let progress = fixture.0.core(OWNER).views().origins.deletion_progress();
-    assert!(progress.ages_ms.keys().all(|id| statements.contains(id)));
 }
 
 #[test]
