@@ -451,4 +451,25 @@ fn grace_period_is_stored_and_checked_sixteen_times() {
         stored_ages.extend(progress.ages_ms.values().copied());
     }
     assert!((4..=5).contains(&stored_ages.len()), "{stored_ages:?}");
+
+    let last_two = Vec::from_iter(stored_ages.into_iter().rev().take(2));
+    assert_eq!(last_two[0] - last_two[1], 10_000);
+}
+
+#[test]
+fn grace_period_of_an_unknown_statement_starts_only_once_it_takes_effect() {
+    let mut fixture = Fixture::with_members(1);
+    let input = Input::Publish {
+        token: 0,
+        readers: None,
+        class: Class::Priority,
+        changes: vec![Statement::Newer { kind: 100 }.encode()],
+    };
+    fixture.0.feed(OWNER, input);
+    fixture.wait(50);
+
+    // It hides nothing yet, so nobody could notice it and revoke its key in that time.
+    let origins = &fixture.0.core(OWNER).views().origins;
+    assert_eq!(origins.erasure_ledger().all_statements().count(), 1);
+    assert!(origins.deletion_progress().ages_ms.is_empty());
 }
