@@ -30,6 +30,7 @@ use vatra_stream::{
 
 use super::policy::{REJECTIONS_MAX, redelivery_delay};
 use super::*;
+use crate::message::SizeLimits;
 use crate::report::Failure;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -286,9 +287,10 @@ impl Delivery {
             let respond = |request: Request<Incoming>| async {
                 let webhook_id = request.headers()["webhook-id"].to_str().unwrap().to_owned();
                 let body = request.into_body().collect().await.unwrap().to_bytes();
-                let number = serde_json::from_slice::<Value>(&body).unwrap()["data"]["number"]
-                    .as_u64()
-                    .unwrap();
+                let event: Value = serde_json::from_slice(&body).unwrap();
+
+                // A panic here would leave every test waiting until its deadline.
+                let number = event["data"]["number"].as_u64().unwrap_or_default();
                 attempts.lock().push(Received {
                     number,
                     webhook_id,
@@ -611,6 +613,41 @@ fn sealed_record_has_its_content_only_if_whole() {
         let message = sink_with(config, Arc::default()).message(&encoded).unwrap();
         assert_eq!(message.event["data"], expected);
         assert_eq!(message.brief().is_some(), whole);
+    }
+}
+
+#[test]
+fn only_a_record_above_the_limit_is_shortened_and_never_a_whole_one() {
+    let view = json!({"tlp": "green", "indicators": [{"value": "bad.example"}]}).to_string();
+    let stored = StoredEvent {
+        view: view.as_bytes().into(),
+        ..event(1)
+    };
+    let encoded = Arc::new(EncodedEvent::new(&stored, StoreId([7; 16])));
+
+    for (whole, limit, has_indicators) in [
+        (false, view.len(), true),
+        (false, view.len() - 1, false),
+        (true, view.len() - 1, true),
+    ] {
+        let limits = SizeLimits {
+            with_indicators: limit,
+            total: usize::MAX,
+        };
+        let message = Message::from_event(&encoded, whole, limits).unwrap();
+        let indicators = &message.event["data"]["indicators"];
+        assert_eq!(indicators.is_array(), has_indicators, "{whole}, {limit}");
+    }
+}
+
+#[test]
+fn creation_is_notable_and_a_minor_edit_is_not() {
+    let config = json!({"kind": "webhook", "url": "https://a.example", "tlp": "green"});
+    let sink = sink_with(config, Arc::default());
+
+    for (number, is_notable) in [(1, true), (FIRST_EDIT, false)] {
+        let encoded = Arc::new(EncodedEvent::new(&event(number), StoreId([7; 16])));
+        assert_eq!(sink.message(&encoded).unwrap().is_notable, is_notable);
     }
 }
 

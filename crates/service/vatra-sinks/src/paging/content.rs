@@ -386,6 +386,10 @@ mod tests {
 
     /// Returns the data of the pages to primaries with these `names`, whose contacts name other destinations.
     fn pages(kind: &str, listed: Value, names: &[&str]) -> Vec<Value> {
+        pages_for(PRIMARY, kind, listed, names)
+    }
+
+    fn pages_for(duties: &[ShiftDuty], kind: &str, listed: Value, names: &[&str]) -> Vec<Value> {
         let olena = RecordId([1; 16]);
         let contacts = BTreeMap::from_iter(listed.get("Olena").map(|_| (olena, "Olena")));
         let config = json!({
@@ -418,7 +422,7 @@ mod tests {
         };
 
         let mut pages = Vec::new();
-        for recipient in recipients(&composer.config, &desk, PRIMARY) {
+        for recipient in recipients(&composer.config, &desk, duties) {
             let mut event = composer
                 .compose(&test_notice(), &recipient, WallMs(0))
                 .event;
@@ -474,6 +478,21 @@ mod tests {
         for letter in ['ї', 'я'] {
             assert!(page.matches(letter).count() > 300, "{page}");
         }
+    }
+
+    #[test]
+    fn page_goes_to_the_default_address_if_nobody_is_on_shift() {
+        let sent = pages("webhook", json!({"Olena": "+15550101"}), &[]);
+        assert_eq!(sent.len(), 1);
+        assert_eq!(sent[0]["address"], Value::Null);
+    }
+
+    #[test]
+    fn vacant_backup_falls_to_the_primary_and_the_default_address() {
+        let listed = json!({"Olena": "+15550101"});
+        let sent = pages_for(&[ShiftDuty::Backup], "webhook", listed, &["Olena"]);
+        let addresses = Value::from_iter(sent.iter().map(|data| data["address"].clone()));
+        assert_eq!(addresses, json!(["+15550101", null]));
     }
 
     #[test]
