@@ -308,7 +308,7 @@ def question_and_reply(alert):
     lt.find(".thread li", "14 logins")
     lt.activate("[data-kind=answer] button", "Clear")
     ua.gone(".attention li")
-    ua.find(".history li", "LT cleared attention items")
+    ua.find(".history li", "LT noted what it has read")
     ua.find(".history li", "UA attached capture.pcap")
 
 

@@ -384,7 +384,7 @@ export const MESSAGES = {
   'history.delay': '(received {duration} later)',
   'history.attached': '<b>{member}</b> attached {name}',
   'history.detached': '<b>{member}</b> removed an attachment',
-  'history.cleared': '<b>{member}</b> cleared attention items',
+  'history.cleared': '<b>{member}</b> noted what it has read',
   'details.title': 'Details',
 
   // Indicators and sightings

@@ -417,7 +417,7 @@ export const MESSAGES = {
   'history.delay': '(отримано через {duration})',
   'history.attached': '<b>{member}</b>: додано файл {name}',
   'history.detached': '<b>{member}</b>: вкладення видалено',
-  'history.cleared': '<b>{member}</b>: пункти позначено опрацьованими',
+  'history.cleared': '<b>{member}</b>: позначено прочитане',
   'details.title': 'Подробиці',
 
   // Indicators and sightings
