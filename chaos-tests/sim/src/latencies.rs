@@ -1,6 +1,6 @@
 //! Replication latency: the time from durability at an entry's origin to durability at each other node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use vatra_protocol::LogId;
 
@@ -36,10 +36,10 @@ impl Latencies {
             return;
         }
 
-        if self.written.contains_key(&slot) {
-            self.refills.push((node, at));
+        if let btree_map::Entry::Vacant(first) = self.written.entry(slot) {
+            first.insert((node, at));
         } else {
-            self.written.insert(slot, (node, at));
+            self.refills.push((node, at));
         }
     }
 
