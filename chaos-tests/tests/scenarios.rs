@@ -359,11 +359,13 @@ fn largest_seeds_round_trip_through_printed_scenario() {
 fn last_full_member_cannot_leave() {
     let dir = dir();
     let leave = |node: &str| format!("[[step]]\nat = \"4s\"\ndo = \"leave\"\nnode = \"{node}\"\n");
-    let path = file(
-        dir.path(),
-        "leave.toml",
-        &["ee", "lv", "lt"].map(leave).concat(),
-    );
+    let steps = ["ee", "lv", "lt"].map(leave).concat();
+
+    // Remove the convergence check, because the last member has nobody to converge with.
+    let small = SMALL.replace("within = \"1s\"", "");
+    let path = dir.path().join("leave.toml");
+    fs::write(&path, format!("{small}{steps}")).expect("the file is writable");
+
     let run = &lines(&chaos(&["run", text(&path), "--json"]))[0];
     assert_eq!(
         (&run["verdict"], &run["counters"]["left"]),
