@@ -67,6 +67,7 @@ def capture_sealed(desk, directory):
     desk.go("#/board")
     desk.click("tr[data-id]", "Stolen credentials")
     desk.find("main", "Relayed encrypted")
+    desk.find("main", "Delivered to 1 of 1")
     desk.browser.save_screenshot(directory / "console-sealed.png")
 
 
@@ -75,6 +76,7 @@ def capture(demo, desk, directory):
     desk.browser.get(play_until(demo, 3))
     desk.find("tr[data-id]", "Second wiper")
     desk.find(".attention", "+380")
+    desk.find(".attention button:not([aria-disabled])", "No answer")
     desk.browser.save_screenshot(directory / "demo-partition.png")
 
     for page, height, ready in PAGES:
