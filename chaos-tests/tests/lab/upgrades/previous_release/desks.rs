@@ -60,6 +60,7 @@ fn upgrade_and_downgrade_wake_nobody_and_reset_no_subscriber() -> Result<()> {
     let order = json!({"instruction": "Reconnect the feeder."});
     desks.site.client(LT).update(&acknowledged, &order)?;
     desks.acknowledge(0, &acknowledged)?;
+    desks.write_jointly()?;
     let open = desks.page_ua("Still unread")?;
 
     desks.install(&old, &open).context("the downgrade")?;
@@ -243,6 +244,49 @@ impl Desks {
             ensure!(is_disputed, "no dispute in {alert:#}");
 
             self.lab().json(LT, &format!("duty clear {id}"))?;
+        }
+
+        Ok(())
+    }
+
+    /// Lets UA change alerts that it writes with LT, and deal with their disputes, without acknowledging them again.
+    fn write_jointly(&self) -> Result<()> {
+        let ua = self.site.client(0);
+        let lt = self.site.client(LT);
+        let joint =
+            json!({"instruction": "Stand by.", "onset": in_hours(8), "writers": ["LT", "UA"]});
+        let publish = |title| -> Result<String> {
+            let id = lt.publish(&with(alert(title, "amber"), joint.clone()))?.id;
+            self.acknowledge(0, &id)?;
+            Ok(id)
+        };
+
+        let restricted = publish("Restricted")?;
+        let advanced = publish("Advanced")?;
+        let settled = publish("Settled")?;
+        let unsettled = publish("Unsettled")?;
+
+        lt.cut(json!("all"), 600, "test")?;
+        self.site
+            .wait("the partition", || Ok(lt.links_up()?.is_empty()))?;
+
+        // The order of UA is the later one, so it wins.
+        let order = json!({"instruction": "Open the breaker."});
+        for id in [&settled, &unsettled] {
+            lt.update(id, &json!({"instruction": "Close the breaker."}))?;
+            ua.update(id, &order)?;
+        }
+
+        lt.heal()?;
+        self.replicate()?;
+
+        ua.update(&restricted, &json!({"handling": ["no-automated-action"]}))?;
+        ua.update(&advanced, &json!({"onset": in_hours(2)}))?;
+        ua.update(&settled, &order)?;
+        self.lab().json(0, &format!("duty clear {unsettled}"))?;
+
+        for id in [&restricted, &advanced, &settled, &unsettled] {
+            self.acknowledge(LT, id)?;
         }
 
         Ok(())

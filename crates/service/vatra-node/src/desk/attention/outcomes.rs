@@ -112,7 +112,7 @@ impl Rules<'_> {
             return None;
         }
 
-        let key = format!("{}={}", item.topic, self.content_key());
+        let key = format!("{}={}", item.topic, self.alert.content_key());
         let mut current = self.item(AttentionKind::Changed, key, None);
         let has_other_orders = current.brief.as_ref()?.orders_tag != told.orders_tag;
 
@@ -123,7 +123,7 @@ impl Rules<'_> {
         // The value is empty if a sibling has sent the page.
         let is_undone = item.kind == AttentionKind::Changed
             && !item.value.is_empty()
-            && !item.value.starts_with(&self.content_key());
+            && !item.value.starts_with(&self.alert.content_key());
         (has_other_orders || is_undone).then_some(current)
     }
 

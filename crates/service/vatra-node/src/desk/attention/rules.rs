@@ -105,7 +105,7 @@ impl<'a> Rules<'a> {
             at = at.max(write.at);
         }
 
-        let mut key = format!("new={}.{}", self.content_key(), alert.status);
+        let mut key = format!("new={}.{}", self.alert.content_key(), alert.status);
         if self.has_unrevised_circumstances() {
             key += &self.circumstances_key();
         }
@@ -223,7 +223,7 @@ impl<'a> Rules<'a> {
             _ => true,
         });
 
-        let mut key = format!("changed={}", self.content_key());
+        let mut key = format!("changed={}", self.alert.content_key());
         if changed
             .iter()
             .any(|it| !it.wakes() || is_dispute(*it) || *it == Difference::Restriction)
@@ -315,7 +315,9 @@ impl<'a> Rules<'a> {
         let last = self
             .history
             .last_by(self.own, &["cleared:changed", "cleared:read"]);
-        last.is_some_and(|write| write.field == "cleared:changed")
+        last.is_some_and(|write| {
+            write.field == "cleared:changed" && !self.history.is_recorded(write)
+        })
     }
 
     /// Returns whether we have cleared or written `difference` without recording that, as an older sibling does.
@@ -727,7 +729,7 @@ impl<'a> Rules<'a> {
 
             // A member that has been told by telephone cannot acknowledge until the alert reaches it.
             let told = self.cleared(&format!("undelivered:{member}"));
-            if told.is_some_and(|version| version.starts_with(&self.content_key())) {
+            if told.is_some_and(|version| version.starts_with(&self.alert.content_key())) {
                 return None;
             }
 
@@ -746,7 +748,7 @@ impl<'a> Rules<'a> {
             let since = change.map_or(alert.issued_at, |write| write.at);
             let item = self.open_item(
                 AttentionKind::Overdue,
-                format!("overdue:{member}={}", self.content_key()),
+                format!("overdue:{member}={}", self.alert.content_key()),
                 member,
             )?;
             Some(AttentionItem {
@@ -775,7 +777,11 @@ impl<'a> Rules<'a> {
             if must_know
                 && let Some(item) = self.open_item(
                     AttentionKind::Undelivered,
-                    format!("undelivered:{to}={}.{}", self.content_key(), alert.status),
+                    format!(
+                        "undelivered:{to}={}.{}",
+                        self.alert.content_key(),
+                        alert.status
+                    ),
                     to,
                 )
             {
@@ -871,18 +877,6 @@ impl<'a> Rules<'a> {
 
         self.history
             .last_by(self.own, &Vec::from_iter(fields.iter().map(String::as_str)))
-    }
-
-    /// Returns the value of a key that changes with every material change.
-    pub(super) fn content_key(&self) -> String {
-        let alert = self.alert;
-        format!(
-            "{}.{}.{}.{}",
-            alert.severity,
-            alert.revision,
-            alert.content_tag(),
-            u8::from(alert.is_urgent())
-        )
     }
 
     /// Returns the end of a key that also changes with the label, the restrictions and the disputes.
