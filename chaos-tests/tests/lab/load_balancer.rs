@@ -163,7 +163,7 @@ impl Site {
         Ok(Some(site))
     }
 
-    /// Restarts the balancer with the shipped configuration, in which each of the `replacements` has been made.
+    /// Restarts the balancer with an empty log and the shipped configuration, in which each of the `replacements` has been made.
     fn restart_balancer(&mut self, replacements: &[(&str, &str)]) -> Result<()> {
         let mut config = self.config.clone();
         for (old, new) in replacements {
@@ -173,6 +173,8 @@ impl Site {
 
         self.haproxy.0.kill()?;
         self.haproxy.0.wait()?;
+        fs::remove_file(self.lab.dir().join(HAPROXY_LOG))?;
+
         self.haproxy = start_haproxy(&self.lab, &config, &[])?;
         self.wait_for_node("ua-1")
     }
@@ -357,8 +359,13 @@ fn requests_avoid_an_isolated_node_and_a_session_stays_on_its_own() -> Result<()
     site.wait_for_node("ua-1")?;
     assert_eq!(site.browse(&session, "/api/v1/me", &[])?["node"], "ua-2");
 
-    // Another process with the same file does not know the value, so it cannot be derived from the file.
+    // A new process takes each node for connected until its first check, which then closes the requests at that node.
     site.restart_balancer(&[])?;
+    for node in 1..=NODES {
+        site.wait_for_log(&[&format!("connected/kyiv-{node} is DOWN")])?;
+    }
+
+    // Another process with the same file does not know the value, so it cannot be derived from the file.
     assert_eq!(site.node_for_cookie(&site.cookie()?)?, "ua-1");
     Ok(())
 }
