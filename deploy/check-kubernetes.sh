@@ -344,7 +344,8 @@ delete_revoked_token() {
 
 restore_lost_site() {
   kubectl delete pvc -l app.kubernetes.io/name=vatra --wait=false
-  kubectl delete pods -l app.kubernetes.io/name=vatra
+  # kubectl 1.34 can wait forever for several pods that are created again under their names (Kubernetes issue 135562).
+  kubectl delete pods -l app.kubernetes.io/name=vatra --wait=false
   for node in "${nodes[@]}"; do wait_until prints site-state-lost in_pod "$node" doctor; done
 
   follow "Restore a backup"
