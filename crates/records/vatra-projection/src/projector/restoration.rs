@@ -24,6 +24,8 @@ use crate::views::{ALERT_RESTORED, CONTACT_RESTORED, DecodedEntry};
 const ENTRIES_MAX: usize = 64;
 /// Key prefix of the rows that mark a record whose create is hidden but not deleted. The record ID follows.
 const GRACE_PREFIX: &[u8] = b"grace/";
+/// The value of such a row if the record was restored while it was withheld. The row is empty otherwise.
+const NOTICE_DEFERRED: &[u8] = &[1];
 
 /// Returns whether `record` is withheld, or hidden by a statement that is not due, and so can still be restored.
 ///
@@ -45,6 +47,29 @@ impl Round<'_> {
     /// Clears the mark that [`Round::mark_grace_period`] sets.
     pub(super) fn clear_grace_period(&mut self, decoded: &DecodedEntry, index: u16) -> Result<()> {
         self.set_grace_mark(decoded, index, false)
+    }
+
+    /// Notes that the records which the withheld entry `decoded` creates need a restoration notice at their release.
+    fn defer_restoration_notices(&mut self, decoded: &DecodedEntry) {
+        for index in 0..decoded.entry.header.change_count {
+            if !self.is_hidden(decoded, index)
+                && let Ok(Change::Create(create)) = decoded.change(index)
+            {
+                let record = record_id(decoded.origin.member, &create);
+                let key = [GRACE_PREFIX, &record.0].concat();
+                let rows = &mut self.out.commit.index;
+                rows.retain(|(staged, _)| *staged != key);
+                rows.push((key, Some(NOTICE_DEFERRED.to_vec())));
+            }
+        }
+    }
+
+    /// Returns whether `record` was restored while it was withheld. If that cannot be read, a needless notice is the lesser harm.
+    pub(super) fn has_deferred_notice(&self, record: RecordId) -> bool {
+        match self.snapshot.index(&[GRACE_PREFIX, &record.0].concat()) {
+            Ok(row) => row.is_some_and(|value| !value.is_empty()),
+            Err(_) => true,
+        }
     }
 
     fn set_grace_mark(
@@ -236,8 +261,14 @@ impl Projector {
 
         let skip_reason = self.begin_entry(round, &entry);
         round.bytes += header.changes_len as usize;
-        round.entries.push(entry);
-        self.restore_changes(round, skip_reason)
+        round.entries.push(entry.clone());
+        self.restore_changes(round, skip_reason)?;
+
+        // The erasure has deleted the positions of these records, so their release would take them for new ones.
+        if self.views.origins.is_withheld(&entry) {
+            round.defer_restoration_notices(&entry);
+        }
+        Ok(())
     }
 
     /// Applies the round's last entry again, and adds a notice for each record that it restores.

@@ -599,7 +599,9 @@ impl Projector {
 
         // Only the events of a record that was visible before can be taken for duplicates.
         let mut events = round.out.events[first_event..].to_vec();
-        events.retain(|event| known.contains(&event.record));
+        events.retain(|event| {
+            known.contains(&event.record) || round.has_deferred_notice(event.record)
+        });
         Projector::emit_restoration_notices(round, events);
 
         // A released change gets no event here if its record has no saved document, and so was loaded with the change.
