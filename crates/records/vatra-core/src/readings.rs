@@ -76,7 +76,8 @@ impl NodeCore {
             cleared.push(known.to_cleared(alert.acknowledged_version(member)));
         }
 
-        // An edit of the content needs no such clearing, which would hide a concurrent edit from version 0.3.0.
+        // Version 0.3.0 would page the writer about its own settlement, restriction or onset, unless `changed` is cleared.
+        // It recognises the writer's edit of the content by itself, and a clearing would then hide a concurrent edit from it.
         let is_bare_revision =
             after.revision != alert.revision && after.content_tag() == alert.content_tag();
         let is_settlement = after.conflicts.len() < alert.conflicts.len();

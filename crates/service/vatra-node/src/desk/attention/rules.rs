@@ -315,6 +315,8 @@ impl<'a> Rules<'a> {
         let last = self
             .history
             .last_by(self.own, &["cleared:changed", "cleared:read"]);
+
+        // This version clears `changed` for the sake of older nodes, but records the state in the same entry.
         last.is_some_and(|write| {
             write.field == "cleared:changed" && !self.history.is_recorded(write)
         })
