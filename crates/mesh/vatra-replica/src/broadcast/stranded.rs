@@ -5,13 +5,14 @@
 //! time and once per link. Receivers apply them independently of the gap, which may still be filled later.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use vatra_protocol::wire::{Want, WantClasses};
-use vatra_protocol::{CheckedEntry, LogId, MonoMs};
+use vatra_protocol::{CheckedEntry, LogId, MonoMs, SeqRange};
 
 use crate::input::{Effect, Now};
-use crate::log::{LogState, Logs};
+use crate::log::Logs;
 use crate::peer::{BUDGET_MAX, Peers};
 
 /// The request ID of an unsolicited response. Real request IDs are never 0.
@@ -28,26 +29,43 @@ const SPARE_MS: u64 = 60_000;
 /// Interval between rounds while entries remain to be sent, in milliseconds. It gives the previous round time to become
 /// durable.
 const ROUND_MS: u64 = 500;
-/// Initial delay before a log's stranded entries are all resent because new ones arrived below those already sent, in
-/// milliseconds.
-///
-/// It doubles up to `RESEND_MS_MAX`. Otherwise an occasional single entry would keep triggering a full resend.
-const RESEND_MS: u64 = 10_000;
-const RESEND_MS_MAX: u64 = 640_000;
-/// Number of stranded entries up to which resending is cheap and the delay does not grow.
-const FEW_ENTRIES: usize = 2 * ENTRIES_PER_ROUND;
+
+/// The stranded entries of one log: for each sequence number, the round that found the entry.
+type Found = BTreeMap<u64, u64>;
 
 /// Progress in sending one log's stranded entries on one link.
-#[derive(Clone, Copy, Debug)]
+///
+/// A pass sends the entries that a range of rounds has found, in ascending order. The next pass sends those found since.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct StrandedProgress {
-    /// The sequence number after the last entry sent.
+    /// The sequence number at which this pass continues.
     next: u64,
-    /// The number of entries sent, plus the contiguous height when this pass started.
-    count: u64,
-    /// The start time of this pass.
-    started: MonoMs,
-    /// Minimum time from `started` to the next pass, in milliseconds.
-    resend_ms: u64,
+    /// The rounds whose entries belong to this pass.
+    rounds: Range<u64>,
+}
+
+impl StrandedProgress {
+    /// Returns the next range to send in `round`, and the progress after it. Returns `None` if all entries are sent.
+    fn next_batch(&self, found: &Found, round: u64) -> Option<(SeqRange, StrandedProgress)> {
+        let next_pass = StrandedProgress {
+            next: 0,
+            rounds: self.rounds.end..round + 1,
+        };
+
+        [self.clone(), next_pass].into_iter().find_map(|pass| {
+            // A response has every stored entry of its range, so the range must end before one of another pass.
+            let mut seqs = found
+                .range(pass.next..)
+                .skip_while(|(_, round)| !pass.rounds.contains(round))
+                .take_while(|(_, round)| pass.rounds.contains(round))
+                .take(ENTRIES_PER_ROUND)
+                .map(|(seq, _)| *seq);
+            let from = seqs.next()?;
+            let next = seqs.last().unwrap_or(from).saturating_add(1);
+
+            Some((SeqRange::new(from, next), StrandedProgress { next, ..pass }))
+        })
+    }
 }
 
 /// The last observed state of a log with entries beyond a gap.
@@ -72,6 +90,10 @@ impl GapState {
 #[derive(Debug, Default)]
 pub(crate) struct StrandedEntries {
     logs: BTreeMap<LogId, GapState>,
+    /// The entries of those logs that have counted as stranded.
+    found: BTreeMap<LogId, Found>,
+    /// The number of the latest round.
+    round: u64,
     /// The time of the next round.
     due: Option<MonoMs>,
 }
@@ -129,6 +151,8 @@ impl StrandedEntries {
         effects: &mut Vec<Effect>,
     ) {
         self.due = None;
+        self.round += 1;
+
         let mut beyond_gap = BTreeMap::new();
         let mut stranded = Vec::new();
         for (log, state) in logs.iter().filter(|(_, state)| state.ahead_count() > 0) {
@@ -158,7 +182,9 @@ impl StrandedEntries {
             );
         }
 
+        self.found.retain(|log, _| beyond_gap.contains_key(log));
         self.logs = beyond_gap;
+
         let mut sent_logs = 0;
         let mut is_more = false;
         for (log, since) in stranded {
@@ -167,7 +193,7 @@ impl StrandedEntries {
                 break;
             }
 
-            let round = send_log(now, log, since, logs, peers, effects);
+            let round = self.send_log(now, log, since, logs, peers, effects);
             if round.is_sent {
                 sent_logs += 1;
             }
@@ -178,6 +204,77 @@ impl StrandedEntries {
             self.schedule_round(now);
         }
     }
+
+    /// Sends the next stranded entries of `log`, which has made no progress `since` that time, to every peer.
+    fn send_log(
+        &mut self,
+        now: Now,
+        log: LogId,
+        since: MonoMs,
+        logs: &Logs,
+        peers: &mut Peers,
+        effects: &mut Vec<Effect>,
+    ) -> LogRound {
+        let Some(state) = logs.get(&log) else {
+            return LogRound::default();
+        };
+
+        // On a congested link, entries keep arriving below those already sent. Sending all of them again would starve the
+        // entries that fill the gap, so each is remembered.
+        let known = self.found.remove(&log).unwrap_or_default();
+        let found = self.found.entry(log).or_default();
+        for seq in state.ahead_durable() {
+            let round = known.get(&seq).copied().unwrap_or(self.round);
+            found.insert(seq, round);
+        }
+
+        let mut is_sent = false;
+        let mut is_more = false;
+        for (key, peer) in peers.iter_mut().filter(|(_, peer)| peer.greeted) {
+            if peer.is_spare() && now.mono.since(since) < SPARE_MS {
+                continue;
+            }
+
+            // A slow catch-up looks like a gap that nobody fills. Do not burden its link with what the peer already has.
+            let peer_height = peer.heights.credible(&log);
+            if state.ahead_last().is_none_or(|last| last < peer_height) {
+                continue;
+            }
+
+            let progress = peer.stranded_progress.get(&log).cloned();
+            let batch = progress.unwrap_or_default().next_batch(found, self.round);
+            let Some((range, progress)) = batch else {
+                continue;
+            };
+
+            let want = Want {
+                request: UNSOLICITED,
+                log,
+                from: range.from,
+                to: range.to,
+                classes: WantClasses::All,
+                budget: BUDGET_MAX,
+            };
+
+            // The entries are sent only once, so the peer must be able to accept those whose changes are deleted. Lanes are
+            // not ordered relative to each other, so the entries wait for the next round.
+            if peer.send_statements(*key, state, &want, ENTRIES_PER_ROUND, effects) {
+                is_more = true;
+                continue;
+            }
+
+            is_more |= progress.next_batch(found, self.round).is_some();
+            peer.stranded_progress.insert(log, progress);
+            effects.push(Effect::Serve {
+                peer: *key,
+                want,
+                omits_keys: false,
+            });
+            is_sent = true;
+        }
+
+        LogRound { is_sent, is_more }
+    }
 }
 
 /// The result of one round for one log.
@@ -187,112 +284,4 @@ struct LogRound {
     is_sent: bool,
     /// Whether entries remain for a later round.
     is_more: bool,
-}
-
-/// Sends the next stranded entries of `log`, which has made no progress `since` that time, to every peer.
-fn send_log(
-    now: Now,
-    log: LogId,
-    since: MonoMs,
-    logs: &Logs,
-    peers: &mut Peers,
-    effects: &mut Vec<Effect>,
-) -> LogRound {
-    let Some(state) = logs.get(&log) else {
-        return LogRound::default();
-    };
-
-    let mut is_sent = false;
-    let mut is_more = false;
-    for (key, peer) in peers.iter_mut().filter(|(_, peer)| peer.greeted) {
-        if peer.is_spare() && now.mono.since(since) < SPARE_MS {
-            continue;
-        }
-
-        // A slow catch-up looks like a gap that nobody fills. Do not burden its link with what the peer already has.
-        let peer_height = peer.heights.credible(&log);
-        if state.ahead_last().is_none_or(|last| last < peer_height) {
-            continue;
-        }
-
-        let known = peer.stranded_progress.get(&log).copied();
-        let progress = resume_from(now, state, known);
-        let mut seqs = state.ahead_durable().skip_while(|seq| *seq < progress.next);
-        let Some(from) = seqs.next() else { continue };
-
-        let mut last = from;
-        let mut count = 1_u64;
-        for seq in seqs.by_ref().take(ENTRIES_PER_ROUND - 1) {
-            last = seq;
-            count += 1;
-        }
-        is_more |= seqs.next().is_some();
-
-        let to = last.saturating_add(1);
-        let want = Want {
-            request: UNSOLICITED,
-            log,
-            from,
-            to,
-            classes: WantClasses::All,
-            budget: BUDGET_MAX,
-        };
-
-        // The entries are sent only once, so the peer must be able to accept those whose changes are deleted. Lanes are
-        // not ordered relative to each other, so the entries wait for the next round.
-        if peer.send_statements(*key, state, &want, ENTRIES_PER_ROUND, effects) {
-            is_more = true;
-            continue;
-        }
-
-        // Add only the entries just sent, so that later arrivals below `next` show up as a mismatch.
-        let progress = StrandedProgress {
-            next: to,
-            count: progress.count + count,
-            ..progress
-        };
-        peer.stranded_progress.insert(log, progress);
-        effects.push(Effect::Serve {
-            peer: *key,
-            want,
-            omits_keys: false,
-        });
-        is_sent = true;
-    }
-
-    LogRound { is_sent, is_more }
-}
-
-/// Returns the progress from which to continue sending to a peer. It restarts, with backoff, if entries have arrived
-/// below the point that `known` has reached.
-fn resume_from(now: Now, state: &LogState, known: Option<StrandedProgress>) -> StrandedProgress {
-    let height = state.accepted().height;
-    let fresh = StrandedProgress {
-        next: 0,
-        count: height,
-        started: now.mono,
-        resend_ms: RESEND_MS,
-    };
-    let progress = known.unwrap_or(fresh);
-
-    // Include the contiguous height in the count. Otherwise, entries that become contiguous could mask the same
-    // number of new arrivals.
-    let beyond = state
-        .ahead_durable()
-        .take_while(|seq| *seq < progress.next)
-        .count() as u64;
-    let below = height.min(progress.next) + beyond;
-    if below == progress.count || now.mono.since(progress.started) < progress.resend_ms {
-        return progress;
-    }
-
-    let longest = if state.ahead_count() <= FEW_ENTRIES {
-        RESEND_MS
-    } else {
-        RESEND_MS_MAX
-    };
-    StrandedProgress {
-        resend_ms: progress.resend_ms.saturating_mul(2).min(longest),
-        ..fresh
-    }
 }

@@ -358,7 +358,7 @@ fn false_height_claims_cause_few_requests() {
 
 /// An occasional new entry below the stranded ones must not trigger a full resend to every peer each time.
 #[test]
-fn stranded_entry_resend_backs_off() {
+fn late_stranded_entries_are_sent_without_the_earlier_ones() {
     let mut writer = Node::new(4);
     writer.publish(Class::Routine, 500);
     let log = writer.replica.own_log();
@@ -393,11 +393,7 @@ fn stranded_entry_resend_backs_off() {
         deliver(&mut node, 199 - number, 200 - number);
         resent += sent(&node.run_for(20_000));
     }
-    assert!(resent >= 3 * 360, "late entries are sent too: {resent}");
-    assert!(
-        resent <= 7 * 3 * 360,
-        "resends over 1,200 s back off as 10, 20, 40 s and so on: {resent}"
-    );
+    assert_eq!(resent, 3 * 60, "each peer gets only the late entries");
 }
 
 /// An honest peer may relay a third party's entries that this node rejects. It must not be penalised for that.
@@ -480,7 +476,7 @@ fn rejected_entries_do_not_penalise_relaying_peer() {
 
 /// Some stranded entries become contiguous while the same number of new ones arrive. The new ones must still be sent.
 #[test]
-fn stranded_entries_are_resent_when_set_changes_but_count_does_not() {
+fn new_stranded_entries_are_sent_when_their_count_does_not_change() {
     let mut writer = Node::new(9);
     let log = writer.replica.own_log();
     writer.publish(Class::Routine, 6);
@@ -509,5 +505,5 @@ fn stranded_entries_are_resent_when_set_changes_but_count_does_not() {
 
     deliver(&mut node, &[1, 5]);
     assert_eq!(node.height(log), 3);
-    assert_eq!(unsolicited(&node.run_for(60_000)), [(4, 7)]);
+    assert_eq!(unsolicited(&node.run_for(60_000)), [(5, 6)]);
 }
