@@ -142,6 +142,11 @@ impl Fixture {
 
     /// Revokes the stolen key with all its entries.
     fn revoke(&mut self) {
+        self.begin_revocation();
+        self.world.run_for(15_000);
+    }
+
+    fn begin_revocation(&mut self) {
         let key = self.world.nodes[STOLEN].key();
         let only_of = Some(self.world.nodes[STOLEN].site.member);
         self.world.retire(STOLEN);
@@ -154,7 +159,6 @@ impl Fixture {
         };
         self.world
             .amend_charter(OWNER, |epoch| epoch.revocations.push(revocation));
-        self.world.run_for(15_000);
     }
 
     /// Lets about `ms` pass, in steps that leave time for the work of overdue timers.
@@ -196,6 +200,16 @@ impl Fixture {
             .iter()
             .filter(|event| event.event_type == event_type && self.records.contains(&event.record))
             .count()
+    }
+
+    /// Returns the number of records for which the stream of `node` has a restoration notice.
+    fn restoration_notices(&self, node: usize) -> usize {
+        let views = self.world.core(node).views();
+        let (mut events, _) = views.events(Position(0), 1_000).expect("readable");
+        events.retain(|event| event.is_notice && event.event_type == EventType::AlertUpdated);
+
+        let has_notice = |record: &&RecordId| events.iter().any(|event| event.record == **record);
+        self.records.iter().filter(has_notice).count()
     }
 
     fn is_missing_entries(&self, node: usize) -> bool {
@@ -390,6 +404,49 @@ fn deleted_bytes_are_refetched_from_member_that_was_away() {
         fixture.assert_settled(&HONEST);
         fixture.world.assert_invariants();
     }
+}
+
+/// A subscriber discards the repeated creation as a duplicate, so only the notice brings an alert back.
+#[test]
+fn release_announces_alerts_whose_restoration_has_not_run_yet() {
+    // The seed determines the order in which the release scans the logs.
+    for seed in 0..4 {
+        let mut fixture = Fixture::new(seed, None);
+        fixture.forge_removal(false);
+        fixture.world.quarantine(READER, OWNER, Some(60_000));
+        fixture.world.run_for(3_000);
+
+        // The node learns of the revocation and of the release in one round.
+        fixture.world.pause(READER);
+        fixture.begin_revocation();
+        fixture.world.run_for(1_000);
+        fixture.world.release(READER, OWNER);
+        fixture.world.resume(READER);
+
+        fixture.world.run_for(15_000);
+        assert_eq!(fixture.visible(READER), 2);
+        assert_eq!(fixture.restoration_notices(READER), 2, "seed {seed}");
+    }
+}
+
+#[test]
+fn release_announces_alerts_that_were_refetched_during_the_quarantine() {
+    let mut fixture = Fixture::new(6, None);
+    fixture.world.crash(RELAY, Keep::Unsynced);
+    fixture.forge_removal(false);
+    fixture.wait(GRACE_MS * 11 / 10);
+    fixture.world.quarantine(READER, OWNER, Some(2 * GRACE_MS));
+    fixture.revoke();
+
+    fixture.world.start(RELAY);
+    fixture.world.run_for(30_000);
+    assert_eq!(fixture.stored(READER), 2);
+    assert_eq!(fixture.visible(READER), 0);
+
+    fixture.world.release(READER, OWNER);
+    fixture.world.run_for(15_000);
+    assert_eq!(fixture.visible(READER), 2);
+    assert_eq!(fixture.restoration_notices(READER), 2);
 }
 
 #[test]

@@ -261,14 +261,8 @@ impl Projector {
 
         let skip_reason = self.begin_entry(round, &entry);
         round.bytes += header.changes_len as usize;
-        round.entries.push(entry.clone());
-        self.restore_changes(round, skip_reason)?;
-
-        // The erasure has deleted the positions of these records, so their release would take them for new ones.
-        if self.views.origins.is_withheld(&entry) {
-            round.defer_restoration_notices(&entry);
-        }
-        Ok(())
+        round.entries.push(entry);
+        self.restore_changes(round, skip_reason)
     }
 
     /// Applies the round's last entry again, and adds a notice for each record that it restores.
@@ -284,7 +278,22 @@ impl Projector {
 
         let events = round.out.events[count..].to_vec();
         Projector::emit_restoration_notices(round, events);
+
+        // The records have lost their positions, so their release would take them for new ones.
+        if let Some(entry) = round.entries.last().cloned()
+            && self.views.origins.is_withheld(&entry)
+        {
+            round.defer_restoration_notices(&entry);
+        }
         Ok(())
+    }
+
+    /// Returns whether `entry` was hidden by a void statement, and has not been restored yet.
+    pub(super) fn awaits_restoration(&self, round: &Round<'_>, entry: &DecodedEntry) -> bool {
+        let stored = self.views.origins.deletion_progress();
+        let progress = round.out.deletion_progress.as_ref().unwrap_or(&stored);
+        let header = &entry.entry.header;
+        progress.restoring.has_entry(header.log, header.seq.0)
     }
 
     /// Adds a notice for each record in `events`, which the round has emitted for the second time.

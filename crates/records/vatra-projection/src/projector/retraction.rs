@@ -597,10 +597,12 @@ impl Projector {
             }
         }
 
-        // Only the events of a record that was visible before can be taken for duplicates.
+        // Only the events of a record that was visible before can be taken for duplicates. If this scan has overtaken
+        // a restoration, that will find only duplicates, and so will announce nothing.
+        let is_restored = self.awaits_restoration(round, &decoded);
         let mut events = round.out.events[first_event..].to_vec();
         events.retain(|event| {
-            known.contains(&event.record) || round.has_deferred_notice(event.record)
+            is_restored || known.contains(&event.record) || round.has_deferred_notice(event.record)
         });
         Projector::emit_restoration_notices(round, events);
 
