@@ -607,6 +607,12 @@ fn random_fault_kinds(mesh: &Mesh, rng: &mut SimRng) -> Vec<SwarmKind> {
     if mesh.nodes.len() < 4 || mesh.topology != Topology::Full {
         kinds.retain(|kind| *kind != SwarmKind::Byz);
     }
+
+    // A swizzle affects a minority, and two nodes have none.
+    if mesh.nodes.len() < 3 {
+        kinds.retain(|kind| *kind != SwarmKind::Swizzle);
+    }
+
     if kinds.is_empty() {
         kinds.push(SwarmKind::Partition);
     }

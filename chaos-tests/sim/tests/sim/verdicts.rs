@@ -9,7 +9,7 @@ use vatra_sim::scenario::format::verbs::Action;
 use vatra_sim::scenario::library::LIBRARY;
 use vatra_sim::scenario::plan::Plan;
 use vatra_sim::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
-use vatra_sim::scenario::{effects, lanes, report, simulated};
+use vatra_sim::scenario::{effects, lanes, report, simulated, swarm};
 
 /// A scenario with five members, two of which the harness keeps faulty in the phase after the steps.
 const FIVE: &str = r#"
@@ -230,6 +230,17 @@ fn step_that_can_have_no_effect_is_refused() {
     ] {
         let result = effects::check(&line_with(&[&format!("at = '1s', {action}")]));
         assert_eq!(result.is_err(), is_refused, "{action}");
+    }
+}
+
+#[test]
+fn generated_swizzle_always_selects_a_node() {
+    for scenario in (0..100).map(swarm::scenario) {
+        let plan = Plan::new(&scenario, scenario.seed);
+        let is_swizzle = |action: &Action| matches!(action, Action::Swizzle { .. });
+        if plan.actions().any(is_swizzle) {
+            assert!(!plan.nodes_of("swizzle").is_empty(), "{}", scenario.name);
+        }
     }
 }
 
