@@ -109,7 +109,9 @@ impl BackupIdentities {
     /// # Errors
     /// Fails if the content is not an identity file.
     pub fn add_file(&mut self, content: &[u8]) -> anyhow::Result<()> {
-        for identity in IdentityFile::from_buffer(content)?.into_identities()? {
+        for identity in
+            IdentityFile::from_buffer(super::decode_text(content)?.as_bytes())?.into_identities()?
+        {
             self.0.push(identity);
         }
         Ok(())

@@ -315,7 +315,7 @@ pub fn read_certificate(path: &Path) -> anyhow::Result<SignedCertificate> {
 
     let message = "not a certificate file; use the output of `vatra node show` on the other node";
     let text =
-        String::from_utf8(bytes).map_err(|_| anyhow::anyhow!("{}: {message}", file_name()))?;
+        super::decode_text(&bytes).map_err(|_| anyhow::anyhow!("{}: {message}", file_name()))?;
     let lines: Vec<&str> = text
         .lines()
         .map(str::trim)

@@ -270,8 +270,8 @@ pub fn is_encrypted(path: &Path) -> Option<bool> {
         return None;
     }
 
-    let bytes = super::read_file(path, secret_file::BYTES_MAX).ok()?;
-    let file: KeyFile = toml::from_slice(&bytes).ok()?;
+    let text = super::read_text_file(path, secret_file::BYTES_MAX).ok()?;
+    let file: KeyFile = toml::from_str(&text).ok()?;
     Some(file.passphrase)
 }
 

@@ -74,7 +74,7 @@ fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
         ));
     }
 
-    let text = std::str::from_utf8(bytes).ok()?;
+    let text = super::decode_text(bytes).ok()?;
     let first = text
         .lines()
         .map(str::trim)

@@ -554,5 +554,18 @@ pub fn read_file(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Reads a text file like [`read_file`], and decodes it.
+pub fn read_text_file(path: &Path, bytes_max: usize) -> io::Result<String> {
+    decode_text(&read_file(path, bytes_max)?)
+}
+
+/// Decodes a file in UTF-8, or in the encoding of its byte order mark. Fails with [`io::ErrorKind::InvalidData`].
+pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
+    match vatra_formats::encoding::decode(bytes, None) {
+        Ok(text) => Ok(text.into_owned()),
+        Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, error)),
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -48,13 +48,13 @@ pub(crate) fn read(path: &Path, readers: Readers) -> io::Result<String> {
         )));
     }
 
-    let mut text = String::new();
-    file.take(BYTES_MAX as u64 + 1).read_to_string(&mut text)?;
-    if text.len() > BYTES_MAX {
+    let mut bytes = Vec::new();
+    file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > BYTES_MAX {
         return Err(invalid(format!(
             "file exceeds the limit of {BYTES_MAX} bytes"
         )));
     }
 
-    Ok(text)
+    super::decode_text(&bytes)
 }

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use toml::Spanned;
 
 use super::error::{ConfigError, line_of};
-use super::read_file;
+use super::read_text_file;
 use super::secret_file::{self, Readers};
 
 /// Maximum size of a configuration file in bytes.
@@ -24,8 +24,7 @@ pub(crate) struct ConfigText {
 
 impl ConfigText {
     pub(crate) fn read(path: &Path) -> io::Result<ConfigText> {
-        let text = String::from_utf8(read_file(path, CONFIG_BYTES_MAX)?);
-        let text = text.map_err(|error| io::Error::other(error.utf8_error()))?;
+        let text = read_text_file(path, CONFIG_BYTES_MAX)?;
         Ok(ConfigText {
             path: path.to_owned(),
             text,

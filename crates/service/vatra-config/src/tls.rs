@@ -246,7 +246,11 @@ fn read(setting: &'static str, file: &Path) -> Result<Vec<u8>, TlsError> {
         ));
     }
 
-    fs::read(file).map_err(|error| file_error(setting, error))
+    // PEM is ASCII, but the text around it, such as a subject, can be in any code page.
+    let bytes = fs::read(file).map_err(|error| file_error(setting, error))?;
+    Ok(vatra_formats::encoding::decode_lossy(&bytes, None)
+        .as_bytes()
+        .to_vec())
 }
 
 /// Reads all certificates from a PEM file. Fails if there are none.

@@ -114,7 +114,8 @@ fn read(path: &Path) -> anyhow::Result<(Arc<Warninglist>, Vec<u8>)> {
         LIST_BYTES_MAX >> 20
     );
 
-    Ok((Arc::new(Warninglist::parse(&json)?), json))
+    let list = Warninglist::parse(super::decode_text(&json)?.as_bytes())?;
+    Ok((Arc::new(list), json))
 }
 
 fn save(copy: &Path, json: &[u8]) -> anyhow::Result<()> {

@@ -48,6 +48,7 @@
 //! assert!(items[1].result.is_err());
 //! ```
 
+pub mod encoding;
 pub mod export;
 pub mod identity;
 pub mod import;

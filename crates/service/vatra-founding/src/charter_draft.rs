@@ -459,7 +459,7 @@ impl CharterDraft {
             return Err(error.into());
         }
 
-        let text = String::from_utf8(bytes)
+        let text = vatra_config::decode_text(&bytes)
             .with_context(|| format!("{}: not a charter draft", file_name()))?;
         let file: DraftFile = toml::from_str(&text)
             .with_context(|| format!("{}: not a charter draft", file_name()))?;
@@ -726,10 +726,10 @@ impl CharterDraft {
     }
 }
 
-/// Returns whether a file is a draft, which is UTF-8 text, rather than a finished charter, which is binary.
+/// Returns whether a file is a draft, which is text, rather than a finished charter, which is binary.
 pub fn is_draft(path: &Path) -> anyhow::Result<bool> {
     let bytes = read_named(path, DRAFT_BYTES_MAX).with_context(|| path.display().to_string())?;
-    Ok(std::str::from_utf8(&bytes).is_ok())
+    Ok(vatra_config::decode_text(&bytes).is_ok())
 }
 
 /// Decodes references to changes from the text that drafts and the API use.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use vatra_config::privileges::as_owner;
 use vatra_protocol::charter::{Charter, SignedEpoch};
 
-use super::{read_named, replace_file};
+use super::{read_named_text, replace_file};
 
 const FILE: &str = "federation.toml";
 const HEADER: &str = "# The federation to which these keys belong. Make new keys for any other.\n";
@@ -73,7 +73,7 @@ impl FederationBinding {
             if !as_owner(&path, || anyhow::Ok(path.try_exists()?))? {
                 return Ok(None);
             }
-            anyhow::Ok(Some(toml::from_slice(&read_named(&path, BYTES_MAX)?)?))
+            anyhow::Ok(Some(toml::from_str(&read_named_text(&path, BYTES_MAX)?)?))
         };
 
         read().with_context(|| {

@@ -41,5 +41,10 @@ fn read_named(path: &Path, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
     as_owner(path, || vatra_config::read_file(path, bytes_max))
 }
 
+/// Like [`read_named`], for a text file.
+fn read_named_text(path: &Path, bytes_max: usize) -> anyhow::Result<String> {
+    as_owner(path, || vatra_config::read_text_file(path, bytes_max))
+}
+
 #[cfg(test)]
 mod tests;

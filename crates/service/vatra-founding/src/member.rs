@@ -154,11 +154,7 @@ impl MemberKeys {
         let public = PublicMember::read(&dir.join(PUBLIC_FILE))?;
         let root = as_owner(dir, || {
             match Key::load(&dir.join(ROOT_FILE), KeyKind::Root) {
-                Err(KeyError::Passphrase { path }) => anyhow::Ok(Key::unlock(
-                    &path,
-                    KeyKind::Root,
-                    &passphrase::read_existing(&path)?,
-                )?),
+                Err(KeyError::Passphrase { path }) => passphrase::unlock(&path),
                 root => Ok(root?),
             }
         })?;
@@ -206,7 +202,7 @@ impl PublicMember {
             return Err(error.into());
         }
 
-        let text = String::from_utf8(bytes).with_context(|| path.display().to_string())?;
+        let text = vatra_config::decode_text(&bytes).with_context(|| path.display().to_string())?;
         let member: PublicMember = toml::from_str(&text)
             .with_context(|| format!("{}: not a join request", path.display()))?;
         member.check().with_context(|| path.display().to_string())?;

@@ -15,7 +15,7 @@ use vatra_config::privileges::as_owner;
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_transport::DialAddress;
 
-use super::{read_named, replace_file};
+use super::{read_named_text, replace_file};
 
 const FILE: &str = "nodes.toml";
 const HEADER: &str = "# Nodes created with these keys. `vatra node init` and `vatra node revoke` read this file.\n\
@@ -66,7 +66,7 @@ impl NodeRegister {
                 return Ok(NodeRegister::default());
             }
 
-            let file: RegisterFile = toml::from_slice(&read_named(&path, BYTES_MAX)?)?;
+            let file: RegisterFile = toml::from_str(&read_named_text(&path, BYTES_MAX)?)?;
             anyhow::Ok(NodeRegister {
                 nodes: file
                     .node

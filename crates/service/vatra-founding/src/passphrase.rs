@@ -6,17 +6,31 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use console::Term;
+use vatra_config::keys::{Key, KeyError, KeyKind};
 
-use super::read_named;
+use super::read_named_text;
 
 const CHARS_MIN: usize = 12;
 
-/// Reads the passphrase of the encrypted key file `key`.
-pub(crate) fn read_existing(key: &Path) -> anyhow::Result<String> {
-    read(
+/// Reads the passphrase of the encrypted root key in `path`, and decrypts the key.
+pub(crate) fn unlock(path: &Path) -> anyhow::Result<Key> {
+    let passphrase = read(
         "VATRA_PASSPHRASE_FILE",
-        &format!("Passphrase for {}", key.display()),
-    )
+        &format!("Passphrase for {}", path.display()),
+    )?;
+    let error = match Key::unlock(path, KeyKind::Root, &passphrase) {
+        Err(error @ KeyError::Passphrase { .. }) => error,
+        key => return Ok(key?),
+    };
+
+    // Stored keys exist whose passphrase starts with the byte order mark of the file that it came from.
+    let key =
+        Key::unlock(path, KeyKind::Root, &format!("\u{feff}{passphrase}")).map_err(|_| error)?;
+    Term::stderr().write_line(&format!(
+        "note: the passphrase of {} starts with an invisible byte order mark; set it again with `vatra member passphrase`",
+        path.display()
+    ))?;
+    Ok(key)
 }
 
 const NEW_VARIABLE: &str = "VATRA_NEW_PASSPHRASE_FILE";
@@ -63,8 +77,7 @@ fn check_new(passphrase: String) -> anyhow::Result<String> {
 
 fn read(variable: &'static str, prompt: &str) -> anyhow::Result<String> {
     if let Some(file) = std::env::var_os(variable) {
-        let text = String::from_utf8(read_named(file.as_ref(), 4096).context(variable)?)
-            .context(variable)?;
+        let text = read_named_text(file.as_ref(), 4096).context(variable)?;
         return Ok(text.lines().next().unwrap_or_default().to_owned());
     }
 

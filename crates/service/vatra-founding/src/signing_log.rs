@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use vatra_config::privileges::as_owner;
-use vatra_config::read_file;
+use vatra_config::read_text_file;
 use vatra_protocol::charter::SignedEpoch;
 
 use super::replace_file;
@@ -48,9 +48,8 @@ pub fn record_signature(member: &Path, epoch: &SignedEpoch, is_forced: bool) -> 
 
 fn append(path: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<()> {
     let file_name = || path.display().to_string();
-    let mut signed = match read_file(path, SIGNED_BYTES_MAX) {
-        Ok(bytes) => toml::from_str(&String::from_utf8(bytes).with_context(file_name)?)
-            .with_context(file_name)?,
+    let mut signed = match read_text_file(path, SIGNED_BYTES_MAX) {
+        Ok(text) => toml::from_str(&text).with_context(file_name)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => SigningLog::default(),
         Err(error) => return Err(error).with_context(file_name),
     };

@@ -171,10 +171,12 @@ pub fn kept_entries(cutoff: &Cutoff) -> u64 {
 fn read<T: DeserializeOwned>(path: &Path, expected: &str) -> anyhow::Result<T> {
     let bytes = read_named(path, BYTES_MAX).with_context(|| path.display().to_string())?;
     // The parser's full message quotes the file, which may be a key if the operator has confused the files.
-    let parsed =
-        toml::from_slice(&bytes).map_err(|error: toml::de::Error| match FileKind::detect(&bytes) {
+    let parsed = vatra_config::decode_text(&bytes)
+        .map_err(|error| error.to_string())
+        .and_then(|text| toml::from_str(&text).map_err(|error| error.message().to_owned()))
+        .map_err(|message| match FileKind::detect(&bytes) {
             Some(_) => anyhow::anyhow!("it is another kind of file"),
-            None => anyhow::anyhow!("{}", error.message()),
+            None => anyhow::anyhow!(message),
         });
     parsed.with_context(|| format!("{} is not {expected}", path.display()))
 }

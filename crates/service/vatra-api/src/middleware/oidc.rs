@@ -357,8 +357,11 @@ async fn discover(config: &Arc<OidcConfig>) -> Discovered {
 }
 
 fn http_client(config: &OidcConfig) -> Result<reqwest::Client, Box<dyn Error + Send + Sync>> {
+    const CA_FILE_BYTES_MAX: usize = 4 << 20;
+
     let read = |path: &PathBuf| {
-        std::fs::read_to_string(path).map_err(|error| format!("api.oidc.ca_file: {error}"))
+        vatra_config::read_text_file(path, CA_FILE_BYTES_MAX)
+            .map_err(|error| format!("api.oidc.ca_file: {error}"))
     };
     let ca = config.ca_file.as_ref().map(read).transpose()?;
     let settings = ServerSettings {
