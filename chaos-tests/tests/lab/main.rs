@@ -37,6 +37,7 @@ mod deployment;
 mod erasure;
 mod exercises;
 mod failing_disk;
+mod files;
 mod flood;
 mod forks;
 mod founding;

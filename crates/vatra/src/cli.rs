@@ -18,6 +18,7 @@ mod duty;
 mod erase;
 mod exercise;
 mod fields;
+mod file_options;
 mod fsck;
 mod help;
 mod hints;

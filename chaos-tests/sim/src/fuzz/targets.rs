@@ -6,6 +6,8 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use vatra_bundle::{BundleItem, BundleReader, ReadLimits, SignedReceipt};
+use vatra_formats::import::icalendar::Names;
+use vatra_formats::import::roster;
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
 use vatra_protocol::certificate::SignedCertificate;
 use vatra_protocol::charter::{Charter, SignedEpoch};
@@ -17,7 +19,8 @@ use vatra_protocol::limits::{
 use vatra_protocol::pack::Packer;
 use vatra_protocol::wire::{Beacon, Message, SignedBeacon};
 use vatra_protocol::{
-    ChangeId, Class, Entry, EntryDraft, EntryHash, EntryHeader, Hlc, Public, Realm, codec,
+    ChangeId, Class, Entry, EntryDraft, EntryHash, EntryHeader, Hlc, Public, Realm, RecordId,
+    WallMs, codec,
 };
 use vatra_record::{ApplyOutcome, AuthoredChange, Record};
 use vatra_replica::{ReceivedDescriptors, Trust};
@@ -459,6 +462,19 @@ fn import(bytes: &[u8]) {
         include_unpublished: true,
         ..ImportDefaults::default()
     };
+
+    // Only a panic would be a defect here.
+    let names = Names::new("Desk", [("Olena Koval", RecordId([1; 16]))]);
+    let _ = roster::contacts(bytes, &defaults.file, "file");
+    let _ = roster::schedule(
+        bytes,
+        &defaults.file,
+        "file",
+        Some("UTC"),
+        &names,
+        WallMs(0),
+    );
+
     for format in Format::ALL {
         let imported: Vec<Imported> = vatra_formats::import(bytes, format, &defaults).collect();
         assert!(

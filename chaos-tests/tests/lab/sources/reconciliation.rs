@@ -192,3 +192,41 @@ fn document_keeps_the_format_that_it_was_added_with() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn polled_table_keeps_its_columns_and_unblocks_a_row_that_is_taken_back() -> Result<()> {
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
+    let server = Server::start()?;
+    let table = |state: &str| {
+        format!(
+            "\u{feff}Lista;;\nAdres;Stan;Dostawca\na.example;;isp.example\nb.example;{state};\n"
+        )
+    };
+    server.put("/table", table(""));
+
+    let url = format!("{}/table", server.url);
+    let added = add(
+        &lab,
+        "document",
+        &url,
+        "--unlabelled-tlp clear --column Adres=value --column Dostawca=ignore",
+    )?;
+    assert_eq!(added["left_out"], json!({"column \"Dostawca\"": 1}));
+    assert_eq!(blocked(&lab)?, ["a", "b"]);
+
+    lab.node_mut(0).kill()?;
+    lab.start(0)?;
+    server.put("/table", table("usunięty"));
+    lab.wait_until(SECONDS_MAX, "a poll", || {
+        lab.cli(0)
+            .run(["source", "run", "feed"])
+            .and_then(|_| Ok(blocked(&lab)? == ["a"]))
+    })?;
+
+    let status = status(&lab, 0)?;
+    assert!(
+        status["failing"].is_null() && status["problems"].to_string().contains("line 4"),
+        "{status}"
+    );
+    Ok(())
+}

@@ -67,7 +67,8 @@ json_bodies! {
     required ReplayBody => parse;
     required ImportRequest => parse;
     required NoteBody => parse;
-    required RotaBody => parse;
+    required OutlineBody => parse, {"kind": "contacts", "file": {"content": "TmFtZSxQaG9uZQo="}};
+    required RotaBody => parse, {"text": "Person,Start,End\nOlena Koval,2027-01-31T08:00Z,2027-01-31T20:00Z\n"};
     required ReleaseBody => parse;
     required RejectBody => parse;
     required EraseBody => parse;

@@ -158,8 +158,11 @@ routes! {
     POST "/api/v1/contacts" WRITE CreateContact { key: Option<IdempotencyKey>, body: ContactDraft }
         -> WriteResult => contacts::create, describe: OperationSpec::created;
 
-    /// Read contact drafts from a vCard file, without storing anything
+    /// Read contact drafts from a vCard file or a table, without storing anything
     POST "/api/v1/contacts/extract" READ ExtractContacts { body: VcardBody } -> ExtractedContacts => contacts::extract;
+
+    /// List the sheets and columns of a table of contacts or shifts, without storing anything
+    POST "/api/v1/contacts/outline" READ OutlineTable { body: OutlineBody } -> TableOutline => contacts::outline;
 
     /// Get a contact
     GET "/api/v1/contacts/{id}" READ ReadContact { id: RecordId }
@@ -169,7 +172,7 @@ routes! {
     PATCH "/api/v1/contacts/{id}" WRITE UpdateContact { id: RecordId, if_match: IfMatch, body: ContactPatch }
         -> WriteResult => contacts::update;
 
-    /// Import a rota from iCalendar as the shifts of a contact
+    /// Import a rota from iCalendar or a table as the shifts of a contact
     POST "/api/v1/contacts/{id}/shifts" WRITE ImportRota { id: RecordId, body: RotaBody } -> Rota => contacts::import_rota;
 
     /// Remove a contact from the roster
@@ -520,6 +523,7 @@ mod tests {
                     | Operation::LookUpIndicators
                     | Operation::ExtractIndicators
                     | Operation::ExtractContacts
+                    | Operation::OutlineTable
             );
             let writes = !method.is_safe() && !is_allowed_for_subscribers;
             assert!(

@@ -37,36 +37,44 @@ mod builder;
 pub mod cap;
 mod csaf;
 mod detect;
+mod file;
 pub mod handling;
 mod headings;
 pub mod icalendar;
 mod json;
 mod kev;
 mod label;
+mod lines;
 mod list;
 mod misp;
 mod ndjson;
 mod partial;
 pub(crate) mod patterns;
+mod prose;
 mod restricted;
+pub mod roster;
 mod sectors;
 mod stix;
+mod table;
 pub(crate) mod text;
 pub mod timestamps;
 pub mod vcard;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::IgnoredAny;
 use thiserror::Error;
-use vatra_protocol::{Class, MemberCode, Sha256, WallMs};
+use vatra_protocol::{Class, FieldError, MemberCode, Sha256, WallMs};
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, Sector, Tlp};
 
 pub use builder::exceeds_indicator_limit;
 pub use detect::{DETECT_HEAD_BYTES, detect, detect_for_import};
+pub use file::{FileOptions, is_workbook, read_text, read_text_lossy};
 pub use json::{ITEMS_MAX, NESTING_MAX};
+pub use list::Markings;
 pub use ndjson::LINE_BYTES_MAX;
 pub(crate) use partial::merge_partial;
 pub use restricted::RestrictedValues;
@@ -82,7 +90,7 @@ pub const INPUT_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A supported import format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Format {
-    /// Vatra alert drafts, one JSON object per line.
+    /// Vatra alert drafts in JSON: one per line, a single one, or an array.
     Ndjson,
     /// CISA's Known Exploited Vulnerabilities catalogue.
     Kev,
@@ -94,7 +102,7 @@ pub enum Format {
     Csaf,
     /// A list with one indicator per line.
     List,
-    /// A table of indicators, delimited by commas, semicolons or tabs.
+    /// A table of indicators: delimited text or an xlsx workbook.
     Csv,
     /// CAP 1.2 or 1.1: a message, or an Atom feed, RSS feed or EDXL envelope that contains messages.
     Cap,
@@ -181,6 +189,8 @@ pub struct ImportDefaults {
     pub known_shards: Vec<u64>,
     /// Name of the file without its directory. It becomes the title of an alert that has only indicators.
     pub file_name: Option<String>,
+    /// How the file is read.
+    pub file: FileOptions,
     /// Unrecognised markings that the operator has reviewed and that do not restrict sharing: IDs of STIX marking
     /// definitions, or MISP tags. Every other marking and every TLP label still applies.
     pub accepted_markings: Vec<String>,
@@ -295,6 +305,23 @@ impl ImportProblem {
         }
     }
 
+    /// Describes the problem and then its remedy, for a reader who gets only one line.
+    #[must_use]
+    pub fn with_advice(&self) -> String {
+        match &self.remedy {
+            Some(remedy) => format!("{self}; {remedy}"),
+            None => self.to_string(),
+        }
+    }
+
+    /// Converts a problem with a whole file to an error for the `field` that names or holds the file.
+    #[must_use]
+    pub fn into_field_error(self, field: &str) -> FieldError {
+        let problem = format!("cannot be imported: {self}");
+        let remedy = self.remedy.unwrap_or_else(|| "correct the file".to_owned());
+        FieldError::new(field, problem, remedy)
+    }
+
     pub(crate) fn caused_by(self, cause: ProblemCause) -> ImportProblem {
         ImportProblem { cause, ..self }
     }
@@ -309,27 +336,15 @@ impl ImportProblem {
 
 /// Returns an iterator over the items of a file in the given format.
 ///
-/// A leading UTF-8 byte order mark is ignored. Input larger than [`INPUT_BYTES_MAX`] is rejected as a whole.
+/// The file is rejected as a whole if it is larger than [`INPUT_BYTES_MAX`], or cannot be decoded.
 #[must_use]
 pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults) -> Importer<'a> {
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let source: Box<dyn FormatReader + 'a> = if bytes.len() > INPUT_BYTES_MAX {
-        let detail = format!("has {} bytes, the limit is {INPUT_BYTES_MAX}", bytes.len());
+    let source = open(bytes, format, defaults).unwrap_or_else(|problem| {
         Box::new(std::iter::once(Imported::rejected(
             ItemLocation::File,
-            ImportProblem::new("", detail),
+            problem,
         )))
-    } else {
-        match format {
-            Format::Ndjson => Box::new(ndjson::read(bytes, defaults)),
-            Format::Kev => Box::new(kev::read(bytes, defaults)),
-            Format::Misp => Box::new(misp::read(bytes, defaults)),
-            Format::Stix => stix::read(bytes, defaults),
-            Format::Csaf => Box::new(csaf::read(bytes, defaults)),
-            Format::Cap => Box::new(cap::read(bytes, defaults)),
-            Format::List | Format::Csv => Box::new(list::read(bytes, format, defaults)),
-        }
-    };
+    });
 
     Importer {
         source,
@@ -338,22 +353,66 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
     }
 }
 
+fn open<'a>(
+    bytes: &'a [u8],
+    format: Format,
+    defaults: &'a ImportDefaults,
+) -> Result<Box<dyn FormatReader + 'a>, ImportProblem> {
+    if bytes.len() > INPUT_BYTES_MAX {
+        let detail = format!("has {} bytes, the limit is {INPUT_BYTES_MAX}", bytes.len());
+        return Err(ImportProblem::new("", detail));
+    }
+
+    let read_json: JsonReader = match format {
+        Format::Cap => {
+            file::refuse_binary(bytes, defaults.file.encoding)?;
+            return Ok(Box::new(cap::read(bytes, defaults)));
+        }
+        Format::List | Format::Csv => return Ok(Box::new(list::read(bytes, format, defaults)?)),
+        Format::Ndjson => ndjson::read,
+        Format::Kev => |text, defaults| Box::new(kev::read(text.as_bytes(), defaults)),
+        Format::Misp => |text, defaults| Box::new(misp::read(text.as_bytes(), defaults)),
+        Format::Stix => |text, defaults| stix::read(text.as_bytes(), defaults),
+        Format::Csaf => |text, defaults| Box::new(csaf::read(text.as_bytes(), defaults)),
+    };
+
+    Ok(match decode(bytes, defaults)? {
+        Cow::Borrowed(text) => read_json(text, defaults),
+        // A reader borrows its text, so that of a converted file must be read to its end here.
+        Cow::Owned(text) => Box::new(Converted::drain(read_json(&text, defaults))),
+    })
+}
+
+type JsonReader = for<'a> fn(&'a str, &'a ImportDefaults) -> Box<dyn FormatReader + 'a>;
+
+fn decode<'a>(bytes: &'a [u8], defaults: &ImportDefaults) -> Result<Cow<'a, str>, ImportProblem> {
+    if defaults.is_polled {
+        return read_text_lossy(bytes, defaults.file.encoding);
+    }
+    read_text(bytes, defaults.file.encoding)
+}
+
 /// Checks that a document in a JSON format is well-formed, so that a truncated one can be refused as a whole.
 ///
 /// The other formats need no such check: XML is parsed before its first item, and lines are independent.
 ///
 /// # Errors
 /// The problem gives the line and column, and does not quote the document.
-pub fn check_syntax(bytes: &[u8], format: Format) -> Result<(), ImportProblem> {
-    if !matches!(
-        format,
-        Format::Kev | Format::Misp | Format::Stix | Format::Csaf
-    ) {
+pub fn check_syntax(
+    bytes: &[u8],
+    format: Format,
+    defaults: &ImportDefaults,
+) -> Result<(), ImportProblem> {
+    if matches!(format, Format::Cap | Format::List | Format::Csv) {
         return Ok(());
     }
 
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let mut values = serde_json::Deserializer::from_slice(bytes).into_iter::<IgnoredAny>();
+    let text = decode(bytes, defaults)?;
+    if format == Format::Ndjson && !ndjson::is_document(&text) {
+        return Ok(());
+    }
+
+    let mut values = serde_json::Deserializer::from_str(&text).into_iter::<IgnoredAny>();
     let Some(error) = values.find_map(Result::err) else {
         return Ok(());
     };
@@ -403,9 +462,33 @@ pub(crate) trait FormatReader {
 pub(crate) struct Converted {
     items: std::vec::IntoIter<Imported>,
     skipped: BTreeMap<String, usize>,
+    catalogue: Option<Catalogue>,
+}
+
+impl Converted {
+    fn new(items: Vec<Imported>, skipped: BTreeMap<String, usize>) -> Converted {
+        Converted {
+            items: items.into_iter(),
+            skipped,
+            catalogue: None,
+        }
+    }
+
+    fn drain(mut reader: Box<dyn FormatReader + '_>) -> Converted {
+        let mut skipped = BTreeMap::new();
+        let items = std::iter::from_fn(|| reader.next_item(&mut skipped)).collect();
+        Converted {
+            catalogue: reader.catalogue(),
+            ..Converted::new(items, skipped)
+        }
+    }
 }
 
 impl FormatReader for Converted {
+    fn catalogue(&self) -> Option<Catalogue> {
+        self.catalogue
+    }
+
     fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
         skipped.append(&mut self.skipped);
         self.items.next()

@@ -7,11 +7,12 @@
 //! | MISP core format | yes | [`export::misp`] |
 //! | STIX 2.1 | yes, also 2.0 | [`export::stix`] |
 //! | CSAF 2.0 | yes, also 2.1 | [`export::csaf`] |
-//! | Lists of indicators | plain text and CSV | [`export::blocklist`] |
+//! | Lists of indicators | plain text, CSV and xlsx | [`export::blocklist`] |
 //! | Free text | [`indicators::extract`] | |
 //! | CAP 1.2 and its Atom feed | [`import::cap`], also 1.1 | [`export::cap`] |
 //! | vCard 4.0 | [`import::vcard`], also 2.1 and 3.0 | [`export::vcard`] |
-//! | iCalendar | | [`export::icalendar`] |
+//! | iCalendar | [`import::icalendar`] | [`export::icalendar`] |
+//! | Tables of contacts and shifts | [`import::roster`] | |
 //!
 //! Every conversion is a pure function. This crate does no I/O, uses no clock, threads or randomness, and does not
 //! depend on nodes, logs or stores.

@@ -11,6 +11,7 @@ mod notes;
 mod roster;
 mod rota;
 mod threads;
+mod upload;
 
 use parking_lot::Mutex;
 
@@ -22,6 +23,7 @@ pub use self::claims::ClaimRequest;
 use self::index::DeskIndex;
 pub use self::roster::Roster;
 pub(crate) use self::roster::own_contacts;
+pub use self::upload::{extract_contacts, outline_table};
 use crate::context::Context;
 use crate::mesh::MeshView;
 use crate::read::Catalog;

@@ -47,7 +47,7 @@ impl Document {
         let name = name.to_owned();
         let defaults = defaults.clone();
         parse_blocking(move || {
-            check_syntax(&bytes, format).map_err(PollError::permanent)?;
+            check_syntax(&bytes, format, &defaults).map_err(PollError::permanent)?;
 
             let mut importer = import(&bytes, format, &defaults);
             let items = Vec::from_iter(&mut importer);
@@ -61,7 +61,8 @@ impl Document {
                     || (!is_container && only.external_id.is_empty()))
             {
                 return Err(PollError::permanent(format!(
-                    "not a valid {format} document: {problem}"
+                    "not a valid {format} document: {}",
+                    problem.with_advice()
                 )));
             }
 

@@ -3,6 +3,7 @@
 //! Only the origin that the administrator has configured is trusted. A link or a redirect to any other origin is
 //! followed without credentials, and only to a public address, which prevents server-side request forgery (SSRF).
 
+use std::borrow::Cow;
 use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -60,6 +61,11 @@ pub(crate) struct Response {
 }
 
 impl Response {
+    /// Returns the body as text. Servers mislabel UTF-8, so their `charset` is ignored.
+    pub(crate) fn text(&self) -> Cow<'_, str> {
+        vatra_formats::encoding::decode_lossy(&self.body, None)
+    }
+
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use vatra_api_types::{DocumentFormat, SourceConfig, SourceKind};
-use vatra_formats::import::detect_for_import;
+use vatra_formats::encoding::decode_lossy;
+use vatra_formats::import::{DETECT_HEAD_BYTES, FileOptions, detect_for_import};
 use vatra_formats::{Format, detect};
 use vatra_protocol::FieldError;
 
@@ -29,7 +30,7 @@ impl Source {
 
         let download = timeout(DETECT_TIMEOUT, self.fetcher.fetch(url.clone(), options)).await;
         match download.unwrap_or_else(|_| Err(PollError::temporary("timed out"))) {
-            Ok(response) => format_of(&response.body, url.path()),
+            Ok(response) => format_of(&response.body, url.path(), &self.defaults.file),
             Err(error) => Err(FieldError::new(
                 "url",
                 format!("cannot be downloaded to detect its format: {error}"),
@@ -39,18 +40,59 @@ impl Source {
     }
 }
 
+/// Returns how the source's document is read.
+///
+/// # Errors
+/// Fails if the encoding is unknown, or if an option does not apply to the source.
+pub(crate) fn file_options(config: &SourceConfig) -> Result<FileOptions, FieldError> {
+    let options = FileOptions::parse(
+        config.encoding.as_deref(),
+        config.sheet.clone(),
+        config.columns.clone(),
+    )?;
+
+    let is_document = config.kind == SourceKind::Document;
+    if options.encoding.is_some() && !is_document {
+        return Err(FieldError::new(
+            "encoding",
+            "applies only to the kind document",
+            "remove it",
+        ));
+    }
+    if options.is_for_table()
+        && !(is_document && matches!(config.format, None | Some(DocumentFormat::Csv)))
+    {
+        let field = if options.sheet.is_some() {
+            "sheet"
+        } else {
+            "columns"
+        };
+        return Err(FieldError::new(
+            field,
+            "applies only to a document in the format csv",
+            "remove it",
+        ));
+    }
+
+    Ok(options)
+}
+
 /// Returns the importer for a `document` of the source.
 ///
 /// # Errors
 /// Fails if the source is of the kind `document`, and the document does not have the source's format.
-pub(crate) fn importer_for(config: &SourceConfig, document: &[u8]) -> Result<Format, PollError> {
+pub(crate) fn importer_for(
+    config: &SourceConfig,
+    document: &[u8],
+    options: &FileOptions,
+) -> Result<Format, PollError> {
     match (config.kind, config.format) {
         (SourceKind::Misp | SourceKind::MispFeed, _) => Ok(Format::Misp),
         (SourceKind::Taxii, _) => Ok(Format::Stix),
         (SourceKind::Csaf, _) => Ok(Format::Csaf),
         (SourceKind::Kev, _) => Ok(Format::Kev),
         (SourceKind::Cap, _) => Ok(Format::Cap),
-        (SourceKind::Document, Some(format)) if has_format(document, format) => {
+        (SourceKind::Document, Some(format)) if has_format(document, format, options) => {
             Ok(importer(format))
         }
         (SourceKind::Document, format) => Err(PollError::permanent(format!(
@@ -62,11 +104,13 @@ pub(crate) fn importer_for(config: &SourceConfig, document: &[u8]) -> Result<For
 }
 
 /// Detects the format of a `document` that was downloaded from `path`.
-fn format_of(document: &[u8], path: &str) -> Result<DocumentFormat, FieldError> {
-    let detected = detect_for_import(document, path).map_err(|problem| {
-        let detail = format!("cannot be imported: {problem}");
-        FieldError::new("url", detail, problem.remedy.unwrap_or_default())
-    })?;
+fn format_of(
+    document: &[u8],
+    path: &str,
+    options: &FileOptions,
+) -> Result<DocumentFormat, FieldError> {
+    let detected = detect_for_import(document, path, options)
+        .map_err(|problem| problem.into_field_error("url"))?;
     if detected == Some(Format::Ndjson) {
         return Err(FieldError::new(
             "url",
@@ -76,7 +120,7 @@ fn format_of(document: &[u8], path: &str) -> Result<DocumentFormat, FieldError> 
     }
 
     for &format in DocumentFormat::ALL {
-        if detected == Some(importer(format)) && has_format(document, format) {
+        if detected == Some(importer(format)) && has_format(document, format, options) {
             return Ok(format);
         }
     }
@@ -89,7 +133,13 @@ fn format_of(document: &[u8], path: &str) -> Result<DocumentFormat, FieldError> 
 }
 
 /// Returns whether `document` looks like `format`.
-fn has_format(document: &[u8], format: DocumentFormat) -> bool {
+fn has_format(document: &[u8], format: DocumentFormat, options: &FileOptions) -> bool {
+    let head = decode_lossy(
+        &document[..document.len().min(DETECT_HEAD_BYTES)],
+        options.encoding,
+    );
+    let document = head.as_bytes();
+
     // An error page can have an address in it, which must not replace a list.
     let is_markup_or_json = matches!(
         document.trim_ascii_start().first(),
@@ -119,6 +169,14 @@ fn importer(format: DocumentFormat) -> Format {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn format_of(document: &[u8], path: &str) -> Result<DocumentFormat, FieldError> {
+        super::format_of(document, path, &FileOptions::default())
+    }
+
+    fn has_format(document: &[u8], format: DocumentFormat) -> bool {
+        super::has_format(document, format, &FileOptions::default())
+    }
 
     const NDJSON: &str = r#"{"kind":"threat","title":"Evacuate","class":"flash","indicators":[{"value":"192.0.2.1"}]}"#;
     const ERROR_PAGE: &str = "<html>\n192.0.2.1\n</html>";

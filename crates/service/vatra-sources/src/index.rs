@@ -121,7 +121,8 @@ fn unix_time(json: &str) -> Option<WallMs> {
 
 /// Returns the entries of an index, in the order in which it lists them.
 pub(crate) fn entries(config: &SourceConfig, index: &Response) -> Result<Vec<Entry>, PollError> {
-    let bytes = index.body.as_slice();
+    let text = index.text();
+    let bytes = text.as_bytes();
     let base = Arc::new(index.url.clone());
 
     match config.kind {
@@ -131,7 +132,7 @@ pub(crate) fn entries(config: &SourceConfig, index: &Response) -> Result<Vec<Ent
             rolie_entries(&base, bytes)
         }
         SourceKind::Csaf => change_list_entries(&base, bytes),
-        SourceKind::Cap => cap_feed_entries(&base, bytes),
+        SourceKind::Cap => cap_feed_entries(&base, &index.body),
         SourceKind::Taxii | SourceKind::Kev | SourceKind::Document => Ok(Vec::new()),
     }
 }
@@ -212,7 +213,7 @@ pub(crate) fn has_next_page(index: &Response) -> bool {
         rel: String,
     }
 
-    serde_json::from_slice::<Page>(&index.body)
+    serde_json::from_str::<Page>(&index.text())
         .is_ok_and(|page| page.feed.link.iter().any(|link| link.rel == "next"))
 }
 
@@ -266,7 +267,7 @@ pub(crate) fn csaf_indexes(
         )));
     }
 
-    let Metadata { distributions } = serde_json::from_slice(&metadata.body)?;
+    let Metadata { distributions } = serde_json::from_str(&metadata.text())?;
     let has_credentials = config.secret.is_some() || config.certificate.is_some();
     let is_readable = |feed: &&Value| match feed["tlp_label"].as_str() {
         Some("GREEN") => has_credentials && config.tlp >= Tlp::Green,

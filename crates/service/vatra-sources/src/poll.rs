@@ -17,7 +17,7 @@ use crate::cursor::{Cursor, Inventory, Mark, RecoveredItem};
 use crate::document::Document;
 use crate::error::PollError;
 use crate::fetch::{Fetcher, Options, join};
-use crate::format::importer_for;
+use crate::format::{file_options, importer_for};
 use crate::index::Entry;
 use crate::listing::Listing;
 use crate::taxii;
@@ -81,7 +81,7 @@ pub struct Absence {
 /// A validated source, with its connections.
 pub struct Source {
     pub(crate) config: Arc<SourceConfig>,
-    defaults: Arc<ImportDefaults>,
+    pub(crate) defaults: Arc<ImportDefaults>,
     pub(crate) fetcher: Fetcher,
 }
 
@@ -128,6 +128,7 @@ impl Source {
             include_community: config.include_community,
             is_polled: config.kind != SourceKind::Taxii,
             file_name: Some(name.to_owned()),
+            file: file_options(&config)?,
             ..ImportDefaults::default()
         };
         Ok(Source {
@@ -193,7 +194,7 @@ impl Source {
         inventory.validators.clear();
 
         if let Some(bytes) = listing.inline.take() {
-            let format = importer_for(&self.config, &bytes)?;
+            let format = importer_for(&self.config, &bytes, &self.defaults.file)?;
             listing.is_rolling |= format == Format::Cap;
             listing.ids.insert(INLINE);
             self.import_inline(bytes, format, inventory, consumer, now)
@@ -410,7 +411,7 @@ impl Source {
             self.fetcher.fetch(url, Options::default()).await?
         };
 
-        let format = importer_for(&self.config, &response.body)?;
+        let format = importer_for(&self.config, &response.body, &self.defaults.file)?;
         let mut document =
             Document::parse(entry.name(), response.body, format, &self.defaults).await?;
 

@@ -177,10 +177,11 @@ async fn read_page(fetcher: &mut Fetcher, url: Url) -> Result<Page, PollError> {
 }
 
 fn parse_page(response: &Response) -> Result<Page, PollError> {
-    let json: &[u8] = if response.body.is_empty() {
+    let text = response.text();
+    let json = if text.is_empty() {
         b"{}"
     } else {
-        &response.body
+        text.as_bytes()
     };
 
     // Counting the objects allocates nothing.

@@ -1,34 +1,28 @@
 //! `vatra contact`: manages this member's roster and reads the rosters of other members.
 
 mod fields;
+mod import;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use vatra_api_types::limits::BODY_BYTES_MAX;
 use vatra_api_types::routes::{
-    CreateContact, ExtractContacts, ImportRota, ListContacts, ReadContact, ReadOnCall, ReadRoster,
-    RemoveContact, UpdateContact,
+    CreateContact, ListContacts, ReadContact, ReadOnCall, ReadRoster, RemoveContact, UpdateContact,
 };
 use vatra_api_types::{
-    Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Period, RotaBody,
-    Stored, TitlePattern, TitleReading, VcardBody, WriteResult,
+    Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Stored, WriteResult,
 };
 use vatra_protocol::{MemberCode, RecordPrefix};
 use vatra_schema::contact_elements::ContactKey;
 use vatra_schema::draft::{ContactDraft, ContactPatch};
-use vatra_schema::enums::Tlp;
 use vatra_schema::view::ContactView;
 
 use self::fields::ContactFields;
-use super::alert::short_minutes;
-use super::api::Api;
+use self::import::{ImportArgs, RotaArgs, describe_gap, import, import_rota};
 use super::api::join_pages;
 use super::audience::To;
 use super::exit::{Exit, usage};
-use super::fields::enum_parser;
 use super::input;
 use super::print::{self, Printer};
 use super::target::Target;
@@ -43,9 +37,9 @@ const LIST_ITEMS_MAX: usize = 100_000;
 pub(crate) enum ContactCommand {
     /// Add a contact to this member's roster.
     Add(AddArgs),
-    /// Add the contacts in a vCard file to this member's roster. A card that was imported before updates its contact.
+    /// Add the contacts in a vCard file or a table to this member's roster. A second import updates the same contacts.
     Import(ImportArgs),
-    /// Replace the imported shifts of a contact with the events of an iCalendar file.
+    /// Replace the imported shifts of a contact with those of an iCalendar file or a table.
     ImportRota(RotaArgs),
     /// List the contacts of all members or of one member.
     List(ListArgs),
@@ -69,31 +63,6 @@ pub(crate) struct AddArgs {
     to: To,
     #[command(flatten)]
     fields: ContactFields,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ImportArgs {
-    /// File in vCard 2.1, 3.0 or 4.0 and in UTF-8, or `-` for standard input.
-    file: PathBuf,
-    /// TLP label of the contacts. A stricter label on a card is kept.
-    #[arg(long, default_value = "green", value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
-    tlp: Tlp,
-    #[command(flatten)]
-    to: To,
-    /// List the contacts without adding them.
-    #[arg(long)]
-    dry_run: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct RotaArgs {
-    /// ID or reference code of the contact that holds the shifts, usually the duty desk.
-    id: RecordPrefix,
-    /// iCalendar file, or `-` for standard input. The summary of an event names the person, and may say `backup`.
-    file: PathBuf,
-    /// List the shifts, the gaps and how each title was read, without storing anything.
-    #[arg(long)]
-    dry_run: bool,
 }
 
 #[derive(Debug, Args)]
@@ -179,103 +148,6 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     print_write_result(&written, &format!("{verb} {}", written.id), out)
 }
 
-fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let text = read_text(&args.file)?;
-    let api = target.connect()?;
-    let found = api.call(ExtractContacts {
-        body: VcardBody { text },
-    })?;
-    for warning in &found.warnings {
-        print::warning(&print::sanitize(warning));
-    }
-
-    // Validate every card before adding any.
-    let mut drafts = Vec::new();
-    for draft in found.contacts {
-        drafts.push(prepare_card(draft, args)?);
-    }
-
-    let mut results = Vec::new();
-    let mut warnings = found.warnings;
-    for body in drafts {
-        let name = body.name.clone();
-        let phones = Vec::from_iter(body.phones.iter().map(|phone| phone.number.clone()));
-        let (result, written) = if args.dry_run {
-            ("not added", None)
-        } else {
-            import_card(&api, body)?
-        };
-
-        match &written {
-            None if !args.dry_run => {
-                let warning = format!("{name} is skipped, because this contact was erased");
-                print::warning(&print::sanitize(&warning));
-                warnings.push(warning);
-            }
-            // This is no warning, because the same command must go on succeeding after a change of membership.
-            Some(written) if !written.without_key.is_empty() => {
-                let members = print::flat(&written.without_key);
-                print::note(&print::sanitize(&format!(
-                    "{name} cannot be read by {members}"
-                )));
-            }
-            _ => {}
-        }
-
-        let id = written.map(|it| it.id);
-        results.push(json!({"result": result, "name": name, "phones": phones, "id": id}));
-    }
-
-    if out.is_json() {
-        out.json(&json!({"items": results, "warnings": warnings}))?;
-    } else {
-        let columns = ["result", "name", "phones"];
-        let row = |result: &Value| columns.map(|name| print::flat(&result[name])).to_vec();
-        out.table(&columns, results.iter().map(row).collect())?;
-    }
-    Ok(if warnings.is_empty() {
-        Exit::Success
-    } else {
-        Exit::Partial
-    })
-}
-
-/// Writes the contact of a card, and returns a word for the outcome. There is no result if the contact was erased.
-fn import_card(
-    api: &Api,
-    body: ContactDraft,
-) -> anyhow::Result<(&'static str, Option<WriteResult>)> {
-    let written = match api.call(CreateContact { key: None, body }) {
-        Err(vatra_client::Error::Rejected(problem)) if problem.kind == "gone" => {
-            return Ok(("skipped", None));
-        }
-        result => result?,
-    };
-
-    let outcome = if written.created {
-        "added"
-    } else if written.changed {
-        "updated"
-    } else {
-        "exists"
-    };
-    Ok((outcome, Some(written)))
-}
-
-/// Applies the minimum TLP label and the audience in `args` to a draft from a vCard, and validates the result.
-fn prepare_card(draft: ContactDraft, args: &ImportArgs) -> anyhow::Result<ContactDraft> {
-    let name = print::sanitize(&draft.name);
-    let tlp = draft.tlp.max(Some(args.tlp));
-    let mut fields = json!(ContactDraft { tlp, ..draft })
-        .as_object()
-        .cloned()
-        .unwrap_or_default();
-    args.to.add_to(&mut fields);
-
-    input::parse_draft(fields, ContactDraft::from_json)
-        .with_context(|| format!("cannot import {name}"))
-}
-
 fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let page = join_pages(None, LIST_ITEMS_MAX, |cursor, _| {
@@ -324,113 +196,6 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
 
     print::note(&format!("{} contacts", page.items.len()));
     Ok(Exit::Success)
-}
-
-fn describe_gap(gap: Period) -> String {
-    let from = short_minutes(gap.from);
-    match gap.to {
-        Some(to) => format!("no shift covers {from} to {} UTC", short_minutes(to)),
-        None => format!("no shift covers the time from {from} UTC"),
-    }
-}
-
-fn import_rota(args: &RotaArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let body = RotaBody {
-        text: read_text(&args.file)?,
-        dry_run: args.dry_run,
-    };
-    let api = target.connect()?;
-    let rota = api.call(ImportRota {
-        id: api.contact_id(args.id)?,
-        body,
-    })?;
-    if out.is_json() {
-        out.json(&rota)?;
-        return Ok(Exit::Success);
-    }
-
-    let rows = rota.shifts.iter().map(|shift| {
-        vec![
-            short_minutes(shift.from),
-            short_minutes(shift.to),
-            print::flat(&shift.duty),
-            shift.person.clone(),
-        ]
-    });
-    out.table(
-        &["from (UTC)", "to (UTC)", "duty", "person"],
-        rows.collect(),
-    )?;
-    for gap in rota.gaps {
-        out.line(&describe_gap(gap))?;
-    }
-
-    // The patterns follow the shifts, which can fill several screens.
-    let rows = rota.patterns.iter().map(|pattern| {
-        vec![
-            pattern.line.to_string(),
-            pattern.pattern.clone(),
-            pattern.events.to_string(),
-            describe_reading(pattern),
-        ]
-    });
-    out.line("")?;
-    out.table(&["line", "title", "events", "read as"], rows.collect())?;
-    out.line("")?;
-
-    for warning in &rota.warnings {
-        print::warning(&print::sanitize(warning));
-    }
-
-    let outcome = if args.dry_run {
-        "found; dry run, nothing was stored"
-    } else {
-        "stored"
-    };
-    print::note(&format!("{} shifts {outcome}", rota.shifts.len()));
-    Ok(Exit::Success)
-}
-
-fn describe_reading(pattern: &TitlePattern) -> String {
-    let mut text = match pattern.read_as {
-        TitleReading::Primary => "primary shift",
-        TitleReading::Backup => "backup shift",
-        TitleReading::Absence => "absence",
-        TitleReading::OutOfOffice => "absence (marked as out of office)",
-        TitleReading::Cancelled => "cancelled",
-        TitleReading::Ambiguous => "ignored: could be a shift or an absence",
-        TitleReading::Nobody => "ignored: names no active contact",
-        TitleReading::Several => "ignored: names several contacts",
-    }
-    .to_owned();
-
-    let is_shift = matches!(
-        pattern.read_as,
-        TitleReading::Primary | TitleReading::Backup
-    );
-    if is_shift && pattern.level > 0 {
-        text += &format!(", level {} (overrides lower levels)", pattern.level);
-    }
-
-    // The reading of an ignored title already says what is wrong with it.
-    let is_ignored = matches!(
-        pattern.read_as,
-        TitleReading::Ambiguous | TitleReading::Nobody | TitleReading::Several
-    );
-    if !pattern.understood && !is_ignored {
-        text += " (NOT UNDERSTOOD)";
-    }
-    text
-}
-
-fn read_text(path: &Path) -> anyhow::Result<String> {
-    let bytes = input::read_bounded(path, BODY_BYTES_MAX as u64)?;
-    String::from_utf8(bytes).map_err(|_| {
-        usage(format!(
-            "{} is not in UTF-8; convert it, for example with iconv",
-            path.display()
-        ))
-    })
 }
 
 /// Returns whether a contact's public key has expired according to the local clock.

@@ -12,6 +12,7 @@ use serde_json::{Map, Value};
 use vatra_api_types::patch_problem;
 use vatra_client::Error;
 use vatra_config::privileges::as_owner;
+use vatra_formats::ImportProblem;
 use vatra_protocol::charter::Charter;
 use vatra_protocol::{FieldError, WallMs};
 
@@ -31,8 +32,7 @@ pub(crate) fn read_object(path: Option<&Path>) -> anyhow::Result<Map<String, Val
         return Ok(Map::new());
     };
 
-    let bytes = read_bounded(path, RECORD_BYTES_MAX)?;
-    match serde_json::from_slice(&bytes)
+    match serde_json::from_str(&read_text(path, RECORD_BYTES_MAX)?)
         .with_context(|| format!("{}: invalid JSON", path.display()))?
     {
         Value::Object(object) => Ok(object),
@@ -81,6 +81,21 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8
     );
 
     Ok(bytes)
+}
+
+/// Like [`read_bounded`], for a text file in UTF-8 or with a byte order mark.
+pub(crate) fn read_text(path: &Path, bytes_max: u64) -> anyhow::Result<String> {
+    vatra_config::decode_text(&read_bounded(path, bytes_max)?)
+        .with_context(|| path.display().to_string())
+}
+
+/// Returns the error for a file that is refused as a whole.
+pub(crate) fn refusal(path: &Path, problem: &ImportProblem) -> anyhow::Error {
+    anyhow::anyhow!(
+        "cannot import {}: {}",
+        path.display(),
+        problem.with_advice()
+    )
 }
 
 /// Prints `question` to standard error, and returns whether the next line from `terminal` is "y" or "yes".

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Context;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use vatra_api_types::routes::TestSink;
@@ -14,7 +13,7 @@ use vatra_schema::enums::Tlp;
 use super::api::Api;
 use super::exit::Exit;
 use super::fields::enum_parser;
-use super::input::read_bounded;
+use super::input::read_text;
 use super::print::Printer;
 use super::subscription::{self, ManageCommand, NewSubscription};
 use crate::cli::exit::usage;
@@ -138,9 +137,7 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
     };
 
     let read = |path: &PathBuf| -> anyhow::Result<String> {
-        let text = String::from_utf8(read_bounded(path, FILE_BYTES_MAX)?)
-            .with_context(|| format!("{} is not valid UTF-8", path.display()))?;
-        Ok(text.trim().to_owned())
+        Ok(read_text(path, FILE_BYTES_MAX)?.trim().to_owned())
     };
     let headers = args
         .header_file
@@ -149,7 +146,7 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
         .transpose()?
         .unwrap_or_default();
     let recipients = match &args.recipients {
-        Some(path) => parse_recipients(&read_bounded(path, FILE_BYTES_MAX)?)?,
+        Some(path) => parse_recipients(&read_text(path, FILE_BYTES_MAX)?)?,
         None => Vec::new(),
     };
     let attention = match args.attention {
@@ -225,11 +222,9 @@ struct Recipient {
     address: String,
 }
 
-fn parse_recipients(bytes: &[u8]) -> anyhow::Result<Vec<Recipient>> {
-    let text = str::from_utf8(bytes).context("--recipients-file is not valid UTF-8")?;
-
+fn parse_recipients(text: &str) -> anyhow::Result<Vec<Recipient>> {
     let mut recipients = Vec::<Recipient>::new();
-    for (line, text) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim)) {
+    for (line, text) in (1..).zip(text.lines().map(str::trim)) {
         if text.is_empty() || text.starts_with('#') {
             continue;
         }

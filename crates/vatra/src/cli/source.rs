@@ -17,6 +17,7 @@ use super::api::Api;
 use super::audience::To;
 use super::exit::Exit;
 use super::fields::enum_parser;
+use super::file_options::FileArgs;
 use super::import_policy::ImportPolicy;
 use super::input;
 use super::print::{self, Printer};
@@ -61,6 +62,8 @@ pub(crate) struct AddArgs {
     /// Format of a document (default: detected once, when the source is added).
     #[arg(long, value_parser = format_parser())]
     format: Option<DocumentFormat>,
+    #[command(flatten)]
+    reading: FileArgs,
     /// File with the credentials: a MISP API key, user:password or a bearer token.
     #[arg(long = "secret-file", value_name = "FILE")]
     secret: Option<PathBuf>,
@@ -157,13 +160,15 @@ fn add(args: AddArgs, api: &Api, out: &mut Printer) -> anyhow::Result<()> {
 
 fn request(args: AddArgs) -> anyhow::Result<PutSource> {
     let read = |path: PathBuf| -> anyhow::Result<String> {
-        let text = String::from_utf8(input::read_bounded(&path, FILE_BYTES_MAX)?)
-            .with_context(|| format!("{} is not valid UTF-8", path.display()))?;
-        Ok(text.trim().to_owned())
+        Ok(input::read_text(&path, FILE_BYTES_MAX)?.trim().to_owned())
     };
+    let file = args.reading.options();
     let source = SourceConfig {
         kind: args.kind,
         format: args.format,
+        encoding: file.encoding.map(|encoding| encoding.name().to_owned()),
+        sheet: file.sheet,
+        columns: file.columns.into_iter().collect(),
         url: args.url,
         secret: args.secret.map(read).transpose()?,
         ca: args.source_ca.map(read).transpose()?,

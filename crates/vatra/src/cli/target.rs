@@ -265,7 +265,7 @@ fn read_token(path: &Path) -> anyhow::Result<String> {
         path.display()
     );
 
-    let text = fs::read_to_string(path)
+    let text = vatra_config::read_text_file(path, TOKEN_BYTES_MAX as usize)
         .with_context(|| format!("failed to read token file {}", path.display()))?;
     Ok(text.trim().to_owned())
 }

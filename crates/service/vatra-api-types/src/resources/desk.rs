@@ -386,12 +386,18 @@ pub struct DeskNote {
     pub call: Option<CallOutcome>,
 }
 
-/// A rota to import.
+/// A rota to import: an iCalendar file (RFC 5545) or a table. Give either `text` or `file`.
+///
+/// Each event or row is a shift of the one contact whose name or address it has.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RotaBody {
-    /// An iCalendar file (RFC 5545). Each event is a shift of the one contact whose name or address is in its summary.
-    pub text: String,
+    /// The text of the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+    /// The file as it was saved, which can be an xlsx workbook.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<crate::UploadedFile>,
     /// Whether to return the result without storing it.
     #[serde(default)]
     pub dry_run: bool,
@@ -409,6 +415,9 @@ pub struct Rota {
     /// What a person must check: titles that are not understood, events that were left out, overlapping primaries, times
     /// without a primary, and shifts of the previous import that are removed.
     pub warnings: Vec<String>,
+    /// The columns of a table that were not read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_columns: Vec<String>,
 }
 
 /// How the events of a rota whose titles have one pattern were read.

@@ -139,6 +139,9 @@ pub struct ExtractionResult {
     pub rejected: Vec<RejectedIndicator>,
     /// CVE ids.
     pub vulnerabilities: Vec<String>,
+    /// The strictest TLP label in the text. Its values must not be added to an alert with a lower one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tlp: Option<vatra_schema::enums::Tlp>,
 }
 
 /// An indicator that was found in a text.
@@ -155,6 +158,9 @@ pub struct ExtractedIndicator {
     pub line: u64,
     /// A reason to review the value before it is published, such as a private address.
     pub warning: Option<String>,
+    /// The restrictions that the text places on the value. If one forbids blocking, there is a warning too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub handling: Vec<vatra_schema::enums::Handling>,
 }
 
 /// Text that looks like an indicator but is invalid.

@@ -74,7 +74,7 @@ pub enum DocumentFormat {
     Cap,
     /// A list with one indicator per line.
     List,
-    /// A table of indicators.
+    /// A table of indicators: delimited text or an xlsx workbook.
     Csv,
 }
 
@@ -113,6 +113,15 @@ pub struct SourceConfig {
     pub kind: SourceKind,
     /// The format of a `document`. By default, the node downloads the document and detects it when the source is added.
     pub format: Option<DocumentFormat>,
+    /// Encoding of a `document` without a byte order mark, such as `windows-1251`. Defaults to UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encoding: Option<String>,
+    /// Sheet to read from a workbook. Defaults to its only sheet with data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sheet: Option<String>,
+    /// Meanings of the columns of a table, by heading. They override those that the node recognises.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, String>,
     /// URL of the server, feed, collection or catalogue.
     pub url: String,
     /// Credentials: a MISP API key, `user:password` or a bearer token. They are sent only to the origin of `url`.

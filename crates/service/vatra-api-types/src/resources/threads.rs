@@ -125,20 +125,27 @@ pub struct AttachmentStatus {
     pub delivered: BTreeMap<MemberCode, u64>,
 }
 
-/// A vCard file from which to read contacts.
+/// A file from which to read contacts: vCard 2.1, 3.0 or 4.0, or a table. Give either `text` or `file`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VcardBody {
-    /// One or more cards in vCard 2.1, 3.0 or 4.0.
-    pub text: String,
+    /// The text of the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+    /// The file as it was saved, which can be an xlsx workbook.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<crate::UploadedFile>,
 }
 
-/// The contacts in a vCard file.
+/// The contacts in a file.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ExtractedContacts {
-    /// One request body for `POST /api/v1/contacts` per usable card. If its label is stricter than green, add an `audience`.
+    /// One request body for `POST /api/v1/contacts` per usable card or row. If its label is stricter than green, add an `audience`.
     #[schemars(with = "Vec<serde_json::Map<String, serde_json::Value>>")]
     pub contacts: Vec<vatra_schema::draft::ContactDraft>,
-    /// The cards and values that were skipped, each with the reason.
+    /// The cards, rows and values that were skipped, each with the reason.
     pub warnings: Vec<String>,
+    /// The columns of a table that were not read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_columns: Vec<String>,
 }

@@ -2,13 +2,14 @@
 
 use serde_json::json;
 use vatra_api_types::routes::{
-    CreateContact, ExtractContacts, ImportRota, ListContacts, ReadContact, ReadRoster,
-    RemoveContact, UpdateContact,
+    CreateContact, ExtractContacts, ImportRota, ListContacts, OutlineTable, ReadContact,
+    ReadRoster, RemoveContact, UpdateContact,
 };
 use vatra_api_types::{
-    ExtractedContacts, ListParameters, PageResponse, Problem, RosterPage, Rota, Stored, WriteResult,
+    ExtractedContacts, ListParameters, PageResponse, Problem, RosterPage, Rota, Stored,
+    TableOutline, WriteResult,
 };
-use vatra_formats::import::vcard::{self, Cards};
+use vatra_node::desk::{extract_contacts, outline_table};
 use vatra_node::read::ListQuery;
 use vatra_node::records::{NewContact, idempotent_nonce};
 use vatra_schema::RecordKind;
@@ -47,8 +48,17 @@ pub(crate) async fn extract(
     ExtractContacts { body }: ExtractContacts,
 ) -> Handled<ExtractedContacts> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let Cards { contacts, warnings } = blocking(move || Ok(vcard::read(&body.text)?)).await?;
-    Ok(Reply::json(&ExtractedContacts { contacts, warnings }))
+    let contacts = blocking(move || Ok(extract_contacts(body)?)).await?;
+    Ok(Reply::json(&contacts))
+}
+
+pub(crate) async fn outline(
+    call: Call,
+    OutlineTable { body }: OutlineTable,
+) -> Handled<TableOutline> {
+    let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    let outline = blocking(move || Ok(outline_table(body)?)).await?;
+    Ok(Reply::json(&outline))
 }
 
 pub(crate) async fn read(

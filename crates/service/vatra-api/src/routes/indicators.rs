@@ -6,7 +6,8 @@ use vatra_api_types::{
     ExtractedIndicator, ExtractionResult, LookupResult, Problem, RejectedIndicator,
 };
 use vatra_formats::export::blocklist::Policy;
-use vatra_formats::indicators::{self, Extraction};
+use vatra_formats::import::Markings;
+use vatra_formats::indicators;
 use vatra_node::read::LookupQuery;
 use vatra_schema::fields::PATTERN_BYTES_MAX;
 
@@ -67,23 +68,36 @@ pub(crate) async fn extract(
 
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     let policy = call.reader().blocklist_policy();
-    let result = blocking(move || Ok(preview(indicators::extract(&body.text), &policy))).await?;
+    let result = blocking(move || Ok(preview(&body.text, &policy))).await?;
     Ok(Reply::json(&result))
 }
 
-/// Adds a warning to each value that is probably context, or that `policy` would not block.
-fn preview(extraction: Extraction, policy: &Policy) -> ExtractionResult {
+/// Extracts the values of `text`, with a warning for each one that is restricted, is probably context, or that `policy`
+/// would not block.
+fn preview(text: &str, policy: &Policy) -> ExtractionResult {
+    let extraction = indicators::extract(text);
+    let markings = Markings::of(text);
+
     let indicators = extraction.found.into_iter().map(|found| {
         let indicator = found.indicator();
-        let reason = policy
-            .screen(&found.observable)
-            .map(|reason| reason.to_string());
+        let handling = markings.handling_of(&found.observable);
+        let reason = if let Some(ban) = handling.iter().rfind(|rule| rule.forbids_blocking()) {
+            Some(format!("marked {}", ban.as_str().to_uppercase()))
+        } else if markings.spares(&found.observable) {
+            Some("its table does not list it as a threat".to_owned())
+        } else {
+            policy
+                .screen(&found.observable)
+                .map(|reason| reason.to_string())
+        };
+
         ExtractedIndicator {
             kind: indicator.kind.into(),
             value: indicator.value.unwrap_or_default(),
             text: found.text,
             line: found.line as u64,
             warning: reason.or(found.doubt.map(str::to_owned)),
+            handling: handling.into_iter().collect(),
         }
     });
     let rejected = extraction.rejected.into_iter().map(|it| RejectedIndicator {
@@ -96,5 +110,6 @@ fn preview(extraction: Extraction, policy: &Policy) -> ExtractionResult {
         indicators: indicators.collect(),
         rejected: rejected.collect(),
         vulnerabilities: extraction.vulnerabilities,
+        tlp: markings.tlp(),
     }
 }

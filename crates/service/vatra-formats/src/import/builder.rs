@@ -326,6 +326,16 @@ impl DraftBuilder {
             indicator.valid_from = None;
         }
 
+        if let Some(value) = &indicator.value
+            && value.contains(char::REPLACEMENT_CHARACTER)
+        {
+            let problem = format!(
+                "{} has a character that is invalid in the file's encoding",
+                text::excerpt(value)
+            );
+            return self.reject_indicator(&problem);
+        }
+
         let written = indicator.value.clone();
         let is_known = indicator.has_known_type();
         let pattern_of =

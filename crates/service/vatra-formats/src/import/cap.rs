@@ -64,8 +64,7 @@ const REFERENCES_MAX: usize = 50;
 const REASON_CHARS_MAX: usize = 200;
 
 /// Returns whether the first bytes of a file are those of a CAP message or of a feed.
-pub(super) fn is_cap(head: &[u8]) -> bool {
-    let (text, ..) = encoding_rs::UTF_8.decode(head);
+pub(super) fn is_cap(text: &str) -> bool {
     text.trim_start().starts_with('<')
         && [NAMESPACE, "EDXLDistribution", "<feed", ":feed", "<rss"]
             .iter()
@@ -77,10 +76,7 @@ pub(super) fn read(bytes: &[u8], defaults: &ImportDefaults) -> Converted {
     let mut skipped = BTreeMap::new();
     let items = read_document(bytes, defaults, &mut skipped)
         .unwrap_or_else(|problem| vec![Imported::rejected(ItemLocation::File, problem)]);
-    Converted {
-        items: items.into_iter(),
-        skipped,
-    }
+    Converted::new(items, skipped)
 }
 
 fn is_message(node: &Node<'_, '_>) -> bool {
@@ -96,7 +92,7 @@ fn read_document(
     defaults: &ImportDefaults,
     skipped: &mut BTreeMap<String, usize>,
 ) -> Result<Vec<Imported>, ImportProblem> {
-    let source = xml::decode(bytes)?;
+    let source = xml::decode(bytes, defaults.file.encoding)?;
     let document = xml::parse(&source)?;
     let mut items = Vec::new();
     let mut messages = Vec::new();
@@ -169,7 +165,7 @@ impl<'a> Message<'a> {
         let mut references = if kind == "Alert" {
             Vec::new()
         } else {
-            references(node, sent)
+            references(node, sent, skipped)
         };
         references.retain(|(_, other)| *other != identifier);
         if kind == "Cancel" && references.is_empty() {
@@ -397,22 +393,29 @@ fn name(text: &str) -> Option<String> {
 /// Parses `<references>`.
 ///
 /// The sender in a reference is ignored. Some systems abbreviate it, and no sender may end the alert of another.
-fn references(message: Node<'_, '_>, sent: WallMs) -> Vec<(WallMs, String)> {
-    let parse = |reference: &str| {
-        let mut parts = reference.split(',').skip(1);
-        let identifier = name(parts.next()?)?;
-        Some((
-            parts.next().and_then(timestamps::parse).unwrap_or(sent),
-            identifier,
-        ))
-    };
+fn references(
+    message: Node<'_, '_>,
+    sent: WallMs,
+    skipped: &mut BTreeMap<String, usize>,
+) -> Vec<(WallMs, String)> {
+    // The standard separates references with a space, but some agencies write a comma or a semicolon.
+    let text = text(message, "references").unwrap_or_default();
+    let text = Vec::from_iter(text.split(',').map(str::trim)).join(",");
 
-    let mut all = Vec::from_iter(
-        text(message, "references")
-            .unwrap_or_default()
-            .split_whitespace()
-            .filter_map(parse),
-    );
+    let mut all = Vec::new();
+    for word in text.split_whitespace() {
+        let has_several = word.matches(',').count() > 3;
+        let parts = Vec::from_iter(word.split(|c| c == ',' || (c == ';' && has_several)));
+
+        for reference in parts.chunks(3).filter(|reference| *reference != [""]) {
+            let at = reference.get(2).copied().and_then(timestamps::parse);
+            match reference.get(1).copied().and_then(name) {
+                Some(identifier) => all.push((at.unwrap_or(sent), identifier)),
+                None => count(skipped, "unreadable reference", 1),
+            }
+        }
+    }
+
     all.sort_by_key(|(at, _)| *at);
     all
 }

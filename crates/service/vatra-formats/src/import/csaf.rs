@@ -200,7 +200,7 @@ impl<'a> Advisory<'a> {
             if text.starts_with("TLP v2.0: TLP:AMBER+STRICT") {
                 label.tlp = None;
             }
-            label.merge(Label::from_tlp(label::find_tlp_in_text(&text)));
+            label.merge(Label::from_text(&text));
         }
 
         if distribution.get("sharing_group").is_some() {

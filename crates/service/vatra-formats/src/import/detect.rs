@@ -1,5 +1,9 @@
 //! Format detection from the first bytes and the name of a file.
 
+use std::borrow::Cow;
+
+use crate::encoding::{self, Encoding};
+use crate::import::file::{self, FileOptions};
 use crate::import::{Format, ImportProblem, cap, list};
 
 /// Number of leading bytes that [`detect`] inspects.
@@ -11,58 +15,72 @@ const NESTED_STRINGS_MAX: usize = 64;
 /// Detects the format of a file from its first bytes (`head`) and its `name`. Returns `None` if no supported format
 /// matches.
 ///
-/// The extensions `.ndjson`, `.jsonl`, `.csv` and `.tsv` are decisive. Otherwise detection uses the keys of the
+/// The extensions `.ndjson`, `.jsonl`, `.csv`, `.tsv` and `.xlsx` are decisive. Otherwise detection uses the keys of the
 /// top-level object, or of the first element if the file is an array, or the first lines if it is not JSON.
 #[must_use]
 pub fn detect(head: &[u8], name: &str) -> Option<Format> {
-    let head = &head[..head.len().min(DETECT_HEAD_BYTES)];
-    let head = head
-        .strip_prefix(b"\xef\xbb\xbf")
-        .unwrap_or(head)
-        .trim_ascii_start();
+    detect_text(&decode_head(head, None), name)
+}
+
+fn decode_head<'a>(bytes: &'a [u8], encoding: Option<&'static Encoding>) -> Cow<'a, str> {
+    encoding::decode_lossy(&bytes[..bytes.len().min(DETECT_HEAD_BYTES)], encoding)
+}
+
+fn detect_text(head: &str, name: &str) -> Option<Format> {
+    let head = head.trim_ascii_start();
     let lower = name.to_ascii_lowercase();
-    if lower.ends_with(".ndjson") || lower.ends_with(".jsonl") {
-        return Some(Format::Ndjson);
-    }
-    if lower.ends_with(".csv") || lower.ends_with(".tsv") {
-        return Some(Format::Csv);
-    }
-    if cap::is_cap(head) {
-        return Some(Format::Cap);
+    match lower.rsplit_once('.') {
+        Some((_, "ndjson" | "jsonl")) => return Some(Format::Ndjson),
+        Some((_, "csv" | "tsv" | "xlsx")) => return Some(Format::Csv),
+        _ if cap::is_cap(head) => return Some(Format::Cap),
+        _ => {}
     }
 
-    match Outline::scan(head) {
+    match Outline::scan(head.as_bytes()) {
         Some(outline) => detect_json(&outline),
-        None => list::detect(&String::from_utf8_lossy(head)),
+        None => list::detect(head),
     }
 }
 
 /// Like [`detect`], for a file that is imported in the detected format without anyone confirming it.
 ///
 /// # Errors
-/// Fails for a file that resembles a list or table, but may have values that must not be blocked: a response policy zone,
-/// or a table without a known heading.
-pub fn detect_for_import(head: &[u8], name: &str) -> Result<Option<Format>, ImportProblem> {
-    let format = detect(head, name);
-    let text = String::from_utf8_lossy(&head[..head.len().min(DETECT_HEAD_BYTES)]);
-    let text = text.trim_start_matches('\u{feff}');
+/// Fails for a file that may have values that must not be blocked: a document, a response policy zone, or a table without
+/// a known heading.
+pub fn detect_for_import(
+    bytes: &[u8],
+    name: &str,
+    options: &FileOptions,
+) -> Result<Option<Format>, ImportProblem> {
+    // The start of a download does not show that an archive is a workbook.
+    if file::is_workbook(bytes) || name.to_ascii_lowercase().ends_with(".xlsx") {
+        return Ok(Some(Format::Csv));
+    }
+    file::refuse_binary(bytes, options.encoding)?;
 
-    if matches!(format, None | Some(Format::List | Format::Csv)) {
-        list::refuse_zone(text)?;
+    let head = decode_head(bytes, options.encoding);
+    let format = detect_text(&head, name);
+    if !matches!(format, None | Some(Format::List | Format::Csv)) {
+        return Ok(format);
     }
 
-    let remedy = match format {
-        Some(Format::Csv) if list::has_unknown_columns(text) => {
-            "check that every value in every column is a threat, and then add --format csv"
-        }
-        Some(Format::List | Format::Csv) if list::has_unknown_bar_columns(text) => {
-            "check that every value in every column is a threat, and then add --format list"
-        }
-        _ => return Ok(format),
+    file::refuse_document(bytes, options.encoding)?;
+    if format.is_none() && Outline::scan(head.trim_ascii_start().as_bytes()).is_some() {
+        return Ok(None);
+    }
+    list::confirm(&head, format, options)
+}
+
+/// Fails if `text`, which is to be read as a list or a table, is a document in a JSON format.
+pub(super) fn refuse_json(text: &str) -> Result<(), ImportProblem> {
+    let head = &text[..vatra_protocol::text::floor_char_boundary(text, DETECT_HEAD_BYTES)];
+    let outline = Outline::scan(head.trim_ascii_start().as_bytes());
+    let Some(format) = outline.as_ref().and_then(detect_json) else {
+        return Ok(());
     };
 
-    let detail = "the table has no known heading, so it may list values that are not threats";
-    Err(ImportProblem::new("", detail).with_remedy(remedy))
+    let detail = format!("the file is in the format {format}, whose labels a list would lose");
+    Err(ImportProblem::new("", detail).with_remedy(format!("import it with --format {format}")))
 }
 
 /// Detects a JSON format from the keys that are characteristic of it.
@@ -101,8 +119,8 @@ fn detect_json(outline: &Outline) -> Option<Format> {
     } else if has("vulnerabilities") && outline.nested_strings.iter().any(|key| key == "cveID") {
         // The `vulnerabilities` array precedes the catalogue's metadata and extends beyond `head`.
         Some(Format::Kev)
-    } else if !outline.is_list
-        && (has("severity") || has("tlp") || has("sectors") || (has("kind") && has("title")))
+    } else if (has("kind") && has("title"))
+        || (!outline.is_list && (has("severity") || has("tlp") || has("sectors")))
     {
         Some(Format::Ndjson)
     } else if has("vulnerabilities") && !outline.nested_strings.is_empty() {

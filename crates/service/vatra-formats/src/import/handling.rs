@@ -12,6 +12,7 @@ use vatra_schema::enums::Handling;
 
 use crate::import::json::{Fields, scalar};
 use crate::import::label::is_chatham_house;
+use crate::import::prose::{continues_name, fold, is_separator, without_paths};
 
 /// Values that stand for an empty field.
 const PLACEHOLDERS: [&str; 5] = ["", "na", "nil", "none", "null"];
@@ -24,7 +25,7 @@ pub(crate) fn parse_tag(text: &str) -> Option<Handling> {
         return Some(Handling::ChathamHouse);
     }
 
-    let lower = text.trim().to_ascii_lowercase();
+    let lower = fold(text.trim());
     if let Some(word) = lower.strip_prefix("vatra:handling=") {
         // A restriction of a later version may forbid blocking.
         let known = Handling::find(word.trim_matches('"'));
@@ -40,7 +41,7 @@ pub(crate) fn parse_tag(text: &str) -> Option<Handling> {
 
 /// Parses a field that holds a PAP level, with or without its prefix. Returns `None` for a placeholder such as `n/a`.
 pub(crate) fn parse_pap(text: &str) -> Option<Handling> {
-    let lower = text.to_ascii_lowercase();
+    let lower = fold(text);
     let value = lower.trim_start_matches(is_separator);
     let value = value.strip_prefix("pap").unwrap_or(value);
 
@@ -54,7 +55,7 @@ pub(crate) fn parse_pap(text: &str) -> Option<Handling> {
 
 /// Returns the restrictions that free text mentions outside links, such as "TLP:GREEN, PAP:RED".
 pub(crate) fn find_in_text(text: &str) -> BTreeSet<Handling> {
-    let prose = without_paths(&text.to_ascii_lowercase());
+    let prose = without_paths(&fold(text));
 
     let mut found = BTreeSet::new();
     for (at, prefix) in prose.match_indices("pap") {
@@ -67,42 +68,19 @@ pub(crate) fn find_in_text(text: &str) -> BTreeSet<Handling> {
             continue;
         };
 
-        // `pap-red.example` is a name. A name cannot have a colon.
-        let is_name = after
-            .strip_prefix(['.', '@', '-'])
-            .is_some_and(|suffix| suffix.starts_with(char::is_alphanumeric));
-        if rest.starts_with(':') || !is_name {
+        // A name cannot have a colon.
+        if rest.starts_with(':') || !continues_name(after) {
             found.insert(level);
         }
+    }
+
+    if prose.contains("tlp:ex:chr") {
+        found.insert(Handling::ChathamHouse);
     }
 
     let words = prose.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '.'));
     found.extend(words.filter_map(|word| Handling::find(word.trim_matches(['-', '.']))));
     found
-}
-
-/// Returns `text` without the paths of its links, which an attacker can choose to stay off the blocklists.
-fn without_paths(text: &str) -> String {
-    let text = text.replace("[.]", ".").replace("[:]", ":");
-
-    let mut prose = String::with_capacity(text.len());
-    for field in text.split_inclusive(|c: char| c.is_whitespace() || matches!(c, ',' | ';' | '|')) {
-        // A slash that follows no scheme or host separates labels, as in "TLP:GREEN/PAP:RED".
-        let host = [field.find("://"), field.find('.')]
-            .into_iter()
-            .flatten()
-            .min();
-        let path = host.and_then(|at| Some(at + field[at..].find('/')?));
-        match path {
-            Some(at) => {
-                prose.push_str(&field[..=at]);
-                prose.push(' ');
-            }
-            None => prose.push_str(field),
-        }
-    }
-
-    prose
 }
 
 /// Parses the lower-case text that follows "pap", such as `: red`. Returns the level and the text after it.
@@ -127,11 +105,6 @@ fn whole_level(text: &str) -> Option<Handling> {
     (!after.contains(char::is_alphanumeric)).then_some(level)
 }
 
-/// Returns whether `c` can stand between "pap" and its colour.
-fn is_separator(c: char) -> bool {
-    !c.is_alphanumeric() && !matches!(c, '/' | '\\' | '.' | ',' | ';' | '|')
-}
-
 /// Returns the levels in the properties of `object` whose names refer to PAP, such as `x_pap`.
 pub(crate) fn find_in_properties(object: &Fields<'_>) -> BTreeSet<Handling> {
     let values = object
@@ -143,7 +116,7 @@ pub(crate) fn find_in_properties(object: &Fields<'_>) -> BTreeSet<Handling> {
 
 /// Returns whether a field with this name holds a PAP level, such as `pap_level` or `extra.PAP`, but not `pap_attempts`.
 pub(crate) fn is_pap_field(name: &str) -> bool {
-    let lower = name.to_ascii_lowercase();
+    let lower = fold(name);
     let mut words = lower.rsplit(|c: char| !c.is_alphanumeric());
     words.find(|word| !FIELD_SUFFIXES.contains(word)) == Some("pap")
 }
@@ -181,6 +154,10 @@ mod tests {
             ("source=https://cert.example/feed;PAP=RED", "pap:red"),
             ("TLP:GREEN//PAP:AMBER(https://cert.example)", "pap:amber"),
             ("TLP:GREEN, no-automated-action.", "no-automated-action"),
+            (
+                "\u{420}\u{410}\u{420}: RED, tlp:ex:chr",
+                "chatham-house pap:red",
+            ),
             ("PAP and CHAP, paper: red, pap-red.example", ""),
             ("https://bad.example/?pap:red bad.example/pap-red/x", ""),
             ("hxxp[:]//bad[.]example/pap:red pap-red[.]example", ""),

@@ -21,13 +21,14 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use vatra_protocol::{FieldError, WallMs};
 
+pub(super) use self::titles::{ABSENCE_WORDS, BACKUP_WORDS, CANCELLATION_WORDS};
 pub use self::titles::{Names, NoShift, Title};
 use self::zones::Zones;
 
 /// Start of the ID of every imported shift.
 pub const ID_PREFIX: &str = "rota-";
 /// Time ahead for which shifts are returned: one year.
-const HORIZON_MS: u64 = 366 * 24 * 3_600_000;
+pub(super) const HORIZON_MS: u64 = 366 * 24 * 3_600_000;
 /// Maximum number of occurrences, including past ones, that are computed for one file.
 const OCCURRENCES_MAX: usize = 500_000;
 /// Maximum difference between our midnight and that of the organiser of an all-day series.
@@ -57,7 +58,6 @@ pub struct Event {
 /// # Errors
 /// Fails if the file or any of its events is invalid. The error gives the line.
 pub fn read(text: &str, zone: Option<&str>, now: WallMs) -> Result<Vec<Event>, FieldError> {
-    let text = text.trim_start_matches('\u{feff}');
     let calendar = parse(text)?;
     let mut expansion = Expansion {
         zones: Zones::of(&calendar),

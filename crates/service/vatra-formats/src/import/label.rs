@@ -1,9 +1,14 @@
 //! TLP policy for imports: parses the source's labels, and decides the label of the draft or rejects the item.
 
+mod spelling;
+
 use std::collections::BTreeSet;
 
 use vatra_schema::enums::Tlp;
 
+pub(crate) use self::spelling::{
+    is_chatham_house, is_tlp_field, known_colour, parse_tlp_colour, parse_tlp_tag, parse_tlp_text,
+};
 use crate::import::json::{Fields, elements, scalar};
 use crate::import::text::excerpt;
 use crate::import::{ImportDefaults, ImportProblem, ProblemCause};
@@ -25,6 +30,8 @@ const REMEDY_UNKNOWN_MARKING: &str = "ask the source what the marking allows; on
 pub(crate) struct Label {
     /// The most restrictive TLP label of the item.
     pub(crate) tlp: Option<Tlp>,
+    /// A level that prose mentions. It raises the label of the item, but does not give it one.
+    pub(crate) at_least: Option<Tlp>,
     /// Whether the source restricts the item to named organisations.
     pub(crate) is_restricted: bool,
     /// Unrecognised markings. They could impose any restriction, so the item is treated as TLP:AMBER+STRICT.
@@ -45,16 +52,6 @@ impl Label {
         Label {
             tlp,
             ..Label::default()
-        }
-    }
-
-    /// Parses the value of a field that holds a TLP label, such as `AMBER` or `tlp:amber`.
-    ///
-    /// Any other value, and `None` for an unreadable one, is an unrecognised marking, because it could mean TLP:RED.
-    pub(crate) fn from_tlp_field(value: Option<&str>) -> Label {
-        match value.and_then(|value| known_colour(strip_tlp_prefix(value).unwrap_or(value))) {
-            Some(tlp) => Label::from_tlp(Some(tlp)),
-            None => Label::from_unknown("an invalid TLP value"),
         }
     }
 
@@ -90,6 +87,7 @@ impl Label {
     /// Merges the restrictions of `other`; the more restrictive value wins.
     pub(crate) fn merge(&mut self, other: Label) {
         self.tlp = self.tlp.max(other.tlp);
+        self.at_least = self.at_least.max(other.at_least);
         self.is_restricted |= other.is_restricted;
         self.unknown.extend(other.unknown);
     }
@@ -102,19 +100,28 @@ impl Label {
     }
 
     /// Returns the TLP label under which the item must be handled, or `None` if the item has no restrictions or label.
-    fn effective(&self) -> Option<Tlp> {
+    pub(crate) fn effective(&self) -> Option<Tlp> {
         match self.is_restricted || !self.unknown.is_empty() {
             true => Some(
                 self.tlp
                     .map_or(Tlp::AmberStrict, |tlp| tlp.max(Tlp::AmberStrict)),
             ),
-            false => self.tlp,
+            false => self.tlp.map(|tlp| self.raised(tlp)),
         }
+    }
+
+    fn raised(&self, tlp: Tlp) -> Tlp {
+        self.at_least.map_or(tlp, |at_least| at_least.max(tlp))
+    }
+
+    /// Returns the strictest level that is stated or mentioned, for content whose label the user chooses.
+    pub(crate) fn strictest(&self) -> Option<Tlp> {
+        self.effective().max(self.at_least)
     }
 
     /// Returns the lowest label that an alert with this content may have.
     pub(crate) fn minimum(&self) -> Tlp {
-        self.effective().unwrap_or(Tlp::Clear)
+        self.strictest().unwrap_or(Tlp::Clear)
     }
 
     /// Returns whether a part with this label may be included in an alert: the part is open, or the operator relabels
@@ -145,7 +152,7 @@ impl Label {
     ) -> Result<Decision, ImportProblem> {
         match (
             self.effective(),
-            defaults.unlabelled_tlp,
+            defaults.unlabelled_tlp.map(|tlp| self.raised(tlp)),
             defaults.relabel_tlp,
         ) {
             (Some(tlp), _, _) if tlp <= OPEN_MAX => Ok(Decision { tlp, note: None }),
@@ -252,107 +259,6 @@ impl Label {
     }
 }
 
-/// Parses the TLP label in a tag, STIX label or marking name such as `tlp:amber+strict`, ignoring case, whitespace and
-/// punctuation.
-///
-/// Returns `None` if `text` is not a TLP label. An unrecognised colour is treated as TLP:AMBER+STRICT.
-pub(crate) fn parse_tlp_tag(text: &str) -> Option<Tlp> {
-    let colour = strip_tlp_prefix(text)?;
-    if is_chatham_house(text) {
-        return None;
-    }
-
-    Some(parse_tlp_colour(colour))
-}
-
-/// Parses free text that consists of only a valid TLP label, such as `TLP:AMBER`.
-pub(crate) fn parse_tlp_text(text: &str) -> Option<Tlp> {
-    strip_tlp_prefix(text).and_then(known_colour)
-}
-
-/// Returns the text after a `TLP` prefix, or `None` if there is no such prefix.
-fn strip_tlp_prefix(text: &str) -> Option<&str> {
-    let (_, rest) = text
-        .trim()
-        .split_at_checked(3)
-        .filter(|(prefix, _)| prefix.eq_ignore_ascii_case("tlp"))?;
-    // `tlp2:red`, `tlpv2:red` and `TLP RED` are labels; `tlpx:red` is not.
-    let rest =
-        rest.trim_start_matches(|c: char| matches!(c, 'v' | 'V' | '.') || c.is_ascii_digit());
-    rest.starts_with(|c: char| !c.is_alphanumeric())
-        .then_some(rest)
-}
-
-/// Parses a bare colour such as `GREEN` or `amber+strict`.
-///
-/// An unrecognised colour is treated as TLP:AMBER+STRICT, or as TLP:RED if it contains the word "red".
-pub(crate) fn parse_tlp_colour(text: &str) -> Tlp {
-    let has_red = || {
-        text.split(|c: char| !c.is_alphabetic())
-            .any(|word| word.eq_ignore_ascii_case("red"))
-    };
-    known_colour(text).unwrap_or_else(|| {
-        if has_red() {
-            Tlp::Red
-        } else {
-            Tlp::AmberStrict
-        }
-    })
-}
-
-fn known_colour(text: &str) -> Option<Tlp> {
-    match lowercase_letters(text).as_str() {
-        "clear" | "white" => Some(Tlp::Clear),
-        "green" => Some(Tlp::Green),
-        "amber" => Some(Tlp::Amber),
-        "amberstrict" => Some(Tlp::AmberStrict),
-        "red" => Some(Tlp::Red),
-        _ => None,
-    }
-}
-
-/// Returns whether a field with this name holds a TLP label, such as `tlp`, `extra.TLP` or `traffic-light-protocol`.
-pub(crate) fn is_tlp_field(name: &str) -> bool {
-    let contains = |part: &str| {
-        name.as_bytes()
-            .windows(part.len())
-            .any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
-    };
-    contains("tlp") || (contains("traffic") && contains("light"))
-}
-
-fn lowercase_letters(text: &str) -> String {
-    text.chars()
-        .filter(|c| c.is_alphabetic())
-        .map(|c| c.to_ascii_lowercase())
-        .collect()
-}
-
-/// Returns whether `tag` is `tlp:ex:chr`, the Chatham House Rule in the TLP taxonomy. It restricts attribution and is
-/// not a TLP label.
-pub(crate) fn is_chatham_house(tag: &str) -> bool {
-    let letters: String = tag.chars().filter(char::is_ascii_alphanumeric).collect();
-    letters.eq_ignore_ascii_case("tlpexchr")
-}
-
-/// Returns the most restrictive TLP label mentioned in free text, such as "(TLPv2: TLP:CLEAR)".
-pub(crate) fn find_tlp_in_text(text: &str) -> Option<Tlp> {
-    let lower = text.to_ascii_lowercase();
-    let starts = lower.match_indices("tlp:").map(|(at, _)| &lower[at + 4..]);
-    starts
-        .map(|rest| {
-            let rest = rest.trim_start();
-            let end = rest
-                .find(|c: char| !c.is_ascii_alphabetic() && c != '+')
-                .unwrap_or(rest.len());
-            &rest[..end]
-        })
-        // In `TLPv2: TLP:CLEAR`, the colour follows the second colon.
-        .filter(|word| !word.is_empty() && *word != "tlp")
-        .map(parse_tlp_colour)
-        .max()
-}
-
 fn upper(tlp: Tlp) -> String {
     tlp.as_str().to_ascii_uppercase()
 }
@@ -365,7 +271,7 @@ mod tests {
         Label {
             tlp,
             is_restricted,
-            unknown: BTreeSet::new(),
+            ..Label::default()
         }
     }
 
@@ -457,40 +363,5 @@ mod tests {
             .decide("m", &ImportDefaults::default())
             .expect_err("too strict");
         assert_eq!(amber.cause, ProblemCause::TooStrict);
-    }
-
-    #[test]
-    fn tlp_spelling_variants_are_parsed() {
-        let cases = [
-            ("tlp:white", Some(Tlp::Clear)),
-            ("TLP:CLEAR", Some(Tlp::Clear)),
-            ("tlp:amber+strict", Some(Tlp::AmberStrict)),
-            ("TLP:AMBER-STRICT", Some(Tlp::AmberStrict)),
-            (" TLP : Amber + Strict ", Some(Tlp::AmberStrict)),
-            ("tlp=\"red\"", Some(Tlp::Red)),
-            ("TLP GREEN", Some(Tlp::Green)),
-            ("TLP_AMBER", Some(Tlp::Amber)),
-            ("TLPv2:RED", Some(Tlp::Red)),
-            ("tlp:unclear", Some(Tlp::AmberStrict)),
-            ("TLP:RED (board only)", Some(Tlp::Red)),
-            ("tlp:", Some(Tlp::AmberStrict)),
-            ("tlp:ex:chr", None),
-            ("TLP: EX : CHR", None),
-            ("tlpx:red", None),
-            ("tlpred", None),
-        ];
-        for (text, tlp) in cases {
-            assert_eq!(parse_tlp_tag(text), tlp, "{text}");
-        }
-
-        assert_eq!(
-            find_tlp_in_text("Disclosure is not limited. (TLPv2: TLP:CLEAR)"),
-            Some(Tlp::Clear)
-        );
-        assert_eq!(
-            find_tlp_in_text("This is tlp: amber+strict, not TLP:GREEN."),
-            Some(Tlp::AmberStrict)
-        );
-        assert_eq!(find_tlp_in_text("For everybody."), None);
     }
 }

@@ -1,34 +1,83 @@
-//! Importer for Vatra alert drafts in NDJSON, one object per line.
+//! Importer for Vatra alert drafts in JSON: one object per line, one indented object, or an array of them.
 
+use std::borrow::Cow;
+
+use serde::de::IgnoredAny;
 use vatra_protocol::{FieldError, Sha256};
 use vatra_schema::draft::AlertDraft;
 
-use crate::import::json::{self, ITEMS_MAX, NESTING_MAX};
+use crate::import::json::{self, ITEMS_MAX, Items, NESTING_MAX};
 use crate::import::text::excerpt;
-use crate::import::{ImportDefaults, ImportProblem, Imported, ItemLocation};
+use crate::import::{FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation};
 
 /// Maximum size of one line, in bytes. An alert with 20,000 indicators needs about half of this.
 pub const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Returns one item per line. Blank lines are skipped but count towards line numbers.
+/// Returns one item per alert. Blank lines are skipped but count towards line numbers.
 ///
-/// A line without an `external_id` gets `line:` followed by the first 32 hexadecimal digits of its SHA-256 hash, which
-/// makes importing it idempotent. To create two identical alerts, give them explicit IDs.
-pub(crate) fn read<'a>(
-    bytes: &'a [u8],
-    defaults: &'a ImportDefaults,
-) -> impl Iterator<Item = Imported> + 'a {
-    let lines = bytes.split(|&byte| byte == b'\n').enumerate();
-    let alerts = lines
-        .map(|(index, line)| (ItemLocation::Line(index + 1), line.trim_ascii()))
-        .filter(|(_, l)| !l.is_empty());
+/// An alert without an `external_id` gets `line:` followed by the first 32 hexadecimal digits of the SHA-256 hash of its
+/// line, which makes importing it idempotent. To create two identical alerts, give them explicit IDs.
+pub(crate) fn read<'a>(text: &'a str, defaults: &'a ImportDefaults) -> Box<dyn FormatReader + 'a> {
+    if !is_document(text) {
+        let lines = (1..).zip(text.lines());
+        let alerts =
+            lines.map(|(number, line)| (ItemLocation::Line(number), Cow::from(line.trim_ascii())));
+        return Box::new(convert(
+            alerts.filter(|(_, line)| !line.is_empty()),
+            defaults,
+        ));
+    }
+
+    let items = Items::from_list_or_single(text.as_bytes(), "");
+    let problem = items
+        .problem("")
+        .map(|problem| Imported::rejected(ItemLocation::File, problem));
+    let alerts = (1..)
+        .zip(items.items)
+        .map(|(number, item)| (ItemLocation::Item(number), Cow::from(compact(item.get()))));
+    Box::new(convert(alerts, defaults).chain(problem))
+}
+
+/// Returns whether `text` is one JSON value, and not one value per line.
+pub(super) fn is_document(text: &str) -> bool {
+    // The start identifies a truncated document too.
+    let first_line = text
+        .trim_start()
+        .lines()
+        .next()
+        .unwrap_or_default()
+        .trim_end();
+    let is_indented = matches!(first_line, "{" | "[" | "[{");
+
+    let is_one_line = !first_line.starts_with('[') && first_line.len() == text.trim().len();
+    is_indented || (!is_one_line && serde_json::from_str::<IgnoredAny>(text).is_ok())
+}
+
+/// Removes the whitespace between the tokens of `json`, so that an alert keeps its ID however it is indented.
+fn compact(json: &str) -> String {
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+
+    let mut line = json.to_owned();
+    line.retain(|c| {
+        is_in_string ^= c == '"' && !is_escaped;
+        is_escaped = c == '\\' && !is_escaped;
+        is_in_string || !c.is_ascii_whitespace()
+    });
+    line
+}
+
+fn convert<'a>(
+    alerts: impl Iterator<Item = (ItemLocation, Cow<'a, str>)>,
+    defaults: &ImportDefaults,
+) -> impl Iterator<Item = Imported> {
     alerts.enumerate().take(ITEMS_MAX + 1).map(move |(index, (location, line))| {
         if index == ITEMS_MAX {
             let detail =
                 format!("this line and all following lines were skipped because the limit is {ITEMS_MAX} alerts");
             return Imported::rejected(location, ImportProblem::new("", detail));
         }
-        match parse_line(line, defaults) {
+        match parse_line(line.as_bytes(), defaults) {
             Ok(draft) => {
                 let external_id = draft.external_id.clone().unwrap_or_default();
                 Imported::new(location, external_id, None, Ok(draft))
@@ -45,16 +94,6 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
             line.len()
         );
         return Err(ImportProblem::new("", detail));
-    }
-
-    if let Err(error) = std::str::from_utf8(line) {
-        return Err(ImportProblem::new(
-            "",
-            format!(
-                "invalid UTF-8 at byte {} of the line",
-                error.valid_up_to() + 1
-            ),
-        ));
     }
 
     if json::is_too_deep(line) {

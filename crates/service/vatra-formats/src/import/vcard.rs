@@ -6,43 +6,31 @@ use calcard::vcard::{
 };
 use calcard::{Entry, Parser};
 use vatra_protocol::{FieldError, Sha256};
-use vatra_schema::alert_elements::Keyed;
-use vatra_schema::contact_elements::{Email, Phone};
+use vatra_schema::contact_elements::Email;
 use vatra_schema::draft::ContactDraft;
-use vatra_schema::enums::{ContactRole, Party, PhoneUsage, Tlp};
+use vatra_schema::enums::{Party, PhoneUsage, Tlp};
 
-use crate::export::tlp_label;
+use crate::import::label::Label;
+use crate::import::roster::details::{phone_of, push_new, push_phone, role_of, try_change};
+use crate::import::roster::{CARD_PREFIX, CONTACTS_MAX, Contacts};
 
-/// Maximum number of cards in one file.
-pub const CARDS_MAX: usize = 2_000;
-/// Maximum number of warnings for one file.
-const WARNINGS_MAX: usize = 200;
 /// Maximum number of properties of one card that are read.
 const PROPERTIES_MAX: usize = 200;
-
-/// The contacts in a vCard file.
-#[derive(Debug, Default)]
-pub struct Cards {
-    /// One draft per usable card. Its external id is derived from the card, so a repeated import adds no duplicate.
-    pub contacts: Vec<ContactDraft>,
-    /// The cards and values that were skipped, each with the reason.
-    pub warnings: Vec<String>,
-}
 
 /// Reads all cards in `text`. An invalid value or card is skipped with a warning. Photos and postal addresses are ignored.
 ///
 /// # Errors
-/// Fails if the text has no card, has more than [`CARDS_MAX`], or ends within a card.
-pub fn read(text: &str) -> Result<Cards, FieldError> {
-    let mut parser = Parser::new(text.trim_start_matches('\u{feff}')).strict();
-    let mut cards = Cards::default();
+/// Fails if the text has no card, has more than [`CONTACTS_MAX`], or ends within a card.
+pub fn read(text: &str) -> Result<Contacts, FieldError> {
+    let mut parser = Parser::new(text).strict();
+    let mut cards = Contacts::default();
     let mut count = 0;
     loop {
         match parser.entry() {
-            Entry::VCard(_) if count == CARDS_MAX => {
+            Entry::VCard(_) if count == CONTACTS_MAX => {
                 return Err(FieldError::new(
                     "text",
-                    format!("has more than {CARDS_MAX} cards"),
+                    format!("has more than {CONTACTS_MAX} cards"),
                     "split the file",
                 ));
             }
@@ -64,14 +52,9 @@ pub fn read(text: &str) -> Result<Cards, FieldError> {
 }
 
 /// Adds the contact on `card`, which has position `number` in the file, or the reasons why it is skipped.
-fn add_card(cards: &mut Cards, mut card: VCard, number: usize) {
-    let mut warn = |warning: String| match cards.warnings.len() {
-        ..WARNINGS_MAX => cards.warnings.push(format!("card {number}: {warning}")),
-        WARNINGS_MAX => cards
-            .warnings
-            .push("further warnings are omitted".to_owned()),
-        _ => {}
-    };
+fn add_card(cards: &mut Contacts, mut card: VCard, number: usize) {
+    let place = format!("card {number}");
+    let mut warn = |warning: String| cards.warn(&place, &warning);
 
     if card.entries.len() > PROPERTIES_MAX {
         card.entries.truncate(PROPERTIES_MAX);
@@ -80,21 +63,8 @@ fn add_card(cards: &mut Cards, mut card: VCard, number: usize) {
         ));
     }
 
-    let Some(contact) = contact_of(&card, &mut warn) else {
-        return;
-    };
-
-    if cards
-        .contacts
-        .iter()
-        .any(|other| other.external_id == contact.external_id)
-    {
-        warn(format!(
-            "skipped, because an earlier card for {} has the same identity",
-            contact.name
-        ));
-    } else {
-        cards.contacts.push(contact);
+    if let Some(contact) = contact_of(&card, &mut warn) {
+        cards.add(&place, contact);
     }
 }
 
@@ -135,12 +105,12 @@ fn contact_of(card: &VCard, warn: &mut impl FnMut(String)) -> Option<ContactDraf
     }
 
     add_details(&mut draft, card, &units, warn);
-    draft.tlp = label_of(card, &values(card, VCardProperty::Categories));
+    draft.tlp = label_of(card);
 
     let identity = first_value(card, VCardProperty::Uid)
         .unwrap_or_else(|| format!("{}\n{}", draft.name, units.join("\n")));
     draft.external_id = Some(format!(
-        "vcard:{}",
+        "{CARD_PREFIX}{}",
         hex::encode(&Sha256::digest(identity)[..16])
     ));
     Some(draft)
@@ -153,17 +123,8 @@ fn add_details(
     units: &[String],
     warn: &mut impl FnMut(String),
 ) {
-    let mut add = |what: &str, change: &dyn Fn(&mut ContactDraft)| {
-        let mut changed = draft.clone();
-        change(&mut changed);
-        match changed.check() {
-            Ok(()) => *draft = changed,
-            Err(error) => warn(format!(
-                "{what} of {} was skipped, because it {}",
-                draft.name, error.problem
-            )),
-        }
-    };
+    let mut add =
+        |what: &str, change: &dyn Fn(&mut ContactDraft)| try_change(draft, what, warn, change);
 
     add("the organisation", &|draft| {
         draft.agency = units.first().cloned();
@@ -173,7 +134,12 @@ fn add_details(
         draft.tz = first_value(card, VCardProperty::Tz)
     });
 
-    for phone in entries(card, VCardProperty::Tel).filter_map(phone_of) {
+    for entry in entries(card, VCardProperty::Tel) {
+        let Some(text) = texts(entry).next().filter(|text| !text.is_empty()) else {
+            continue;
+        };
+
+        let phone = phone_of(&text, phone_usage(entry));
         add("a number", &|draft| {
             push_phone(&mut draft.phones, phone.clone())
         });
@@ -241,84 +207,6 @@ fn personal_name(card: &VCard) -> Option<String> {
     Some(parts.join(" "))
 }
 
-fn role_of(title: &str) -> Option<ContactRole> {
-    ContactRole::find(&title.to_lowercase().replace(' ', "-"))
-}
-
-fn push_new<T: Keyed>(items: &mut Vec<T>, item: T) {
-    if items.iter().all(|other| other.key() != item.key()) {
-        items.push(item);
-    }
-}
-
-/// Separates an extension, in the notation of RFC 3966 or as free text such as `x12`, `ext. 4` or `доб. 7`.
-fn split_extension(text: &str) -> (&str, Option<&str>) {
-    const WORDS: [&str; 10] = [
-        "x",
-        "ext",
-        "extn",
-        "extension",
-        "w",
-        "wew",
-        "vid",
-        "вн",
-        "доб",
-        "дод",
-    ];
-
-    let (number, rest) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let (word, digits) = rest.split_at(
-        rest.find(|c: char| !c.is_alphabetic())
-            .unwrap_or(rest.len()),
-    );
-    if !WORDS.contains(&word.to_lowercase().as_str()) {
-        return (text, None);
-    }
-
-    (
-        number.trim_end_matches([' ', ';', ',', '(']),
-        Some(digits.trim_matches([' ', '.', ':', '=', ')'])),
-    )
-}
-
-/// Adds a number. The extensions of one switchboard share an entry.
-fn push_phone(phones: &mut Vec<Phone>, phone: Phone) {
-    match phones.iter_mut().find(|other| other.key() == phone.key()) {
-        Some(other) if other.comment != phone.comment => {
-            other.comment = Some(
-                Vec::from_iter(other.comment.take().into_iter().chain(phone.comment)).join(", "),
-            )
-        }
-        Some(_) => {}
-        None => phones.push(phone),
-    }
-}
-
-fn phone_of(entry: &VCardEntry) -> Option<Phone> {
-    let text = texts(entry).next().filter(|text| !text.is_empty())?;
-    let plain: String = text.chars().filter_map(plain_character).collect();
-    let dialled = plain.strip_prefix("tel:").unwrap_or(&plain);
-    let (number, extension) = split_extension(dialled);
-
-    Some(Phone {
-        number: number.to_owned(),
-        usage: phone_usage(entry),
-        tz: None,
-        comment: extension.map(|extension| format!("ext. {extension}")),
-    })
-}
-
-/// Drops or replaces the direction marks, non-breaking spaces and typographic hyphens that address books copy into
-/// numbers.
-fn plain_character(character: char) -> Option<char> {
-    match character {
-        '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' => None,
-        '\u{2010}'..='\u{2015}' => Some('-'),
-        _ if character.is_whitespace() => Some(' '),
-        _ => Some(character),
-    }
-}
-
 fn phone_usage(entry: &VCardEntry) -> Option<PhoneUsage> {
     // In vCard 2.1, a type is a parameter without a value.
     let has_type = |known: &Option<VCardType>, word: &str| {
@@ -352,8 +240,8 @@ fn phone_usage(entry: &VCardEntry) -> Option<PhoneUsage> {
         .map(|(_, _, usage)| usage)
 }
 
-/// Returns the strictest TLP label among the categories. A private or confidential card (RFC 2426, section 3.7.1) is amber.
-fn label_of(card: &VCard, categories: &[String]) -> Option<Tlp> {
+/// Returns the strictest TLP label among the categories and notes. A private or confidential card (RFC 2426, section 3.7.1) is amber.
+fn label_of(card: &VCard) -> Option<Tlp> {
     let is_class = |entry: &&VCardEntry| matches!(&entry.name, VCardProperty::Other(name) if name.eq_ignore_ascii_case("class"));
     let is_private = card
         .entries
@@ -361,13 +249,13 @@ fn label_of(card: &VCard, categories: &[String]) -> Option<Tlp> {
         .filter(is_class)
         .flat_map(texts)
         .any(|class| !class.eq_ignore_ascii_case("public"));
-    let is_listed = |tlp: &Tlp| {
-        categories
-            .iter()
-            .any(|category| category.eq_ignore_ascii_case(&tlp_label(*tlp)))
-    };
 
-    let listed = Tlp::ALL.iter().copied().filter(is_listed).max();
+    let texts = [VCardProperty::Categories, VCardProperty::Note].map(|name| values(card, name));
+    let labels = texts
+        .iter()
+        .flatten()
+        .map(|text| Label::from_text(text).strictest());
+    let listed = labels.max().flatten();
     if is_private {
         listed.max(Some(Tlp::Amber))
     } else {
@@ -378,6 +266,8 @@ fn label_of(card: &VCard, categories: &[String]) -> Option<Tlp> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use vatra_schema::alert_elements::Keyed;
+    use vatra_schema::contact_elements::Phone;
 
     use super::*;
     use crate::export::fixtures::{Fixture, contact};
@@ -399,7 +289,9 @@ mod tests {
             "VERSION:4.0\nFN:Night\n  watch\nTEL;VALUE=uri;TYPE=\"voice,fax\":tel:+48-22-555-0100;ext=12",
             "VERSION:4.0\nTEL:+48 22 555 0101",
         ];
-        let Cards { contacts, warnings } = read(&text.map(card).concat()).unwrap();
+        let Contacts {
+            contacts, warnings, ..
+        } = read(&text.map(card).concat()).unwrap();
         let summary = Vec::from_iter(
             contacts
                 .iter()
@@ -430,8 +322,9 @@ mod tests {
             tlp: Tlp::AmberStrict,
             ..original
         };
-        let Cards { contacts, warnings } =
-            read(&crate::export::vcard::card(&original, &history, &publisher)).unwrap();
+        let Contacts {
+            contacts, warnings, ..
+        } = read(&crate::export::vcard::card(&original, &history, &publisher)).unwrap();
         let numbers = |phones: &[Phone]| {
             Vec::from_iter(
                 phones
@@ -455,7 +348,7 @@ mod tests {
             String::new(),
             "name,phone".to_owned(),
             one.clone() + "BEGIN:VCARD\r\nFN:B\r\n",
-            one.repeat(CARDS_MAX + 1),
+            one.repeat(CONTACTS_MAX + 1),
         ] {
             assert_eq!(read(&text).unwrap_err().field, "text");
         }

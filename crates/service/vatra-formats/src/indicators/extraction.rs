@@ -214,6 +214,8 @@ struct Word<'a> {
     plain: String,
     /// Offset in `written` of each byte of `plain`.
     offsets: Vec<usize>,
+    /// Whether the word has a character that could not be decoded.
+    is_garbled: bool,
 }
 
 impl<'a> Word<'a> {
@@ -260,6 +262,7 @@ impl<'a> Word<'a> {
             line,
             plain,
             offsets,
+            is_garbled: written.contains(char::REPLACEMENT_CHARACTER),
         }
     }
 
@@ -273,6 +276,27 @@ impl<'a> Word<'a> {
         written != refang(written)
             || written.contains(r"\[.")
             || bracketed_scheme(written).is_some()
+    }
+
+    /// Returns the whole name around a span if it has a character that could not be decoded. What is left of such a name
+    /// is somebody else's.
+    fn garbled(&self, span: &Range<usize>) -> Option<Range<usize>> {
+        let is_part = |c: char| c.is_alphanumeric() || ".-_@+\u{fffd}".contains(c);
+        if !self.is_garbled {
+            return None;
+        }
+
+        let length = |part: &mut dyn Iterator<Item = char>| {
+            part.take(REJECTED_CHARS_MAX)
+                .take_while(|c| is_part(*c))
+                .map(char::len_utf8)
+                .sum::<usize>()
+        };
+        let start = span.start - length(&mut self.plain[..span.start].chars().rev());
+        let end = span.end + length(&mut self.plain[span.end..].chars());
+        self.plain[start..end]
+            .contains(char::REPLACEMENT_CHARACTER)
+            .then_some(start..end)
     }
 
     /// Removes `punctuation` from both ends of a span.
@@ -489,6 +513,15 @@ impl Scanner {
         observable: Observable,
         port: Option<u16>,
     ) {
+        if let Some(whole) = word.garbled(span) {
+            self.starts_line = false;
+            return self.reject(
+                word,
+                &whole,
+                "has a character that is invalid in the file's encoding",
+            );
+        }
+
         let before = &word.plain[..span.start];
         let is_defanged = word.is_defanged(span);
         let starts_line =

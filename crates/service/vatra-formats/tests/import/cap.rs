@@ -355,3 +355,24 @@ fn merged_blocks_have_the_highest_urgency() {
     let found = drafts(text.as_bytes(), Format::Cap, &ImportDefaults::default());
     assert_eq!(found[0].urgency, Some(Urgency::Immediate));
 }
+
+#[test]
+fn references_are_read_whatever_separates_them() {
+    let cancel = |separator: &str| {
+        let references = ["north", "south"]
+            .map(|name| format!("floods@agency.example,{name},2026-12-01T10:00:00+00:00"));
+        let message = format!(
+            r#"<alert xmlns="urn:oasis:names:tc:emergency:cap:1.2"><identifier>end</identifier>
+            <sender>floods@agency.example</sender><sent>2026-12-01T11:00:00+00:00</sent><status>Actual</status>
+            <msgType>Cancel</msgType><scope>Public</scope><references>{}</references></alert>"#,
+            references.join(separator)
+        );
+        crate::all(message.as_bytes(), Format::Cap, &ImportDefaults::default())
+    };
+
+    let expected = cancel(" ");
+    assert!(format!("{expected:?}").contains("south"));
+    for separator in [",", ", ", ";", "\n"] {
+        assert_eq!(cancel(separator), expected, "{separator:?}");
+    }
+}

@@ -241,10 +241,22 @@ fn values_and_unrelated_text_restrict_nothing() {
         "https://bad.example/?a,pap:red\nhttps://bad.example/;no-automated-action\n",
     ];
     let tables = [
-        "value,username\na.example,pap:red\nunknown,pap:red\n",
         "value,comment\na.example,PPTP auth PAP: failed\n",
         "value,pap_attempts\na.example,4\n",
     ];
+
+    // A restriction in an unknown column stops the import until the operator says to ignore the column.
+    let mut defaults = unlabelled_is_clear();
+    defaults.file.columns = vec![("username".to_owned(), "ignore".to_owned())];
+    let logins = draft(
+        "value,username\na.example,pap:red\nunknown,pap:red\n",
+        Format::Csv,
+        &defaults,
+    );
+    assert_eq!(
+        (logins.handling, logins.indicators[0].to_ids),
+        (vec![], None)
+    );
 
     let lists = lists.map(|text| (text, Format::List));
     let tables = tables.map(|text| (text, Format::Csv));

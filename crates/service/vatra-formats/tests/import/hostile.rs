@@ -90,7 +90,7 @@ fn deep_nesting_is_rejected_in_every_format() {
 }
 
 #[test]
-fn invalid_utf8_keeps_preceding_items() {
+fn invalid_utf8_refuses_a_file_but_not_a_poll() {
     let mut bytes = KEV.to_vec();
     let at = bytes.len() / 2
         + bytes[KEV.len() / 2..]
@@ -99,13 +99,18 @@ fn invalid_utf8_keeps_preceding_items() {
             .expect("a letter");
     bytes[at] = 0xff;
 
-    let imported = all(&bytes, Format::Kev, &ImportDefaults::default());
-    assert!(imported.len() > 20);
-    assert!(imported.last().is_some_and(|last| last.result.is_err()));
-    assert!(
-        imported[..imported.len() - 1]
-            .iter()
-            .all(|item| item.result.is_ok())
+    let [(_, problem)] = &problems(&bytes, Format::Kev, &ImportDefaults::default())[..] else {
+        panic!("expected one problem")
+    };
+    assert!(problem.ends_with("is not valid UTF-8"), "{problem}");
+
+    let polled = ImportDefaults {
+        is_polled: true,
+        ..ImportDefaults::default()
+    };
+    assert_eq!(
+        all(&bytes, Format::Kev, &polled).len(),
+        all(KEV, Format::Kev, &polled).len()
     );
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use vatra_formats::identity::fingerprint;
-use vatra_formats::import::detect_for_import;
+use vatra_formats::import::{FileOptions, detect_for_import};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{Handling, Tlp};
@@ -159,7 +159,7 @@ fn values_that_the_source_does_not_want_blocked_are_not_actionable() {
         [Handling::PapRed]
     );
 
-    let table = "value,valid_from,valid_until\na.example,,31.01.2026\nb.example,2026-02-01T00:00:00Z,2026-01-01T00:00:00Z\n";
+    let table = "value,valid_from,valid_until\na.example,,31.02.2026\nb.example,2026-02-01T00:00:00Z,2026-01-01T00:00:00Z\n";
     let [ended] = &first(table, Format::Csv).indicators[..] else {
         panic!("expected one indicator")
     };
@@ -277,7 +277,10 @@ fn policy_zone_is_refused_whichever_format_is_named() {
         "good.example CNAME good.example.\n",
         "good.example 60 in cname rpz-passthru.;exempt\n",
     ] {
-        assert!(detect_for_import(zone.as_bytes(), "a").is_err(), "{zone}");
+        assert!(
+            detect_for_import(zone.as_bytes(), "a", &FileOptions::default()).is_err(),
+            "{zone}"
+        );
 
         for format in [Format::List, Format::Csv] {
             let found = problems(zone.as_bytes(), format, &named("a"));
@@ -317,7 +320,7 @@ fn table_is_detected_only_with_a_known_heading() {
         ("a.example\nb.example CNAME c.example\n", true),
     ] {
         for name in ["a", "a.csv"] {
-            let format = detect_for_import(text.as_bytes(), name);
+            let format = detect_for_import(text.as_bytes(), name, &FileOptions::default());
             assert_eq!(format.is_ok(), is_detected, "{name}: {text}");
         }
     }

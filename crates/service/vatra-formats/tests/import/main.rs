@@ -4,6 +4,7 @@ mod cap;
 mod cases;
 mod conventions;
 mod csaf;
+mod files;
 mod handling;
 mod hostile;
 mod intelmq;
@@ -13,7 +14,10 @@ mod misp;
 mod misp_sharing;
 mod ndjson;
 mod opencti;
+mod rosters;
+mod saved;
 mod stix;
+mod tables;
 
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, ItemLocation, detect, import};
 use vatra_schema::draft::AlertDraft;

@@ -1,6 +1,6 @@
 //! Tests for the NDJSON importer.
 
-use vatra_formats::import::{LINE_BYTES_MAX, NESTING_MAX};
+use vatra_formats::import::{LINE_BYTES_MAX, NESTING_MAX, check_syntax};
 use vatra_formats::{Format, ImportDefaults, ItemLocation};
 use vatra_protocol::Class;
 
@@ -22,8 +22,7 @@ fn valid_lines_are_imported_and_invalid_lines_reported() {
         "\u{feff}{SMALLEST}\n\n{{\"kind\":\n{amber}\n{typo}\r\n{exercise}\n{SMALLEST}\n{}",
         SMALLEST.replace("Power", "Water")
     );
-    let mut file = file.into_bytes();
-    file.extend(b"\n\"\xff\xfe\"");
+    let file = file.into_bytes();
 
     let reported = problems(&file, Format::Ndjson, &no_defaults());
     let lines: Vec<usize> = reported
@@ -33,7 +32,7 @@ fn valid_lines_are_imported_and_invalid_lines_reported() {
             other => panic!("{other}"),
         })
         .collect();
-    assert_eq!(lines, [3, 4, 5, 6, 7, 9]);
+    assert_eq!(lines, [3, 4, 5, 6, 7]);
 
     for ((_, problem), part) in reported.iter().zip([
         "is not valid JSON",
@@ -41,7 +40,6 @@ fn valid_lines_are_imported_and_invalid_lines_reported() {
         "titel: is not a known field",
         "exercise: must be a string",
         "is a duplicate of line 1",
-        "invalid UTF-8 at byte 2 of the line",
     ]) {
         assert!(
             problem.contains(part),
@@ -72,6 +70,30 @@ fn external_id_is_kept_or_derived_from_line() {
         drafts[1].external_id.as_deref(),
         Some("line:bff9a603bc5165510d5fc5568b9c0921")
     );
+}
+
+#[test]
+fn indented_alert_and_array_are_read_like_lines() {
+    let other = SMALLEST.replace("Power", r#"Water, \"hot\" \\"#);
+    let indent = |line: &str| line.replace('{', "{\r\n  ").replace("\",\"", "\",\r\n  \"");
+    let read = |text: String| {
+        assert_eq!(
+            vatra_formats::detect(text.as_bytes(), "a.json"),
+            Some(Format::Ndjson)
+        );
+        drafts(text.as_bytes(), Format::Ndjson, &no_defaults())
+    };
+
+    let expected = read(format!("{SMALLEST}\n{other}"));
+    assert_eq!(read(indent(SMALLEST)), expected[..1]);
+    assert_eq!(read(format!("[{SMALLEST}, {other}]")), expected);
+    assert_eq!(
+        read(format!("[\n{},\n{}\n]\n", indent(SMALLEST), indent(&other))),
+        expected
+    );
+
+    let truncated = format!("[\n{SMALLEST},");
+    assert!(check_syntax(truncated.as_bytes(), Format::Ndjson, &no_defaults()).is_err());
 }
 
 #[test]

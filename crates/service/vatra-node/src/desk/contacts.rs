@@ -203,7 +203,7 @@ fn find(contacts: &[Arc<ContactView>], text: &str) -> Vec<RecordId> {
 }
 
 /// Returns the name and the e-mail addresses of a contact.
-pub(super) fn names_of(contact: &ContactView) -> impl Iterator<Item = &str> {
+pub(super) fn names_of(contact: &ContactView) -> impl Iterator<Item = &str> + Clone {
     let addresses = contact.emails.iter().map(|email| email.address.as_str());
     std::iter::once(contact.name.as_str()).chain(addresses)
 }

@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use vatra_api_types::{IfMatch, Rota, RotaBody, ServiceError};
 use vatra_core::local::LocalError;
-use vatra_formats::import::icalendar::{self, ID_PREFIX, Names};
+use vatra_formats::export::tlp_label;
+use vatra_formats::import::icalendar::{ID_PREFIX, Names};
+use vatra_formats::import::roster::{self, Schedule};
 use vatra_protocol::{FieldError, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
@@ -28,18 +30,25 @@ use self::turns::Absences;
 use super::Desk;
 use super::contacts::names_of;
 use super::roster::{MemberRoster, gaps};
+use super::upload::Upload;
 use crate::read::Disclosed;
 
 impl Desk {
-    /// Replaces the imported and the ended shifts of the contact `id` with those of a calendar. Shifts that were entered
-    /// by hand are kept. Fails with `Invalid`, and changes nothing, if the calendar is invalid or has no shift ahead.
+    /// Replaces the imported and the ended shifts of the contact `id` with those of a calendar or table. Shifts that were entered
+    /// by hand are kept. Fails with `Invalid`, and changes nothing, if the file is invalid, has no shift ahead, or has a
+    /// stricter label than the contact.
     pub async fn import_rota(
         &self,
         caller: &Caller,
         id: RecordId,
         request: RotaBody,
     ) -> Result<Rota, ServiceError> {
-        let RotaBody { text, dry_run } = request;
+        let RotaBody {
+            text,
+            file,
+            dry_run,
+        } = request;
+        let upload = Upload::new(text, file)?;
         let desk = self.clone();
         let reader = self.catalog.reader(caller);
         let Planned {
@@ -57,7 +66,8 @@ impl Desk {
                     .find(|contact| contact.id == id)
                     .ok_or_else(not_found)?;
 
-                let value = plan(&text, contact, &contacts, wall()).map_err(ServiceError::from)?;
+                let value =
+                    plan(&upload, contact, &contacts, wall()).map_err(ServiceError::from)?;
                 let records = value.sources.iter().copied().collect();
                 Ok(Disclosed { value, records })
             })
@@ -93,12 +103,11 @@ struct Planned {
 }
 
 fn plan(
-    text: &str,
+    upload: &Upload,
     desk: &ContactView,
     contacts: &[Arc<ContactView>],
     now: WallMs,
 ) -> Result<Planned, FieldError> {
-    let events = icalendar::read(text, desk.tz.as_deref(), now)?;
     let others = contacts
         .iter()
         .map(AsRef::as_ref)
@@ -109,6 +118,12 @@ fn plan(
         .clone()
         .filter(|contact| contact.status == ContactStatus::Active && !is_desk(contact));
     let names = people.flat_map(|person| names_of(person).map(|name| (name, person.id)));
+    let Schedule {
+        events,
+        mut warnings,
+        ignored_columns,
+        ..
+    } = read(upload, desk, names.clone(), now)?;
     let mut titles = Titles::read(&events, &Names::new(&desk.name, names));
 
     // One person's own calendar is imported into that person's contact.
@@ -121,7 +136,6 @@ fn plan(
         titles = Titles::read(&events, &Names::personal(desk.id, names_of(desk)));
     }
 
-    let mut warnings = Vec::new();
     let patterns = titles.patterns(&mut warnings);
     if !titles.names_somebody() {
         let example = warnings
@@ -129,9 +143,9 @@ fn plan(
             .map(|first| format!(" ({first})"))
             .unwrap_or_default();
         return Err(FieldError::new(
-            "text",
+            upload.field,
             format!("has no current or future shift{example}"),
-            "export the coming weeks, with the name or e-mail address of one contact in each title",
+            "export the coming weeks, with the name or e-mail address of one contact in each title or row",
         ));
     }
 
@@ -199,6 +213,7 @@ fn plan(
         gaps: gaps(own.map(|it| it.shift), now),
         patterns,
         warnings,
+        ignored_columns,
     };
     Ok(Planned {
         rota,
@@ -206,6 +221,38 @@ fn plan(
         remove,
         sources,
     })
+}
+
+/// Reads the events of a file for the contact `desk`, whose other `people` are given by name.
+fn read<'a>(
+    upload: &Upload,
+    desk: &'a ContactView,
+    people: impl Iterator<Item = (&'a str, RecordId)>,
+    now: WallMs,
+) -> Result<Schedule, FieldError> {
+    // A person's contact can hold that person's own shifts.
+    let own = names_of(desk).map(|name| (name, desk.id));
+    let names = Names::new(&desk.name, people.chain(own));
+
+    let Upload {
+        bytes,
+        options,
+        field,
+    } = upload;
+    let schedule = roster::schedule(bytes, options, field, desk.tz.as_deref(), &names, now)?;
+    if let Some(label) = schedule.tlp.filter(|label| *label > desk.tlp) {
+        return Err(FieldError::new(
+            *field,
+            format!(
+                "is labelled {}, but its shifts would be shared as {}",
+                tlp_label(label),
+                tlp_label(desk.tlp)
+            ),
+            "import it into a contact with that label, or remove the label if the rota's owner agrees",
+        ));
+    }
+
+    Ok(schedule)
 }
 
 /// Returns whether `contact` holds an imported schedule of other people, and is not known to be a person.

@@ -2,6 +2,7 @@
 
 use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
+use vatra_formats::import::roster::{CARD_PREFIX, ROW_PREFIX};
 use vatra_protocol::{Audience, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_schema::draft::{ContactDraft, ContactPatch, Patched, SetPatch};
@@ -84,7 +85,7 @@ impl Records {
             .draft
             .external_id
             .as_ref()
-            .is_some_and(|id| id.starts_with("vcard:"));
+            .is_some_and(|id| id.starts_with(CARD_PREFIX) || id.starts_with(ROW_PREFIX));
         let card = from_card.then(|| contact.draft.clone());
         let class = contact.draft.class();
         let create = contact
@@ -157,6 +158,19 @@ fn card_patch(card: ContactDraft, stored: &ContactView) -> ContactPatch {
         }
     }
 
+    // A row without numbers or addresses is no reason to delete them: its table may lack the column, or a spreadsheet may
+    // have rounded them.
+    fn replaced<T>(items: Vec<T>, is_row: bool) -> SetPatch<T> {
+        if is_row && items.is_empty() {
+            SetPatch::Keep
+        } else {
+            SetPatch::Exactly(items)
+        }
+    }
+
+    let is_row = card
+        .external_id
+        .is_some_and(|id| id.starts_with(ROW_PREFIX));
     ContactPatch {
         name: changed(Some(card.name), Some(&stored.name)),
         role: changed(card.role, stored.role.as_ref()),
@@ -165,8 +179,8 @@ fn card_patch(card: ContactDraft, stored: &ContactView) -> ContactPatch {
         tz: changed(card.tz, stored.tz.as_ref()),
         note: changed(card.note, stored.note.as_ref()),
         tlp: changed(card.tlp.max(Some(stored.tlp)), Some(&stored.tlp)),
-        phones: SetPatch::Exactly(card.phones),
-        emails: SetPatch::Exactly(card.emails),
+        phones: replaced(card.phones, is_row),
+        emails: replaced(card.emails, is_row),
         languages: if card.languages.is_empty() {
             SetPatch::Keep
         } else {

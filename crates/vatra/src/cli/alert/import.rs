@@ -17,7 +17,7 @@ use vatra_api_types::routes::{ImportItems, ReadCharter};
 use vatra_api_types::{ImportReport, ImportRequest, ItemContent};
 use vatra_client::Error;
 use vatra_formats::import::{
-    Format, INPUT_BYTES_MAX, ImportDefaults, check_syntax, detect_for_import, import,
+    Format, INPUT_BYTES_MAX, ImportDefaults, check_syntax, detect_for_import, import, read_text,
 };
 use vatra_formats::origin::federation_id;
 use vatra_protocol::{MemberCode, Sha256};
@@ -27,6 +27,7 @@ use self::tally::Tally;
 use crate::cli::api::Api;
 use crate::cli::audience::To;
 use crate::cli::exit::{Exit, usage};
+use crate::cli::file_options::FileArgs;
 use crate::cli::import_policy::ImportPolicy;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
@@ -39,9 +40,11 @@ const TICK: Duration = Duration::from_millis(200);
 pub(crate) struct ImportArgs {
     /// File to import, or `-` for standard input.
     file: PathBuf,
-    /// Input format (default: detected automatically).
+    /// Input format (default: detected automatically). `csv` is any table, including an xlsx workbook.
     #[arg(long, value_name = "ndjson|kev|misp|stix|csaf|cap|list|csv")]
     format: Option<Format>,
+    #[command(flatten)]
+    reading: FileArgs,
     #[command(flatten)]
     policy: ImportPolicy,
     /// Members allowed to edit the alerts (comma-separated; default: only the owner).
@@ -90,14 +93,18 @@ fn import_file(
     api: Option<&Api>,
 ) -> anyhow::Result<(Tally, anyhow::Result<()>)> {
     let bytes = input::read_bounded(file, INPUT_BYTES_MAX as u64)?;
+    let options = args.reading.options();
     let format = match args.format {
         Some(format) => Some(format),
-        None => detect_for_import(&bytes, &file.to_string_lossy()).map_err(|problem| {
-            let remedy = problem.remedy.as_deref().unwrap_or_default();
-            anyhow::anyhow!("cannot import {}: {problem}; {remedy}", file.display())
-        })?,
+        None => detect_for_import(&bytes, &file.to_string_lossy(), &options)
+            .map_err(|problem| input::refusal(file, &problem))?,
     };
     let Some(format) = format else {
+        // In the wrong encoding, nothing is recognised.
+        let text = read_text(&bytes, options.encoding)
+            .map_err(|problem| input::refusal(file, &problem))?;
+        anyhow::ensure!(!text.trim().is_empty(), "{} is empty", file.display());
+
         let supported = Format::ALL.map(Format::as_str).join(", ");
         anyhow::bail!(
             "cannot detect the format of {}; specify it with --format ({supported})",
@@ -105,8 +112,11 @@ fn import_file(
         );
     };
 
-    check_syntax(&bytes, format)
-        .with_context(|| format!("{} is malformed, so nothing was imported", file.display()))?;
+    if options.is_for_table() && format != Format::Csv {
+        return Err(usage(format!(
+            "--sheet and --column apply only to tables, not to the format {format}"
+        )));
+    }
 
     let may_be_export = matches!(
         format,
@@ -133,18 +143,31 @@ fn import_file(
         include_community: args.policy.include_community,
         is_polled: false,
         known_shards: Vec::new(),
-        file_name: file
-            .file_name()
-            .filter(|name| *name != "-")
-            .map(|name| name.to_string_lossy().into_owned()),
+        file_name: file_name(file, options.sheet.as_deref()),
+        file: options,
     };
-    let bar = progress_bar(|| import(&bytes, format, &defaults).count());
+    check_syntax(&bytes, format, &defaults).map_err(|problem| {
+        anyhow::anyhow!(
+            "{} is malformed, so nothing was imported: {}",
+            file.display(),
+            problem.with_advice()
+        )
+    })?;
+
+    // A list is one item, so counting would only read it twice.
+    let is_list = matches!(format, Format::List | Format::Csv);
+    let bar = progress_bar(|| {
+        if is_list {
+            1
+        } else {
+            import(&bytes, format, &defaults).count()
+        }
+    });
     let mut tally = Tally::new(bar.clone());
 
     // Unrelated lists often share a name such as `iocs.txt`, and must not replace each other.
-    let is_by_content = matches!(format, Format::List | Format::Csv) && !args.by_name;
-    let content_id =
-        is_by_content.then(|| format!("list:{}", hex::encode(&Sha256::digest(&bytes)[..16])));
+    let is_by_content = is_list && !args.by_name;
+    let content_id = is_by_content.then(|| content_id(&bytes, defaults.file.sheet.as_deref()));
 
     // The next batch is converted while the node stores the previous one.
     let (sender, batches) = sync_channel(1);
@@ -161,6 +184,27 @@ fn import_file(
 
     bar.finish_and_clear();
     Ok((tally, sent))
+}
+
+/// Returns the name of `file`, which titles a list. Each `sheet` of a workbook is a list of its own.
+fn file_name(file: &Path, sheet: Option<&str>) -> Option<String> {
+    let name = file
+        .file_name()
+        .filter(|name| *name != "-")?
+        .to_string_lossy();
+    Some(match sheet {
+        Some(sheet) => format!("{name} ({sheet})"),
+        None => name.into_owned(),
+    })
+}
+
+/// Returns the external ID of a list that is identified by its content.
+fn content_id(bytes: &[u8], sheet: Option<&str>) -> String {
+    let mut hash = Sha256::digest(bytes);
+    if let Some(sheet) = sheet {
+        hash = Sha256::digest([&hash[..], sheet.trim().to_lowercase().as_bytes()].concat());
+    }
+    format!("list:{}", hex::encode(&hash[..16]))
 }
 
 /// Sends the batches in order. `api` is `None` in a dry run, where every valid alert counts as new.

@@ -11,9 +11,14 @@ use serde_json::{Map, Value, json};
 use vatra_api_types::limits::EXTRACT_BYTES_MAX;
 use vatra_api_types::routes::ExtractIndicators;
 use vatra_api_types::{ExtractBody, ExtractedIndicator, ExtractionResult};
+use vatra_formats::encoding::{self, Encoding};
+use vatra_formats::export::tlp_label;
+use vatra_formats::import::{handling, read_text};
 use vatra_schema::alert_elements::Indicator;
+use vatra_schema::enums::{Handling, Tlp};
 
 use crate::cli::exit::usage;
+use crate::cli::fields::enum_parser;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
@@ -27,6 +32,13 @@ pub(super) struct PasteArgs {
     /// Accept the preview of --paste without asking. Required if there is no terminal.
     #[arg(long, requires = "paste")]
     yes: bool,
+    /// Encoding of the text of --paste if it has no byte order mark, such as windows-1251 (default: utf-8).
+    #[arg(long, value_name = "NAME", requires = "paste", value_parser = encoding::find)]
+    encoding: Option<&'static Encoding>,
+    /// Treat the text of --paste as if it had this label instead of a stricter one. This widens disclosure, so get the
+    /// source's consent first.
+    #[arg(long, requires = "paste", value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
+    relabel_tlp: Option<Tlp>,
 }
 
 /// The values that were extracted from a pasted text.
@@ -34,6 +46,9 @@ pub(super) struct Paste {
     extraction: ExtractionResult,
     /// Values that the alert has already.
     listed: BTreeSet<String>,
+    /// Those indicators of the alert that the text forbids to block, as context values.
+    restricted: Vec<Indicator>,
+    relabel_tlp: Option<Tlp>,
     is_accepted: bool,
 }
 
@@ -56,8 +71,10 @@ impl PasteArgs {
         }
 
         let bytes = input::read_bounded(path, EXTRACT_BYTES_MAX as u64)?;
+        let text =
+            read_text(&bytes, self.encoding).map_err(|problem| input::refusal(path, &problem))?;
         let body = ExtractBody {
-            text: String::from_utf8_lossy(&bytes).into_owned(),
+            text: text.into_owned(),
         };
         let extraction = target.connect()?.call(ExtractIndicators { body })?;
         if extraction.indicators.is_empty() && extraction.vulnerabilities.is_empty() {
@@ -73,19 +90,56 @@ impl PasteArgs {
         Ok(Some(Paste {
             extraction,
             listed: BTreeSet::new(),
+            restricted: Vec::new(),
+            relabel_tlp: self.relabel_tlp,
             is_accepted: self.yes,
         }))
     }
 }
 
 impl Paste {
-    /// Leaves the values of `existing` as they are, so that pasting a report cannot make a context value actionable.
+    /// Leaves the values of `existing` as they are, so that pasting a report cannot make a context value actionable. Only
+    /// a restriction in the text changes one.
     pub(super) fn keep(&mut self, existing: &[Indicator]) {
+        let is_banned =
+            |found: &&ExtractedIndicator| found.handling.iter().any(Handling::forbids_blocking);
+        let banned = BTreeSet::from_iter(
+            self.extraction
+                .indicators
+                .iter()
+                .filter(is_banned)
+                .map(|found| &found.value),
+        );
+
         for indicator in existing {
-            self.listed.extend(indicator.value.clone());
-            self.listed
-                .extend(indicator.typed_values().map(|value| value.to_string()));
+            let mut values =
+                Vec::from_iter(indicator.typed_values().map(|value| value.to_string()));
+            values.extend(indicator.value.clone());
+            if indicator.to_ids != Some(false) && values.iter().any(|value| banned.contains(value))
+            {
+                self.restricted.push(Indicator {
+                    to_ids: Some(false),
+                    ..indicator.clone()
+                });
+            }
+            self.listed.extend(values);
         }
+    }
+
+    /// Fails if the text has a stricter label than the alert's, which is `label`, and the user has not relabelled it.
+    pub(super) fn check_label(&self, label: Tlp) -> anyhow::Result<()> {
+        let Some(own) = self.extraction.tlp else {
+            return Ok(());
+        };
+
+        ensure!(
+            self.relabel_tlp.unwrap_or(own).min(own) <= label,
+            "the text is labelled {}, but the alert is {}, so nothing was changed; use an alert with that label, or add \
+             --relabel-tlp {label} if the source agrees",
+            tlp_label(own),
+            tlp_label(label)
+        );
+        Ok(())
     }
 
     fn new_values(&self) -> impl Iterator<Item = &ExtractedIndicator> {
@@ -97,20 +151,16 @@ impl Paste {
 
     /// Returns the elements to add to an alert, each with the name of its list field.
     pub(super) fn elements(&self) -> impl Iterator<Item = (String, Value)> {
-        let indicators = self.new_values().map(
-            |ExtractedIndicator {
-                 kind,
-                 value,
-                 warning,
-                 ..
-             }| {
-                let mut indicator = json!({"type": kind, "value": value});
-                if warning.is_some() {
-                    indicator["to_ids"] = json!(false);
-                }
-                ("indicators".to_owned(), indicator)
-            },
-        );
+        let added = self.new_values().map(|found| Indicator {
+            kind: found.kind.to_string(),
+            value: Some(found.value.clone()),
+            to_ids: found.warning.as_ref().map(|_| false),
+            comment: restrictions(found),
+            ..Indicator::default()
+        });
+        let indicators = added
+            .chain(self.restricted.iter().cloned())
+            .map(|indicator| ("indicators".to_owned(), json!(indicator)));
         indicators.chain(
             self.extraction
                 .vulnerabilities
@@ -155,9 +205,13 @@ impl Paste {
                 ..
             } = found;
             let note = match warning {
-                _ if self.listed.contains(value) => "already in the alert, unchanged".to_owned(),
+                _ if self.listed.contains(value)
+                    && !found.handling.iter().any(Handling::forbids_blocking) =>
+                {
+                    "already in the alert, unchanged".to_owned()
+                }
                 Some(warning) => format!("context only: {warning}"),
-                None => String::new(),
+                None => restrictions(found).unwrap_or_default(),
             };
 
             vec![line.to_string(), kind.to_string(), value.clone(), note]
@@ -175,6 +229,10 @@ impl Paste {
         lines.extend(rejections(&self.extraction));
         if !vulnerabilities.is_empty() {
             lines.push(format!("vulnerabilities: {}", vulnerabilities.join(", ")));
+        }
+
+        if let Some(label) = self.extraction.tlp {
+            lines.push(format!("the text is labelled {}", tlp_label(label)));
         }
 
         let context = self
@@ -215,6 +273,16 @@ impl Paste {
         ensure!(is_confirmed, "not confirmed; nothing was changed");
         Ok(())
     }
+}
+
+/// Names the restrictions that the text places on a value, for its comment.
+fn restrictions(found: &ExtractedIndicator) -> Option<String> {
+    let rules = found
+        .handling
+        .iter()
+        .filter(|rule| !handling::is_permission(**rule));
+    let names = Vec::from_iter(rules.map(|rule| rule.as_str().to_uppercase()));
+    (!names.is_empty()).then(|| names.join(" "))
 }
 
 fn rejections(extraction: &ExtractionResult) -> impl Iterator<Item = String> {

@@ -117,6 +117,10 @@ pub(crate) fn publish(
     let api = target.connect()?;
     api.resolve_linked_alerts(&mut alert)?;
     let body = input::parse_draft(alert, AlertDraft::from_json)?;
+    if let Some(paste) = &paste {
+        paste.check_label(body.tlp)?;
+    }
+
     if args.dry_run {
         if let Some(paste) = paste {
             paste.print_preview(out)?;
@@ -170,8 +174,11 @@ pub(crate) fn update(
 
     let api = target.connect()?;
     let mut add = args.add.clone();
+    let mut label = Tlp::Clear;
     if let Some(paste) = &mut paste {
-        paste.keep(&indicators::fetch_all(api.alert_id(args.id)?, &api)?.items);
+        let existing = indicators::fetch_all(api.alert_id(args.id)?, &api)?;
+        label = existing.tlp;
+        paste.keep(&existing.items);
         add.extend(
             paste
                 .elements()
@@ -190,6 +197,7 @@ pub(crate) fn update(
     let mut body = input::parse_patch(patch, AlertPatch::from_json)?;
     body.minor |= args.minor;
     if let Some(paste) = paste {
+        paste.check_label(body.tlp.as_new().map_or(label, |new| label.max(*new)))?;
         paste.confirm(&format!("Update alert {id}?"), out)?;
     }
 

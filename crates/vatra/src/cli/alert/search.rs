@@ -9,8 +9,9 @@ use serde_json::json;
 use vatra_api_types::limits::LOOKUP_VALUES_MAX;
 use vatra_api_types::routes::LookUpIndicators;
 use vatra_api_types::{Blocking, Filters, IndicatorMatch, LookupBody, LookupItem, LookupResult};
+use vatra_formats::encoding::Encoding;
 use vatra_formats::export::tlp_label;
-use vatra_formats::import::INPUT_BYTES_MAX;
+use vatra_formats::import::{INPUT_BYTES_MAX, read_text_lossy};
 use vatra_formats::indicators::{Extraction, extract};
 use vatra_schema::enums::Tlp;
 use vatra_schema::event::FILTER_VALUE_BYTES_MAX;
@@ -20,6 +21,7 @@ use vatra_schema::observable::{Observable, endpoint};
 use super::read::{ListOptions, check_index, print_page};
 use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
+use crate::cli::file_options::EncodingArg;
 use crate::cli::input;
 use crate::cli::print::{self, Printer, flat};
 use crate::cli::target::Target;
@@ -44,6 +46,8 @@ pub(crate) struct SearchArgs {
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["query", "since", "each", "gravest", "limit", "after"])]
     indicators: Option<PathBuf>,
     #[command(flatten)]
+    text: EncodingArg,
+    #[command(flatten)]
     options: ListOptions,
 }
 
@@ -56,7 +60,7 @@ pub(crate) fn search(
     let api = target.connect()?;
     let query = args.query.join(" ");
     if let Some(file) = &args.indicators {
-        return look_up_file(file, &args.options.filters(), &api, out);
+        return look_up_file(file, args.text.encoding, &args.options.filters(), &api, out);
     }
     if query.trim().is_empty() {
         return Err(usage(
@@ -126,14 +130,20 @@ fn look_up_value(
 
 fn look_up_file(
     file: &Path,
+    encoding: Option<&'static Encoding>,
     filters: &Filters,
     api: &Api,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let (values, invalid) = values_in(&String::from_utf8_lossy(&input::read_bounded(
-        file,
-        INPUT_BYTES_MAX as u64,
-    )?));
+    let bytes = input::read_bounded(file, INPUT_BYTES_MAX as u64)?;
+    let text = read_text_lossy(&bytes, encoding).map_err(|problem| {
+        anyhow::anyhow!(
+            "{}: {problem}; save its text in a file, and search for that",
+            file.display()
+        )
+    })?;
+
+    let (values, invalid) = values_in(&text);
     let count = values.len() + invalid.len();
     anyhow::ensure!(
         count > 0,

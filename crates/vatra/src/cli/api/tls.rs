@@ -78,6 +78,9 @@ impl TlsArgs {
 fn read_pem(option: &str, file: &Path) -> anyhow::Result<Vec<u8>> {
     let pem = as_owner(file, || fs::read(file))
         .with_context(|| format!("{option} {}", file.display()))?;
+    let pem = vatra_formats::encoding::decode_lossy(&pem, None)
+        .as_bytes()
+        .to_vec();
     if tls::parse_certificates(&pem).is_empty() {
         return Err(usage(format!(
             "{option} {}: no PEM certificate found",

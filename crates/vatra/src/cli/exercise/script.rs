@@ -323,7 +323,7 @@ impl Script {
     }
 
     fn parse(bytes: &[u8], exercise: &ExerciseStatus) -> anyhow::Result<Script> {
-        let ScriptFile { title, inject, cut } = toml::from_str(std::str::from_utf8(bytes)?)?;
+        let ScriptFile { title, inject, cut } = toml::from_str(&vatra_config::decode_text(bytes)?)?;
         let cuts = cut
             .into_iter()
             .map(|cut| Step::from_cut(cut, &exercise.name));

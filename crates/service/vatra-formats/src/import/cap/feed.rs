@@ -24,7 +24,7 @@ pub struct FeedLink {
 /// Fails with the line and column if the document is malformed, has a DTD or exceeds a limit such as
 /// [`XML_BYTES_MAX`](super::XML_BYTES_MAX).
 pub fn feed_links(bytes: &[u8]) -> Result<Vec<FeedLink>, ImportProblem> {
-    let source = xml::decode(bytes)?;
+    let source = xml::decode(bytes, None)?;
     let document = xml::parse(&source)?;
     if matches!(document.root_element().tag_name().name(), "feed" | "rss") {
         links(&document)

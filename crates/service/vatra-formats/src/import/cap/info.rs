@@ -42,7 +42,7 @@ pub(super) fn label(message: Node<'_, '_>) -> Label {
     }
 
     for terms in terms(message) {
-        label.merge(Label::from_tlp(label::find_tlp_in_text(&terms)));
+        label.merge(Label::from_text(&terms));
     }
 
     label

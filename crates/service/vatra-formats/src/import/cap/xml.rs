@@ -5,9 +5,9 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use encoding_rs::{Encoding, UTF_8};
 use roxmltree::{Document, Error, Node, ParsingOptions};
 
+use crate::encoding::{self, Encoding};
 use crate::import::text::{excerpt, single_line};
 use crate::import::{ImportProblem, ItemLocation};
 
@@ -76,8 +76,12 @@ pub(super) fn problem_at(source: &str, offset: usize, detail: impl Into<String>)
     position.locate(ImportProblem::new("", detail))
 }
 
-/// Decodes a document in the encoding of its byte order mark, or else of its XML declaration, or else in UTF-8.
-pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, ImportProblem> {
+/// Decodes a document in the encoding of its byte order mark, or else in the `chosen` one, that of its XML declaration,
+/// or UTF-8.
+pub(super) fn decode<'a>(
+    bytes: &'a [u8],
+    chosen: Option<&'static Encoding>,
+) -> Result<Cow<'a, str>, ImportProblem> {
     if bytes.len() > XML_BYTES_MAX {
         return Err(ImportProblem::new(
             "",
@@ -88,25 +92,25 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, ImportProblem> {
         ));
     }
 
-    let head = String::from_utf8_lossy(&bytes[..bytes.len().min(DECLARATION_BYTES_MAX)]);
-    let declared = match declared_encoding(&head) {
-        // A declaration that could be read as ASCII is not in UTF-16, whatever it says.
-        Some(label) => Encoding::for_label_no_replacement(label.as_bytes())
-            .ok_or_else(|| {
-                problem_at(&head, 0, format!("unknown encoding \"{}\"", excerpt(label)))
-            })?
-            .output_encoding(),
-        None => UTF_8,
-    };
+    let head = encoding::decode_lossy(&bytes[..bytes.len().min(DECLARATION_BYTES_MAX)], None);
+    let mut named = chosen;
+    if let (None, Some(label)) = (chosen, declared_encoding(&head)) {
+        let declared = encoding::find(label).map_err(|_| {
+            problem_at(&head, 0, format!("unknown encoding \"{}\"", excerpt(label)))
+        })?;
 
-    let (source, encoding, has_errors) = declared.decode(bytes);
-    if has_errors {
-        let offset = source.find(char::REPLACEMENT_CHARACTER).unwrap_or(0);
-        let problem = problem_at(&source, offset, format!("invalid {}", encoding.name()));
-        return Err(problem.with_remedy("name the file's encoding in its XML declaration"));
+        // A declaration that could be read without a byte order mark is not in UTF-16, whatever it says.
+        named = Some(declared.output_encoding());
     }
 
-    Ok(source)
+    encoding::decode(bytes, named).map_err(|invalid| {
+        let detail = format!(
+            "invalid {} (line {}, column {})",
+            invalid.encoding, invalid.line, invalid.column
+        );
+        ImportProblem::new("", detail)
+            .with_remedy("name the file's encoding in its XML declaration, or with --encoding")
+    })
 }
 
 fn declared_encoding(head: &str) -> Option<&str> {

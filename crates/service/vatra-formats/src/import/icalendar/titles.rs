@@ -13,9 +13,10 @@ use vatra_protocol::RecordId;
 use vatra_schema::enums::ShiftDuty;
 
 use super::Event;
+use crate::import::roster::name_words;
 
 /// Words that make a shift the backup's.
-const BACKUP_WORDS: &[&str] = &[
+pub(in crate::import) const BACKUP_WORDS: &[&str] = &[
     "backup",
     "back up",
     "secondary",
@@ -25,9 +26,10 @@ const BACKUP_WORDS: &[&str] = &[
     "atsarginis",
 ];
 /// Words that show that the event does not take place. Exchange marks a cancelled meeting only in its title.
-const CANCELLATION_WORDS: &[&str] = &["declined", "canceled", "cancelled", "скасовано", "atšaukta"];
+pub(in crate::import) const CANCELLATION_WORDS: &[&str] =
+    &["declined", "canceled", "cancelled", "скасовано", "atšaukta"];
 /// Words that show that the person is away.
-const ABSENCE_WORDS: &[&str] = &[
+pub(in crate::import) const ABSENCE_WORDS: &[&str] = &[
     "holiday",
     "holidays",
     "vacation",
@@ -126,6 +128,8 @@ pub struct Title {
 pub struct Names {
     /// The names in lower case, longest first.
     people: Vec<(String, RecordId)>,
+    /// The same names as written, each with its words.
+    written: Vec<(String, Vec<String>, RecordId)>,
     /// The name of the contact that holds the rota, in lower case.
     desk: String,
     /// The person whose own calendar this is.
@@ -136,13 +140,16 @@ impl Names {
     /// Creates the list for the calendar of the team `desk`. A contact can have several names.
     pub fn new<'a>(desk: &str, names: impl IntoIterator<Item = (&'a str, RecordId)>) -> Names {
         let mut people = Vec::new();
+        let mut written = Vec::new();
         for (name, id) in names {
+            written.push((name.to_owned(), name_words(name), id));
             people.push((lower_case(&normalised(name)), id));
         }
         people.sort_by_key(|(name, _)| std::cmp::Reverse(name.len()));
 
         Names {
             people,
+            written,
             desk: lower_case(&normalised(desk)),
             owner: None,
         }
@@ -153,6 +160,37 @@ impl Names {
         Names {
             owner: Some(owner),
             ..Names::new("", names.into_iter().map(|name| (name, owner)))
+        }
+    }
+
+    /// Returns the name of the one contact that `person` means, whatever its order of words, letter case and apostrophes.
+    ///
+    /// If no name has exactly those words, either may have further ones, such as a patronymic, and `person` may have initials.
+    pub(in crate::import) fn resolve(&self, person: &str) -> Result<&str, NoShift> {
+        let words = name_words(person);
+        let is_address = person.contains('@');
+        let is_exact = |name: &str, other: &[String]| {
+            if is_address {
+                name.eq_ignore_ascii_case(person)
+            } else {
+                other == words
+            }
+        };
+
+        let mut found = Vec::from_iter(
+            self.written
+                .iter()
+                .filter(|(name, other, _)| is_exact(name, other)),
+        );
+        if found.is_empty() && !is_address {
+            let names = self.written.iter().filter(|(name, ..)| !name.contains('@'));
+            found.extend(names.filter(|(_, other, _)| is_same_person(&words, other)));
+        }
+
+        match found[..] {
+            [] => Err(NoShift::Nobody),
+            [(name, _, id), ..] if found.iter().all(|(.., other)| other == id) => Ok(name),
+            _ => Err(NoShift::Several),
         }
     }
 
@@ -233,6 +271,29 @@ impl Names {
             .map(str::to_owned)
             .collect()
     }
+}
+
+/// Returns whether the `written` words can name the contact with the words `name`: they share a whole word, and each word
+/// of the shorter name, which has at least two, is in the other.
+fn is_same_person(written: &[String], name: &[String]) -> bool {
+    let whole = written
+        .iter()
+        .filter(|word| word.chars().count() > 1 && name.contains(word))
+        .count();
+    if whole == 0 {
+        return false;
+    }
+
+    let mut rest = Vec::from_iter(name.iter().filter(|word| !written.contains(word)));
+    let mut shared = whole;
+    for initial in written.iter().filter(|word| word.chars().count() == 1) {
+        if let Some(index) = rest.iter().position(|word| word.starts_with(initial)) {
+            rest.remove(index);
+            shared += 1;
+        }
+    }
+
+    shared > 1 && shared == written.len().min(name.len())
 }
 
 /// Returns the shift that `event` gives to `person`. `words` are its title and categories, without the name.

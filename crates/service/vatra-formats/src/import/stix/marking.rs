@@ -204,8 +204,7 @@ fn definition_sharing(marking: &Fields<'_>, kind: &str, text: &str) -> Meaning {
         let is_public = |(id, acs)| {
             id == ACS_EXTENSION && parse_object(acs).is_some_and(|acs| is_public_release(&acs))
         };
-        let is_only_acs =
-            kind.is_empty() && label::find_tlp_in_text(text).is_none_or(|tlp| tlp == Tlp::Clear);
+        let is_only_acs = kind.is_empty() && Label::from_text(text).minimum() == Tlp::Clear;
         let is_clear = is_only_acs
             && extensions
                 .iter()
@@ -220,7 +219,7 @@ fn definition_sharing(marking: &Fields<'_>, kind: &str, text: &str) -> Meaning {
     // In "TLP:GREEN, PAP:RED", the second colour is not part of the TLP label.
     let tag_end = text.to_ascii_lowercase().find("pap:").unwrap_or(text.len());
     let tag = label::parse_tlp_tag(&text[..tag_end]);
-    if let Some(tlp) = tag.max(label::find_tlp_in_text(text)) {
+    if let Some(tlp) = tag.max(Label::from_text(text).effective()) {
         return Meaning::Tlp(tlp);
     }
 

@@ -10,8 +10,8 @@ use vatra_schema::enums::ShiftDuty;
 pub(super) struct Titles<'a> {
     /// The occurrences that have a length, in order.
     occurrences: Vec<&'a Event>,
-    /// Their events, by line. All occurrences of a series have one title.
-    series: BTreeMap<usize, Series<'a>>,
+    /// Their events, by line and title. All occurrences of a series have one title, but a row of a table can have two.
+    series: BTreeMap<(usize, &'a str), Series<'a>>,
     /// The events of no length, by line.
     empty: BTreeMap<usize, &'a Event>,
 }
@@ -36,11 +36,14 @@ impl<'a> Titles<'a> {
                 continue;
             }
 
-            let series = titles.series.entry(event.line).or_insert_with(|| Series {
-                first: event,
-                title: names.read(event),
-                occurrences: 0,
-            });
+            let series = titles
+                .series
+                .entry((event.line, &event.title))
+                .or_insert_with(|| Series {
+                    first: event,
+                    title: names.read(event),
+                    occurrences: 0,
+                });
             series.occurrences += 1;
             titles.occurrences.push(event);
         }
@@ -52,7 +55,7 @@ impl<'a> Titles<'a> {
     pub(super) fn occurrences(&self) -> impl Iterator<Item = (&'a Event, &Title)> {
         self.occurrences
             .iter()
-            .map(|event| (*event, &self.series[&event.line].title))
+            .map(|event| (*event, &self.series[&(event.line, &*event.title)].title))
     }
 
     /// Returns whether any title names a person, if only as absent. Otherwise the file is probably not this desk's rota.
@@ -75,7 +78,7 @@ impl<'a> Titles<'a> {
 
         let mut patterns = Vec::new();
         let mut indexes = BTreeMap::new();
-        for (&line, series) in &self.series {
+        for (&(line, _), series) in &self.series {
             let Series { first, title, .. } = series;
             let read_as = series.read_as();
 

@@ -40,7 +40,8 @@ impl Team {
         }
         text += "END:VCALENDAR\n";
 
-        let planned = plan(&text, &self.0[holder], &self.0, NOW).unwrap();
+        let upload = Upload::new(Some(text), None).unwrap();
+        let planned = plan(&upload, &self.0[holder], &self.0, NOW).unwrap();
         Arc::make_mut(&mut self.0[holder]).shifts = planned.shifts;
         planned.rota
     }

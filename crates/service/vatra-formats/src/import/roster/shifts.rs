@@ -1,0 +1,503 @@
+//! Shifts and absences from a table, such as the rota of a desk.
+//!
+//! Each row becomes the event that a calendar would have, so that both kinds of rota get the same review. A shift that is
+//! misread leaves a night without cover, so any cell that is not understood stops the import.
+
+use jiff::SignedDuration;
+use jiff::tz::TimeZone;
+use vatra_protocol::WallMs;
+
+use super::{LIMITS, Schedule};
+use crate::import::ImportProblem;
+use crate::import::icalendar::{
+    ABSENCE_WORDS, BACKUP_WORDS, CANCELLATION_WORDS, Event, HORIZON_MS, Names,
+};
+use crate::import::label;
+use crate::import::table::dates::{self, Order, When};
+use crate::import::table::{
+    Limits, Meaning, Row, Section, Table, WARNINGS_MAX, is_placeholder, key, quoted,
+};
+
+/// Maximum number of problems that a refusal names.
+const PROBLEMS_MAX: usize = 20;
+const DAY: SignedDuration = SignedDuration::from_hours(24);
+
+/// Words for a duty, in addition to those in the titles of a calendar. A cell with none of them is refused.
+const PRIMARY: &[&str] = &[
+    "primary",
+    "main",
+    "on",
+    "call",
+    "oncall",
+    "duty",
+    "shift",
+    "day",
+    "night",
+    "основний",
+    "основна",
+    "основне",
+    "черговий",
+    "чергова",
+    "чергування",
+    "зміна",
+    "денна",
+    "нічна",
+    "день",
+    "ніч",
+    "główny",
+    "podstawowy",
+    "dyżur",
+    "pagrindinis",
+    "budėjimas",
+];
+const BACKUP: &[&str] = &[
+    "reserve",
+    "резервне",
+    "дублер",
+    "rezerwa",
+    "rezerwowy",
+    "zapasowy",
+];
+const ABSENCE: &[&str] = &[
+    "absent",
+    "absence",
+    "off",
+    "вихідний",
+    "відсутній",
+    "відсутня",
+    "urlop",
+];
+
+/// Meaning of a column.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Column {
+    Person,
+    /// The person who is the backup of the row's shift.
+    Backup,
+    Duty,
+    /// The day on which the shift starts.
+    Date,
+    /// Its start: a day, a time of day, or both.
+    Start,
+    End,
+    /// Both times of day, as in `08:00-20:00`.
+    Hours,
+    TimeZone,
+    Tlp,
+}
+
+impl Meaning for Column {
+    const NAMED: &'static [(&'static str, Column)] = &[
+        ("person", Column::Person),
+        ("backup", Column::Backup),
+        ("duty", Column::Duty),
+        ("date", Column::Date),
+        ("start", Column::Start),
+        ("end", Column::End),
+        ("hours", Column::Hours),
+        ("time_zone", Column::TimeZone),
+        ("tlp", Column::Tlp),
+    ];
+    const LIMITS: Limits = LIMITS;
+
+    fn of(heading: &str) -> Option<Column> {
+        let key = key(heading);
+        Some(match key.strip_suffix("utc").unwrap_or(&key) {
+            "person" | "name" | "fullname" | "officer" | "dutyofficer" | "who" | "primary"
+            | "oncall" | "піб" | "імя" | "прізвище" | "особа" | "працівник" | "черговий"
+            | "основний" | "firstname" | "lastname" | "surname" | "osoba" | "dyżurny"
+            | "imięinazwisko" | "asmuo" | "budintis" | "vardaspavardė" => Column::Person,
+            "backup" | "secondary" | "резерв" | "резервний" | "rezerwowy" | "atsarginis" => {
+                Column::Backup
+            }
+            "duty" | "role" | "type" | "роль" | "тип" | "чергування" | "rola" | "vaidmuo" => {
+                Column::Duty
+            }
+            "date" | "дата" | "data" => Column::Date,
+            "start"
+            | "from"
+            | "begin"
+            | "startdate"
+            | "starttime"
+            | "початок"
+            | "з"
+            | "від"
+            | "часпочатку"
+            | "датапочатку"
+            | "początek"
+            | "od"
+            | "pradžia"
+            | "nuo" => Column::Start,
+            "end"
+            | "to"
+            | "until"
+            | "enddate"
+            | "endtime"
+            | "кінець"
+            | "закінчення"
+            | "до"
+            | "по"
+            | "часзакінчення"
+            | "датазакінчення"
+            | "koniec"
+            | "do"
+            | "pabaiga"
+            | "iki" => Column::End,
+            "hours" | "time" | "час" | "години" | "godziny" | "laikas" => Column::Hours,
+            "timezone" | "tz" | "часовийпояс" | "strefaczasowa" | "laikojuosta" => {
+                Column::TimeZone
+            }
+            "label" | "мітка" => Column::Tlp,
+            _ if label::is_tlp_field(heading)
+                && label::Label::from_text(heading).strictest().is_none() =>
+            {
+                Column::Tlp
+            }
+            _ => return None,
+        })
+    }
+
+    fn is_data(cell: &str) -> bool {
+        let is_date = |order| dates::parse(cell, Some(order)).is_some();
+        cell.contains(|c: char| c.is_ascii_digit())
+            && (is_date(Order::DayFirst) || is_date(Order::MonthFirst))
+    }
+}
+
+/// What a row gives to its person.
+#[derive(Clone, Copy, PartialEq)]
+enum Duty {
+    Primary,
+    Backup,
+    Absence,
+    Cancelled,
+}
+
+impl Duty {
+    /// Returns the duty that `text` mentions, other than that of the primary.
+    fn mentioned(text: &str) -> Option<Duty> {
+        let text = text.to_lowercase();
+        let words = Vec::from_iter(text.split(|c: char| !c.is_alphanumeric()));
+        let padded = format!(" {} ", words.join(" "));
+        let has_any = |list: &[&str]| {
+            list.iter()
+                .any(|words| padded.contains(&format!(" {words} ")))
+        };
+
+        if has_any(CANCELLATION_WORDS) {
+            Some(Duty::Cancelled)
+        } else if has_any(ABSENCE_WORDS) || has_any(ABSENCE) {
+            Some(Duty::Absence)
+        } else {
+            (has_any(BACKUP_WORDS) || has_any(BACKUP)).then_some(Duty::Backup)
+        }
+    }
+
+    /// Parses a cell that has only known words. Any other could reverse its meaning, as in "holiday cover".
+    fn parse(cell: &str) -> Option<Duty> {
+        let lower = cell.to_lowercase();
+        let lists = [
+            PRIMARY,
+            BACKUP,
+            ABSENCE,
+            BACKUP_WORDS,
+            ABSENCE_WORDS,
+            CANCELLATION_WORDS,
+        ];
+        let known = || {
+            lists
+                .iter()
+                .copied()
+                .flatten()
+                .flat_map(|words| words.split(' '))
+        };
+
+        let mut words = lower
+            .split(|c: char| !c.is_alphanumeric())
+            .filter(|word| !word.is_empty());
+        let is_understood = words.all(|word| known().any(|known| known == word));
+        is_understood.then(|| Duty::mentioned(cell).unwrap_or(Duty::Primary))
+    }
+
+    /// Returns the title that a calendar would give this duty of the person `name`.
+    fn title(self, name: &str) -> String {
+        match self {
+            Duty::Primary => name.to_owned(),
+            Duty::Backup => format!("{name} (backup)"),
+            Duty::Absence => format!("{name} (leave)"),
+            Duty::Cancelled => format!("{name} (cancelled)"),
+        }
+    }
+}
+
+/// Reads the events that end after `now` and start within a year.
+pub(super) fn read(
+    mut table: Table<Column>,
+    zone: Option<&str>,
+    names: &Names,
+    now: WallMs,
+) -> Result<Schedule, ImportProblem> {
+    let mut schedule = Schedule {
+        events: Vec::new(),
+        tlp: table.surrounding_label().strictest(),
+        warnings: std::mem::take(&mut table.warnings),
+        ignored_columns: table.ignored_columns(),
+    };
+
+    let mut problems = Vec::new();
+    for section in &table.sections {
+        section.require(&[Column::Person, Column::Backup], "people", "person")?;
+        section.require(&[Column::Date, Column::Start], "dates", "date")?;
+        section.refuse_unread_labels()?;
+        section.refuse_unread("duty", |cell| Duty::mentioned(cell).is_some())?;
+        refuse_unread_times(section)?;
+
+        let dated = section.indexes(&[Column::Date, Column::Start, Column::End]);
+        let order = section.date_order(&dated)?;
+        let reader = RowReader {
+            section,
+            order,
+            zone,
+            names,
+            now,
+        };
+        for row in &section.rows {
+            schedule.tlp = schedule
+                .tlp
+                .max(section.label_of(row, &Column::Tlp).strictest());
+            if row.width() == 1 && !row.cells.iter().any(Column::is_data) {
+                if schedule.warnings.len() < WARNINGS_MAX {
+                    schedule.warnings.push(format!(
+                        "{}: skipped, because it has only one cell",
+                        section.row_name(row)
+                    ));
+                }
+                continue;
+            }
+
+            match reader.events(row) {
+                Ok(events) => schedule.events.extend(events),
+                Err(problem) => problems.push(problem),
+            }
+            if problems.len() == PROBLEMS_MAX {
+                break;
+            }
+        }
+    }
+
+    if !problems.is_empty() {
+        let remedy = "correct those cells; write dates as 2027-01-31, times as 08:00, and names as in the roster";
+        return Err(ImportProblem::new("", problems.join("; ")).with_remedy(remedy));
+    }
+
+    schedule.events.sort();
+    Ok(schedule)
+}
+
+/// Fails if the only times of day are in an unknown column. Each shift would otherwise last from midnight to midnight.
+fn refuse_unread_times(section: &Section<Column>) -> Result<(), ImportProblem> {
+    let has_clock = |cell: &str| {
+        dates::parse(cell, Some(Order::DayFirst)).is_some_and(|when| when.clock.is_some())
+    };
+    let has_hours = |cell: &str| cell.contains(':') && split_hours(cell).is_some();
+
+    let known = section.indexes(&[Column::Date, Column::Start, Column::End, Column::Hours]);
+    if known
+        .iter()
+        .flat_map(|index| section.cells(*index))
+        .any(|(_, cell)| has_clock(cell) || split_hours(cell).is_some())
+    {
+        return Ok(());
+    }
+
+    section.refuse_unread("start", has_clock)?;
+    section.refuse_unread("hours", has_hours)
+}
+
+/// Parses a time of day as people type it: `08:00`, `8.30` or `8`.
+fn parse_clock(text: &str) -> Option<When> {
+    let text = match text.trim().split_once('.') {
+        Some((hour, minute)) if minute.len() == 2 => format!("{hour}:{minute}"),
+        None if text.trim().len() <= 2 => format!("{}:00", text.trim()),
+        _ => text.trim().to_owned(),
+    };
+    dates::parse(&text, None).filter(|when| when.day.is_none())
+}
+
+fn split_hours(cell: &str) -> Option<[When; 2]> {
+    let (start, end) = cell.split_once(['-', '–', '—'])?;
+    Some([parse_clock(start)?, parse_clock(end)?])
+}
+
+struct RowReader<'a> {
+    section: &'a Section<Column>,
+    order: Option<Order>,
+    /// The time zone of the desk.
+    zone: Option<&'a str>,
+    names: &'a Names,
+    now: WallMs,
+}
+
+impl RowReader<'_> {
+    /// Returns the events of a row, or describes the cell that is not understood.
+    fn events(&self, row: &Row) -> Result<Vec<Event>, String> {
+        // The given name and the family name can have a column each.
+        let person = Vec::from_iter(self.section.texts(row, &Column::Person)).join(" ");
+        let backups = Vec::from_iter(self.section.texts(row, &Column::Backup));
+        if person.is_empty() && backups.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        // A past row can name somebody who has left.
+        let (from, to) = self.period(row)?;
+        if to <= self.now || from >= self.now.plus(HORIZON_MS) {
+            return Ok(Vec::new());
+        }
+
+        let duty = self.duty(row)?;
+        let backup_duty = if duty == Duty::Cancelled {
+            duty
+        } else {
+            Duty::Backup
+        };
+        let people = backups.into_iter().map(|backup| (backup, backup_duty));
+
+        let mut events = Vec::new();
+        for (written, duty) in people
+            .chain([(person.as_str(), duty)])
+            .filter(|(written, _)| !written.is_empty())
+        {
+            let name = self.names.resolve(written).map_err(|reason| {
+                format!(
+                    "{}: {} {reason}",
+                    self.section.row_name(row),
+                    quoted(written)
+                )
+            })?;
+            events.push(Event {
+                from,
+                to,
+                title: duty.title(name).into(),
+                categories: "".into(),
+                is_out_of_office: false,
+                line: row.number,
+            });
+        }
+        Ok(events)
+    }
+
+    fn describe(&self, row: &Row, index: usize, problem: &str) -> String {
+        format!(
+            "{}: {} {problem}",
+            self.section.cell_name(row, index),
+            quoted(row.cell(index))
+        )
+    }
+
+    fn duty(&self, row: &Row) -> Result<Duty, String> {
+        let mut duty = Duty::Primary;
+        for index in self.section.indexes(&[Column::Duty]) {
+            match Duty::parse(row.cell(index)) {
+                Some(Duty::Primary) => {}
+                Some(other) => duty = other,
+                None => {
+                    return Err(self.describe(
+                        row,
+                        index,
+                        "is not a duty such as primary, backup or leave",
+                    ));
+                }
+            }
+        }
+        Ok(duty)
+    }
+
+    /// Returns the start and the end of the shift in `row`.
+    fn period(&self, row: &Row) -> Result<(WallMs, WallMs), String> {
+        let (start, mut end) = self.times(row)?;
+        let problem = |what: &str| format!("{} {what}", self.section.row_name(row));
+        let Some(first_day) = start.day else {
+            return Err(problem("has no date"));
+        };
+
+        let has_own_day = end.day.is_some();
+        end.day = end.day.or(Some(first_day));
+        end.offset = end.offset.or(start.offset);
+        match (start.clock, end.clock) {
+            // Days without times include the last one.
+            (None, None) => end.clock = Some(DAY),
+            (Some(from), Some(to)) if !has_own_day && to <= from => end.clock = Some(to + DAY),
+            (Some(_), Some(_)) => {}
+            // A program omits the time at midnight.
+            (None, Some(_)) | (Some(_), None) if has_own_day && end.day > start.day => {}
+            (None, Some(_)) => return Err(problem("has no time of day for its start")),
+            (Some(_), None) => return Err(problem("has no time of day for its end")),
+        }
+
+        let zone = self.zone(row, start.offset.is_some())?;
+        match (start.instant(&zone), end.instant(&zone)) {
+            (Some(from), Some(to)) if from < to => Ok((from, to)),
+            _ => Err(problem("does not end after its start")),
+        }
+    }
+
+    /// Collects the day and the time of day of the start and of the end, each of which can have a column of its own.
+    fn times(&self, row: &Row) -> Result<(When, When), String> {
+        let mut start = When::default();
+        let mut end = When::default();
+        for (index, cell) in row.filled().filter(|(_, cell)| !is_placeholder(cell)) {
+            let column = &self.section.columns[index];
+            let invalid = |expected: &str| self.describe(row, index, expected);
+            let time = || {
+                let when = dates::parse(cell, self.order).or_else(|| parse_clock(cell));
+                when.ok_or_else(|| invalid("is not a date or a time"))
+            };
+
+            let mut parts = match column.meaning {
+                Some(Column::Date) => [
+                    dates::parse(cell, self.order)
+                        .ok_or_else(|| invalid("is not a date with a year"))?,
+                    When::default(),
+                ],
+                Some(Column::Start) => [time()?, When::default()],
+                Some(Column::End) => [When::default(), time()?],
+                Some(Column::Hours) => split_hours(cell)
+                    .ok_or_else(|| invalid("is not two times such as 08:00-20:00"))?,
+                _ => continue,
+            };
+
+            // A column of dates can show midnight, which is then not the time of the shift.
+            let is_utc = key(&column.heading).ends_with("utc");
+            for (whole, part) in [&mut start, &mut end].into_iter().zip(&mut parts) {
+                whole.day = part.day.or(whole.day);
+                whole.clock = whole.clock.max(part.clock);
+                whole.offset = part
+                    .offset
+                    .or(is_utc.then_some(jiff::tz::Offset::UTC))
+                    .or(whole.offset);
+            }
+        }
+        Ok((start, end))
+    }
+
+    fn zone(&self, row: &Row, has_offset: bool) -> Result<TimeZone, String> {
+        let place = self.section.row_name(row);
+        match self
+            .section
+            .texts(row, &Column::TimeZone)
+            .next()
+            .or(self.zone)
+        {
+            Some(name) => TimeZone::get(name).map_err(|_| {
+                format!(
+                    "{place}: {} is not a time zone such as Europe/Kyiv",
+                    quoted(name)
+                )
+            }),
+            None if has_offset => Ok(TimeZone::UTC),
+            None => Err(format!(
+                "{place} has no time zone, and the contact has no tz"
+            )),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The file of contacts or shifts in a request.
+
+use vatra_api_types::{
+    ExtractedContacts, OutlineBody, TableColumn, TableKind, TableOutline, UploadedFile, VcardBody,
+};
+use vatra_formats::import::{FileOptions, roster};
+use vatra_protocol::FieldError;
+
+/// A file, which a request gives either as text or as bytes.
+pub(super) struct Upload {
+    pub(super) bytes: Vec<u8>,
+    pub(super) options: FileOptions,
+    /// The field of the request that has it.
+    pub(super) field: &'static str,
+}
+
+impl Upload {
+    pub(super) fn new(
+        text: Option<String>,
+        file: Option<UploadedFile>,
+    ) -> Result<Upload, FieldError> {
+        match (text, file) {
+            (Some(text), None) => Ok(Upload {
+                bytes: text.into_bytes(),
+                options: FileOptions::default(),
+                field: "text",
+            }),
+            (None, Some(file)) => Ok(Upload {
+                options: FileOptions::parse(file.encoding.as_deref(), file.sheet, file.columns)?,
+                bytes: file.content,
+                field: "file",
+            }),
+            (None, None) => Err(FieldError::new("text", "is missing", "add text or file")),
+            (Some(_), Some(_)) => Err(FieldError::new(
+                "file",
+                "cannot be combined with text",
+                "remove one of them",
+            )),
+        }
+    }
+}
+
+/// Reads the contacts in a vCard file or a table. Blocks while it parses.
+pub fn extract_contacts(body: VcardBody) -> Result<ExtractedContacts, FieldError> {
+    let Upload {
+        bytes,
+        options,
+        field,
+    } = Upload::new(body.text, body.file)?;
+    let found = roster::contacts(&bytes, &options, field)?;
+
+    Ok(ExtractedContacts {
+        contacts: found.contacts,
+        warnings: found.warnings,
+        ignored_columns: found.ignored_columns,
+    })
+}
+
+/// Lists the sheets and columns of a file. Blocks while it parses.
+pub fn outline_table(body: OutlineBody) -> Result<TableOutline, FieldError> {
+    let Upload {
+        bytes,
+        options,
+        field,
+    } = Upload::new(None, Some(body.file))?;
+    let outline = match body.kind {
+        TableKind::Contacts => roster::contacts_outline(&bytes, &options),
+        TableKind::Rota => roster::schedule_outline(&bytes, &options),
+    };
+    let outline = outline.map_err(|problem| problem.into_field_error(field))?;
+
+    let columns = outline
+        .columns
+        .into_iter()
+        .map(|(heading, meaning)| TableColumn {
+            heading,
+            meaning: meaning.map(str::to_owned),
+        });
+    Ok(TableOutline {
+        sheets: outline.sheets,
+        columns: columns.collect(),
+        meanings: outline.meanings.into_iter().map(str::to_owned).collect(),
+    })
+}
