@@ -4,6 +4,8 @@ import importlib.resources
 import json
 import pathlib
 import sys
+import urllib.error
+import urllib.request
 
 from selenium import webdriver
 from selenium.common.exceptions import WebDriverException
@@ -80,6 +82,26 @@ class Desk(Node):
         self.find("tr[data-id]")
         self.find(".attention[aria-busy=false]")
 
+    def session_check(self):
+        """Returns a function that tells whether the node still accepts the session that this tab has now."""
+        token = json.loads(self.run("return sessionStorage.token"))
+        cookies = self.command("Network.getAllCookies")["cookies"]
+        headers = {
+            "Vatra-Session": "1" if token == "cookie" else token,
+            "Cookie": "; ".join(f"{it['name']}={it['value']}" for it in cookies),
+        }
+
+        def is_open():
+            request = urllib.request.Request(f"{self.url}/api/v1/me", headers=headers)
+            try:
+                urllib.request.urlopen(request).close()
+                return True
+            except urllib.error.HTTPError:
+                return False
+
+        assert is_open()
+        return is_open
+
     def go(self, view):
         self.run("location.hash = arguments[0]", view)
 
@@ -147,6 +169,7 @@ class Desk(Node):
             window.Notification = class {
                 static permission = 'granted';
                 constructor(title, { body }) { shown.push(`${title} / ${body}`); }
+                close() {}
             };
             localStorage.setItem('vatra.notify', 'on');""")
 

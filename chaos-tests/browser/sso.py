@@ -79,6 +79,21 @@ def sign_in(desk, name):
     return login
 
 
+def failed_sign_out_is_not_resumed(desk):
+    """The cookie alone would sign the next user in as the previous one."""
+    is_open = desk.session_check()
+    desk.command("Network.enable")
+    desk.command("Network.setBlockedURLs", urls=["*/session"])
+    desk.click("header button", "Sign out")
+    desk.find(".problem", "may still be open")
+
+    desk.browser.get("about:blank")
+    desk.command("Network.setBlockedURLs", urls=[])
+    desk.browser.get(f"{URL}/")
+    desk.until("the end of the session", lambda: not is_open())
+    desk.find("#token")
+
+
 def main(desk, provider):
     with open(pathlib.Path(DIRECTORY, "node.toml"), "a") as config:
         config.write(CONFIG.format(issuer=provider.stdout.readline().strip(), url=URL))
@@ -142,7 +157,10 @@ def main(desk, provider):
     desk.find(".me", "sso:oksana")
     desk.go("#/handover")
     assert desk.value("main textarea") == "", "a draft must stay with its author"
-    desk.go("#/board")
+    failed_sign_out_is_not_resumed(desk)
+
+    sign_in(desk, "oksana")
+    desk.find(".me", "sso:oksana")
     session = cookie(desk, "session")
     provider.kill()
     provider.wait()

@@ -394,6 +394,17 @@ fn helpers_work_without_a_valid_admin_token() -> anyhow::Result<()> {
 }
 
 #[test]
+fn console_keeps_nothing_of_the_previous_user() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let binary = lab.binary().display().to_string();
+    let dir = lab.node(0).dir().display().to_string();
+    match browser_command("users.py", &[&binary, &dir], &[lab.client(0)]) {
+        Some(mut browser) => run(&mut browser).map(drop),
+        None => Ok(()),
+    }
+}
+
+#[test]
 fn people_sign_in_through_a_real_identity_provider() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let binary = lab.binary().display().to_string();

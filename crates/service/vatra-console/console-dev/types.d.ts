@@ -86,6 +86,7 @@ declare global {
       'vatra-session'?: string;
     };
     timeoutMs?: number;
+    isOutsideSession?: boolean;
   };
 
   /** The options as a rest parameter, so that they are required only if the path has a placeholder. */

@@ -1,9 +1,8 @@
 import assert from 'node:assert/strict';
-import { mock, test } from 'node:test';
+import { test } from 'node:test';
 import './globals.js';
 import {
   NetworkError,
-  authorize,
   fetchAll,
   request,
   streamEvents,
@@ -55,24 +54,6 @@ test('a problem document becomes sentences and a top-level field', async context
 test('a gateway error without a problem document counts as no response', async context => {
   serve(context, new Response('Bad Gateway', { status: 502 }));
   await assert.rejects(request('GET', '/status'), NetworkError);
-});
-
-test('a late 401 for a previous token does not end the session', async context => {
-  serve(
-    context,
-    Response.json({}, { status: 401 }),
-    Response.json({}, { status: 401 }),
-  );
-
-  const onRejected = mock.fn();
-  authorize('old', onRejected);
-
-  const late = request('GET', '/me');
-  authorize('new', onRejected);
-  await assert.rejects(late, { status: 401 });
-  assert.equal(onRejected.mock.callCount(), 0);
-  await assert.rejects(request('GET', '/me'), { status: 401 });
-  assert.equal(onRejected.mock.callCount(), 1);
 });
 
 test('a stream joins split lines and characters, and drops a truncated event', async context => {

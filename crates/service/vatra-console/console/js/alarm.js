@@ -32,6 +32,12 @@ let audio = null;
  */
 const failed = new Set();
 
+/**
+ * The notifications of this page that may still be on the screen, by tag.
+ * @type {Map<string | undefined, Notification>}
+ */
+const notifications = new Map();
+
 /** @param {string} name */
 const isOn = name => getPreference(name) === 'on';
 
@@ -117,7 +123,23 @@ function notify(title, hash, options) {
       location.hash = hash;
       notification.close();
     };
+
+    notifications.set(options.tag, notification);
+    notification.onclose = () => {
+      // A reminder replaces the notification with the same tag.
+      if (notifications.get(options.tag) === notification) {
+        notifications.delete(options.tag);
+      }
+    };
   });
+}
+
+/** Removes this page's notifications from the screen and from the notification centre. */
+export function closeNotifications() {
+  for (const notification of notifications.values()) {
+    attempt('notify', () => notification.close());
+  }
+  notifications.clear();
 }
 
 /** @param {number} count */
@@ -237,6 +259,9 @@ export function resumeAudioOnInput(onChange) {
   for (const type of ['keydown', 'pointerdown']) {
     document.addEventListener(type, resume, true);
   }
+
+  // Some browsers count the input that preceded a reload, such as a sign-in.
+  resume();
 }
 
 /**

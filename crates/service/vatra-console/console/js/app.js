@@ -5,37 +5,23 @@ import state, { currentUser, hasRole, subscribe } from './lib/state.js';
 import { h, kbd, patch, required, setChildren, svg } from './lib/dom.js';
 import {
   alarmState,
+  closeNotifications,
   openAlarmSettings,
   raiseAlarms,
   remind,
-  reportSignedOut,
   resumeAudioOnInput,
 } from './alarm.js';
 import { openAlert } from './alert/alert.js';
-import {
-  ApiError,
-  COOKIE,
-  NetworkError,
-  messageOf,
-  request,
-} from './lib/api.js';
+import { ApiError, NetworkError, messageOf, request } from './lib/api.js';
 import { attentionItems } from './lib/attention.js';
 import { guardClicks } from './lib/click-guard.js';
 import { shortcutOf } from './lib/keyboard.js';
 import { openBoard } from './board/board.js';
-import { boardHash, clearFilters, searchBoard } from './board/filters.js';
+import { boardHash, searchBoard } from './board/filters.js';
 import { openForm } from './alert/form.js';
 import { openHandover } from './roster/handover.js';
 import { openHelp } from './help.js';
-import {
-  IS_REVIEWED,
-  LOCALE,
-  OTHER_LANGUAGE,
-  label,
-  rich,
-  switchLanguage,
-  t,
-} from './lib/i18n.js';
+import { LOCALE, label, languageButton, t } from './lib/i18n.js';
 import { tlpBadge } from './lib/icons.js';
 import { openInbox, openSubmission } from './alert/inbox.js';
 import { openIntegrations } from './mesh/integrations.js';
@@ -44,23 +30,12 @@ import { openMember } from './roster/member.js';
 import { openMesh } from './mesh/mesh.js';
 import { getPreference, setPreference } from './lib/preferences.js';
 import { openRoster } from './roster/roster.js';
-import {
-  beginSso,
-  expireSession,
-  savedToken,
-  signIn,
-  signInWithCode,
-  signInWithSso,
-  signInWithToken,
-  signOut,
-  rememberView,
-  takeLoginCode,
-  takeSsoResponse,
-} from './session.js';
+import { pageEnded } from './session.js';
+import { begin, signOut } from './sign-in.js';
 import { renderStatusBar } from './status-bar.js';
 import { now, pad } from './lib/time.js';
 import { toast } from './lib/toast.js';
-import { discardUploads, hasUnsentFiles } from './alert/uploads.js';
+import { hasUnsentFiles } from './alert/uploads.js';
 
 /** @type {[RegExp, (main: HTMLElement, route: Route) => View][]} */
 const ROUTES = [
@@ -85,11 +60,11 @@ const TABS = [
   ['#/inbox', t('inbox.title'), '5'],
 ];
 
-const RETRY_MS = 1000;
 const THEMES = ['auto', 'dark', 'light'];
 
 const main = required(document.getElementById('main'));
 const bar = required(document.getElementById('bar'));
+const failureBanner = required(document.getElementById('failure'));
 const clockText = h('time', { class: 'clock', title: t('app.clockTooltip') });
 
 const themeButton = h('button', {
@@ -125,7 +100,6 @@ const search = h('input', {
  * @type {View | null}
  */
 let view = null;
-let isSigningIn = false;
 let hasShortcuts = getPreference('keys') !== 'off';
 
 /** @param {string} theme */
@@ -156,19 +130,6 @@ function renderAlarmButton() {
   alarmButton.className = `quiet ${alarmState()}`;
   patch(alarmButton, label('alarmState', alarmState()));
 }
-
-const languageButton = () =>
-  h(
-    'button',
-    {
-      id: 'language',
-      type: 'button',
-      class: 'quiet',
-      lang: OTHER_LANGUAGE,
-      onclick: switchLanguage,
-    },
-    t('app.otherLanguage'),
-  );
 
 function renderHeader() {
   const me = currentUser();
@@ -218,18 +179,11 @@ function renderHeader() {
       },
       '?',
     ),
-    h('button', { class: 'quiet', onclick: onSignOut }, t('app.signOut')),
+    h('button', { class: 'quiet', onclick: signOut }, t('app.signOut')),
   );
 
   renderAlarmButton();
   tick();
-}
-
-function onSignOut() {
-  signOut().catch(error => {
-    if (error instanceof NetworkError) renderLogin(t('login.signOutFailed'));
-  });
-  renderLogin();
 }
 
 function tick() {
@@ -322,121 +276,17 @@ function route() {
   if (!isTyping) view.focus?.();
 }
 
-/** @param {string} [problem] */
-function renderLogin(problem) {
-  rememberView();
+/**
+ * Replaces the whole body, so that no list of places with text can be incomplete. Whatever still runs for the previous
+ * user can write only to elements that are no longer in the document.
+ */
+function blankPage() {
+  document.body.replaceWith(h('body', h('main')));
+  document.title = t('login.pageTitle');
 
+  closeNotifications();
   view?.close?.();
   view = null;
-  clearFilters();
-  discardUploads();
-  document.querySelector('dialog')?.close();
-  document.title = t('login.pageTitle');
-  document.body.classList.remove('offline');
-  setChildren(bar);
-  setChildren(required(document.getElementById('status-bar')));
-
-  const field = h('input', {
-    id: 'token',
-    type: 'password',
-    autocomplete: 'off',
-    required: true,
-    'aria-describedby': 'token-help',
-  });
-
-  /** @param {Event} event */
-  const submit = event => {
-    event.preventDefault();
-    open(signInWithToken(field.value.trim(), onExpired));
-  };
-
-  const heading = h('h1', t('app.name'));
-  request('GET', '/login/options').then(
-    ({ data }) => {
-      if (data.sso_console_url) heading.after(ssoButton(data.sso_console_url));
-    },
-    () => {},
-  );
-  main.className = 'login';
-
-  setChildren(
-    main,
-    h(
-      'form',
-      { onsubmit: submit },
-      h('img', { src: 'mark.svg', alt: '', width: 40, height: 40 }),
-      heading,
-      h('label', { for: 'token' }, t('login.token')),
-      field,
-      problem && h('p', { class: 'problem', role: 'alert' }, problem),
-      h('button', { class: 'primary' }, t('login.submit')),
-      h(
-        'p',
-        { id: 'token-help' },
-        rich('login.help', { command: h('code', 'vatra console') }),
-      ),
-      h('p', languageButton(), !IS_REVIEWED && h('small', t('app.unreviewed'))),
-    ),
-  );
-
-  field.focus();
-}
-
-/** @param {string} consoleUrl */
-function ssoButton(consoleUrl) {
-  const onclick = () =>
-    beginSso(consoleUrl).catch(error => renderLogin(messageOf(error)));
-
-  return h(
-    'button',
-    { id: 'sso', type: 'button', class: 'primary', onclick },
-    t('login.sso'),
-  );
-}
-
-/** Uses the single sign-on session of another tab, if there is one. */
-async function joinSession() {
-  const options = await request('GET', '/login/options').catch(() => null);
-  if (options?.data.is_signed_in && !state.me) open(signIn(COOKIE, onExpired));
-}
-
-function onExpired() {
-  reportSignedOut();
-  expireSession();
-  renderLogin(t('login.expired'));
-}
-
-/**
- * Waits for a sign-in to complete, then shows the view for the current URL.
- * @param {Promise<void>} signingIn
- */
-async function open(signingIn) {
-  isSigningIn = true;
-  try {
-    await signingIn;
-  } catch (error) {
-    renderLogin(messageOf(error));
-    if (error instanceof NetworkError && savedToken()) {
-      setTimeout(retrySignIn, RETRY_MS);
-    }
-
-    return;
-  } finally {
-    isSigningIn = false;
-  }
-
-  renderHeader();
-  renderStatusBar();
-  route();
-}
-
-/** Tries the saved session, as after a reload during an outage, unless the user has started to enter another. */
-function retrySignIn() {
-  const token = savedToken();
-  const field = main.querySelector('input');
-  if (token && !state.me && !isSigningIn && !field?.value) {
-    open(signIn(token, onExpired));
-  }
 }
 
 /** @type {Record<string, () => void>} */
@@ -525,11 +375,10 @@ function refresh(...steps) {
 
 /** Warns that the page is out of date. The warning stays until a reload, because a failed update is not repeated. */
 function showFailure() {
-  const banner = required(document.getElementById('failure'));
-  if (banner.hasChildNodes()) return;
+  if (failureBanner.hasChildNodes()) return;
 
   setChildren(
-    banner,
+    failureBanner,
     t('app.outOfDate'),
     h('button', { onclick: () => location.reload() }, t('app.reload')),
   );
@@ -548,21 +397,15 @@ subscribe(changes =>
 resumeAudioOnInput(renderAlarmButton);
 markPrintedPages(main);
 
-window.addEventListener('hashchange', () => {
-  const code = takeLoginCode();
-  if (code) {
-    open(signInWithCode(code, onExpired));
-  } else if (state.me) {
-    route();
-  } else {
-    // A link can open in a tab that shows the form, while another tab has signed in.
-    retrySignIn();
-  }
-});
+window.addEventListener('hashchange', route);
+pageEnded.addEventListener('abort', blankPage);
 
-// Unlike the text of a draft, its files do not survive a reload.
+// A later page load could not close them when its user signs out.
+window.addEventListener('pagehide', closeNotifications);
+
+// Unlike the text of a draft, its files do not survive a reload. Nothing may hold up a change of user.
 window.addEventListener('beforeunload', event => {
-  if (hasUnsentFiles()) event.preventDefault();
+  if (state.me && hasUnsentFiles()) event.preventDefault();
 });
 
 // Report unexpected errors. Otherwise a broken page would appear to be working.
@@ -591,17 +434,8 @@ document.documentElement.lang = LOCALE;
 setChildren(required(document.querySelector('.skip')), t('app.skipLink'));
 setTheme(getPreference('theme') ?? 'auto');
 
-const code = takeLoginCode();
-const response = takeSsoResponse();
-const token = savedToken();
-
-if (response) {
-  open(signInWithSso(response, onExpired));
-} else if (code) {
-  open(signInWithCode(code, onExpired));
-} else if (token) {
-  open(signIn(token, onExpired));
-} else {
-  renderLogin();
-  joinSession();
-}
+begin(() => {
+  renderHeader();
+  renderStatusBar();
+  route();
+});

@@ -1,10 +1,20 @@
-// Sign-in with a token, a one-time login code or an identity provider. Each opens a session that expires.
+// The session of this page. A page load has at most one: once it has ended, the page is blank and can only be reloaded.
+//
+// A browser has one user at a time. The preference `author` names that user, and every tab that belongs to another one
+// ends its session and deletes its drafts.
+//
 // A token is only exchanged for a session, and is never stored. The console gets half of a session's secret, which all
 // tabs share, so that the link of a page needs no sign-in. The other half is in a cookie that scripts cannot read.
 
-import { ApiError, COOKIE, authorize, request } from './lib/api.js';
+import {
+  ApiError,
+  authorize,
+  isUnauthorized,
+  request,
+  usingSession,
+} from './lib/api.js';
 import { t } from './lib/i18n.js';
-import { start, stop } from './lib/live-updates.js';
+import { start } from './lib/live-updates.js';
 import { getPreference, setPreference } from './lib/preferences.js';
 import {
   clearItems,
@@ -12,176 +22,149 @@ import {
   removeItem,
   saveItem,
 } from './lib/session-storage.js';
-import state from './lib/state.js';
+import { resetState } from './lib/state.js';
+import { sleep } from './lib/throttle.js';
 
+/** The item with the session of this tab. */
 const TOKEN_KEY = 'token';
-/** The preference with the latest sign-in of any tab. */
+/** The preference with the latest session of any tab. It is empty once that has ended. */
 const SHARED_KEY = 'session';
-const VIEW_KEY = 'view';
+/** The item and the preference with the user of this tab and of the browser. */
 const AUTHOR_KEY = 'author';
 
-/** Returns the code from `#login=CODE`, or null. Replaces it in the URL with the view that asked for the sign-in. */
-export function takeLoginCode() {
-  const code = location.hash.match(/^#login=(.+)$/)?.[1] ?? null;
-  if (code) returnToView();
-  return code;
-}
+/** The page stays blank for this long at most while the node ends its session. */
+const SIGN_OUT_TIMEOUT_MS = 4000;
+const RETRY_MS = 1000;
 
-/** Remembers the view in the URL, such as the alert that a page links to, until the sign-in has finished. */
-export function rememberView() {
-  if (location.hash.startsWith('#/')) saveItem(VIEW_KEY, location.hash);
-}
+const lifetime = new AbortController();
 
-function returnToView() {
-  const view = loadItem(VIEW_KEY) || '#/board';
-  removeItem(VIEW_KEY);
-  history.replaceState(null, '', `${location.pathname}${view}`);
-}
+// These are also kept in memory, because a browser may refuse to store them.
+let ownToken = /** @type {string | null} */ (loadItem(TOKEN_KEY));
+let ownAuthor = /** @type {string | null} */ (loadItem(AUTHOR_KEY));
+
+/** Aborts when the page has ended, and with it the stream and every request of its session. */
+export const pageEnded = lifetime.signal;
 
 /** Returns the session that this tab used before it was reloaded, or else the browser's latest one, or null. */
-export const savedToken = () =>
-  /** @type {string | null} */ (loadItem(TOKEN_KEY)) ||
-  getPreference(SHARED_KEY) ||
-  null;
+export const savedToken = () => ownToken || getPreference(SHARED_KEY) || null;
+
+/** Returns whether the browser's latest session has ended, so that a cookie must not resume it. */
+export const isSignedOut = () => getPreference(SHARED_KEY) === '';
+
+/** Returns whether the user of this tab has signed out in another tab, or somebody else has signed in there. */
+export function hasUserLeft() {
+  const author = getPreference(AUTHOR_KEY);
+  return ownAuthor !== null && author !== null && author !== ownAuthor;
+}
+
+/**
+ * Gives the page its session, or throws an error with a message for the user.
+ * @param {string} token
+ * @param {() => void} onExpired Runs after the page has ended because the node has rejected the session.
+ */
+export async function openSession(token, onExpired) {
+  const options = usingSession(token);
+  const [me, status, charter] = await Promise.all([
+    request('GET', '/me', options),
+    request('GET', '/status', options),
+    request('GET', '/charter', options),
+  ]).catch(error => {
+    if (!isUnauthorized(error)) throw error;
+
+    forget(token);
+    throw new Error(t('login.expired'), { cause: error });
+  });
+  pageEnded.throwIfAborted();
+
+  authorize(token, pageEnded, () => {
+    forget(token);
+    endPage();
+    onExpired();
+  });
+  takeOver(token, `${me.data.clearance} ${me.data.name}`);
+  start({ me: me.data, status: status.data, charter: charter.data }, pageEnded);
+}
+
+/**
+ * Makes `author` the user of the tab and of the browser. Drafts outlast an expired session, but return only to the same
+ * person with the same clearance.
+ * @param {string} token
+ * @param {string} author
+ */
+function takeOver(token, author) {
+  const replaced = new Set([
+    ownAuthor !== author && leaveTab(),
+    getPreference(AUTHOR_KEY) !== author && getPreference(SHARED_KEY),
+  ]);
+
+  ownToken = token;
+  ownAuthor = author;
+  saveItem(TOKEN_KEY, token);
+  saveItem(AUTHOR_KEY, author);
+  setPreference(SHARED_KEY, token);
+  setPreference(AUTHOR_KEY, author);
+
+  for (const previous of replaced) {
+    if (previous) endAtNode(previous);
+  }
+}
 
 /**
  * Forgets a session that the node has rejected. Another tab may have signed in since.
- * @param {unknown} token
+ * @param {string} token
  */
 function forget(token) {
+  ownToken = null;
   removeItem(TOKEN_KEY);
   if (getPreference(SHARED_KEY) === token) setPreference(SHARED_KEY, '');
 }
 
-/** Drafts outlast an expired session, but return only to the same person with the same clearance. */
-function discardForeignDrafts() {
-  const author = `${state.me?.clearance} ${state.me?.name}`;
-  if (loadItem(AUTHOR_KEY) !== author) clearItems();
-  saveItem(AUTHOR_KEY, author);
+/** Ends the page. It keeps no data, and cannot get another session. */
+export function endPage() {
+  lifetime.abort();
+  resetState();
 }
 
-/**
- * Resumes a session, or throws an error with a message for the user. `onExpired` runs if it is rejected later.
- * @param {string} token
- * @param {() => void} onExpired
- */
-export async function signIn(token, onExpired) {
-  authorize(token);
-  try {
-    await start();
-    discardForeignDrafts();
-    authorize(token, onExpired);
-    saveItem(TOKEN_KEY, token);
-    setPreference(SHARED_KEY, token);
-  } catch (error) {
-    authorize(null);
-    if (!(error instanceof ApiError && error.status === 401)) throw error;
-    forget(token);
-    throw new Error(t('login.expired'), { cause: error });
-  }
-}
-
-/**
- * @param {string} token
- * @param {() => void} onExpired
- */
-export async function signInWithToken(token, onExpired) {
-  let code;
-  try {
-    const { data } = await request('POST', '/login-codes', {
-      headers: { Authorization: `Bearer ${token}` },
-    });
-    code = data.code;
-  } catch (error) {
-    if (!(error instanceof ApiError && error.status === 401)) throw error;
-    throw new Error(t('login.invalidToken'), { cause: error });
-  }
-
-  await signInWithCode(code, onExpired);
-}
-
-/**
- * Sends the browser to the identity provider.
- * @param {string} consoleUrl The address to which the provider returns. The cookies must be set for its origin.
- */
-export async function beginSso(consoleUrl) {
-  if (new URL(consoleUrl).origin !== location.origin) {
-    return location.assign(consoleUrl + location.hash);
-  }
-
-  rememberView();
-  const { data } = await request('POST', '/login/oidc');
-  location.assign(data.url);
-}
-
-/** Returns the response of the identity provider, or null. Removes it from the URL and the browser history. */
-export function takeSsoResponse() {
-  const response = new URLSearchParams(location.search);
-  if (!response.has('code') && !response.has('error')) return null;
-
-  returnToView();
-  return response;
-}
-
-/**
- * @param {URLSearchParams} response
- * @param {() => void} onExpired
- */
-export async function signInWithSso(response, onExpired) {
-  const code = response.get('code');
-  const state = response.get('state') ?? '';
-
-  // Anybody can link to this page, so show only an error code, not the free text that accompanies it.
-  if (!code) {
-    throw new Error(
-      t('login.ssoRefused', {
-        error: response.get('error')?.match(/^\w{0,40}/)?.[0] ?? '',
-      }),
-    );
-  }
-
-  await request('POST', '/login/oidc/callback', { body: { code, state } });
-  await signIn(COOKIE, onExpired);
-}
-
-/**
- * @param {string} code
- * @param {() => void} onExpired
- */
-export async function signInWithCode(code, onExpired) {
-  let token;
-  try {
-    const { data } = await request('POST', '/login', {
-      body: { code },
-      headers: { 'vatra-session': '1' },
-    });
-    token = data.token;
-  } catch (error) {
-    // A proxy that replaces the Host header causes status 403, whose text has the remedy.
-    if (!(error instanceof ApiError) || error.status === 403) throw error;
-    throw new Error(t('login.invalidLink'), { cause: error });
-  }
-
-  await signIn(token, onExpired);
-}
-
-/** Ends the session. The tab forgets it at once, and the result rejects if the node could not be reached. */
-export function signOut() {
-  stop();
-
-  const ended = request('DELETE', '/session');
-  authorize(null);
+/** Deletes what the tab stores for its user. Returns their session, which is still open at the node, or null. */
+export function leaveTab() {
+  const token = ownToken;
+  ownToken = null;
+  ownAuthor = null;
   clearItems();
 
-  // Whoever uses the browser next must not get the session of another tab either.
-  setPreference(SHARED_KEY, '');
-
-  return ended;
+  return token;
 }
 
-/** Ends a session that the node has rejected. Drafts are kept for their author's next sign-in. */
-export function expireSession() {
-  stop();
-  authorize(null);
-  forget(loadItem(TOKEN_KEY));
+/** Forgets the user of the browser. The other tabs notice that, and end their sessions. */
+export function leaveBrowser() {
+  const latest = getPreference(SHARED_KEY);
+  setPreference(SHARED_KEY, '');
+  setPreference(AUTHOR_KEY, '');
+
+  // The tab that opened it may have been closed.
+  if (latest && latest !== ownToken) return endAtNode(latest);
+}
+
+/**
+ * Ends a session at the node. Retries until the node responds, and calls `onFailure` after each failed attempt.
+ * @param {string} token
+ * @param {() => void} [onFailure]
+ */
+export async function endAtNode(token, onFailure) {
+  const options = { ...usingSession(token), timeoutMs: SIGN_OUT_TIMEOUT_MS };
+
+  // All single sign-on sessions use one cookie, which may belong to the next user by now.
+  while (token !== getPreference(SHARED_KEY)) {
+    try {
+      await request('DELETE', '/session', options);
+      return;
+    } catch (error) {
+      // A refusal means that the session can no longer be used.
+      if (error instanceof ApiError && [401, 403].includes(error.status))
+        return;
+    }
+
+    onFailure?.();
+    await sleep(RETRY_MS);
+  }
 }

@@ -37,12 +37,6 @@ export function dismissUpload(item) {
   changed();
 }
 
-/** Forgets all files that are not being sent yet, so that the next user of the tab cannot send them. */
-export function discardUploads() {
-  draftFiles.length = 0;
-  uploads.clear();
-}
-
 /**
  * Returns the reason why the node would reject a file, or null.
  * @param {Pick<File, 'name' | 'size'>} file

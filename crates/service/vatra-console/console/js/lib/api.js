@@ -1,5 +1,6 @@
 // HTTP client for the node's API. The session secret is sent in a header and a cookie, never in a URL.
 
+import { required } from './dom.js';
 import { t } from './i18n.js';
 import { setClock } from './time.js';
 
@@ -19,30 +20,54 @@ const TRANSFER_TIMEOUT_MS = 15 * 60000;
  * @property {object} [body]
  * @property {Record<string, string>} [headers]
  * @property {number} [timeoutMs]
+ * @property {boolean} [isOutsideSession] Whether the request is independent of the page's session.
  */
 
 /** Stands for the secret of a single sign-on session, which is in a cookie that scripts cannot read. */
 export const COOKIE = 'cookie';
 
-/** @type {string | null} */
-let token = null;
-let onUnauthorized = () => {};
+/**
+ * @typedef {object} Session
+ * @property {Record<string, string>} headers
+ * @property {AbortSignal} ended
+ * @property {() => void} onRejected
+ */
+
+/** @type {Session | null} */
+let pageSession = null;
 
 /**
- * Sets the token for later requests. `onRejected` runs when the node rejects it with status 401.
- * @param {string | null} value
- * @param {() => void} [onRejected]
+ * Returns the options of a request that uses the session `token` instead of that of the page.
+ * @param {string} token
  */
-export function authorize(value, onRejected = () => {}) {
-  token = value;
-  onUnauthorized = onRejected;
+export const usingSession = token => ({
+  isOutsideSession: true,
+  headers: { 'vatra-session': token === COOKIE ? '1' : token },
+});
+
+/**
+ * Sets the session of all later requests. Throws if the page has had one before.
+ * @param {string} token
+ * @param {AbortSignal} ended Aborts the requests of the session.
+ * @param {() => void} onRejected Runs when the node rejects the session with status 401.
+ */
+export function authorize(token, ended, onRejected) {
+  if (pageSession) throw new Error('a page can have only one session');
+  pageSession = { headers: usingSession(token).headers, ended, onRejected };
 }
 
-/** @returns {Record<string, string>} */
-function authHeaders() {
-  if (!token) return {};
-  return { 'vatra-session': token === COOKIE ? '1' : token };
-}
+/** @param {RequestParts} parts */
+const sessionOf = parts => (parts.isOutsideSession ? null : pageSession);
+
+/**
+ * Returns a promise like `pending` that never settles once `session` has ended. No caller can then show the previous
+ * user's data, or an error about it.
+ * @template T
+ * @param {Session | null} session
+ * @param {Promise<T>} pending
+ */
+const during = (session, pending) =>
+  pending.finally(() => session?.ended.aborted && new Promise(() => {}));
 
 /**
  * Returns the text to show for a caught error.
@@ -57,6 +82,10 @@ export const messageOf = error =>
  */
 export const isStaleWrite = error =>
   error instanceof ApiError && error.status === 412;
+
+/** @param {unknown} error */
+export const isUnauthorized = error =>
+  error instanceof ApiError && error.status === 401;
 
 /** The node rejected the request. Nothing was changed unless the message says otherwise. */
 export class ApiError extends Error {
@@ -117,17 +146,19 @@ function urlOf(path, { id = '', query = {} }) {
  * @param {RequestParts} parts
  * @param {AbortSignal} signal
  */
-async function send(method, url, { body, headers = {} }, signal) {
-  const sentToken = token;
+async function send(method, url, parts, signal) {
+  const { body, headers = {} } = parts;
+  const session = sessionOf(parts);
+
   let response;
   try {
     response = await fetch(url, {
       method,
-      signal,
+      signal: session ? AbortSignal.any([signal, session.ended]) : signal,
       cache: 'no-store',
       credentials: 'same-origin',
       headers: {
-        ...authHeaders(),
+        ...session?.headers,
         ...(body && { 'Content-Type': 'application/json' }),
         ...headers,
       },
@@ -139,23 +170,20 @@ async function send(method, url, { body, headers = {} }, signal) {
 
   if (response.ok) return response;
 
-  throw errorOf(response, await response.json().catch(() => null), sentToken);
+  throw errorOf(response, await response.json().catch(() => null), session);
 }
 
 /**
- * Returns the error for a failed request, and reports a rejected token.
+ * Returns the error for a failed request, and reports a rejected session.
  * @param {Pick<Response, 'status' | 'headers'>} response
  * @param {Partial<Api<'Problem'>> | null} problem
- * @param {string | null} sentToken
+ * @param {Session | null} session
  */
-function errorOf(response, problem, sentToken) {
+function errorOf(response, problem, session) {
   // A gateway error without a problem document comes from a proxy that cannot reach the node.
   if (!problem && response.status >= 502) return new NetworkError();
 
-  // A late 401 for a previous token must not end the current session.
-  if (response.status === 401 && sentToken !== null && sentToken === token) {
-    onUnauthorized();
-  }
+  if (response.status === 401 && !session?.ended.aborted) session?.onRejected();
 
   return new ApiError(response, problem ?? {});
 }
@@ -164,15 +192,13 @@ function errorOf(response, problem, sentToken) {
  * Fetches a file. `url` is a path on the node.
  * @param {string} url
  */
-export async function fetchFile(url) {
-  const response = await send(
-    'GET',
-    url,
-    {},
-    AbortSignal.timeout(TRANSFER_TIMEOUT_MS),
+export function fetchFile(url) {
+  const timeout = AbortSignal.timeout(TRANSFER_TIMEOUT_MS);
+  const content = send('GET', url, {}, timeout).then(response =>
+    response.blob().catch(() => Promise.reject(new NetworkError())),
   );
 
-  return response.blob().catch(() => Promise.reject(new NetworkError()));
+  return during(pageSession, content);
 }
 
 /**
@@ -183,13 +209,19 @@ export async function fetchFile(url) {
  * @param {(sentBytes: number) => void} onProgress
  * @returns {Promise<void>}
  */
-export const sendFile = (id, query, content, onProgress) =>
-  new Promise((resolve, reject) => {
+export function sendFile(id, query, content, onProgress) {
+  const session = required(pageSession);
+
+  /** @type {Promise<void>} */
+  const sending = new Promise((resolve, reject) => {
+    session.ended.throwIfAborted();
+
     const transfer = new XMLHttpRequest();
-    const sentToken = token;
+    const abort = () => transfer.abort();
+    session.ended.addEventListener('abort', abort);
     transfer.open('POST', urlOf('/alerts/{id}/attachments', { id, query }));
 
-    for (const [name, value] of Object.entries(authHeaders())) {
+    for (const [name, value] of Object.entries(session.headers)) {
       transfer.setRequestHeader(name, value);
     }
 
@@ -202,20 +234,23 @@ export const sendFile = (id, query, content, onProgress) =>
     transfer.upload.onprogress = event => onProgress(event.loaded);
 
     transfer.onloadend = () => {
+      session.ended.removeEventListener('abort', abort);
+
       const { status, response } = transfer;
       if (status === 0) {
         reject(new NetworkError());
       } else if (status < 300) {
         resolve();
       } else {
-        reject(
-          errorOf({ status, headers: new Headers() }, response, sentToken),
-        );
+        reject(errorOf({ status, headers: new Headers() }, response, session));
       }
     };
 
     transfer.send(content);
   });
+
+  return during(session, sending);
+}
 
 /**
  * Sends a request and parses the response. The callers give the data its type.
@@ -223,18 +258,15 @@ export const sendFile = (id, query, content, onProgress) =>
  * @param {string} path
  * @param {RequestParts} parts
  */
-async function exchange(
-  method,
-  path,
-  { timeoutMs = REQUEST_TIMEOUT_MS, ...parts },
-) {
-  const response = await send(
-    method,
-    urlOf(path, parts),
-    parts,
-    AbortSignal.timeout(timeoutMs),
-  );
+function exchange(method, path, parts) {
+  const timeout = AbortSignal.timeout(parts.timeoutMs ?? REQUEST_TIMEOUT_MS);
+  const result = send(method, urlOf(path, parts), parts, timeout).then(parse);
 
+  return during(sessionOf(parts), result);
+}
+
+/** @param {Response} response */
+async function parse(response) {
   setClock(Date.parse(response.headers.get('date') ?? ''));
   try {
     return { data: await response.json(), etag: response.headers.get('etag') };

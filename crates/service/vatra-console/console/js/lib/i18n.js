@@ -27,13 +27,26 @@ export const { LOCALE } = language;
 /** Whether a native speaker has reviewed the interface language. */
 export const { IS_REVIEWED } = language;
 /** The language that `switchLanguage` selects. */
-export const OTHER_LANGUAGE = language === english ? 'uk' : 'en';
+const OTHER_LANGUAGE = language === english ? 'uk' : 'en';
 
 /** Reloads the page in the other language, because modules look up their messages when they load. */
-export function switchLanguage() {
+function switchLanguage() {
   setPreference('language', OTHER_LANGUAGE);
   location.reload();
 }
+
+export const languageButton = () =>
+  h(
+    'button',
+    {
+      id: 'language',
+      type: 'button',
+      class: 'quiet',
+      lang: OTHER_LANGUAGE,
+      onclick: switchLanguage,
+    },
+    t('app.otherLanguage'),
+  );
 
 /** @type {Record<string, string | Record<string, string> | undefined>} */
 const catalogue = language.MESSAGES;

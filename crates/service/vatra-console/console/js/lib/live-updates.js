@@ -11,7 +11,7 @@ import {
 } from './api.js';
 import { addedItems, attentionItems } from './attention.js';
 import { t } from './i18n.js';
-import { throttled } from './throttle.js';
+import { sleep, throttled } from './throttle.js';
 import { now } from './time.js';
 
 const REALMS = 'ops,exercise';
@@ -25,8 +25,6 @@ const HIDDEN_GRACE_MS = 3000;
 /** A deadline passes without an event, so the attention list is also fetched at this interval. */
 const ATTENTION_INTERVAL_MS = 30000;
 
-/** @type {AbortController | null} */
-let running = null;
 let lastEventAt = -Infinity;
 /** The time at which the current attention list was requested, by the node's clock. */
 let attentionAt = 0;
@@ -76,43 +74,17 @@ function untilHidden(signal) {
   return hidden.signal;
 }
 
-/** @param {number} milliseconds */
-const sleep = milliseconds =>
-  new Promise(resolve => {
-    setTimeout(resolve, milliseconds);
-  });
+/**
+ * Keeps the data that all views need up to date until `signal` aborts.
+ * @param {{ me: Api<'Me'>, status: Api<'Status'>, charter: Api<'CharterStatus'> }} initial
+ * @param {AbortSignal} signal
+ */
+export function start(initial, signal) {
+  Object.assign(state, initial);
 
-/** Loads the data that all views need, and keeps it up to date until `stop` is called. */
-export async function start() {
-  const [me, status, charter] = await Promise.all([
-    request('GET', '/me'),
-    request('GET', '/status'),
-    request('GET', '/charter'),
-  ]);
-  state.me = me.data;
-  state.status = status.data;
-  state.charter = charter.data;
-  state.offlineSince = null;
-
-  running = new AbortController();
-  requestLeadership(running.signal);
-  pollStatus(running.signal);
-  followStream(running.signal);
-}
-
-export function stop() {
-  running?.abort();
-  running = null;
-
-  state.me = null;
-  state.alerts = new Map();
-  state.boardOrder = [];
-  state.contacts = new Map();
-  state.attention = null;
-  state.onCall = [];
-  state.attentionError = null;
-  state.exercises = null;
-  state.streamCursor = null;
+  requestLeadership(signal);
+  pollStatus(signal);
+  followStream(signal);
 }
 
 /** @param {AbortSignal} signal */
@@ -195,11 +167,7 @@ async function followStream(signal) {
         if (cursor === null || event.type === 'vatra.reset') {
           state.alerts.clear();
           state.streamCursor = event.cursor ?? null;
-          await Promise.all([
-            loadContacts(signal),
-            loadClaims(),
-            loadExercises(),
-          ]);
+          await Promise.all([loadContacts(), loadClaims(), loadExercises()]);
           refreshAttention();
           emit(changes => {
             changes.isReloaded = true;
@@ -243,16 +211,14 @@ const offersOf = attention =>
     .join();
 
 async function loadAttention() {
-  const session = running;
   const requestedAt = now();
 
-  if (!session || state.offlineSince) return;
+  if (state.offlineSince) return;
 
   const outcome = await request('GET', '/attention').then(
     ({ data }) => data,
     messageOf,
   );
-  if (session !== running) return;
 
   const previous = state.attention;
   const hadError = state.attentionError !== null;
@@ -295,11 +261,7 @@ export const refreshAttention = throttled(loadAttention, {
 });
 
 export async function loadExercises() {
-  const session = running;
   const { items } = (await request('GET', '/exercises')).data;
-
-  if (session !== running) return;
-
   state.exercises = items.filter(item => item.running);
   emit(() => {});
 }
@@ -307,22 +269,13 @@ export async function loadExercises() {
 // A failed request is repeated, because the publish form must know of every running exercise.
 /** @type {() => void} */
 const refreshExercises = throttled(
-  async () => {
-    if (running) await loadExercises().catch(refreshExercises);
-  },
+  () => loadExercises().catch(refreshExercises),
   { pauseMs: RETRY_MS, factor: 4 },
 );
 
 async function loadOnCall() {
-  const session = running;
-  if (!session) return;
-
   const { items } = (await request('GET', '/on-call')).data;
-  if (
-    session !== running ||
-    JSON.stringify(items) === JSON.stringify(state.onCall)
-  )
-    return;
+  if (JSON.stringify(items) === JSON.stringify(state.onCall)) return;
 
   state.onCall = items;
   emit(changes => {
@@ -336,11 +289,8 @@ export const refreshOnCall = throttled(() => loadOnCall().catch(() => {}), {
   factor: 4,
 });
 
-/** @param {AbortSignal} signal */
-async function loadContacts(signal) {
+async function loadContacts() {
   const contacts = await fetchAll('/contacts', { query: { status: 'active' } });
-  if (signal.aborted) return;
-
   state.contacts = new Map(contacts.map(contact => [contact.id, contact]));
   await loadOnCall();
   emit(changes => {

@@ -10,7 +10,7 @@ const CACHED_ALERTS_MAX = 500;
 /** A contact must be verified again after this time. `vatra doctor` uses the same interval. */
 const VERIFICATION_INTERVAL_MS = 182 * DAY_MS;
 
-const state = {
+const emptyState = () => ({
   me: /** @type {Api<'Me'> | null} */ (null),
   /** The time at which the node stopped responding, or null. */
   offlineSince: /** @type {number | null} */ (null),
@@ -36,9 +36,15 @@ const state = {
   onCall: /** @type {Api<'OnCall'>[]} */ ([]),
   /** Assignments at this site, by alert ID. */
   claims: /** @type {Map<string, Api<'ClaimedAlert'>>} */ (new Map()),
-};
+});
 
+const state = emptyState();
 export default state;
+
+/** Drops everything that was loaded for the user. */
+export function resetState() {
+  Object.assign(state, emptyState());
+}
 
 /** Returns the signed-in user. Throws if there is no session. */
 export const currentUser = () => required(state.me);

@@ -3,6 +3,12 @@
 /** The longest pause between two runs. */
 const PAUSE_MAX_MS = 15000;
 
+/** @param {number} milliseconds */
+export const sleep = milliseconds =>
+  new Promise(resolve => {
+    setTimeout(resolve, milliseconds);
+  });
+
 /**
  * Returns a function that requests a run of `task`. Runs never overlap, and all requests during a run or a pause cause
  * one more run. A run starts `delayMs` after its first request at the earliest. The pause after it is `pauseMs`, or

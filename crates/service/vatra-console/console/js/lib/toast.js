@@ -5,6 +5,8 @@ import { required } from './dom.js';
 const TOAST_MS = 6000;
 
 const element = required(document.getElementById('toast'));
+const politeRegion = required(document.getElementById('polite'));
+const urgentRegion = required(document.getElementById('urgent'));
 let timer = 0;
 
 /**
@@ -13,8 +15,8 @@ let timer = 0;
  * @param {boolean} [isUrgent]
  */
 export function announce(text, isUrgent = false) {
-  const region = document.getElementById(isUrgent ? 'urgent' : 'polite');
-  required(region).textContent = text;
+  const region = isUrgent ? urgentRegion : politeRegion;
+  region.textContent = text;
 }
 
 /**

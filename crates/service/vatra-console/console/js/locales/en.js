@@ -53,7 +53,7 @@ export const MESSAGES = {
   'login.sso': 'Sign in with single sign-on',
   'login.ssoRefused': 'The identity provider refused the sign-in ({error}).',
   'login.signOutFailed':
-    'The node did not respond, so your session may still be open.',
+    'The node did not respond, so your session may still be open. Keep this page open: it ends the session when the node returns.',
   'login.help':
     'The browser does not store the token. Sign out before you leave. To sign in without a token, run {command}.',
   'login.invalidToken': 'Invalid token.',
