@@ -46,6 +46,16 @@ fn console_publishes_with_restrictions_and_follows_the_call_list() -> Result<()>
 }
 
 #[test]
+fn console_actions_cover_what_they_show() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let clients = [lab.client(UA), lab.client(LT)];
+    match browser_command("actions.py", &[], &clients) {
+        Some(mut desk) => run(&mut desk).map(drop),
+        None => Ok(()),
+    }
+}
+
+#[test]
 fn duty_summary_and_handover_carry_strictest_label() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let expect = |label: &str, content: &str| -> Result<()> {

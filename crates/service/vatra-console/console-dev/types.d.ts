@@ -189,6 +189,10 @@ declare global {
     outdated?: Api<'Translation'> & { lang: string };
   }
 
+  /** The node's brief with the identity of its alert, and its title in the language to display. */
+  type AlertBrief = Omit<Api<'Brief'>, 'title'> &
+    Pick<Alert, 'id' | 'code' | 'owner'> & { text: AlertText };
+
   type FilterName = keyof ReturnType<
     typeof import('../console/js/board/filters.js').filterOptions
   >;

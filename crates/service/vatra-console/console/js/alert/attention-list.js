@@ -1,13 +1,20 @@
 // The attention list with its actions, on the board and on the page of an alert.
 
 import { SEVERITIES } from '../lib/enums.js';
-import state, { isObserver, ownMember, readOnlyReason } from '../lib/state.js';
+import state, {
+  isObserver,
+  nameOf,
+  ownMember,
+  readOnlyReason,
+} from '../lib/state.js';
 import { required, h, patch } from '../lib/dom.js';
 import { acknowledgeAll, unacknowledgedCount } from './acknowledge-all.js';
 import { recordCall, referencesOf } from './calls.js';
 import { acknowledgement, respondIfUnchanged } from './dialogs.js';
 import { messageOf, request } from '../lib/api.js';
 import {
+  alertsToReport,
+  callBrief,
   callDetail,
   callsByMember,
   hasContent,
@@ -18,8 +25,10 @@ import {
   itemDetail,
   itemText,
   itemsOf,
+  reportedBriefs,
   waitingDrafts,
 } from '../lib/attention.js';
+import { briefLines } from '../lib/brief.js';
 import { guardClicks, guardedButton } from '../lib/click-guard.js';
 import { formatNumber, t } from '../lib/i18n.js';
 import { outdatedTag, restriction, severityIcon } from '../lib/icons.js';
@@ -27,7 +36,7 @@ import { refreshAttention } from '../lib/live-updates.js';
 import { formatTime } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
-/** Number of alerts that the board lists at first, and that "Show more" adds. */
+/** Number of alerts that the board lists at first, unless more are urgent, and that "Show more" adds. */
 const ALERTS_STEP = 20;
 
 /**
@@ -45,8 +54,16 @@ export function clearItems(items) {
 
 const canRespond = () => !readOnlyReason() && !isObserver(ownMember());
 
+/**
+ * Returns whether an item asks to report several alerts to one member. The heading of one alert would hide the others.
+ * @param {AttentionItem} item
+ */
+const isJointCall = item =>
+  Boolean(item.alert) && alertsToReport([item]).length > 1;
+
 /** @param {AttentionItem} item */
-const groupOf = ({ alert, key }) => alert ?? key;
+const groupOf = item =>
+  isJointCall(item) ? `call ${item.member}` : (item.alert ?? item.key);
 
 /** @type {Record<string, string>} */
 const SITE_PAGES = {
@@ -201,16 +218,32 @@ function itemList(items, container, onReply, isOnAlertPage) {
     );
   };
 
+  /**
+   * Renders what the buttons of a call cover, unless the page or an earlier item shows that.
+   * @param {AttentionItem} item
+   */
+  const reported = item => {
+    if (!item.alert || isJointCall(item)) return reportedBriefs([item]);
+
+    const first =
+      items.find(it => it.brief) ?? items.find(it => it.action === 'call');
+    return !isOnAlertPage && item === first && briefLines(callBrief(item));
+  };
+
   /** @param {AttentionItem} item */
   const row = item => {
     const isCall = item.action === 'call';
     const isAlertShown = isOnAlertPage || item !== items.find(it => it.brief);
-    const detail = !isCall && itemDetail(item, isAlertShown);
+    const detail = isCall ? reported(item) : itemDetail(item, isAlertShown);
     const action = canRespond() && !isCall && closingButton(item);
 
     return h(
       'li',
-      { 'data-key': item.key, 'data-kind': item.kind },
+      {
+        'data-key': item.key,
+        'data-kind': item.kind,
+        'data-action': item.action,
+      },
       h(
         'p',
         { class: 'reason-line' },
@@ -219,8 +252,8 @@ function itemList(items, container, onReply, isOnAlertPage) {
         h('small', formatTime(item.at)),
       ),
       isCall && pagingRow(item),
+      h('div', { class: 'detail' }, detail),
       isCall && callsByMember(item).map(calls => callRow(item, calls)),
-      detail && h('p', { class: 'detail' }, detail),
       action && h('p', { class: 'buttons' }, action),
     );
   };
@@ -271,6 +304,40 @@ const submitter = ({ by, drafts, since }) =>
     h('small', formatTime(since)),
   );
 
+/**
+ * Renders the heading of the card that starts with `item`.
+ * @param {AttentionItem} item
+ */
+function cardHeading(item) {
+  const { alert, kind, code, severity, owner } = item;
+  if (isJointCall(item)) {
+    const text = t('roster.call', { member: nameOf(required(item.member)) });
+    return h('h3', severityIcon(severity), h('a', { href: '#/roster' }, text));
+  }
+
+  const text = itemText(item);
+  const marked = item.action === 'call' ? callBrief(item) : item;
+  return [
+    h(
+      'h3',
+      alert && severityIcon(severity),
+      h(
+        'a',
+        { href: SITE_PAGES[kind] ?? pageOf(item) },
+        h('small', owner),
+        ' ',
+        h('bdi', { lang: text.lang }, text.title || code),
+      ),
+    ),
+    alert &&
+      h(
+        'p',
+        restriction({ ...marked, sealed: item.sealed }),
+        outdatedTag(text),
+      ),
+  ];
+}
+
 /** Creates the list for the board, grouped by alert. */
 export function attentionPanel() {
   const element = h('section', {
@@ -281,6 +348,11 @@ export function attentionPanel() {
   let limit = ALERTS_STEP;
   /** @type {string[]} */
   let order = [];
+  /**
+   * The items that the list had when it was last sorted.
+   * @type {Set<string>}
+   */
+  let sortedItems = new Set();
   let isPointerInside = false;
   let isAcknowledging = false;
 
@@ -297,9 +369,8 @@ export function attentionPanel() {
 
   /** @param {AttentionItem[]} items */
   function group(items) {
-    const [{ alert: id, kind, code, severity, owner, sealed, handling }] =
-      items;
-    const text = itemText(items[0]);
+    const [first] = items;
+    const id = isJointCall(first) ? null : first.alert;
 
     /** @param {string} member */
     const reply = member => {
@@ -308,25 +379,39 @@ export function attentionPanel() {
 
     return h(
       'article',
-      { class: severity, 'data-key': groupOf(items[0]), 'data-alert': id },
-      h(
-        'h3',
-        id && severityIcon(severity),
-        h(
-          'a',
-          { href: SITE_PAGES[kind] ?? pageOf(items[0]) },
-          h('small', owner),
-          ' ',
-          h('bdi', { lang: text.lang }, text.title || code),
-        ),
-      ),
-      (text.outdated || sealed || handling) &&
-        h('p', restriction(items[0]), outdatedTag(text)),
+      { class: first.severity, 'data-key': groupOf(first), 'data-alert': id },
+      cardHeading(first),
       itemList(items, element, reply, false),
     );
   }
 
-  function render() {
+  /**
+   * Renders a button that floats over the list, names the urgent items that wait at its end, and moves them up.
+   * @param {AttentionItem[]} items
+   */
+  function urgentNotice(items) {
+    const [first] = items;
+    const onclick = () => {
+      element.focus({ preventScroll: true });
+      guardClicks(() => render(false));
+      element.scrollTop = 0;
+    };
+
+    return h(
+      'div',
+      { class: 'urgent-notice', 'data-key': 'urgent' },
+      first &&
+        h(
+          'button',
+          { class: first.severity, onclick },
+          severityIcon(first.severity),
+          h('b', t('board.newAlerts', { count: items.length })),
+          h('bdi', itemText(first).title || headline(first)),
+        ),
+    );
+  }
+
+  function render(keepsOrder = isPointerInside) {
     const items = attentionItems();
 
     // Among equally urgent alerts, new ones come last. The board lists them too, but not a question or a diff.
@@ -340,9 +425,25 @@ export function attentionPanel() {
     const ids = [...new Set(sorted.map(groupOf))];
 
     // New alerts go last while the user points at the list, so that they cannot move a button under the pointer.
-    order = isPointerInside
-      ? [...new Set([...order.filter(id => ids.includes(id)), ...ids])]
-      : ids;
+    if (keepsOrder) {
+      order = [...new Set([...order.filter(id => ids.includes(id)), ...ids])];
+    } else {
+      order = ids;
+      sortedItems = new Set(items.map(identityOf));
+    }
+
+    const urgent = sorted.filter(item => item.urgent);
+    const heldBack = urgent.filter(
+      item =>
+        !sortedItems.has(identityOf(item)) &&
+        order.indexOf(groupOf(item)) > ids.indexOf(groupOf(item)),
+    );
+
+    // "Show more" never hides an urgent item.
+    const urgentIds = new Set(urgent.map(groupOf));
+    const shown = order.filter(
+      (id, index) => index < limit || urgentIds.has(id),
+    );
 
     const showMore = () => {
       limit += ALERTS_STEP;
@@ -352,6 +453,7 @@ export function attentionPanel() {
     element.setAttribute('aria-busy', String(!state.attention));
     patch(
       element,
+      urgentNotice(heldBack),
       h(
         'h2',
         { id: 'attention-title' },
@@ -386,15 +488,13 @@ export function attentionPanel() {
       ),
       h(
         'div',
-        order
-          .slice(0, limit)
-          .map(id => group(items.filter(item => groupOf(item) === id))),
+        shown.map(id => group(items.filter(item => groupOf(item) === id))),
       ),
-      order.length > limit &&
+      order.length > shown.length &&
         h(
           'button',
           { 'data-key': 'more', onclick: showMore },
-          t('attention.more', { count: order.length - limit }),
+          t('attention.more', { count: order.length - shown.length }),
         ),
       waitingDrafts().length > 0 &&
         h(
@@ -417,5 +517,14 @@ export function attentionPanel() {
   });
   render();
 
-  return { element, render };
+  /** Returns the alert whose card has the focus, or the first one to acknowledge if the list itself has it. */
+  function focusedAlert() {
+    const card =
+      document.activeElement === element
+        ? element.querySelector('[data-alert]:has([data-action=acknowledge])')
+        : document.activeElement?.closest('[data-alert]');
+    return card?.getAttribute('data-alert');
+  }
+
+  return { element, render, focusedAlert };
 }

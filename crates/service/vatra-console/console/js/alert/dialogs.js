@@ -16,8 +16,7 @@ import { ASSESSMENTS, SIGHTING_KINDS } from '../lib/enums.js';
 import { formatAuthor, label, rich, t } from '../lib/i18n.js';
 import { statusIcon, statusLabel } from '../lib/icons.js';
 import { currentSightings, defangedValue, sightingKind } from './indicators.js';
-import { textOf } from '../lib/language.js';
-import { markdown } from '../lib/markdown.js';
+import { alertBrief, briefOf, coveredAlerts } from '../lib/brief.js';
 import { formatTime, now } from '../lib/time.js';
 import { awaitsAcknowledgement } from '../lib/attention.js';
 import { toast } from '../lib/toast.js';
@@ -85,7 +84,8 @@ export function openResponseDialog(alert, onClose) {
   const reason = readOnlyReason(alert);
   if (reason) return toast(reason);
 
-  const { title, instruction } = textOf(alert);
+  const brief = briefOf(alert);
+  const { title } = brief.text;
   const previous = alert.responses[ownMember()];
   const needsAck =
     awaitsAcknowledgement(alert) ||
@@ -98,7 +98,9 @@ export function openResponseDialog(alert, onClose) {
   const onFailure = error => {
     // The message asks the user to read the alert again, so the old instruction must not stay beside it.
     if (error instanceof AlertChangedError) {
-      dialog.querySelector('.instruction')?.remove();
+      for (const line of dialog.querySelectorAll('.brief-line')) {
+        line.remove();
+      }
     }
     throw error;
   };
@@ -146,24 +148,11 @@ export function openResponseDialog(alert, onClose) {
     props,
     [
       h(
-        'p',
+        'h2',
         { id: 'response-title' },
-        h('b', t('response.title', { member: nameOf(ownMember()) })),
-        ' ',
-        h('bdi', title),
+        t('response.title', { member: nameOf(ownMember()) }),
       ),
-      // Every choice acknowledges this version, whose instruction may not be on the screen.
-      needsAck &&
-        instruction &&
-        h(
-          'section',
-          {
-            class: 'instruction markdown',
-            tabindex: 0,
-            'aria-label': t('field.instruction'),
-          },
-          markdown(instruction),
-        ),
+      coveredAlerts(alertBrief(brief)),
       h(
         'div',
         { class: 'choices' },
@@ -349,7 +338,8 @@ export function openSightingDialog(alert, indicator) {
  * @param {'resolve' | 'cancel'} action
  */
 export function openEndDialog(alert, etag, action) {
-  const { title } = alert;
+  const brief = briefOf(alert);
+  const { title } = brief.text;
   const text =
     action === 'resolve'
       ? {
@@ -365,6 +355,7 @@ export function openEndDialog(alert, etag, action) {
 
   const reason = h('input', {
     id: 'reason',
+    autofocus: true,
     maxlength: 256,
     autocomplete: 'off',
   });
@@ -391,7 +382,8 @@ export function openEndDialog(alert, etag, action) {
     h(
       'form',
       { onsubmit: onSubmit },
-      h('p', { id: 'end-title' }, h('b', text.heading), ' ', h('bdi', title)),
+      h('h2', { id: 'end-title' }, text.heading),
+      coveredAlerts(alertBrief(brief)),
       h(
         'p',
         { class: 'reason' },

@@ -10,12 +10,12 @@ import { h, patch } from '../lib/dom.js';
 import { acknowledgement, sendResponse } from '../alert/dialogs.js';
 import { NetworkError, isStaleWrite, messageOf, request } from '../lib/api.js';
 import { awaitsAcknowledgement, itemsOf } from '../lib/attention.js';
+import { alertBrief, briefOf, coveredAlerts, hasOrders } from '../lib/brief.js';
 import { clearItems } from '../alert/attention-list.js';
 import { guardedButton } from '../lib/click-guard.js';
 import { confirmAction } from '../lib/dialog.js';
 import { formatNumber, t } from '../lib/i18n.js';
 import { statusLabel } from '../lib/icons.js';
-import { textOf } from '../lib/language.js';
 import { toast } from '../lib/toast.js';
 
 /** @param {Alert} alert */
@@ -27,6 +27,7 @@ const itemsToClear = alert =>
  * @property {string} name
  * @property {(alert: Alert) => boolean} appliesTo
  * @property {(alert: Alert) => (reason: string) => Promise<unknown>} prepare Binds a write to what the user sees now.
+ * @property {boolean} [acknowledges] Asks for confirmation if an alert has orders, which its row does not show.
  * @property {string} [question] Asks for confirmation and a reason.
  */
 
@@ -66,6 +67,7 @@ const ACTIONS = [
       awaitsAcknowledgement(alert) ||
       (isOthers(alert) && needsAcknowledgement(alert)),
     prepare: alert => () => sendResponse(alert, acknowledgement()),
+    acknowledges: true,
   },
   {
     name: statusLabel('not-affected'),
@@ -77,6 +79,7 @@ const ACTIONS = [
         ...(needsAcknowledgement(alert) && acknowledgement()),
         assessment: 'not-affected',
       }),
+    acknowledges: true,
   },
   {
     name: t('selection.clearAttention'),
@@ -134,24 +137,27 @@ export function selectionBar(selectedAlerts, select) {
 
   /** @param {Action} action */
   async function run(action) {
-    const targets = targetsOf(action).map(alert => ({
+    const alerts = targetsOf(action);
+    const briefs = alerts.map(briefOf);
+    const needsDialog =
+      action.question || (action.acknowledges && briefs.some(hasOrders));
+
+    const targets = alerts.map(alert => ({
       alert,
-      write: action.prepare(action.question ? alert : seenVersion(alert)),
+      write: action.prepare(needsDialog ? alert : seenVersion(alert)),
     }));
     const reason = h('input', { maxlength: 256, autocomplete: 'off' });
 
-    if (action.question) {
-      const titles = targets.map(({ alert }) =>
-        h('li', h('code', alert.code), ' ', h('bdi', textOf(alert).title)),
-      );
-      const isConfirmed = await confirmAction(action.question, action.name, [
-        h(
-          'ul',
-          { class: 'targets', tabindex: 0, 'aria-label': t('selection.label') },
-          titles,
-        ),
-        h('label', { class: 'reason' }, t('common.reason'), reason),
-        h('p', { class: 'hint' }, t('end.hint')),
+    if (needsDialog) {
+      const question =
+        action.question ??
+        t('attention.acknowledgeTitle', { count: alerts.length });
+      const isConfirmed = await confirmAction(question, action.name, [
+        coveredAlerts(briefs.map(alertBrief)),
+        action.question && [
+          h('label', { class: 'reason' }, t('common.reason'), reason),
+          h('p', { class: 'hint' }, t('end.hint')),
+        ],
       ]);
       if (!isConfirmed) return;
     }

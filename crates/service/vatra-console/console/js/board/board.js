@@ -56,9 +56,9 @@ export function openBoard(main, { parameters, search }) {
 
   const table = new BoardTable(columns, () => selection.render());
   const selection = new BoardSelection(table, scheduleInsert);
-  const keyboard = boardKeyboard(table, selection, () => layOut());
-
   const attention = attentionPanel();
+  const keyboard = boardKeyboard(table, selection, attention, () => layOut());
+
   const arrivals = h('button', { hidden: true, onclick: () => layOut() });
   const tools = boardToolbar(arrivals, changeFilters, resetFilters);
   const summary = searchSummary();

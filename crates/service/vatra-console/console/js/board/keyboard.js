@@ -2,19 +2,25 @@
 
 import { isUnacknowledged, statusOf } from '../lib/state.js';
 import { t } from '../lib/i18n.js';
+import { loadAlert } from '../lib/live-updates.js';
 import { toast } from '../lib/toast.js';
 import { openResponseDialog } from '../alert/dialogs.js';
 
+/** @import { attentionPanel } from '../alert/attention-list.js' */
 /** @import { BoardSelection } from './selection.js' */
 /** @import { BoardTable } from './table.js' */
+
+/** @param {Element} element */
+const hasFocus = element => element.contains(document.activeElement);
 
 /**
  * Returns the board's shortcuts, and the two commands that the view also runs itself.
  * @param {BoardTable} table
  * @param {BoardSelection} selection
+ * @param {ReturnType<typeof attentionPanel>} attention
  * @param {() => void} showNewAlerts Inserts the alerts that were deferred.
  */
-export function boardKeyboard(table, selection, showNewAlerts) {
+export function boardKeyboard(table, selection, attention, showNewAlerts) {
   /** @param {string | null} id */
   function focusRow(id) {
     const row = table.rows.get(id ?? '')?.element;
@@ -57,6 +63,22 @@ export function boardKeyboard(table, selection, showNewAlerts) {
     );
   }
 
+  /** Opens the response dialog for the alert that has the focus in the attention list. */
+  async function respondToItem() {
+    const id = attention.focusedAlert();
+    const alert = id && (await loadAlert(id));
+    if (!alert) return toast(t('attention.nothingToAcknowledge'));
+
+    // The key may have been pressed again while the alert was loading.
+    if (document.querySelector('dialog[open]')) return;
+
+    // The card is gone if its alert has been acknowledged.
+    openResponseDialog(alert, () => {
+      if (!hasFocus(attention.element))
+        attention.element.focus({ preventScroll: true });
+    });
+  }
+
   function leaveTable() {
     if (document.activeElement instanceof HTMLElement) {
       document.activeElement.blur();
@@ -66,12 +88,17 @@ export function boardKeyboard(table, selection, showNewAlerts) {
     selection.select([]);
   }
 
+  // No key may act on a row while the focus is in the other list.
+  attention.element.addEventListener('focusin', () =>
+    selection.setCurrent(null),
+  );
+
   const keys = {
     j: () => move(1),
     k: () => move(-1),
     ArrowDown: () => move(1),
     ArrowUp: () => move(-1),
-    a: respond,
+    a: () => (hasFocus(attention.element) ? respondToItem() : respond()),
     x: () => selection.toggle(selection.current),
     n: () => {
       showNewAlerts();

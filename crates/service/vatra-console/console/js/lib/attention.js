@@ -1,11 +1,12 @@
 // Queries on the node's attention list, and the text of its items. The node alone decides what needs attention.
 
 import state, { isUnacknowledged } from './state.js';
+import { alertBrief, briefLines, briefOf } from './brief.js';
 import { separated, h, srOnly } from './dom.js';
 import { label, t } from './i18n.js';
+import { restriction } from './icons.js';
 import { textOf } from './language.js';
 import { phoneLink } from './phones.js';
-import { formatPeriod } from './time.js';
 
 /** Maximum length of an instruction or a body that an item shows in the user's language. */
 const TEXT_CHARS_MAX = 600;
@@ -245,7 +246,16 @@ function diffSpan({ change, text }) {
  */
 export function callDetail(calls) {
   const [{ member, phone, phone_owner, text, unanswered }] = calls;
-  const references = new Map(calls.map(call => [call.code, pageOf(call)]));
+  const references = new Map(calls.map(call => [call.code, call]));
+
+  /** @param {AttentionItem} call */
+  const reference = call =>
+    h(
+      'a',
+      { href: pageOf(call) },
+      restriction(callBrief(call)),
+      h('code', call.code),
+    );
 
   return separated(
     ' ',
@@ -255,39 +265,50 @@ export function callDetail(calls) {
     phone && text,
     Boolean(unanswered) &&
       h('small', t('attention.unanswered', { count: unanswered ?? 0 })),
-    ...[...references].map(([code, href]) => h('a', { href }, h('code', code))),
+    ...[...references.values()].map(reference),
   );
 }
 
 /**
- * Renders the place, the times, the dispute and the orders of an alert, each on its own line.
- * @param {Api<'Brief'>} brief
- * @param {string | null | undefined} text The current orders.
+ * Returns the brief of the version that an item is about.
+ * @param {AttentionItem} item
+ * @returns {AlertBrief}
  */
-export function briefLines(brief, text) {
-  const { areas, cancel_disputed, disputed_instructions: others = [] } = brief;
-  const period = formatPeriod(brief);
+export const itemBrief = item => ({
+  ...item,
+  ...item.brief,
+  id: item.alert ?? '',
+  text: itemText(item),
+  instruction: item.brief && localText(item),
+});
 
-  /** @param {...Child} children */
-  const line = (...children) => h('span', { class: 'brief-line' }, children);
-
-  return [
-    (areas || period) &&
-      line(h('small', separated(' · ', areas && h('bdi', areas), period))),
-    cancel_disputed &&
-      line(h('b', { class: 'tag warn' }, t('brief.disputedEnding'))),
-    others.length > 0 &&
-      line(h('b', { class: 'tag warn' }, t('brief.disputedInstruction'))),
-    text && line(h('bdi', text)),
-    others.map(other =>
-      line(
-        h('b', t('brief.otherInstruction')),
-        ' ',
-        h('bdi', other || t('common.emptyValue')),
-      ),
-    ),
-  ];
+/**
+ * Returns the brief of the alert that `call` asks to report. The item itself has no orders, and its label also covers
+ * the number to call, so it serves only until the alert has loaded.
+ * @param {AttentionItem} call
+ */
+export function callBrief(call) {
+  const alert = state.alerts.get(call.alert ?? '');
+  return alert ? briefOf(alert) : itemBrief(call);
 }
+
+/**
+ * Returns one call for each alert that `items` ask to report.
+ * @param {AttentionItem[]} items
+ */
+export function alertsToReport(items) {
+  const calls = items
+    .filter(item => item.action === 'call')
+    .flatMap(item => item.calls ?? [item]);
+  return [...new Map(calls.map(call => [call.alert, call])).values()];
+}
+
+/**
+ * Renders every alert that `items` ask to report.
+ * @param {AttentionItem[]} items
+ */
+export const reportedBriefs = items =>
+  alertsToReport(items).map(call => alertBrief(callBrief(call)));
 
 /**
  * Returns the text of an item, in the user's language if that is known.
@@ -319,10 +340,10 @@ export function itemDetail(item, isAlertShown = false) {
   }
 
   const lines = [
-    isAlertShown ? [] : briefLines(item.brief, text),
+    isAlertShown ? [] : briefLines(itemBrief(item)),
     Boolean(item.diff?.length) &&
       h('bdi', { class: 'brief-line' }, item.diff?.map(diffSpan)),
   ];
-  const shown = lines.flat(2).filter(Boolean);
+  const shown = lines.flat().filter(Boolean);
   return shown.length ? shown : null;
 }

@@ -9,7 +9,8 @@ import {
   request,
   streamEvents,
 } from './api.js';
-import { addedItems, attentionItems } from './attention.js';
+import { addedItems, alertsToReport, attentionItems } from './attention.js';
+import { STATUSES } from './enums.js';
 import { t } from './i18n.js';
 import { sleep, throttled } from './throttle.js';
 import { now } from './time.js';
@@ -24,6 +25,8 @@ const ONLINE_GRACE_MS = 7000;
 const HIDDEN_GRACE_MS = 3000;
 /** A deadline passes without an event, so the attention list is also fetched at this interval. */
 const ATTENTION_INTERVAL_MS = 30000;
+/** Maximum number of alerts that are loaded for the calls of one attention list. */
+const REPORTED_ALERTS_MAX = 50;
 
 let lastEventAt = -Infinity;
 /** The time at which the current attention list was requested, by the node's clock. */
@@ -239,6 +242,7 @@ async function loadAttention() {
   state.attention = outcome;
   state.attentionError = null;
   attentionAt = requestedAt;
+  refreshReportedAlerts();
 
   if (!hadError && JSON.stringify(previous) === JSON.stringify(outcome)) return;
 
@@ -257,6 +261,44 @@ async function loadAttention() {
 export const refreshAttention = throttled(loadAttention, {
   delayMs: 100,
   pauseMs: 400,
+  factor: 4,
+});
+
+/**
+ * Returns an alert from the cache, or else loads it into the cache. Returns undefined if it cannot be read.
+ * @param {string} id
+ */
+export async function loadAlert(id) {
+  if (!state.alerts.has(id)) {
+    const query = { id, realm: REALMS, status: STATUSES.join() };
+    const [alert] = (await request('GET', '/board', { query })).data.items;
+
+    // An event that has arrived meanwhile may be newer.
+    if (alert && !state.alerts.has(id)) remember(withDefaults(alert));
+  }
+
+  return state.alerts.get(id);
+}
+
+/** Loads the alerts that must be reported by telephone, because their items lack the orders to read out. */
+async function loadReportedAlerts() {
+  const missing = alertsToReport(attentionItems())
+    .flatMap(call => call.alert ?? [])
+    .filter(id => !state.alerts.has(id));
+  if (!missing.length) return;
+
+  // After a failure, the next attention list causes another attempt.
+  for (const id of missing.slice(0, REPORTED_ALERTS_MAX)) {
+    await loadAlert(id).catch(() => null);
+  }
+
+  emit(changes => {
+    changes.attention ??= new Set();
+  });
+}
+
+const refreshReportedAlerts = throttled(loadReportedAlerts, {
+  pauseMs: RETRY_MS,
   factor: 4,
 });
 

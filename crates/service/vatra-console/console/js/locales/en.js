@@ -715,6 +715,8 @@ export const MESSAGES = {
   'brief.disputedInstruction':
     'Disputed: its editors have given different instructions.',
   'brief.otherInstruction': 'Other instruction:',
+  'brief.label': 'What this action covers',
+  'brief.moreAreas': '{names} and {count} more',
   'attention.title': 'Needs attention',
   'attention.empty': 'Nothing needs attention.',
   'attention.failed': 'Could not update this list. {reason}',
@@ -774,8 +776,9 @@ export const MESSAGES = {
     other: 'Acknowledge {count} alerts?',
   },
   'attention.acknowledgeHint':
-    'An alert that arrives or changes after this list was shown stays unacknowledged.',
-  'attention.skipped': '{code} was skipped: {reason}.',
+    'Clear the box of an alert to leave it out. An alert that arrives or changes after this list was shown stays unacknowledged.',
+  'attention.skipped': 'Skipped {codes}: {reason}.',
+  'attention.nothingToAcknowledge': 'This item has no alert to acknowledge.',
   'attention.settle': 'Choose a value',
   'attention.removed': 'Removed:',
   'attention.added': 'Added:',

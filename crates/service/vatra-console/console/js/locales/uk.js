@@ -790,6 +790,8 @@ export const MESSAGES = {
     'Суперечність: редактор завершив оповіщення, але воно досі активне.',
   'brief.disputedInstruction': 'Суперечність: редактори дали різні вказівки.',
   'brief.otherInstruction': 'Інша вказівка:',
+  'brief.label': 'Чого стосується ця дія',
+  'brief.moreAreas': '{names} і ще {count}',
   'attention.title': 'Потребує уваги',
   'attention.empty': 'Ніщо не потребує уваги.',
   'attention.failed': 'Не вдалося оновити цей список. {reason}',
@@ -855,8 +857,10 @@ export const MESSAGES = {
     other: 'Підтвердити {count} оповіщення?',
   },
   'attention.acknowledgeHint':
-    'Оповіщення, яке надійде або зміниться після показу цього списку, залишиться непідтвердженим.',
-  'attention.skipped': '{code} пропущено: {reason}.',
+    'Щоб пропустити оповіщення, зніміть його позначку. Оповіщення, яке надійде або зміниться після показу цього списку, залишиться непідтвердженим.',
+  'attention.skipped': 'Пропущено {codes}: {reason}.',
+  'attention.nothingToAcknowledge':
+    'У цьому пункті немає оповіщення, яке можна підтвердити.',
   'attention.settle': 'Вибрати значення',
   'attention.removed': 'Вилучено:',
   'attention.added': 'Додано:',

@@ -5,12 +5,12 @@ import { h, patch, separated, setChildren } from '../lib/dom.js';
 import { messageOf, request } from '../lib/api.js';
 import {
   asSeen,
-  briefLines,
   hasContent,
   draftCount,
   headline,
   itemDetail,
 } from '../lib/attention.js';
+import { briefLines } from '../lib/brief.js';
 import { formatAuthor, formatNumber, label, t } from '../lib/i18n.js';
 import { statusLabel, restriction, severityIcon } from '../lib/icons.js';
 import { callListEntry } from './contacts.js';
@@ -97,7 +97,7 @@ function incidentRow(alert, { attention, notes, since }) {
     ),
     brief &&
       status === 'active' &&
-      h('p', { class: 'detail' }, briefLines(brief, brief.instruction)),
+      h('div', { class: 'detail' }, briefLines(brief)),
     attention.items
       .filter(item => item.alert === id && item.kind !== 'new')
       .map(itemLine),

@@ -1,0 +1,73 @@
+import assert from 'node:assert/strict';
+import { beforeEach, test } from 'node:test';
+import { addAlert, signIn } from './fixtures.js';
+import { describeSkipped } from '../../console/js/alert/acknowledge-all.js';
+import { callBrief } from '../../console/js/lib/attention.js';
+import { briefOf } from '../../console/js/lib/brief.js';
+
+function orders(fields) {
+  const brief = briefOf(addAlert('a', fields));
+  return [brief.instruction, ...brief.disputed_instructions];
+}
+
+beforeEach(signIn);
+
+test('a brief has every disputed instruction of an active alert', () => {
+  const conflicts = { instruction: ['Stay', 'Leave', null] };
+  const disputed = { instruction: 'Stay', conflicts };
+
+  assert.deepEqual(orders(disputed), ['Stay', 'Leave', '']);
+  assert.deepEqual(orders({ ...disputed, status: 'resolved' }), ['Stay']);
+});
+
+test('a disputed body counts as orders unless there are others, or it is imported', () => {
+  const disputed = { body: 'Stay', conflicts: { body: ['Stay', 'Leave'] } };
+
+  assert.deepEqual(orders(disputed), ['Stay', 'Leave']);
+  assert.deepEqual(orders({ ...disputed, instruction: 'Wait' }), ['Wait']);
+  assert.deepEqual(orders({ ...disputed, external_id: 'x' }), [undefined]);
+});
+
+test('a brief has the whole text in the language of the user', () => {
+  const instruction = 'Likite namuose. '.repeat(200);
+  const lt = { title: 'Nuotėkis', instruction, areas: { Kyiv: 'Kijevas' } };
+  const brief = briefOf(
+    addAlert('a', {
+      lang: 'en',
+      instruction: 'Stay',
+      areas: [{ description: 'Kyiv' }, { description: 'Lviv' }],
+      translations: { lt },
+    }),
+  );
+
+  assert.deepEqual(
+    [brief.text.title, brief.instruction, brief.areas],
+    ['Nuotėkis', instruction, 'Kijevas; Lviv'],
+  );
+});
+
+test('a call shows the label and the orders of its alert, not those of its number', () => {
+  const call = { alert: 'a', tlp: 'amber', title: 'Leak', text: 'Night line' };
+  assert.equal(callBrief(call).instruction, undefined);
+
+  addAlert('a', { instruction: 'Stay' });
+  const { tlp, instruction } = callBrief(call);
+  assert.deepEqual([tlp, instruction], ['green', 'Stay']);
+});
+
+test('every skipped alert is named', () => {
+  const items = ['a', 'b', 'c'].map(id => ({
+    alert: id,
+    code: id.toUpperCase(),
+  }));
+  const skipped = [
+    { alert: 'a', reason: 'changed' },
+    { alert: 'b', reason: 'ended' },
+    { alert: 'c', reason: 'changed' },
+  ];
+
+  assert.deepEqual(describeSkipped(skipped, items), [
+    'Skipped A and C: changed.',
+    'Skipped B: ended.',
+  ]);
+});
