@@ -551,26 +551,12 @@ pub struct IdempotencyKey(pub String);
 
 impl IdempotencyKey {
     const HEADER: &str = "Idempotency-Key";
-}
 
-impl Part for Option<IdempotencyKey> {
-    fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
-        let schema = json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX, "pattern": "^[!-~]+$"});
-        let description = "Makes retries safe: the same key from the same token creates the record only once, even across restarts.";
-        spec.parameter("header", IdempotencyKey::HEADER, description, schema);
-    }
-
-    fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        for key in self.iter() {
-            add_header(request, IdempotencyKey::HEADER, &key.0)?;
-        }
-        Ok(())
-    }
-
-    fn decode(_: &'static str, request: &mut RawRequest) -> Result<Self, Problem> {
+    /// Reads the key of a request, if it has one. Fails if the header is invalid or repeated.
+    pub fn from_headers(headers: &http::HeaderMap) -> Result<Option<IdempotencyKey>, Problem> {
         let name = IdempotencyKey::HEADER;
         let max = IDEMPOTENCY_KEY_BYTES_MAX;
-        let mut values = request.headers.get_all(name).iter();
+        let mut values = headers.get_all(name).iter();
         let Some(value) = values.next() else {
             return Ok(None);
         };
@@ -591,6 +577,25 @@ impl Part for Option<IdempotencyKey> {
                 Err(Problem::parameter(name, detail).with_limit(max as u64))
             }
         }
+    }
+}
+
+impl Part for Option<IdempotencyKey> {
+    fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
+        let schema = json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX, "pattern": "^[!-~]+$"});
+        let description = "Makes retries safe: the same key from the same token creates the record only once, even across restarts.";
+        spec.parameter("header", IdempotencyKey::HEADER, description, schema);
+    }
+
+    fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+        for key in self.iter() {
+            add_header(request, IdempotencyKey::HEADER, &key.0)?;
+        }
+        Ok(())
+    }
+
+    fn decode(_: &'static str, request: &mut RawRequest) -> Result<Self, Problem> {
+        IdempotencyKey::from_headers(&request.headers)
     }
 }
 

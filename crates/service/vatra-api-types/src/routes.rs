@@ -213,7 +213,9 @@ routes! {
     GET "/api/v1/on-call" READ ReadOnCall {} -> OnCallList => desk::on_call;
 
     /// Store a note or the outcome of a call for this member's own desks
-    POST "/api/v1/duty/notes" WRITE AddNote { body: NoteBody } -> WriteResult => desk::add_note;
+    POST "/api/v1/duty/notes" WRITE AddNote { body: NoteBody } -> WriteResult => desk::add_note, describe: |spec| {
+        <Option<IdempotencyKey> as Part>::describe("key", "", spec);
+    };
 
     /// Get the shift report: open incidents, notes and on-call contacts
     GET "/api/v1/duty" READ ReadDuty {

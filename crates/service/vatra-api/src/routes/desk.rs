@@ -5,9 +5,10 @@ use vatra_api_types::routes::{
     AddNote, ListAudiences, ReadBoard, ReadCharter, ReadDuty, ReadMe, ReadMesh, ReadOnCall,
 };
 use vatra_api_types::{
-    Audiences, BoardAlert, CharterStatus, DutyReport, Me, MeshStatus, OnCallList, PageResponse,
-    Problem, Role, WriteResult,
+    Audiences, BoardAlert, CharterStatus, DutyReport, IdempotencyKey, Me, MeshStatus, OnCallList,
+    PageResponse, Problem, Role, WriteResult,
 };
+use vatra_node::records::idempotent_nonce;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply, filter_problem};
@@ -88,6 +89,10 @@ pub(crate) async fn on_call(call: Call, _: ReadOnCall) -> Handled<OnCallList> {
 }
 
 pub(crate) async fn add_note(call: Call, AddNote { body }: AddNote) -> Handled<WriteResult> {
-    let written = call.node().desk().add_note(&call.caller, body).await?;
+    let key = IdempotencyKey::from_headers(call.request.headers())?;
+    let nonce = key.map(|key| idempotent_nonce(&call.caller, &key.0, 0));
+
+    let desk = call.node().desk();
+    let written = desk.add_note(&call.caller, body, nonce).await?;
     Ok(Reply::json(&written))
 }

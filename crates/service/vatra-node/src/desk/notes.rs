@@ -15,6 +15,7 @@ use vatra_schema::draft::{AlertDraft, ResponseDraft};
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_schema::exercise::TITLE_PREFIX;
 use vatra_schema::fields::NOTE_BYTES_MAX;
+use vatra_schema::record_id;
 use vatra_schema::view::AlertView;
 
 use super::Desk;
@@ -72,11 +73,13 @@ struct Clearing {
 impl Desk {
     /// Stores a note, and closes the items that ask for the call that it records.
     ///
-    /// Fails with `NotFound` if the caller does not see the alert that it is about.
+    /// A retry with the same `nonce` stores no second note. Fails with `NotFound` if the caller does not see the alert
+    /// that it is about.
     pub async fn add_note(
         &self,
         caller: &Caller,
         note: NoteBody,
+        nonce: Option<[u8; 16]>,
     ) -> Result<WriteResult, ServiceError> {
         check::text("text", &note.text, NOTE_BYTES_MAX)?;
         let seen = Seen::new(note.seen)?;
@@ -99,7 +102,7 @@ impl Desk {
         let mut draft = self.note_draft(text, tlp);
         draft.related.extend(note.alert);
         let Some(call) = note.call else {
-            return self.store_note(caller, draft).await;
+            return self.store_note(caller, draft, nonce).await;
         };
 
         let outcome = if call.reached { REACHED } else { NOT_REACHED };
@@ -114,14 +117,41 @@ impl Desk {
             alert: note.alert,
             seen: &seen,
         };
-        let line = self.begin_call(caller, &concerned).await?;
+
+        // The first attempt has moved the list on, so a retry must not record the line that is offered now.
+        let line = match self.recorded_call(caller, &draft, nonce).await? {
+            Some(first) => first.line,
+            None => self.begin_call(caller, &concerned).await?,
+        };
         draft
             .classification
             .extend(line.map(|line| format!("{TRIED}{line}")));
 
-        let written = self.store_note(caller, draft).await?;
+        let written = self.store_note(caller, draft, nonce).await?;
         self.finish_call(caller, &concerned).await?;
         Ok(written)
+    }
+
+    /// Returns the call that an earlier attempt to store `draft` with this `nonce` has recorded.
+    async fn recorded_call(
+        &self,
+        caller: &Caller,
+        draft: &AlertDraft,
+        nonce: Option<[u8; 16]>,
+    ) -> Result<Option<RecordedCall>, ServiceError> {
+        let Some(nonce) = nonce else {
+            return Ok(None);
+        };
+
+        let member = self.context.member;
+        let creates = draft.clone().into_creates(member, nonce)?;
+        let id = record_id(member, &creates.alert);
+
+        let reader = self.catalog.reader(caller);
+        let note = reader
+            .read_unaudited(move |records| Ok(records.alert(id)?))
+            .await?;
+        Ok(note.and_then(|note| call_of(&note)))
     }
 
     /// Clears attention items that have no alert in which to record that.
@@ -146,7 +176,7 @@ impl Desk {
     ) -> Result<WriteResult, ServiceError> {
         let mut draft = self.note_draft(keys.join("\n"), Tlp::Green);
         draft.classification.push(CLEARED.to_owned());
-        self.store_note(caller, draft).await
+        self.store_note(caller, draft, None).await
     }
 
     fn note_draft(&self, text: String, tlp: Tlp) -> AlertDraft {
@@ -168,12 +198,13 @@ impl Desk {
         &self,
         caller: &Caller,
         draft: AlertDraft,
+        nonce: Option<[u8; 16]>,
     ) -> Result<WriteResult, ServiceError> {
         draft.check()?;
 
         let alert = NewAlert {
             draft,
-            nonce: None,
+            nonce,
             on_existing: OnExisting::Keep,
         };
         self.records

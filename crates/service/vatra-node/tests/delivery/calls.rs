@@ -98,7 +98,7 @@ async fn offered_for_lt(node: &NodeHandle) -> Option<String> {
 async fn no_answer(node: &NodeHandle, caller: &Caller) {
     let note = json!({"text": "It rang out", "call": {"member": "LT", "reached": false}});
     let note = serde_json::from_value(note).unwrap();
-    node.desk().add_note(caller, note).await.unwrap();
+    node.desk().add_note(caller, note, None).await.unwrap();
     advance(1).await;
 }
 
