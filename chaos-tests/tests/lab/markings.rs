@@ -56,6 +56,16 @@ fn console_actions_cover_what_they_show() -> Result<()> {
 }
 
 #[test]
+fn console_forms_lose_no_input_and_write_once() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let clients = [lab.client(UA), lab.client(LT)];
+    match browser_command("forms.py", &[], &clients) {
+        Some(mut desk) => run(&mut desk).map(drop),
+        None => Ok(()),
+    }
+}
+
+#[test]
 fn duty_summary_and_handover_carry_strictest_label() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let expect = |label: &str, content: &str| -> Result<()> {

@@ -237,15 +237,26 @@ declare global {
       subdivisions: string[];
     };
 
-  interface Draft {
+  interface Attempted {
+    /** The content of the last write that the node has not confirmed, and its idempotency key. */
+    attempt?: { sent: string; key: string };
+  }
+
+  interface FormDraft<Values> extends Attempted {
+    /** The name under which the draft is stored. */
+    name: string;
+    /** The values that the user started from. */
+    base: Values;
+    values: Values;
+  }
+
+  /** The draft of the publish form. */
+  interface Draft extends FormDraft<FormValues> {
     /** The alert that is being edited, if any. */
     id: string | undefined;
+    /** The version that `base` was taken from, and what it has to read. */
     etag: string | null;
-    base: FormValues;
-    values: FormValues;
-    /** The idempotency key and the body of the last attempt to publish. */
-    key: string;
-    sent: Api<'AlertDraft'> | null;
+    essence: string | undefined;
     /** Pasted text whose indicators have not been confirmed. */
     pasted: string;
     /** The confirmed indicators, which are added to those that the alert already has. */

@@ -49,7 +49,7 @@ test('a rebase keeps local edits and adopts other changes', () => {
     '"2"',
   );
   assert.deepEqual(
-    changes.map(change => [change.field, change.isEdited]),
+    changes.map(change => [change.field, change.isClash]),
     [
       ['title', true],
       ['severity', false],
@@ -60,6 +60,44 @@ test('a rebase keeps local edits and adopts other changes', () => {
     [draft.etag, draft.values.severity, changesOf(draft)],
     ['"2"', 'minor', { title: 'Ours' }],
   );
+});
+
+test('a rebase keeps the additions and removals of both sides in a list', () => {
+  const base = { handling: ['chatham-house'], countries: ['LT', 'PL'] };
+  const draft = openDraft('a', addAlert('a', base), '"1"');
+  draft.values.handling = ['chatham-house', 'encrypt-at-rest'];
+  draft.values.countries = ['LT'];
+
+  const theirs = { handling: ['pap:red'], countries: ['EE', 'LT', 'PL'] };
+  const changes = rebase(draft, addAlert('a', theirs), '"2"');
+
+  assert.deepEqual(
+    changes.map(change => change.isClash),
+    [false, false],
+  );
+  assert.deepEqual(changesOf(draft), {
+    countries: ['EE', 'LT'],
+    handling: ['pap:red', 'encrypt-at-rest'],
+  });
+});
+
+test('an edit whose response was lost leaves nothing to send or to review', () => {
+  const draft = openDraft('a', addAlert('a'), '"1"');
+  Object.assign(draft.values, { title: 'Ours', countries: ['PL', 'LT'] });
+
+  const stored = addAlert('a', { title: 'Ours', countries: ['LT', 'PL'] });
+  assert.deepEqual(rebase(draft, stored, '"2"'), []);
+  assert.deepEqual(changesOf(draft), {});
+});
+
+test('a related alert does not take over another draft', () => {
+  const other = openDraft();
+  other.values.title = 'Unrelated';
+  saveDraft(other);
+
+  const { values } = openDraft(undefined, undefined, null, ['a']);
+  assert.deepEqual([values.title, values.related], ['', ['a']]);
+  assert.deepEqual(openDraft().values.related, []);
 });
 
 test('a restricted alert has no recipients until it has an audience', () => {

@@ -98,7 +98,7 @@ export function openAlert(main, { id = '', parameters }) {
   const attachments = attachmentsSection(id);
   const indicators = indicatorTable(() => required(alert));
   const ownStatus = h('div');
-  const detailsForm = responseForm(id, () => alert);
+  const detailsForm = responseForm(id);
   const sidebar = h('div');
 
   const article = h(
@@ -123,7 +123,7 @@ export function openAlert(main, { id = '', parameters }) {
           'section',
           { class: 'own-response', id: 'own-response', tabindex: -1 },
           ownStatus,
-          detailsForm,
+          detailsForm.element,
         ),
         sidebar,
       ),
@@ -382,7 +382,8 @@ export function openAlert(main, { id = '', parameters }) {
     thread.render(alert);
     indicators.update(etag, indicatorsVersion(history.items), canWrite());
     patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
-    detailsForm.hidden = readOnlyReason(alert) !== null;
+    detailsForm.update(alert);
+    detailsForm.element.hidden = readOnlyReason(alert) !== null;
 
     patch(
       sidebar,
@@ -507,8 +508,8 @@ export function openAlert(main, { id = '', parameters }) {
   function openDetailsForm() {
     const reason = readOnlyReason(alert);
     if (reason) return toast(reason);
-    detailsForm.open = true;
-    detailsForm.querySelector('textarea')?.focus();
+    detailsForm.element.open = true;
+    detailsForm.element.querySelector('textarea')?.focus();
   }
 
   function openEditor() {

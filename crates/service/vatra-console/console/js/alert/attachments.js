@@ -12,7 +12,6 @@ import {
   FILES_MAX,
   FILE_BYTES_MAX,
   dismissUpload,
-  draftFiles,
   fileProblem,
   upload,
   uploadListeners,
@@ -110,14 +109,17 @@ const progress = (caption, bytes, size) =>
  */
 const percentOf = (bytes, size) => Math.floor((100 * bytes) / size);
 
-/** Creates the row of the publish form that collects files. They are sent after the alert. */
-export function draftFilesField() {
+/**
+ * Creates the row of the publish form that collects files. They are sent after the alert.
+ * @param {File[]} files
+ */
+export function draftFilesField(files) {
   const list = h('ul', { class: 'files' });
 
   /** @param {File} file */
   const row = file => {
     const remove = () => {
-      draftFiles.splice(draftFiles.indexOf(file), 1);
+      files.splice(files.indexOf(file), 1);
       render();
     };
 
@@ -132,11 +134,11 @@ export function draftFilesField() {
     );
   };
 
-  const render = () => setChildren(list, draftFiles.map(row));
+  const render = () => setChildren(list, files.map(row));
   const picker = filePicker(
-    () => draftFiles.length,
-    files => {
-      draftFiles.push(...files);
+    () => files.length,
+    picked => {
+      files.push(...picked);
       render();
     },
   );

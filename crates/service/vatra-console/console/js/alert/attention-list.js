@@ -9,7 +9,7 @@ import state, {
 } from '../lib/state.js';
 import { required, h, patch } from '../lib/dom.js';
 import { acknowledgeAll, unacknowledgedCount } from './acknowledge-all.js';
-import { recordCall, referencesOf } from './calls.js';
+import { callLabel, recordCall, referencesOf } from './calls.js';
 import { acknowledgement, respondIfUnchanged } from './dialogs.js';
 import { messageOf, request } from '../lib/api.js';
 import {
@@ -140,9 +140,7 @@ function itemList(items, container, onReply, isOnAlertPage) {
   const callButtons = (item, calls) =>
     [true, false].map(reached => {
       const member = required(calls[0].member);
-      const outcome = reached
-        ? t('handover.reached', { member })
-        : t('handover.notReached', { member });
+      const outcome = callLabel({ member, reached });
 
       // The row can have gained an alert during the call, so the confirmation says what was recorded.
       const confirmation = `${outcome}: ${referencesOf(calls)}`;

@@ -2,7 +2,20 @@
 
 import { request } from '../lib/api.js';
 import { asSeen } from '../lib/attention.js';
-import { formatList } from '../lib/i18n.js';
+import { keyFor } from '../lib/draft.js';
+import { formatList, t } from '../lib/i18n.js';
+
+/**
+ * The last attempt to record a call to each member, until the node has confirmed it.
+ * @type {Map<string, Attempted>}
+ */
+const unconfirmed = new Map();
+
+/** @param {Api<'CallOutcome'>} call */
+export const callLabel = ({ member, reached }) =>
+  reached
+    ? t('handover.reached', { member })
+    : t('handover.notReached', { member });
 
 /** @param {{ code: string }[]} calls */
 export const referencesOf = calls =>
@@ -15,10 +28,19 @@ export const referencesOf = calls =>
  * @param {Api<'CallOutcome'>} call
  * @param {string} text
  */
-export function recordCall(item, calls, call, text) {
+export async function recordCall(item, calls, call, text) {
   const alerts = [...new Set(calls.map(other => other.alert))];
   const alert = alerts.length === 1 ? alerts[0] : undefined;
 
   const body = { text, alert, call, seen: asSeen([item]) };
-  return request('POST', '/duty/notes', { body });
+
+  // Once the list offers another number, the same outcome is another call.
+  const [{ phone, unanswered }] = calls;
+  const attempted = unconfirmed.get(call.member) ?? {};
+  unconfirmed.set(call.member, attempted);
+  const key = keyFor(attempted, [text, alert, phone, unanswered]);
+
+  const headers = { 'Idempotency-Key': key };
+  await request('POST', '/duty/notes', { body, headers });
+  unconfirmed.delete(call.member);
 }

@@ -8,31 +8,25 @@ import state, {
   readOnlyReason,
 } from '../lib/state.js';
 import { h, kbd, patch, setChildren } from '../lib/dom.js';
-import { messageOf, request } from '../lib/api.js';
+import { request } from '../lib/api.js';
 import { asSeen, identityOf, itemsOf } from '../lib/attention.js';
 import { errorLine } from '../lib/dialog.js';
-import { newKey } from './draft.js';
+import { loadDraft } from '../lib/draft.js';
+import { InputError, bindForm } from '../lib/form.js';
 import { formatAuthor, t } from '../lib/i18n.js';
 import { markdown } from '../lib/markdown.js';
-import { loadItem, removeItem, saveItem } from '../lib/session-storage.js';
 import { formatTime } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
 /** Number of comments that are shown at first, and that "Show earlier" adds. */
 const COMMENTS_STEP = 50;
 
-/** @typedef {{ text: string, to: string, key: string }} CommentDraft */
-
 /** @param {string} id */
 export function commentThread(id) {
-  const storageKey = `comment.${id}`;
-
-  /** The idempotency key changes only when the comment changes, so that a retry cannot post it twice. */
-  let draft = /** @type {CommentDraft | null} */ (loadItem(storageKey));
+  const draft = loadDraft(`comment.${id}`, { comment: '', to: '' });
   /** @type {Api<'ThreadComment'>[]} */
   let comments = [];
   let limit = COMMENTS_STEP;
-  let isSending = false;
   /**
    * The items that the page showed when the user began the comment. A reply closes no others.
    * @type {AttentionItem[] | undefined}
@@ -40,11 +34,11 @@ export function commentThread(id) {
   let seen;
 
   const list = h('div');
-  const text = h(
-    'textarea',
-    { name: 'comment', rows: 3, 'aria-label': t('comments.write') },
-    draft?.text,
-  );
+  const text = h('textarea', {
+    name: 'comment',
+    rows: 3,
+    'aria-label': t('comments.write'),
+  });
   const to = h('select', { name: 'to', 'aria-label': t('comments.addressee') });
   const problem = errorLine();
 
@@ -59,11 +53,10 @@ export function commentThread(id) {
     'form',
     {
       hidden: true,
-      oninput: saveDraft,
-      onsubmit: send,
       onkeydown: event => {
         if (event.key === 'Enter' && (event.ctrlKey || event.metaKey)) {
-          send(event);
+          event.preventDefault();
+          send();
         }
       },
     },
@@ -80,36 +73,23 @@ export function commentThread(id) {
     form,
   );
 
-  function saveDraft() {
-    if (draft?.text === text.value && draft.to === to.value) return;
+  const { fill, send } = bindForm(form, { draft, problem, write });
 
-    draft = { text: text.value, to: to.value, key: newKey() };
-    if (text.value) {
-      saveItem(storageKey, draft);
-    } else {
-      removeItem(storageKey);
-    }
-  }
+  /**
+   * @param {typeof draft.values} values
+   * @param {string} key
+   */
+  async function write({ comment, to: member }, key) {
+    if (!comment.trim())
+      throw new InputError('comment', t('comments.required'));
 
-  /** @param {CommentDraft} sent */
-  async function post(sent) {
-    const member = sent.to;
     const named = asSeen(seen ?? []);
-    const body = { text: sent.text, to: member || undefined, seen: named };
     await request('POST', '/alerts/{id}/comments', {
       id,
-      body,
-      headers: { 'Idempotency-Key': sent.key },
+      body: { text: comment, to: member || undefined, seen: named },
+      headers: { 'Idempotency-Key': key },
     });
     toast(t('comments.sent'));
-
-    // Keep what the user has typed while the request was in progress.
-    if (draft === sent) {
-      text.value = '';
-      to.value = '';
-    }
-
-    saveDraft();
 
     const identities = new Set(named.map(identityOf));
     const hasWrittenAgain = itemsOf(id).some(
@@ -121,37 +101,16 @@ export function commentThread(id) {
     if (hasWrittenAgain) setChildren(problem, t('comments.unseen', { member }));
   }
 
-  /** @param {Event} event */
-  async function send(event) {
-    event.preventDefault();
-    saveDraft();
-
-    const sent = draft;
-    if (isSending) return;
-    if (!sent?.text.trim()) return setChildren(problem, t('comments.required'));
-
-    isSending = true;
-    setChildren(problem);
-
-    try {
-      await post(sent);
-    } catch (error) {
-      setChildren(problem, messageOf(error));
-    }
-
-    isSending = false;
-  }
-
   /**
    * Focuses the form, and addresses the comment to `member` if one is given.
    * @param {string} [member]
    */
   function compose(member) {
     if (member && [...to.options].some(option => option.value === member)) {
-      to.value = member;
+      draft.values.to = member;
+      fill();
     }
 
-    saveDraft();
     text.focus();
   }
 
@@ -229,13 +188,10 @@ export function commentThread(id) {
           to,
           h('option', { value: '' }, t('comments.toNobody')),
           readers.map(member =>
-            h(
-              'option',
-              { value: member, selected: member === draft?.to },
-              t('comments.ask', { member }),
-            ),
+            h('option', { value: member }, t('comments.ask', { member })),
           ),
         );
+        fill();
       }
 
       // A comment that has been started stays editable during an outage.

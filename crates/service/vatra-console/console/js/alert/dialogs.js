@@ -7,10 +7,11 @@ import {
   ownMember,
   readOnlyReason,
 } from '../lib/state.js';
-import { h, kbd, separated } from '../lib/dom.js';
+import { h, kbd, patch, separated } from '../lib/dom.js';
 import { ApiError, request } from '../lib/api.js';
 import { errorLine, openDialog, submit } from '../lib/dialog.js';
-import { newKey } from './draft.js';
+import { loadDraft, newKey } from '../lib/draft.js';
+import { bindForm } from '../lib/form.js';
 import { shortcutOf } from '../lib/keyboard.js';
 import { ASSESSMENTS, SIGHTING_KINDS } from '../lib/enums.js';
 import { formatAuthor, label, rich, t } from '../lib/i18n.js';
@@ -20,6 +21,7 @@ import { alertBrief, briefOf, coveredAlerts } from '../lib/brief.js';
 import { formatTime, now } from '../lib/time.js';
 import { awaitsAcknowledgement } from '../lib/attention.js';
 import { toast } from '../lib/toast.js';
+import { essenceOf, newerVersion, writeVersion } from './versions.js';
 
 /** The node has another version of the alert than the user has seen. */
 class AlertChangedError extends Error {}
@@ -338,8 +340,8 @@ export function openSightingDialog(alert, indicator) {
  * @param {'resolve' | 'cancel'} action
  */
 export function openEndDialog(alert, etag, action) {
-  const brief = briefOf(alert);
-  const { title } = brief.text;
+  let shown = { alert, etag };
+  const { title } = briefOf(alert).text;
   const text =
     action === 'resolve'
       ? {
@@ -353,51 +355,64 @@ export function openEndDialog(alert, etag, action) {
           done: t('end.withdrawn', { title }),
         };
 
-  const reason = h('input', {
-    id: 'reason',
-    autofocus: true,
-    maxlength: 256,
-    autocomplete: 'off',
-  });
+  const covered = coveredAlerts(alertBrief(briefOf(alert)));
   const problem = errorLine();
+  const form = h(
+    'form',
+    h('h2', { id: 'end-title' }, text.heading),
+    covered,
+    h(
+      'p',
+      { class: 'reason' },
+      h('label', { for: 'reason' }, t('common.reason')),
+      h('input', {
+        id: 'reason',
+        name: 'reason',
+        autofocus: true,
+        maxlength: 256,
+        autocomplete: 'off',
+      }),
+      h('button', { class: 'primary' }, text.button),
+      h(
+        'button',
+        { type: 'button', onclick: () => dialog.close() },
+        t('common.back'),
+      ),
+    ),
+    problem,
+    h('p', { class: 'hint' }, t('end.hint')),
+  );
 
-  const body = () =>
-    reason.value.trim() ? { reason: reason.value.trim() } : {};
+  /** @param {{ reason: string }} values */
+  async function write({ reason }) {
+    const body = { reason: reason.trim() || undefined };
 
-  /** @param {Event} event */
-  const onSubmit = event => {
-    event.preventDefault();
-    submit(dialog, problem, async () => {
-      await request('POST', `/alerts/{id}/${action}`, {
-        id: alert.id,
-        body: body(),
-        headers: { 'If-Match': etag },
-      });
-      toast(text.done);
-    });
-  };
+    try {
+      await writeVersion(
+        shown.etag,
+        current => essenceOf(current) === essenceOf(shown.alert),
+        headers =>
+          request('POST', `/alerts/{id}/${action}`, {
+            id: alert.id,
+            body,
+            headers,
+          }),
+      );
+    } catch (error) {
+      shown = newerVersion(error) ?? shown;
+      patch(covered, alertBrief(briefOf(shown.alert)));
+      throw error;
+    }
+
+    toast(text.done);
+  }
+
+  const draft = loadDraft(`${action}.${alert.id}`, { reason: '' });
+  const staleMessage = t('end.changed');
+  bindForm(form, { draft, problem, write, staleMessage }).fill();
 
   const dialog = openDialog(
     { class: 'prompt', 'aria-labelledby': 'end-title' },
-    h(
-      'form',
-      { onsubmit: onSubmit },
-      h('h2', { id: 'end-title' }, text.heading),
-      coveredAlerts(alertBrief(brief)),
-      h(
-        'p',
-        { class: 'reason' },
-        h('label', { for: 'reason' }, t('common.reason')),
-        reason,
-        h('button', { class: 'primary' }, text.button),
-        h(
-          'button',
-          { type: 'button', onclick: () => dialog.close() },
-          t('common.back'),
-        ),
-      ),
-      problem,
-      h('p', { class: 'hint' }, t('end.hint')),
-    ),
+    form,
   );
 }

@@ -1,7 +1,18 @@
-// Drafts of the publish form, one per alert. A draft survives navigation, session expiry and a reload of the tab.
+// Drafts of the publish form, one per alert, and the requests that they become.
 
-import { loadItem, removeItem, saveItem } from '../lib/session-storage.js';
+import {
+  isSame,
+  keyFor,
+  loadDraft,
+  merge,
+  storeDraft,
+  editedFields,
+} from '../lib/draft.js';
+import { loadItem, removeItem } from '../lib/session-storage.js';
 import { ownMember } from '../lib/state.js';
+import { essenceOf } from './versions.js';
+
+export { newKey } from '../lib/draft.js';
 
 /**
  * The form's fields and their default values.
@@ -32,14 +43,13 @@ const FIELDS = {
 
 const FIELD_NAMES = /** @type {(keyof FormValues)[]} */ (Object.keys(FIELDS));
 
-/** @param {string | undefined} id */
-const storageKey = id => `draft.${id ?? 'new'}`;
-
 /**
- * @param {unknown} a
- * @param {unknown} b
+ * Returns the name of the draft that edits the alert `id`, or else of the new alert that is about the `related` ones.
+ * @param {string | undefined} id
+ * @param {string[]} related
  */
-const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
+const draftName = (id, related = []) =>
+  ['draft', id ?? 'new', ...related].join('.');
 
 /**
  * A subdivision is an area that is named by its code. The form leaves all other areas alone.
@@ -72,59 +82,40 @@ const valuesOf = alert =>
   );
 
 /**
- * Returns the saved draft or a new one. `base` and `etag` identify the version of the alert that it started from.
+ * Returns the saved draft or a new one, which edits the version `etag` of `alert` or else links to the `related` alerts.
  * @param {string | undefined} id
- * @param {Api<'AlertView'> | undefined} alert
+ * @param {Alert | undefined} alert
  * @param {string | null} etag
+ * @param {string[]} [related]
  * @returns {Draft}
  */
-export function openDraft(id, alert, etag) {
-  const saved = /** @type {Draft | null} */ (loadItem(storageKey(id)));
-  const additions = { pasted: '', indicators: [] };
+export function openDraft(id, alert, etag, related = []) {
+  const base = alert ? valuesOf(alert) : { ...FIELDS, related };
 
-  // A draft that an earlier version of the console saved lacks the newer fields.
-  if (saved) {
-    return {
-      ...additions,
-      ...saved,
-      base: { ...FIELDS, ...saved.base },
-      values: { ...FIELDS, ...saved.values },
-    };
-  }
-
-  const base = alert ? valuesOf(alert) : structuredClone(FIELDS);
   return {
     id,
     etag,
-    base,
-    values: structuredClone(base),
-    key: '',
-    sent: null,
-    ...additions,
+    essence: alert && essenceOf(alert),
+    pasted: '',
+    indicators: [],
+    ...loadDraft(draftName(id, related), base),
   };
 }
 
-/**
- * Saves a draft, or deletes it if it has no changes.
- * @param {Draft} draft
- */
-export function saveDraft(draft) {
-  if (
-    isSame(draft.values, draft.base) &&
-    !draft.pasted &&
-    !draft.indicators.length
-  ) {
-    removeItem(storageKey(draft.id));
-  } else {
-    saveItem(storageKey(draft.id), draft);
-  }
-}
+/** @param {Draft} draft */
+export const hasInput = draft =>
+  Boolean(
+    editedFields(draft).length || draft.pasted || draft.indicators.length,
+  );
+
+/** @param {Draft} draft */
+export const saveDraft = draft => storeDraft(draft, hasInput(draft));
 
 /** @param {string | undefined} id */
-export const hasDraft = id => loadItem(storageKey(id)) !== null;
+export const hasDraft = id => loadItem(draftName(id)) !== null;
 
-/** @param {string | undefined} id */
-export const discardDraft = id => removeItem(storageKey(id));
+/** @param {Draft} draft */
+export const discardDraft = draft => removeItem(draft.name);
 
 /**
  * Returns the changed fields as a merge patch, in which `null` clears a field.
@@ -186,12 +177,6 @@ export function confirmPaste(draft, rows, vulnerabilities) {
   ];
 }
 
-/** Generates a unique key. `crypto.randomUUID` is not available outside a secure context. */
-export const newKey = () =>
-  Array.from(crypto.getRandomValues(new Uint32Array(4)), part =>
-    part.toString(16),
-  ).join('-');
-
 /**
  * Returns the request body and its idempotency key. The key changes only when the body changes.
  * @param {Draft} draft
@@ -211,39 +196,29 @@ export function publishRequest(draft) {
   if (body.exercise) delete body.audience;
   if (body.writers) body.writers = [ownMember(), ...body.writers];
 
-  if (!isSame(body, draft.sent)) {
-    draft.sent = body;
-    draft.key = newKey();
-  }
-
+  const key = keyFor(draft, body);
   saveDraft(draft);
-  return { body, key: draft.key };
+  return { body, key };
 }
 
 /**
- * Rebases a draft on the current version of the alert. Edited fields keep the user's value; others take the new one.
- * Returns the remote changes as `{ field, value, isEdited }`, where `isEdited` means that the user's value was kept.
+ * Returns whether `alert` has nothing that the author of `draft` has not seen, and no other value in its fields.
  * @param {Draft} draft
- * @param {Api<'AlertView'>} alert
+ * @param {Alert} alert
+ */
+export const isBasedOn = (draft, alert) =>
+  essenceOf(alert) === draft.essence && isSame(valuesOf(alert), draft.base);
+
+/**
+ * Merges a newer version of the alert into a draft, and returns what others have changed.
+ * @param {Draft} draft
+ * @param {Alert} alert
  * @param {string | null} etag
  */
 export function rebase(draft, alert, etag) {
-  const latest = valuesOf(alert);
-  const changed = FIELD_NAMES.filter(
-    field => !isSame(latest[field], draft.base[field]),
-  );
-  const changes = changed.map(field => ({
-    field,
-    value: latest[field],
-    isEdited: !isSame(draft.values[field], draft.base[field]),
-  }));
-
-  for (const { field, value, isEdited } of changes) {
-    if (!isEdited) Object.assign(draft.values, { [field]: value });
-  }
-
-  draft.base = latest;
+  const changes = merge(draft, valuesOf(alert));
   draft.etag = etag;
+  draft.essence = essenceOf(alert);
   saveDraft(draft);
 
   return changes;

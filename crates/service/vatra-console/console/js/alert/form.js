@@ -7,15 +7,19 @@ import state, {
   otherMembers,
   ownMember,
   readOnlyReason,
+  withDefaults,
 } from '../lib/state.js';
 import { h, kbd, patch, required, setChildren } from '../lib/dom.js';
-import { ApiError, NetworkError, messageOf, request } from '../lib/api.js';
+import { messageOf, request } from '../lib/api.js';
 import { draftFilesField } from './attachments.js';
+import { alertBrief, briefOf, coveredAlerts } from '../lib/brief.js';
 import { errorLine } from '../lib/dialog.js';
 import {
   changesOf,
   discardDraft,
   hasDraft,
+  hasInput,
+  isBasedOn,
   openDraft,
   publishRequest,
   rebase,
@@ -31,12 +35,8 @@ import {
   URGENCIES,
   strictestTlp,
 } from '../lib/enums.js';
-import {
-  VALUE_LABELS,
-  controls,
-  fieldValueLabel,
-  showFieldError,
-} from '../lib/fields.js';
+import { VALUE_LABELS, controls, fieldValueLabel } from '../lib/fields.js';
+import { sendForm } from '../lib/form.js';
 import { formatList, label, rich, t } from '../lib/i18n.js';
 import { severityIcon, tlpBadge } from '../lib/icons.js';
 import { indicatorField } from './indicator-paste.js';
@@ -51,8 +51,10 @@ import {
   recipientsPreview,
   warnStillReadable,
 } from './recipients.js';
+import { now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 import { draftFiles, upload } from './uploads.js';
+import { newerVersion, writeVersion } from './versions.js';
 
 /**
  * The fields in the collapsed section of the form.
@@ -102,22 +104,33 @@ export function openForm(main, { id, parameters }) {
    */
   function show(draft) {
     const onDiscard = () => {
-      discardDraft(id);
-      if (!id) draftFiles.length = 0;
-      parameters.delete('related');
+      discardDraft(draft);
+      draftFiles(draft).length = 0;
       open();
     };
 
     /**
-     * @param {Api<'AlertView'>} alert
+     * @param {Alert} alert
      * @param {string | null} etag
      */
     const onConflict = (alert, etag) => {
+      if (isClosed) return;
+
+      const hadInput = hasInput(draft);
       const changes = rebase(draft, alert, etag);
+
+      // The newer version is the user's own, whose response was lost, or has the same changes.
+      if (hadInput && !hasInput(draft) && !changes.length) {
+        toast(t('form.alreadySaved'));
+        location.hash = `#/alert/${id}`;
+        return;
+      }
+
       show(draft);
       form?.showNotice(
         h('p', h('b', t('form.stale')), ' ', t('form.reviewChanges')),
         h('ul', changes.map(changeItem)),
+        coveredAlerts(alertBrief(briefOf(alert))),
       );
     };
 
@@ -148,11 +161,9 @@ export function openForm(main, { id, parameters }) {
     const alertReason = view && readOnlyReason(view.data);
     if (alertReason) return showError(alertReason);
 
-    const draft = openDraft(id, view?.data, view?.etag ?? null);
-    draft.values.related = [
-      ...new Set([...draft.values.related, ...parameters.getAll('related')]),
-    ];
-    show(draft);
+    const alert = view ? withDefaults(view.data) : undefined;
+    const related = id ? [] : parameters.getAll('related');
+    show(openDraft(id, alert, view?.etag ?? null, related));
     form?.focus();
   }
 
@@ -168,7 +179,7 @@ export function openForm(main, { id, parameters }) {
 }
 
 /** @param {ReturnType<typeof rebase>[number]} change */
-function changeItem({ field, value, isEdited }) {
+function changeItem({ field, value, isClash }) {
   const text = [value]
     .flat()
     .map(item => fieldValueLabel(field, item))
@@ -178,9 +189,9 @@ function changeItem({ field, value, isEdited }) {
     'li',
     rich('form.fieldChanged', {
       field: label('field', field),
-      value: h('bdi', text),
+      value: h('bdi', text || t('common.emptyValue')),
     }),
-    isEdited && [' ', t('form.ownValueKept')],
+    isClash && [' ', h('b', { class: 'stale' }, t('form.ownValueKept'))],
   );
 }
 
@@ -188,7 +199,7 @@ function changeItem({ field, value, isEdited }) {
  * @param {HTMLElement} main
  * @param {Draft} draft
  * @param {() => void} onDiscard
- * @param {(alert: Api<'AlertView'>, etag: string | null) => void} onConflict
+ * @param {(alert: Alert, etag: string | null) => void} onConflict
  */
 function renderForm(main, draft, onDiscard, onConflict) {
   const { id, values } = draft;
@@ -323,7 +334,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       textArea('body', t('field.body'), 9),
       minorRow,
       indicators,
-      !id && draftFilesField(),
+      !id && draftFilesField(draftFiles(draft)),
       checkboxes('actions', t('field.actions'), ACTIONS, VALUE_LABELS.actions),
       h(
         'details',
@@ -385,8 +396,17 @@ function renderForm(main, draft, onDiscard, onConflict) {
       return t('form.coWritersMustRead', { members: formatList(outsiders) });
     }
     if (!values.sectors.length) return t('form.sectorRequired');
+
+    // What is already stored must not prevent another edit.
+    const changes = changesOf(draft);
+    const papLabels = values.handling.filter(rule => rule.startsWith('pap:'));
+    if (changes.handling && papLabels.length > 1) return t('form.onePap');
+    if (changes.expires && Date.parse(changes.expires) <= now()) {
+      return t('form.expiryPast');
+    }
+
     if (draft.pasted.trim()) return t('paste.unconfirmed');
-    if (id && !Object.keys(changesOf(draft)).length) return t('form.noChanges');
+    if (id && !Object.keys(changes).length) return t('form.noChanges');
     return null;
   }
 
@@ -437,42 +457,25 @@ function renderForm(main, draft, onDiscard, onConflict) {
     }
 
     isSending = true;
-    showFieldError(form, null);
-    setChildren(problem);
     preview();
 
-    try {
-      const { data } = id ? await update(id) : await publish();
-      discardDraft(id);
+    isSending = await sendForm(form, problem, write);
+    preview();
+  }
 
-      // The alert does not wait for its files. Its page shows their progress.
-      if (!id) upload(data.id, draftFiles.splice(0));
-      toast(
-        missingKeyWarning(data) ??
-          (id ? t('form.updated') : t('form.published')),
-      );
+  async function write() {
+    const { data } = id ? await update(id) : await publish();
+    discardDraft(draft);
 
-      // Navigating closes any dialog, so it must wait for this one.
-      if (data.still_readable) await warnStillReadable(data.still_readable);
-      location.hash = `#/alert/${data.id}`;
-    } catch (error) {
-      isSending = false;
-      preview();
+    // The alert does not wait for its files. Its page shows their progress.
+    upload(data.id, draftFiles(draft).splice(0));
+    toast(
+      missingKeyWarning(data) ?? (id ? t('form.updated') : t('form.published')),
+    );
 
-      if (
-        error instanceof ApiError &&
-        error.current &&
-        'severity' in error.current
-      ) {
-        onConflict(error.current, error.etag);
-      } else if (error instanceof NetworkError) {
-        setChildren(problem, t('form.noResponse'));
-      } else {
-        const isShown =
-          error instanceof ApiError && showFieldError(form, error);
-        if (!isShown) setChildren(problem, messageOf(error));
-      }
-    }
+    // Navigating closes any dialog, so it must wait for this one.
+    if (data.still_readable) await warnStillReadable(data.still_readable);
+    location.hash = `#/alert/${data.id}`;
   }
 
   async function publish() {
@@ -484,21 +487,28 @@ function renderForm(main, draft, onDiscard, onConflict) {
   }
 
   /** @param {string} id */
-  async function update(id) {
-    return request('PATCH', '/alerts/{id}', {
-      id,
-      body: { ...changesOf(draft), minor: minor.checked || undefined },
-      headers: { 'If-Match': draft.etag },
+  function update(id) {
+    const body = { ...changesOf(draft), minor: minor.checked || undefined };
+
+    return writeVersion(
+      draft.etag,
+      current => isBasedOn(draft, current),
+      headers => request('PATCH', '/alerts/{id}', { id, body, headers }),
+    ).catch(error => {
+      const newer = newerVersion(error);
+      if (newer) onConflict(newer.alert, newer.etag);
+      throw error;
     });
   }
 
   /**
-   * Warns if the alert was edited concurrently. Member responses do not change the ETag.
+   * Warns if the alert was edited concurrently.
    * @param {string} id
    */
   async function checkVersion(id) {
     const { data, etag } = await request('GET', '/alerts/{id}', { id });
-    if (etag === draft.etag) return;
+    const alert = withDefaults(data);
+    if (isBasedOn(draft, alert)) return;
 
     showNotice(
       h(
@@ -507,7 +517,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
         ' ',
         h(
           'button',
-          { type: 'button', onclick: () => onConflict(data, etag) },
+          { type: 'button', onclick: () => onConflict(alert, etag) },
           t('form.showChanges'),
         ),
       ),

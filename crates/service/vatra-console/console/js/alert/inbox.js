@@ -4,9 +4,11 @@ import state, { hasRole, ownMember, readOnlyReason } from '../lib/state.js';
 import { h, patch, separated, setChildren } from '../lib/dom.js';
 import { ApiError, messageOf, request } from '../lib/api.js';
 import { areasSection } from './areas.js';
-import { errorLine, openDialog, submit } from '../lib/dialog.js';
+import { errorLine, openDialog } from '../lib/dialog.js';
+import { loadDraft } from '../lib/draft.js';
 import { strictestTlp } from '../lib/enums.js';
-import { controls, showFieldError } from '../lib/fields.js';
+import { controls } from '../lib/fields.js';
+import { InputError, bindForm, sendForm } from '../lib/form.js';
 import { formatList, formatNumber, label, rich, t } from '../lib/i18n.js';
 import { handlingBadges, sealedBadge, tlpBadge } from '../lib/icons.js';
 import { defangedValue } from './indicators.js';
@@ -248,20 +250,35 @@ export function openSubmission(main, { id = '' }) {
   }
 
   function openRejectDialog() {
-    const reason = h('input', {
-      name: 'reason',
-      required: true,
-      maxlength: 200,
-      'aria-label': t('common.reason'),
-    });
-
     const failure = errorLine();
+    const form = h(
+      'form',
+      h('h2', t('inbox.rejectTitle')),
+      h(
+        'p',
+        { class: 'reason' },
+        h('input', {
+          name: 'reason',
+          required: true,
+          maxlength: 200,
+          'aria-label': t('common.reason'),
+        }),
+        h('button', { class: 'primary' }, t('inbox.reject')),
+        h(
+          'button',
+          { type: 'button', onclick: () => dialog.close() },
+          t('common.back'),
+        ),
+      ),
+      failure,
+    );
 
-    const write = async () => {
+    /** @param {{ reason: string }} values */
+    const write = async ({ reason }) => {
       try {
         await request('POST', '/inbox/{submission}/reject', {
           id,
-          body: { reason: reason.value.trim() },
+          body: { reason: reason.trim() },
         });
         backToList(t('inbox.rejected'));
       } catch (error) {
@@ -270,29 +287,11 @@ export function openSubmission(main, { id = '' }) {
       }
     };
 
-    /** @param {Event} event */
-    const onsubmit = event => {
-      event.preventDefault();
-      submit(dialog, failure, write);
-    };
-
+    const draft = loadDraft(`reject.${id}`, { reason: '' });
+    bindForm(form, { draft, problem: failure, write }).fill();
     const dialog = openDialog(
       { class: 'prompt', 'aria-label': t('inbox.reject') },
-      [
-        h('h2', t('inbox.rejectTitle')),
-        h(
-          'form',
-          { class: 'reason', onsubmit },
-          reason,
-          h('button', { class: 'primary' }, t('inbox.reject')),
-          h(
-            'button',
-            { type: 'button', onclick: () => dialog.close() },
-            t('common.back'),
-          ),
-        ),
-        failure,
-      ],
+      form,
     );
   }
 
@@ -373,13 +372,14 @@ export function openSubmission(main, { id = '' }) {
         if (!isConfirmed) return;
       }
 
+      await sendForm(form, problem, write);
+    }
+
+    async function write() {
       const body = {
         ...values,
         audience: values.audience.length ? values.audience : null,
       };
-      showFieldError(form, null);
-      setChildren(problem);
-      button.disabled = true;
 
       try {
         const { data } = await request('POST', '/inbox/{submission}/release', {
@@ -405,16 +405,14 @@ export function openSubmission(main, { id = '' }) {
           invalid.field === 'audience' &&
           !body.audience
         ) {
-          invalid.message = needsAudience(tlp)
-            ? t('inbox.needsAudience')
-            : t('inbox.needsAudienceOrLabel');
+          throw new InputError(
+            'audience',
+            needsAudience(tlp)
+              ? t('inbox.needsAudience')
+              : t('inbox.needsAudienceOrLabel'),
+          );
         }
-
-        if (!showFieldError(form, invalid)) {
-          setChildren(problem, messageOf(error));
-        }
-      } finally {
-        button.disabled = false;
+        throw error;
       }
     }
 

@@ -2,7 +2,9 @@
 
 import { h } from '../lib/dom.js';
 import { request } from '../lib/api.js';
-import { errorLine, openDialog, submit } from '../lib/dialog.js';
+import { errorLine, openDialog } from '../lib/dialog.js';
+import { loadDraft } from '../lib/draft.js';
+import { bindForm } from '../lib/form.js';
 import { t } from '../lib/i18n.js';
 import { defangedValue, plainValue } from './indicators.js';
 import { toast } from '../lib/toast.js';
@@ -39,74 +41,72 @@ function correction(
  */
 export function openIndicatorDialog(alert, etag, indicator) {
   const problem = errorLine();
-  const input = h(
-    'textarea',
-    {
-      name: 'value',
+  const draft = loadDraft(`indicator.${alert.id}.${indicator.iid}`, {
+    indicators: plainValue(indicator),
+    isContext: indicator.to_ids === false,
+  });
+
+  /** @param {Api<'AlertPatch'>['indicators']} indicators */
+  async function save(indicators) {
+    await request('PATCH', '/alerts/{id}', {
+      id: alert.id,
+      body: { indicators },
+      headers: { 'If-Match': etag },
+    });
+    toast(t('indicators.corrected'));
+  }
+
+  const remove = () => send(() => save({ remove: [indicator.iid] }));
+  const form = h(
+    'form',
+    h(
+      'p',
+      { id: 'correction-title' },
+      h('b', t('indicators.correct')),
+      ' ',
+      h('code', defangedValue(indicator)),
+    ),
+    h('textarea', {
+      name: 'indicators',
       rows: 2,
       required: true,
       spellcheck: 'false',
       'aria-label': t('indicators.value'),
-    },
-    plainValue(indicator),
+    }),
+    h(
+      'p',
+      h(
+        'label',
+        h('input', { type: 'checkbox', name: 'isContext' }),
+        ' ',
+        t('indicators.contextOnly'),
+      ),
+    ),
+    h(
+      'p',
+      { class: 'reason' },
+      h('button', { class: 'primary' }, t('indicators.save')),
+      h('button', { type: 'button', onclick: remove }, t('common.remove')),
+      h(
+        'button',
+        { type: 'button', onclick: () => dialog.close() },
+        t('common.back'),
+      ),
+    ),
+    problem,
   );
-  const context = h('input', {
-    type: 'checkbox',
-    checked: indicator.to_ids === false,
+
+  const { fill, send } = bindForm(form, {
+    draft,
+    problem,
+    staleMessage: t('selection.stale'),
+    write: values =>
+      save(correction(indicator, values.indicators.trim(), values.isContext)),
   });
 
-  /** @param {Api<'AlertPatch'>['indicators']} indicators */
-  const send = indicators =>
-    submit(
-      dialog,
-      problem,
-      async () => {
-        await request('PATCH', '/alerts/{id}', {
-          id: alert.id,
-          body: { indicators },
-          headers: { 'If-Match': etag },
-        });
-        toast(t('indicators.corrected'));
-      },
-      t('selection.stale'),
-    );
-
-  /** @param {Event} event */
-  const onSubmit = event => {
-    event.preventDefault();
-    send(correction(indicator, input.value.trim(), context.checked));
-  };
-
+  fill();
   const dialog = openDialog(
     { class: 'prompt correction', 'aria-labelledby': 'correction-title' },
-    h(
-      'form',
-      { onsubmit: onSubmit },
-      h(
-        'p',
-        { id: 'correction-title' },
-        h('b', t('indicators.correct')),
-        ' ',
-        h('code', defangedValue(indicator)),
-      ),
-      input,
-      h('p', h('label', context, ' ', t('indicators.contextOnly'))),
-      h(
-        'p',
-        { class: 'reason' },
-        h('button', { class: 'primary' }, t('indicators.save')),
-        h(
-          'button',
-          { type: 'button', onclick: () => send({ remove: [indicator.iid] }) },
-          t('common.remove'),
-        ),
-        h(
-          'button',
-          { type: 'button', onclick: () => dialog.close() },
-          t('common.back'),
-        ),
-      ),
-      problem,
-    ),
+    form,
   );
 }

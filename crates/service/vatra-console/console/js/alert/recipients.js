@@ -13,11 +13,12 @@ import state, {
   ownMember,
   unreachableLabel,
 } from '../lib/state.js';
-import { h, patch, setChildren } from '../lib/dom.js';
-import { messageOf, request } from '../lib/api.js';
+import { h, patch } from '../lib/dom.js';
+import { request } from '../lib/api.js';
 import { errorLine, openDialog } from '../lib/dialog.js';
 import { TLP_LEVELS } from '../lib/enums.js';
 import { controls } from '../lib/fields.js';
+import { sendForm } from '../lib/form.js';
 import { formatList, label, rich, t } from '../lib/i18n.js';
 import { sealedBadge, tlpBadge } from '../lib/icons.js';
 import { toast } from '../lib/toast.js';
@@ -264,6 +265,10 @@ export function openReaddressDialog(alert, etag) {
   async function send() {
     if (values.tlp === 'red' && !(await confirmRed(values))) return;
 
+    await sendForm(dialog, problem, write);
+  }
+
+  async function write() {
     const audience = isUnsealed() ? ['@federation'] : values.audience;
     const body = {
       tlp: values.tlp,
@@ -271,30 +276,26 @@ export function openReaddressDialog(alert, etag) {
       reason: values.reason.trim() || null,
     };
 
-    try {
-      const { data } = await request('POST', '/alerts/{id}/readdress', {
-        id: alert.id,
-        body,
-        headers: { 'If-Match': etag },
+    const { data } = await request('POST', '/alerts/{id}/readdress', {
+      id: alert.id,
+      body,
+      headers: { 'If-Match': etag },
+    });
+    dialog.close();
+
+    const leftOut =
+      data.left_out &&
+      t('readdress.leftOut', {
+        fields: formatList(data.left_out.map(field => label('field', field))),
       });
-      dialog.close();
+    toast(
+      [missingKeyWarning(data), leftOut].filter(Boolean).join(' ') ||
+        t('readdress.done'),
+    );
 
-      const leftOut =
-        data.left_out &&
-        t('readdress.leftOut', {
-          fields: formatList(data.left_out.map(field => label('field', field))),
-        });
-      toast(
-        [missingKeyWarning(data), leftOut].filter(Boolean).join(' ') ||
-          t('readdress.done'),
-      );
-
-      // Navigating closes any dialog, so it must wait for this one.
-      if (data.still_readable) await warnStillReadable(data.still_readable);
-      location.hash = `#/alert/${data.id}`;
-    } catch (error) {
-      setChildren(problem, messageOf(error));
-    }
+    // Navigating closes any dialog, so it must wait for this one.
+    if (data.still_readable) await warnStillReadable(data.still_readable);
+    location.hash = `#/alert/${data.id}`;
   }
 
   const dialog = openDialog(

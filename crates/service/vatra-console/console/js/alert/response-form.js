@@ -1,138 +1,168 @@
-// The "Add details" form of a response: impact, assistance and a comment. Empty fields keep their current values.
+// The "Add details" form of a response: impact, assistance and a comment. It sends only what the user has changed.
 // It never acknowledges, because the alert can change out of sight while the user types.
 
 import { ownMember } from '../lib/state.js';
-import { h, kbd, setChildren } from '../lib/dom.js';
+import { h, kbd, required, setChildren } from '../lib/dom.js';
 import { sendResponse } from './dialogs.js';
-import { messageOf } from '../lib/api.js';
 import { errorLine } from '../lib/dialog.js';
+import { editedFields, isSame, loadDraft, merge } from '../lib/draft.js';
 import { ASSISTANCE, OUTLOOKS } from '../lib/enums.js';
-import { label, t } from '../lib/i18n.js';
-import { loadItem, removeItem, saveItem } from '../lib/session-storage.js';
+import { bindForm } from '../lib/form.js';
+import { formatList, label, t } from '../lib/i18n.js';
 import { toast } from '../lib/toast.js';
 
 /**
- * The fields of the form that are filled in.
- * @typedef {Pick<Api<'ResponseDraft'>, 'assistance' | 'assistance_text' | 'note'>
- *   & Pick<Api<'Impact'>, 'outlook' | 'text'>} Entered
+ * Converts a response to the values of the form. A comment is always a new one.
+ * @param {Partial<Api<'ResponseView'>>} [response]
  */
+export const detailsOf = ({ impact, assistance, assistance_text } = {}) => ({
+  impact: impact?.text ?? '',
+  outlook: /** @type {Api<'Outlook'> | ''} */ (impact?.outlook ?? ''),
+  assistance: /** @type {Api<'Assistance'> | ''} */ (assistance ?? ''),
+  assistance_text: assistance_text ?? '',
+  note: '',
+});
+
+/** @typedef {ReturnType<typeof detailsOf>} Details */
 
 /**
- * Creates the form. `currentAlert()` returns the latest version of the alert. Unsent input is saved as a draft.
- * @param {string} id
- * @param {() => Alert | undefined} currentAlert
+ * Returns whether the user has chosen that no assistance is requested or offered.
+ * @param {FormDraft<Details>} draft
  */
-export function responseForm(id, currentAlert) {
-  const draftKey = `answer.${id}`;
-  const draft = /** @type {Entered} */ (loadItem(draftKey) ?? {});
+const hasNoAssistance = ({ base, values }) =>
+  values.assistance === 'none' ||
+  Boolean(base.assistance && !values.assistance);
+
+/**
+ * Returns the changes to a response, in which `null` clears a field.
+ * @param {FormDraft<Details>} draft
+ * @param {Api<'Sector'>[]} sectors
+ * @returns {Api<'ResponseDraft'>}
+ */
+export function responseChanges(draft, sectors) {
+  const edited = editedFields(draft);
+  const { impact, outlook, assistance, assistance_text, note } = draft.values;
+
+  /** @type {Api<'ResponseDraft'>} */
+  const changes = {};
+  if (note.trim()) changes.note = note;
+  if (edited.includes('assistance')) changes.assistance = assistance || null;
+
+  // A text alone counts as a request.
+  const text = hasNoAssistance(draft) ? '' : assistance_text;
+  if (text !== draft.base.assistance_text) {
+    changes.assistance_text = text || null;
+  }
+
+  // The API replaces `impact` as a whole, so its unchanged part must be sent again.
+  if (edited.includes('impact') || edited.includes('outlook')) {
+    changes.impact =
+      impact || outlook
+        ? { sectors, text: impact || undefined, outlook: outlook || undefined }
+        : null;
+  }
+
+  return changes;
+}
+
+/**
+ * @param {keyof Details} name
+ * @param {string[]} values
+ * @param {(value: string) => string} render
+ */
+const select = (name, values, render) =>
+  h(
+    'select',
+    { name, 'aria-label': label('field', name) },
+    h('option', { value: '' }, label('field', name)),
+    values.map(value => h('option', { value }, render(value))),
+  );
+
+/** @param {keyof Details} name */
+const textProps = name => ({
+  name,
+  'aria-label': label('field', name),
+  placeholder: label('field', name),
+});
+
+/**
+ * Creates the form. Call `update` with each version of the alert.
+ * @param {string} id
+ */
+export function responseForm(id) {
+  const draft = loadDraft(`answer.${id}`, detailsOf());
+  /** @type {Alert | null} */
+  let alert = null;
+  /**
+   * Our response as the node last reported it.
+   * @type {Details | null}
+   */
+  let reported = null;
+
   const problem = errorLine();
-
-  /**
-   * @param {keyof Entered} name
-   * @param {string} caption
-   * @param {string[]} values
-   * @param {(value: string) => string} render
-   */
-  const select = (name, caption, values, render) =>
-    h(
-      'select',
-      { name, 'aria-label': caption },
-      h('option', { value: '' }, caption),
-      values.map(value =>
-        h('option', { value, selected: draft[name] === value }, render(value)),
-      ),
-    );
-
-  /**
-   * @param {keyof Entered} name
-   * @param {string} caption
-   */
-  const input = (name, caption) =>
-    h('input', {
-      name,
-      'aria-label': caption,
-      placeholder: caption,
-      value: draft[name],
-    });
-
+  const assistanceText = h('input', textProps('assistance_text'));
   const form = h(
     'form',
-    {
-      class: 'more',
-      onsubmit: send,
-      oninput: () => saveItem(draftKey, enteredValues()),
-    },
-    h(
-      'textarea',
-      {
-        name: 'text',
-        rows: 2,
-        'aria-label': t('field.impact'),
-        placeholder: t('field.impact'),
-      },
-      draft.text,
-    ),
+    { class: 'more' },
+    h('textarea', { rows: 2, ...textProps('impact') }),
     h(
       'p',
-      select('outlook', t('field.outlook'), OUTLOOKS, value =>
-        label('outlook', value),
-      ),
-      select('assistance', t('field.assistance'), ASSISTANCE, value =>
-        label('assistance', value),
-      ),
+      select('outlook', OUTLOOKS, value => label('outlook', value)),
+      select('assistance', ASSISTANCE, value => label('assistance', value)),
     ),
-    input('assistance_text', t('field.assistance_text')),
-    input('note', t('field.note')),
+    assistanceText,
+    h('input', textProps('note')),
     problem,
     h('button', { class: 'primary' }, t('response.send')),
   );
 
-  const details = h(
+  const element = h(
     'details',
-    { open: Object.keys(draft).length > 0 },
+    { open: editedFields(draft).length > 0 },
     h('summary', t('response.addDetails'), kbd('r')),
     form,
   );
 
-  /** @returns {Entered} */
-  function enteredValues() {
-    return Object.fromEntries(
-      [...new FormData(form)].filter(([, value]) => value),
-    );
-  }
+  /** @param {Details} values */
+  async function write(values) {
+    const shown = required(alert);
+    const changes = responseChanges(draft, shown.sectors);
+    if (isSame(changes, {})) throw new Error(t('form.noChanges'));
 
-  /** @param {Event} event */
-  async function send(event) {
-    event.preventDefault();
-
-    const alert = currentAlert();
-    if (!alert) return setChildren(problem, t('alert.loading'));
-
-    const { outlook, text, ...rest } = enteredValues();
-
-    // The API replaces `impact` as a whole, so its unchanged parts must be sent again.
-    const impact = {
-      ...alert.responses[ownMember()]?.impact,
-      sectors: alert.sectors,
-      ...(outlook && { outlook }),
-      ...(text && { text }),
-    };
-
-    setChildren(problem);
-    try {
-      await sendResponse(alert, {
-        ...rest,
-        ...((outlook || text) && { impact }),
-      });
-    } catch (error) {
-      return setChildren(problem, messageOf(error));
-    }
-
-    removeItem(draftKey);
-    form.reset();
-    details.open = false;
+    const text = hasNoAssistance(draft) ? '' : values.assistance_text;
+    await sendResponse(shown, changes);
+    element.open = false;
     toast(t('response.saved'));
+
+    return { ...values, assistance_text: text, note: '' };
   }
 
-  return details;
+  const { fill } = bindForm(form, {
+    draft,
+    problem,
+    write,
+    onChange: () => {
+      assistanceText.hidden = hasNoAssistance(draft);
+    },
+  });
+
+  /** @param {Alert} latest */
+  function update(latest) {
+    alert = latest;
+
+    // The page may render again before it has heard of the user's own write.
+    const details = detailsOf(latest.responses[ownMember()]);
+    if (isSame(details, reported)) return;
+    reported = details;
+
+    const clashes = merge(draft, details).filter(change => change.isClash);
+    fill();
+
+    if (clashes.length && !form.classList.contains('busy')) {
+      const fields = clashes.map(({ field }) => label('field', field));
+      setChildren(problem, t('response.clash', { fields: formatList(fields) }));
+    }
+  }
+
+  return { element, update };
 }

@@ -36,6 +36,7 @@ export function membersByImpact(alert) {
  * @param {Pick<Api<'ResponseView'>, 'assistance' | 'assistance_text'>} response
  */
 export function assistanceLabel({ assistance, assistance_text: text }) {
+  if (assistance === 'none') return null;
   if (assistance === 'offered') {
     return text
       ? t('responses.assistanceOfferedWithText', { text })

@@ -1,12 +1,15 @@
 // The warning about an outdated translation, and the dialog that writes, confirms or removes a translation.
 
-import { h, patch, setChildren } from '../lib/dom.js';
+import { h, patch } from '../lib/dom.js';
 import { request } from '../lib/api.js';
-import { errorLine, openDialog, submit } from '../lib/dialog.js';
+import { errorLine, openDialog } from '../lib/dialog.js';
+import { editedFields, isSame, loadDraft, merge } from '../lib/draft.js';
+import { bindForm } from '../lib/form.js';
 import { t } from '../lib/i18n.js';
 import { languageName } from '../lib/language.js';
 import { markdown } from '../lib/markdown.js';
 import { toast } from '../lib/toast.js';
+import { essenceOf, newerVersion, writeVersion } from './versions.js';
 
 /**
  * Explains why the original is shown. The outdated translation stays collapsed.
@@ -38,143 +41,194 @@ export const outdatedNotice = ({ outdated }) =>
   );
 
 /**
+ * @param {Alert} alert
+ * @param {string} language
+ */
+const translationOf = ({ translations = {} }, language) =>
+  new Map(Object.entries(translations)).get(language.trim());
+
+/**
+ * Converts one translation of an alert to the values of the form.
+ * @param {Alert} alert
+ * @param {string} language
+ */
+function valuesOf(alert, language) {
+  const stored = translationOf(alert, language);
+  return {
+    lang: alert.lang ?? '',
+    language,
+    title: stored?.title ?? '',
+    event: stored?.event ?? '',
+    body: stored?.body ?? '',
+    instruction: stored?.instruction ?? '',
+  };
+}
+
+/**
+ * @param {string} caption
+ * @param {Child} control
+ */
+const line = (caption, control) =>
+  h('label', { class: 'line' }, h('span', caption), h('div', control));
+
+/**
  * Opens the dialog for the alert version `etag`. It sends only the chosen translation, and without a `source`, so the
  * node binds it to the text that the dialog shows.
  * @param {Alert} alert
  * @param {string | null} etag
  */
 export function openTranslationDialog(alert, etag) {
-  const translations = new Map(Object.entries(alert.translations ?? {}));
-  const tags = [...translations.keys()];
+  let shown = { alert, etag };
+  const tags = Object.keys(alert.translations ?? {});
+  const initial =
+    tags.find(tag => translationOf(alert, tag)?.outdated) ?? tags.at(0) ?? '';
+  const draft = loadDraft(`translation.${alert.id}`, valuesOf(alert, initial));
+  const { values } = draft;
+
   const languageProps = {
     required: true,
     placeholder: t('form.languageExample'),
     autocomplete: 'off',
   };
-  const source = h('input', {
-    name: 'source',
-    value: alert.lang,
-    ...languageProps,
-  });
-  const initial =
-    tags.find(tag => translations.get(tag)?.outdated) ?? tags.at(0);
-
-  const language = h('input', {
-    name: 'language',
-    value: initial,
-    list: 'languages',
-    oninput: load,
-    ...languageProps,
-  });
-
-  const title = h('input', { name: 'title', required: true, maxlength: 256 });
-  const body = h('textarea', { name: 'body', rows: 7 });
-  const hazard = h('input', { name: 'event', maxlength: 256 });
-  const instruction = h('textarea', { name: 'instruction', rows: 3 });
+  const original = h('div', { class: 'original markdown', tabindex: 0 });
+  const hazard = line(
+    t('field.event'),
+    h('input', { name: 'event', maxlength: 256 }),
+  );
+  const instruction = line(
+    t('field.instruction'),
+    h('textarea', { name: 'instruction', rows: 3 }),
+  );
   const status = h('p', { class: 'stale', role: 'status' });
   const problem = errorLine();
   const remove = h(
     'button',
-    { type: 'button', onclick: () => send(null) },
+    { type: 'button', onclick: () => send(() => save(null)) },
     t('common.remove'),
   );
-  /** @type {Api<'Translation'> | undefined} */
-  let loaded;
 
-  function load() {
-    const next = translations.get(language.value.trim());
-
-    // Keep what the user has written when only the language is corrected.
-    const isEdited =
-      title.value !== (loaded?.title ?? '') ||
-      body.value !== (loaded?.body ?? '') ||
-      instruction.value !== (loaded?.instruction ?? '');
-    if (!isEdited) {
-      title.value = next?.title ?? '';
-      body.value = next?.body ?? '';
-      hazard.value = next?.event ?? '';
-      instruction.value = next?.instruction ?? '';
-      loaded = next;
-    }
-
-    remove.hidden = !next;
-    patch(status, next?.outdated && t('translation.review'));
-  }
-
-  /** @param {Api<'Translation'> | null} translation */
-  const send = translation =>
-    submit(dialog, problem, async () => {
-      await request('PATCH', '/alerts/{id}', {
-        id: alert.id,
-        body: {
-          translations: { [language.value.trim()]: translation },
-          lang: alert.lang ? undefined : source.value.trim() || undefined,
-        },
-        headers: { 'If-Match': etag },
-      });
-
-      toast(t('form.updated'));
-    });
-
-  /** @param {Event} event */
-  const onsubmit = event => {
-    event.preventDefault();
-    setChildren(problem);
-    send({
-      title: title.value,
-      event: (alert.event && hazard.value) || undefined,
-      body: body.value || undefined,
-      instruction: (alert.instruction && instruction.value) || undefined,
-      areas: translations.get(language.value.trim())?.areas,
-    });
-  };
-
-  /**
-   * @param {string} caption
-   * @param {Child} control
-   */
-  const line = (caption, control) =>
-    h('label', { class: 'line' }, h('span', caption), h('div', control));
-
-  const dialog = openDialog(
-    { class: 'editor', 'aria-labelledby': 'translation-title' },
+  const form = h(
+    'form',
+    { class: 'fields' },
+    h('h2', { id: 'translation-title' }, t('field.translations')),
+    original,
+    !alert.lang &&
+      line(
+        t('translation.sourceLanguage'),
+        h('input', { name: 'lang', ...languageProps }),
+      ),
+    line(
+      t('translation.language'),
+      h('input', {
+        name: 'language',
+        list: 'languages',
+        oninput: changeLanguage,
+        ...languageProps,
+      }),
+    ),
     h(
-      'form',
-      { class: 'fields', onsubmit },
-      h('h2', { id: 'translation-title' }, t('field.translations')),
+      'datalist',
+      { id: 'languages' },
+      tags.map(value => h('option', { value }, languageName(value))),
+    ),
+    line(
+      t('field.title'),
+      h('input', { name: 'title', required: true, maxlength: 256 }),
+    ),
+    hazard,
+    line(t('field.body'), h('textarea', { name: 'body', rows: 7 })),
+    instruction,
+    status,
+    problem,
+    h(
+      'p',
+      { class: 'buttons' },
+      h('button', { class: 'primary' }, t('translation.save')),
+      remove,
       h(
-        'div',
-        { class: 'original markdown', lang: alert.lang, tabindex: 0 },
-        h('p', h('b', alert.title)),
-        markdown(alert.body ?? ''),
-        markdown(alert.instruction ?? ''),
-      ),
-      !alert.lang && line(t('translation.sourceLanguage'), source),
-      line(t('translation.language'), language),
-      h(
-        'datalist',
-        { id: 'languages' },
-        tags.map(value => h('option', { value }, languageName(value))),
-      ),
-      line(t('field.title'), title),
-      alert.event && line(t('field.event'), hazard),
-      line(t('field.body'), body),
-      alert.instruction && line(t('field.instruction'), instruction),
-      status,
-      problem,
-      h(
-        'p',
-        { class: 'buttons' },
-        h('button', { class: 'primary' }, t('translation.save')),
-        remove,
-        h(
-          'button',
-          { type: 'button', onclick: () => dialog.close() },
-          t('common.back'),
-        ),
+        'button',
+        { type: 'button', onclick: () => dialog.close() },
+        t('common.back'),
       ),
     ),
   );
 
-  load();
+  function render() {
+    const { alert: source } = shown;
+    const stored = translationOf(source, values.language);
+
+    original.lang = source.lang ?? '';
+    patch(
+      original,
+      h('p', h('b', source.title)),
+      source.event && h('p', source.event),
+      markdown(source.body ?? ''),
+      markdown(source.instruction ?? ''),
+    );
+    hazard.hidden = !source.event;
+    instruction.hidden = !source.instruction;
+    remove.hidden = !stored;
+    patch(status, stored?.outdated && t('translation.review'));
+  }
+
+  /** Loads the translation of the chosen language, but keeps what the user has written. */
+  function changeLanguage() {
+    const hasText = editedFields(draft).some(
+      field => !field.startsWith('lang'),
+    );
+    if (hasText) return;
+
+    merge(draft, valuesOf(shown.alert, values.language));
+    fill();
+  }
+
+  /** @param {Alert} current */
+  const isAsShown = current =>
+    essenceOf(current) === essenceOf(shown.alert) &&
+    isSame(
+      translationOf(current, values.language),
+      translationOf(shown.alert, values.language),
+    );
+
+  /** @param {Api<'Translation'> | null} translation */
+  async function save(translation) {
+    const body = {
+      translations: { [values.language.trim()]: translation },
+      lang: shown.alert.lang ? undefined : values.lang.trim() || undefined,
+    };
+
+    try {
+      await writeVersion(shown.etag, isAsShown, headers =>
+        request('PATCH', '/alerts/{id}', { id: alert.id, body, headers }),
+      );
+    } catch (error) {
+      shown = newerVersion(error) ?? shown;
+      render();
+      throw error;
+    }
+
+    toast(t('form.updated'));
+  }
+
+  const { fill, send } = bindForm(form, {
+    draft,
+    problem,
+    onChange: render,
+    staleMessage: t('translation.stale'),
+    write: () =>
+      save({
+        title: values.title,
+        event: (shown.alert.event && values.event) || undefined,
+        body: values.body || undefined,
+        instruction:
+          (shown.alert.instruction && values.instruction) || undefined,
+        areas: translationOf(shown.alert, values.language)?.areas,
+      }),
+  });
+
+  fill();
+  const dialog = openDialog(
+    { class: 'editor', 'aria-labelledby': 'translation-title' },
+    form,
+  );
 }

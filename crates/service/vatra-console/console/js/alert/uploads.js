@@ -9,10 +9,10 @@ export const FILE_BYTES_MAX = 16 * 1024 ** 2;
 export const FILES_MAX = 32;
 
 /**
- * The files of the alert that is being drafted.
- * @type {File[]}
+ * The files of each new alert that is being drafted, by the name of its draft.
+ * @type {Map<string, File[]>}
  */
-export const draftFiles = [];
+const drafted = new Map();
 /** @type {Set<Upload>} */
 const uploads = new Set();
 /** @type {Set<() => void>} */
@@ -28,8 +28,19 @@ const changed = () => {
 /** @param {string} id */
 export const uploadsOf = id => [...uploads].filter(item => item.alert === id);
 
+/**
+ * Returns the files of a draft, as a list that the caller may change.
+ * @param {Draft} draft
+ */
+export function draftFiles({ name }) {
+  const files = drafted.get(name) ?? [];
+  drafted.set(name, files);
+  return files;
+}
+
 export const hasUnsentFiles = () =>
-  draftFiles.length > 0 || [...uploads].some(item => !item.error);
+  [...drafted.values()].some(files => files.length > 0) ||
+  [...uploads].some(item => !item.error);
 
 /** @param {Upload} item */
 export function dismissUpload(item) {

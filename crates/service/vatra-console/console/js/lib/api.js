@@ -1,7 +1,7 @@
 // HTTP client for the node's API. The session secret is sent in a header and a cookie, never in a URL.
 
 import { required } from './dom.js';
-import { t } from './i18n.js';
+import { LOCALE, label, t } from './i18n.js';
 import { setClock } from './time.js';
 
 const ROOT = '/api/v1';
@@ -11,6 +11,8 @@ const REQUEST_TIMEOUT_MS = 35000;
 const STREAM_TIMEOUT_MS = 12000;
 /** Enough for the largest attachment at 256 kbit/s. */
 const TRANSFER_TIMEOUT_MS = 15 * 60000;
+/** The statuses that the catalogue explains. */
+const EXPLAINED_STATUSES = [403, 404, 409, 413, 422, 429, 500, 503, 507];
 
 /**
  * The options of any request, after they have been checked against its operation.
@@ -96,13 +98,20 @@ export class ApiError extends Error {
   constructor(response, problem) {
     const detail =
       problem.detail ?? t('error.http', { status: response.status });
+
+    // The node writes only English, so other users first get the kind of error in their own language.
+    const isTranslated =
+      !LOCALE.startsWith('en') && EXPLAINED_STATUSES.includes(response.status);
+    const summary = isTranslated && label('refusal', String(response.status));
     super(
-      [detail, problem.remedy]
+      [summary, detail, problem.remedy]
         .flatMap(text => (text ? toSentence(text) : []))
         .join(' '),
     );
     this.status = response.status;
 
+    /** The value that is invalid, such as `shifts[3].to`. */
+    this.path = problem.field ?? null;
     /** The top-level field that is invalid: `countries` for `countries[0]`. */
     this.field = problem.field?.match(/^\w+/)?.[0] ?? null;
 

@@ -1,7 +1,7 @@
 // Modal dialogs, and the error line used in dialogs and forms.
 
-import { closestTo, h, setChildren } from './dom.js';
-import { isStaleWrite, messageOf } from './api.js';
+import { closestTo, h } from './dom.js';
+import { sendForm } from './form.js';
 import { t } from './i18n.js';
 
 /**
@@ -83,23 +83,6 @@ export const confirmAction = (question, action, details) =>
  * @param {() => Promise<void>} write
  * @param {string} [staleMessage] The error for a record that another user has changed.
  */
-export async function submit(
-  dialog,
-  problem,
-  write,
-  staleMessage = t('end.stale'),
-) {
-  if (dialog.classList.contains('busy')) return;
-
-  dialog.classList.add('busy');
-  setChildren(problem);
-
-  try {
-    await write();
-    dialog.close();
-  } catch (error) {
-    setChildren(problem, isStaleWrite(error) ? staleMessage : messageOf(error));
-  } finally {
-    dialog.classList.remove('busy');
-  }
+export async function submit(dialog, problem, write, staleMessage) {
+  if (await sendForm(dialog, problem, write, staleMessage)) dialog.close();
 }

@@ -1,4 +1,4 @@
-// Form controls for alert fields, inline validation errors, and the display of field values.
+// Form controls for alert fields, and the display of field values.
 
 import { h } from './dom.js';
 import { label, t } from './i18n.js';
@@ -229,45 +229,4 @@ export function controls(values, onChange) {
         ),
       ),
   };
-}
-
-/**
- * Shows `error` beside its field and focuses that field. Clears the previous error first, so `null` only clears.
- * Returns false if the form has no such field.
- * @param {HTMLFormElement} form
- * @param {import('./api.js').ApiError | null} error
- */
-export function showFieldError(form, error) {
-  const previous = form.querySelector('.invalid');
-  previous?.classList.remove('invalid');
-  previous?.querySelector('.problem')?.remove();
-
-  for (const name of ['aria-invalid', 'aria-describedby']) {
-    form.querySelector(`[${name}]`)?.removeAttribute(name);
-  }
-
-  const row =
-    error?.field && form.querySelector(`[data-field="${error.field}"]`);
-  if (!error || !row) return false;
-
-  row.classList.add('invalid');
-  row.lastElementChild?.append(
-    h(
-      'p',
-      { class: 'problem', role: 'alert', id: 'field-error' },
-      error.message,
-    ),
-  );
-
-  const details = row.closest('details');
-  if (details) details.open = true;
-
-  const control = /** @type {HTMLElement} */ (
-    row.querySelector('input, textarea')
-  );
-  control.setAttribute('aria-invalid', 'true');
-  control.setAttribute('aria-describedby', 'field-error');
-  control.focus();
-
-  return true;
 }

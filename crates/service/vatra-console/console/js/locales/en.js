@@ -76,6 +76,15 @@ export const MESSAGES = {
     '{node} is read-only: {reason}. Use another node at your site until it recovers.',
   'error.streamTimeout': 'the event stream timed out',
   'error.observer': 'Your member is an observer. It cannot respond to alerts.',
+  'refusal.403': 'You do not have permission to do this.',
+  'refusal.404': 'The node has no such record.',
+  'refusal.409': 'This conflicts with the current state of the record.',
+  'refusal.413': 'The request is too large.',
+  'refusal.422': 'A value is invalid. Nothing was saved.',
+  'refusal.429': 'You have reached a limit on requests. Try again later.',
+  'refusal.500': 'The node has failed. Check whether your change was saved.',
+  'refusal.503': 'The node cannot handle the request now.',
+  'refusal.507': 'The node has no storage left.',
 
   // Times and durations
   'time.dayAndTime': '{day} {time}',
@@ -293,6 +302,8 @@ export const MESSAGES = {
     'The change is sent to all recipients. Unreachable members receive it when they reconnect.',
   'end.stale':
     'Another user has changed this alert. Go back, review the changes and try again.',
+  'end.changed':
+    'The alert has changed, and is now as shown above. Review it before you try again.',
 
   // Responses
   'response.title': 'Respond as {member}',
@@ -309,6 +320,8 @@ export const MESSAGES = {
   'response.addDetails': 'Add details',
   'response.send': 'Send',
   'response.saved': 'Response saved on this node.',
+  'response.clash':
+    'Another desk has changed these fields too: {fields}. Sending replaces its values with yours.',
   'responses.title': 'Responses',
   'responses.status': 'Status',
   'responses.acknowledged': 'Acknowledged',
@@ -525,6 +538,9 @@ export const MESSAGES = {
     'All members can read this alert. Use “Change recipients” to restrict it.',
   'form.sectorRequired': 'Select at least one sector.',
   'form.noChanges': 'No changes to send.',
+  'form.expiryPast': 'The expiry time has passed. Enter a later one, in UTC.',
+  'form.onePap': 'Select at most one PAP label.',
+  'form.alreadySaved': 'The alert already has these changes.',
   'form.submit': {
     one: 'Publish to {count} member',
     other: 'Publish to {count} members',
@@ -541,14 +557,15 @@ export const MESSAGES = {
   'form.published': 'Alert published on this node.',
   'form.updated': 'Alert updated on this node.',
   'form.noResponse':
-    'The node is not responding, and the alert may not have been saved. Send it again: this does not create a duplicate.',
+    'The node is not responding, and your change may not have been saved. Send it again: this does not create a duplicate.',
   'form.editForbidden':
     'Only the editors of this alert can change it. You can add a response instead.',
   'form.stale': 'This alert was changed while you were editing.',
   'form.showChanges': 'Show changes',
   'form.reviewChanges': 'Review the changes, then send again.',
   'form.fieldChanged': '<b>{field}</b> changed to “{value}”.',
-  'form.ownValueKept': 'The form still contains your value.',
+  'form.ownValueKept':
+    'You have changed it too, and sending replaces their value with yours.',
   'form.relatedExample': 'Record IDs',
 
   // Recipients
@@ -858,6 +875,8 @@ export const MESSAGES = {
   'translation.outdatedTitle': '{title} (translation out of date)',
   'translation.review':
     'The original has changed since this was translated. Correct the translation, or save it to confirm it.',
+  'translation.stale':
+    'Not saved: the alert or this translation has changed. Check your text against the current original above, then save again.',
 
   // Handover
   'handover.title': 'Handover',
@@ -880,7 +899,10 @@ export const MESSAGES = {
   'handover.addNote': 'Add note',
   'handover.notes': 'Notes',
   'handover.notesHint':
-    'All desks of our member can read the notes. No other member can.',
+    'This note is {tlp}. The desks of our member that have this clearance can read it. No other member can.',
+  'handover.noteRequired': 'Enter a note, or choose the outcome of a call.',
+  'handover.labelOfAlert':
+    'This note gets the label of its alert. No other member can read it.',
   'handover.failed': 'Could not update the handover. {reason}',
 
   // Contacts and shifts

@@ -3,6 +3,8 @@
 import state, { hasRole, otherMembers } from '../lib/state.js';
 import { h, patch } from '../lib/dom.js';
 import { messageOf, request } from '../lib/api.js';
+import { errorLine } from '../lib/dialog.js';
+import { sendForm } from '../lib/form.js';
 import { formatList, t } from '../lib/i18n.js';
 import { refreshStatus } from '../lib/live-updates.js';
 import { formatTime } from '../lib/time.js';
@@ -14,51 +16,43 @@ const DURATIONS = [
   [3600, t('drill.hours', { count: 1 })],
 ];
 
-/**
- * @param {Promise<unknown>} writing
- * @param {string} successMessage
- */
-async function changeLinks(writing, successMessage) {
-  try {
-    await writing;
-    toast(successMessage);
-  } catch (error) {
-    toast(messageOf(error));
-  }
-
+async function heal() {
+  const healing = request('POST', '/links/heal');
+  toast(await healing.then(() => t('drill.ended'), messageOf));
   await refreshStatus();
 }
 
-const heal = () =>
-  changeLinks(request('POST', '/links/heal'), t('drill.ended'));
-
-/** @param {Event & { target: HTMLFormElement }} event */
-function start(event) {
-  event.preventDefault();
-
-  const data = new FormData(event.target);
-  const selected = data.getAll('member').map(String);
-  if (!selected.length) return toast(t('drill.membersRequired'));
+/** @param {FormData} data */
+async function start(data) {
+  const members = data.getAll('member').map(String);
+  if (!members.length) throw new Error(t('drill.membersRequired'));
 
   const body = {
-    members: selected,
+    members,
     seconds: Number(data.get('seconds')),
     reason: String(data.get('reason')),
   };
-  changeLinks(
-    request('POST', '/links/cut', { body }),
-    t('drill.started', { count: selected.length }),
-  );
+  await request('POST', '/links/cut', { body });
+  toast(t('drill.started', { count: members.length }));
+  await refreshStatus();
 }
 
 /** Creates the controls. Call `render()` when the status changes. The form is built once, to preserve its input. */
 export function drillControls() {
   const running = h('section', { class: 'drill' });
   const others = otherMembers();
+  const problem = errorLine();
+
+  /** @param {Event} event */
+  async function onsubmit(event) {
+    event.preventDefault();
+    if (await sendForm(form, problem, () => start(new FormData(form))))
+      form.reset();
+  }
 
   const form = h(
     'form',
-    { class: 'drill', onsubmit: start },
+    { class: 'drill', onsubmit },
     h('h2', t('drill.title')),
     h(
       'div',
@@ -88,6 +82,7 @@ export function drillControls() {
       }),
       h('button', t('drill.start')),
     ),
+    problem,
     h('p', { class: 'hint' }, t('drill.hint')),
   );
 

@@ -1,10 +1,9 @@
 // The shift handover: one row for each open incident, the desk's notes, and whom to call.
 
-import state, { hasRole, nameOf, onDuty, otherMembers } from '../lib/state.js';
+import state, { nameOf, onDuty } from '../lib/state.js';
 import { h, patch, separated, setChildren } from '../lib/dom.js';
 import { messageOf, request } from '../lib/api.js';
 import {
-  asSeen,
   hasContent,
   draftCount,
   headline,
@@ -14,7 +13,8 @@ import { briefLines } from '../lib/brief.js';
 import { formatAuthor, formatNumber, label, t } from '../lib/i18n.js';
 import { statusLabel, restriction, severityIcon } from '../lib/icons.js';
 import { callListEntry } from './contacts.js';
-import { loadItem, saveItem } from '../lib/session-storage.js';
+import { callLabel } from '../alert/calls.js';
+import { noteForm } from './note-form.js';
 import { throttled } from '../lib/throttle.js';
 import { HOUR_MS, formatDateTime, formatTime, now } from '../lib/time.js';
 
@@ -29,12 +29,6 @@ const itemLine = item =>
     separated(' · ', h('b', headline(item)), itemDetail(item, true)),
   );
 
-/** @param {Api<'CallOutcome'>} call */
-const callLabel = ({ member, reached }) =>
-  reached
-    ? t('handover.reached', { member })
-    : t('handover.notReached', { member });
-
 /** @param {Api<'DeskNote'>} note */
 const noteLine = ({ at, by, call, text, tlp }) =>
   h(
@@ -44,7 +38,9 @@ const noteLine = ({ at, by, call, text, tlp }) =>
       ' · ',
       h('small', formatTime(at), ' ', by),
       call && h('b', callLabel(call)),
-      h('bdi', text),
+      // The text of a call without remarks only repeats its outcome.
+      !(call && text === callLabel(call)) &&
+        h('bdi', { class: 'note-text' }, text),
     ),
   );
 
@@ -103,100 +99,6 @@ function incidentRow(alert, { attention, notes, since }) {
       .map(itemLine),
     notes.filter(note => note.alert === id).map(noteLine),
   );
-}
-
-/**
- * Creates the form for a note or the outcome of a call.
- * @param {() => void} onSaved
- */
-function noteForm(onSaved) {
-  const calls = otherMembers().flatMap(member =>
-    [true, false].map(reached => ({ member, reached })),
-  );
-  const text = h(
-    'textarea',
-    {
-      rows: 3,
-      required: true,
-      'aria-labelledby': 'notes-title',
-      oninput: event => saveItem('handover', event.target.value),
-    },
-    /** @type {string | null} */ (loadItem('handover')),
-  );
-  const alert = h(
-    'select',
-    { name: 'alert', 'aria-label': t('board.alert') },
-    h('option', { value: '' }, t('handover.noAlert')),
-  );
-  const call = h(
-    'select',
-    { name: 'call', 'aria-label': t('handover.call') },
-    h('option', t('handover.noCall')),
-    calls.map(outcome => h('option', callLabel(outcome))),
-  );
-  const problem = h('p', { class: 'problem', role: 'alert' });
-
-  /**
-   * The items about calls that the page listed when the user began the note. It closes no others.
-   * @type {AttentionItem[] | undefined}
-   */
-  let seen;
-
-  /** @param {Event} event */
-  async function onsubmit(event) {
-    event.preventDefault();
-    patch(problem);
-
-    const body = {
-      text: text.value,
-      alert: alert.value || undefined,
-      call: calls[call.selectedIndex - 1],
-      seen: asSeen(seen ?? []),
-    };
-
-    try {
-      await request('POST', '/duty/notes', { body });
-      text.value = '';
-      call.selectedIndex = 0;
-      saveItem('handover', '');
-      onSaved();
-    } catch (error) {
-      patch(problem, messageOf(error));
-    }
-  }
-
-  /**
-   * Adds the incidents that the menu lacks. None is removed, so that a selection cannot change unnoticed.
-   * @param {Api<'DutyReport'>} report
-   */
-  function offer({ incidents, attention }) {
-    if (!text.value || !seen) {
-      seen = attention.items.filter(item => item.action === 'call');
-    }
-
-    const known = new Set([...alert.options].map(option => option.value));
-    for (const { id, code, owner } of incidents) {
-      if (!known.has(id)) {
-        alert.append(h('option', { value: id }, `${code} ${owner}`));
-      }
-    }
-  }
-
-  const element = h(
-    'form',
-    { onsubmit, hidden: !hasRole('contributor') },
-    text,
-    h(
-      'p',
-      { class: 'buttons' },
-      alert,
-      call,
-      h('button', t('handover.addNote')),
-    ),
-    problem,
-    h('p', { class: 'hint' }, t('handover.notesHint')),
-  );
-  return { element, offer };
 }
 
 /**

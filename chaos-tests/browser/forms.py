@@ -1,0 +1,175 @@
+"""Tests that the console's forms lose no input, write once, and keep the changes of other editors.
+
+Usage: forms.py CHROMIUM CHROMEDRIVER URL TOKEN URL TOKEN
+
+The nodes must belong to the members UA and LT, and be linked to each other and to PL. Prints nothing on success.
+"""
+
+import sys
+
+from desk import Desk, Node
+from selenium.webdriver.common.keys import Keys
+
+NUMBERS = "+37055500100", "+37055500101", "+37055500102"
+
+# The node receives the next note, but the page does not get the response.
+LOSE_RESPONSE = """const send = fetch;
+window.fetch = async (url, options) => {
+    const response = await send(url, options);
+    if (!url.endsWith('/duty/notes')) return response;
+    window.fetch = send;
+    throw new TypeError('lost');
+};"""
+
+
+def edit_as_lt(alert, **patch):
+    """Edits an alert at LT, and waits until UA has the edit."""
+    path = f"/alerts/{alert}"
+
+    def has_same_version():
+        return ua.get(path)["version"] == lt.get(path)["version"]
+
+    ua.until("the alert at LT", has_same_version)
+    lt.call("PATCH", path, patch)
+    ua.until("the edit", has_same_version)
+
+
+def notes():
+    return ua.get("/duty")["notes"]
+
+
+def edit_keeps_the_restriction_of_a_co_editor():
+    ua.go(f"#/alert/{joint}/update")
+    ua.click(".checkboxes label", "Encrypt at rest")
+    edit_as_lt(joint, handling=["pap:red"])
+    ua.click("button.send")
+    ua.find(".notice", "Handling changed to “PAP:RED”")
+    ua.check_accessibility("a merged edit")
+
+    ua.click(".checkboxes label", "PAP:CLEAR")
+    ua.find(".side .hint", "at most one PAP label")
+    ua.click(".checkboxes label", "PAP:CLEAR")
+    ua.click("button.send")
+    ua.find(".alert header", "Encrypt at rest")
+    assert set(ua.get(f"/alerts/{joint}")["handling"]) == {"encrypt-at-rest", "pap:red"}
+
+
+def translation_survives_other_changes():
+    def translate(title):
+        ua.choose_action("Translate")
+        ua.find("dialog [name=title]").send_keys(title)
+
+    def save():
+        ua.click("dialog button", "Save")
+
+    ua.go(f"#/alert/{joint}")
+    translate("Спільний")
+    ua.find("dialog [name=language]").send_keys("uk")
+    ua.browser.refresh()
+    translate(" інцидент")
+    assert set(ua.value("dialog [name=title]").split()) == {"Спільний", "інцидент"}
+
+    edit_as_lt(joint, title="Joint incident, contained")
+    save()
+    ua.find("dialog .problem", "Not saved")
+    ua.find("dialog .original", "contained")
+    ua.check_accessibility("a translation of changed text")
+
+    upload = f"/alerts/{joint}/attachments?name=log.txt"
+    ua.send("POST", upload, b"A log", {"Content-Type": "text/plain"})
+    save()
+    ua.gone("dialog[open]")
+    stored = ua.get(f"/alerts/{joint}")
+    assert stored["attachments"] and not stored["translations"]["uk"].get("outdated")
+
+
+def assistance_can_be_withdrawn():
+    ua.go(f"#/alert/{joint}")
+    ua.click("#own-response summary")
+    ua.click("#own-response [value=requested]")
+    ua.find("[name=assistance_text]").send_keys("Generators")
+    ua.browser.refresh()
+    ua.find("#own-response button", "Send")
+    ua.check_accessibility("the details of a response")
+    ua.find("[name=note]").send_keys("Urgent", Keys.ENTER)
+    ua.find(".responses", "Assistance requested: Generators")
+    ua.gone("#own-response details[open]")
+    assert ua.value("[name=note]") == ""
+
+    ua.click("#own-response summary")
+    ua.click("#own-response [value=none]")
+    ua.activate("#own-response button", "Send")
+    ua.until("no request", lambda: "requested" not in ua.find(".responses").text)
+
+
+def note_does_not_inherit_the_previous_incident():
+    ua.go("#/handover")
+    ua.click(".notes button", "Add note")
+    ua.find(".notes .field-error", "Enter a note")
+
+    ua.click(".notes option", "Joint incident")
+    ua.find(".notes .hint", "TLP:GREEN")
+    for text in ("About the incident", "General"):
+        ua.find(".notes textarea").send_keys(text)
+        ua.click(".notes button", "Add note")
+        ua.find(".handover .detail", text)
+        ua.find(".notes .hint", "TLP:AMBER")
+
+    filed = [(note.get("alert"), note["tlp"]) for note in notes()]
+    assert filed == [(joint, "green"), (None, "amber")], filed
+
+
+def repeated_call_is_recorded_once():
+    cut = {"members": ["LT", "PL"], "seconds": 300, "reason": "test"}
+    ua.call("POST", "/links/cut", cut)
+    alert = ua.publish("Dam breached", severity="extreme")
+    ua.go("#/handover")
+    ua.find(".handover .notice", ua.get(f"/alerts/{alert}")["code"])
+    ua.find(".handover .notice", NUMBERS[0])
+
+    ua.click(".notes option", "No answer from LT")
+    ua.find(".notes .covered", "Dam breached")
+    ua.run(LOSE_RESPONSE)
+    ua.click(".notes button", "Add note")
+    ua.find(".notes .problem", "Send it again")
+    ua.check_accessibility("a note about a call")
+
+    ua.browser.refresh()
+    ua.find(".notes .covered", "Dam breached")
+    ua.run(
+        "const form = document.querySelector('.notes form'); form.requestSubmit(); form.requestSubmit()"
+    )
+    ua.gone(".notes .covered")
+
+    assert len([note for note in notes() if note.get("call")]) == 1
+    ua.find(".handover .notice", NUMBERS[1])
+    ua.find(".handover .notice", "Unanswered calls: 1")
+
+
+def error_is_at_its_field_in_the_language_of_the_user():
+    ua.click("#language")
+    ua.find("html[lang^=uk] nav")
+    ua.go(f"#/alert/{joint}/update")
+    ua.find("[name=countries]").send_keys("XX9", Keys.CONTROL, Keys.ENTER)
+    ua.find("[data-field=countries] .problem", "Недійсне значення")
+    ua.check_accessibility("an invalid field")
+
+
+ua = Desk(sys.argv[1:3], *sys.argv[3:5])
+lt = Node(*sys.argv[5:7])
+
+try:
+    desk = {"name": "Duty desk", "role": "duty-officer", "tlp": "green"}
+    lt.call("POST", "/contacts", desk | {"phones": [{"number": it} for it in NUMBERS]})
+    joint = ua.publish("Joint incident", lang="en", writers=["UA", "LT"])
+    ua.sign_in()
+
+    edit_keeps_the_restriction_of_a_co_editor()
+    translation_survives_other_changes()
+    assistance_can_be_withdrawn()
+    note_does_not_inherit_the_previous_incident()
+    repeated_call_is_recorded_once()
+    error_is_at_its_field_in_the_language_of_the_user()
+    ua.check_log()
+finally:
+    ua.browser.quit()
