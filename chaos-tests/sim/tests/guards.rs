@@ -267,6 +267,7 @@ fn only_the_owner_readdresses_and_only_its_operator_widens_disclosure() {
                 audience: audience.clone(),
                 tlp,
                 reason: None,
+                is_dry_run: false,
             },
         };
         let options = CallOptions {

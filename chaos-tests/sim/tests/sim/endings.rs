@@ -102,6 +102,7 @@ fn readdress_as(
                 audience,
                 tlp,
                 reason: None,
+                is_dry_run: false,
             },
         },
     )

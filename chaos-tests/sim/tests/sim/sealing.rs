@@ -155,6 +155,7 @@ fn only_audience_reads_sealed_records_under_random_faults() {
                 audience: Some(audience(&world, &[owner, pair[0]])),
                 tlp: None,
                 reason: None,
+                is_dry_run: false,
             };
             match rng.below(10) {
                 0..3 => records.push((publish(&mut world, &pair, step), pair)),

@@ -675,7 +675,17 @@ impl NodeCore {
         match (op, view.as_alert()) {
             (LocalOp::Erase { reason, .. }, _) => self.erase(snapshot, &view, &reason),
             (LocalOp::Readdress { request, .. }, Some(alert)) => {
-                self.readdress(now, snapshot, &loaded, alert, request, options)
+                let is_dry_run = request.is_dry_run;
+                let outcome = self.readdress(now, snapshot, &loaded, alert, request, options)?;
+                if !is_dry_run {
+                    return Ok(outcome);
+                }
+
+                let mut result = self.latest_receipt(snapshot, record)?;
+                if let Outcome::Writes(writes) = outcome {
+                    result.kept_fields = writes.kept_fields;
+                }
+                Ok(Outcome::Unchanged(result))
             }
             (LocalOp::Attach { upload, .. }, Some(alert)) => {
                 self.attach(snapshot, &loaded, alert, *upload)

@@ -42,6 +42,9 @@ pub struct ReaddressParams {
     pub tlp: Option<Tlp>,
     /// The reason, which is shown only to the new audience.
     pub reason: Option<TimelineEntry>,
+    /// Whether to evaluate the request without writing. The result then describes the original, and names the fields
+    /// that the copy would lack.
+    pub is_dry_run: bool,
 }
 
 impl ReaddressParams {

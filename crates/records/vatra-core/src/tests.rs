@@ -271,6 +271,7 @@ fn alert_with_newer_content_can_be_edited_but_not_readdressed() {
         audience: None,
         tlp: Some(Tlp::Clear),
         reason: None,
+        is_dry_run: false,
     };
     let results = fixture.round(vec![LocalOp::Readdress { record, request }]);
     assert_eq!(results, Some(vec![Err(LocalError::NewerThanNode)]));

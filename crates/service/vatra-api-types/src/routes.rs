@@ -80,6 +80,10 @@ routes! {
         spec.responses.insert("201".to_owned(), spec.responses["200"].clone());
     };
 
+    /// Show what readdressing an alert would do, without replacing it
+    POST "/api/v1/alerts/{id}/readdress/preview" WRITE PreviewReaddress { id: RecordId, if_match: IfMatch, body: ReaddressRequest }
+        -> ReaddressPreview => alerts::preview_readdress;
+
     /// Claim an alert exclusively within this site
     POST "/api/v1/alerts/{id}/claim" WRITE ClaimAlert { id: RecordId, body: ClaimBody } -> Claim => claims::claim;
 
@@ -351,6 +355,10 @@ routes! {
     /// Publish the drafts of a submission
     POST "/api/v1/inbox/{submission}/release" WRITE ReleaseSubmission { submission: SubmissionId, body: ReleaseBody }
         -> Submission => submissions::release;
+
+    /// Show the label and the readers that a release would give, without publishing anything
+    POST "/api/v1/inbox/{submission}/release/preview" WRITE PreviewRelease { submission: SubmissionId, body: ReleaseBody }
+        -> ReleasePreview => submissions::preview_release;
 
     /// Reject a submission with a reason
     POST "/api/v1/inbox/{submission}/reject" WRITE RejectSubmission { submission: SubmissionId, body: RejectBody }

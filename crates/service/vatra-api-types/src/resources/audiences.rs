@@ -71,6 +71,19 @@ pub struct ReaddressResult {
     pub left_out: Vec<String>,
 }
 
+/// What readdressing an alert would do. A preview writes nothing.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ReaddressPreview {
+    /// TLP label of the copy.
+    pub tlp: Tlp,
+    /// Audience of the copy, with groups expanded. Null for the whole federation.
+    pub audience: Option<Audience>,
+    /// Members excluded from the new audience. They would keep the original alert.
+    pub already_delivered_to: Vec<MemberCode>,
+    /// Fields in which the copy would omit text that other members wrote.
+    pub left_out: Vec<String>,
+}
+
 /// Summary of the records of one audience, up to the clearance of the client.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AudienceStatus {

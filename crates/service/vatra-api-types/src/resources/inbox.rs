@@ -96,6 +96,22 @@ pub struct ReleaseBody {
     pub unlabelled_tlp: Option<Tlp>,
 }
 
+/// What releasing a submission would publish. A preview writes nothing.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ReleasePreview {
+    /// The alerts that would be created or updated from a draft. Empty for a withdrawal.
+    pub alerts: Vec<ReleasedAlert>,
+}
+
+/// The label and the readers that an alert would have after a release.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ReleasedAlert {
+    /// TLP label of the alert.
+    pub tlp: Tlp,
+    /// Audience of the alert, with groups expanded. Null for the whole federation.
+    pub audience: Option<Audience>,
+}
+
 /// Request to reject a submission.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

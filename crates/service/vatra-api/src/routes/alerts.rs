@@ -3,12 +3,13 @@
 use futures::FutureExt as _;
 use vatra_api_types::limits::PAGE_CHUNK_BYTES;
 use vatra_api_types::routes::{
-    CancelAlert, CreateAlert, ListAlerts, PreviewAlert, PutAlert, ReadAlert, ReadAlertHistory,
-    ReadAlertIndicators, ReadAlertReach, ReaddressAlert, ResolveAlert, RespondToAlert, UpdateAlert,
+    CancelAlert, CreateAlert, ListAlerts, PreviewAlert, PreviewReaddress, PutAlert, ReadAlert,
+    ReadAlertHistory, ReadAlertIndicators, ReadAlertReach, ReaddressAlert, ResolveAlert,
+    RespondToAlert, UpdateAlert,
 };
 use vatra_api_types::{
     AlertDetail, AlertListItem, ClosingBody, HistoryItem, IfMatch, IndicatorPage, PageResponse,
-    Preview, Problem, Reach, ReaddressResult, WriteResult, check_reason,
+    Preview, Problem, Reach, ReaddressPreview, ReaddressResult, WriteResult, check_reason,
 };
 use vatra_node::read::{HistoryQuery, IndicatorsQuery, RecordReader};
 use vatra_node::records::{CloseAction, NewAlert, OnExisting, idempotent_nonce};
@@ -183,6 +184,22 @@ pub(crate) async fn readdress(
         .await?;
     let reply = Reply::json(&result).created(result.written.created);
     Ok(reply.with_audit_detail(format!("replaced by {}", result.written.id)))
+}
+
+pub(crate) async fn preview_readdress(
+    call: Call,
+    PreviewReaddress { id, if_match, body }: PreviewReaddress,
+) -> Handled<ReaddressPreview> {
+    if let Some(reason) = &body.reason {
+        check_reason(reason)?;
+    }
+
+    let preview = call
+        .node()
+        .records()
+        .preview_readdress(&call.caller, id, body, if_match)
+        .await?;
+    Ok(Reply::json(&preview))
 }
 
 pub(crate) async fn indicators(

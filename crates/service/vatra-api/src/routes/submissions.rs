@@ -1,9 +1,9 @@
 //! Handlers for the review of the submissions in the inbox.
 
 use vatra_api_types::routes::{
-    ListSubmissions, ReadSubmission, RejectSubmission, ReleaseSubmission,
+    ListSubmissions, PreviewRelease, ReadSubmission, RejectSubmission, ReleaseSubmission,
 };
-use vatra_api_types::{Drafts, Submission, Submissions};
+use vatra_api_types::{Drafts, ReleasePreview, Submission, Submissions};
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};
@@ -35,6 +35,18 @@ pub(crate) async fn release(
         .release(&call.caller, &submission, body)
         .await?;
     Ok(Reply::json(&released))
+}
+
+pub(crate) async fn preview_release(
+    call: Call,
+    PreviewRelease { submission, body }: PreviewRelease,
+) -> Handled<ReleasePreview> {
+    let preview = call
+        .node()
+        .inbox()
+        .preview_release(&call.caller, &submission, body)
+        .await?;
+    Ok(Reply::json(&preview))
 }
 
 pub(crate) async fn reject(

@@ -82,7 +82,11 @@ impl<'s> AuditGuard<'s> {
             Ok(_)
                 if matches!(
                     self.route.operation,
-                    Operation::CreateAlert | Operation::PutAlert | Operation::PreviewAlert
+                    Operation::CreateAlert
+                        | Operation::PutAlert
+                        | Operation::PreviewAlert
+                        | Operation::PreviewReaddress
+                        | Operation::PreviewRelease
                 ) => {}
             Ok(response) if is_pending => {
                 let location = response

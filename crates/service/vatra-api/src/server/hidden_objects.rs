@@ -19,7 +19,10 @@ pub(super) async fn find(
 ) -> Option<String> {
     if matches!(
         operation,
-        Operation::ReadSubmission | Operation::ReleaseSubmission | Operation::RejectSubmission
+        Operation::ReadSubmission
+            | Operation::PreviewRelease
+            | Operation::ReleaseSubmission
+            | Operation::RejectSubmission
     ) {
         let id = path.parse::<Uuid>().ok()?.to_string();
         let label = node.inbox().unchecked_label(&id).await?;

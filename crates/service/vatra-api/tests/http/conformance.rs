@@ -194,7 +194,7 @@ fn request_examples_match_schema_and_are_accepted() {
                     .json("POST", "/api/v1/contacts", &json!({"name": "Desk"}))
                     .json()["id"]
                     .clone()
-            } else if path.ends_with("/readdress") {
+            } else if path.contains("/readdress") {
                 let mut sealed = alert("A sealed alert");
                 sealed["audience"] = json!(["LT"]);
                 admin.json("POST", "/api/v1/alerts", &sealed).json()["id"].clone()

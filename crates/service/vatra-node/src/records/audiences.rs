@@ -1,7 +1,8 @@
 //! Audiences of new records: name resolution, authorisation, previews and readdressing.
 
 use vatra_api_types::{
-    IfMatch, Preview, PreviewReader, ReaddressRequest, ReaddressResult, ServiceError, WriteResult,
+    IfMatch, Preview, PreviewReader, ReaddressPreview, ReaddressRequest, ReaddressResult,
+    ServiceError, WriteResult,
 };
 use vatra_core::ReaddressParams;
 use vatra_core::local::{LocalError, LocalOp};
@@ -87,6 +88,34 @@ impl Records {
         })
     }
 
+    /// Returns what [`Records::readdress_alert`] would do, or the error with which it would refuse. Writes nothing.
+    pub async fn preview_readdress(
+        &self,
+        caller: &Caller,
+        record: RecordId,
+        request: ReaddressRequest,
+        if_match: IfMatch,
+    ) -> Result<ReaddressPreview, ServiceError> {
+        let params = ReaddressParams {
+            is_dry_run: true,
+            ..self.readdress_params(caller, request)?
+        };
+        let (label, old_audience) = self.current_addressing(record).await?;
+
+        let tlp = params.tlp.unwrap_or(label);
+        let audience = params.audience.clone();
+        let evaluated = self
+            .submit_readdress(caller, record, label, params, if_match)
+            .await?;
+
+        Ok(ReaddressPreview {
+            tlp,
+            already_delivered_to: self.dropped_members(old_audience, audience.as_ref()),
+            audience,
+            left_out: evaluated.kept,
+        })
+    }
+
     /// Creates a copy of an alert for a new audience and closes the original, in one batch.
     pub async fn readdress_alert(
         &self,
@@ -95,32 +124,20 @@ impl Records {
         request: ReaddressRequest,
         if_match: IfMatch,
     ) -> Result<ReaddressResult, ServiceError> {
-        let audience = self.expand_audience(Some(&request.audience))?;
+        let params = self.readdress_params(caller, request)?;
 
         // An attempt on a record that the caller does not see is audited too.
-        let current = self.catalog.unchecked_addressing(record).await?;
-        let (label, old_audience) =
-            current.ok_or_else(|| service_error(LocalError::NotFound(record)))?;
+        let (label, old_audience) = self.current_addressing(record).await?;
         let audit = LabelAudit::readdress(
             self.context.audit(),
             caller,
             record,
             label,
-            request.tlp.unwrap_or(label),
+            params.tlp.unwrap_or(label),
         )
-        .with_audiences(old_audience.as_ref(), audience.as_ref());
-        let dropped = self.dropped_members(old_audience, audience.as_ref());
+        .with_audiences(old_audience.as_ref(), params.audience.as_ref());
+        let dropped = self.dropped_members(old_audience, params.audience.as_ref());
 
-        let reason = request.reason.map(|text| TimelineEntry {
-            at: wall(),
-            author: Some(caller.name().to_owned()),
-            text,
-        });
-        let params = ReaddressParams {
-            audience,
-            tlp: request.tlp,
-            reason,
-        };
         let result = self
             .submit_readdress(caller, record, label, params, if_match)
             .await;
@@ -139,6 +156,34 @@ impl Records {
             written,
             already_delivered_to: dropped,
         })
+    }
+
+    fn readdress_params(
+        &self,
+        caller: &Caller,
+        request: ReaddressRequest,
+    ) -> Result<ReaddressParams, ServiceError> {
+        let reason = request.reason.map(|text| TimelineEntry {
+            at: wall(),
+            author: Some(caller.name().to_owned()),
+            text,
+        });
+
+        Ok(ReaddressParams {
+            audience: self.expand_audience(Some(&request.audience))?,
+            tlp: request.tlp,
+            reason,
+            is_dry_run: false,
+        })
+    }
+
+    /// Returns the label and the audience of `record`, whatever the caller's clearance.
+    async fn current_addressing(
+        &self,
+        record: RecordId,
+    ) -> Result<(Tlp, Option<Audience>), ServiceError> {
+        let current = self.catalog.unchecked_addressing(record).await?;
+        current.ok_or_else(|| service_error(LocalError::NotFound(record)))
     }
 
     async fn submit_readdress(

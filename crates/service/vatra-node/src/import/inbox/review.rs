@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use vatra_api_types::{
-    Drafts, ImportReport, ItemContent, ItemWithdrawal, ReleaseBody, ServiceError, ServiceErrorKind,
-    Submission, SubmissionId, SubmissionState,
+    Drafts, ImportReport, ItemContent, ItemWithdrawal, ReleaseBody, ReleasePreview, ReleasedAlert,
+    ServiceError, ServiceErrorKind, Submission, SubmissionId, SubmissionState,
 };
 use vatra_formats::identity::fingerprint;
 use vatra_runtime::audit::{AuditEvent, is_restricted};
@@ -19,11 +19,20 @@ use super::Inbox;
 use super::storage::InboxStorage;
 use super::submissions::{Parsed, Proposal, read_items};
 use super::targets::Targets;
-use crate::import::pipeline::Mode;
+use crate::import::pipeline::{Import, Mode};
 use crate::import::plan::{ABSENT, Plan, Step};
 use crate::read::ImportScope;
 use crate::records::Keep;
 use crate::sink_trust::source_key;
+
+/// A release that has been planned and authorised.
+struct Release<'a> {
+    /// The submission, with a label that also covers the alerts that the release changes.
+    submission: Submission,
+    import: Import<'a>,
+    steps: Vec<Step>,
+    alerts: Vec<ReleasedAlert>,
+}
 
 impl Inbox {
     /// Lists the submissions within the caller's clearance, oldest first.
@@ -97,6 +106,47 @@ impl Inbox {
         request: ReleaseBody,
     ) -> Result<Submission, ServiceError> {
         let _turn = self.turn.lock().await;
+        let Release {
+            mut submission,
+            import,
+            steps,
+            ..
+        } = self.plan_release(caller, id, request).await?;
+
+        let mut writes = import.execute(vec![steps]).await.remove(0)?;
+        submission.alerts = writes.iter().map(|written| written.id).collect();
+        writes.retain(|written| !written.kept.is_empty());
+        submission.kept = writes
+            .into_iter()
+            .map(|written| (written.id.to_string(), written.kept))
+            .collect();
+
+        self.decide(
+            submission,
+            SubmissionState::Released,
+            format!("released by {}", caller.name()),
+        )
+        .await
+    }
+
+    /// Returns what [`Inbox::release`] would publish, or the error with which it would refuse. Writes nothing.
+    pub async fn preview_release(
+        &self,
+        caller: &Caller,
+        id: &SubmissionId,
+        request: ReleaseBody,
+    ) -> Result<ReleasePreview, ServiceError> {
+        let Release { alerts, .. } = self.plan_release(caller, id, request).await?;
+        Ok(ReleasePreview { alerts })
+    }
+
+    /// Plans the writes of a release, and checks that the reviewer and the submitter may make them.
+    async fn plan_release<'a>(
+        &'a self,
+        caller: &'a Caller,
+        id: &SubmissionId,
+        request: ReleaseBody,
+    ) -> Result<Release<'a>, ServiceError> {
         let mut submission = self.pending(caller, id).await?;
         let (
             Proposal {
@@ -140,7 +190,8 @@ impl Inbox {
             return Err(error);
         }
 
-        let label = self.authorise(caller, &submission, &targets, &plan).await?;
+        let label = targets.check_plan(&plan)?;
+        let alerts = self.authorise(caller, &submission, &targets, &plan).await?;
         if plan.steps.is_empty() && targets.is_empty() {
             let detail = "submission only withdraws alerts that were never released";
             return Err(
@@ -148,22 +199,14 @@ impl Inbox {
             );
         }
 
-        let mut writes = import.execute(vec![plan.steps]).await.remove(0)?;
-
-        submission.tlp = submission.tlp.max(label);
-        submission.alerts = writes.iter().map(|written| written.id).collect();
-        writes.retain(|written| !written.kept.is_empty());
-        submission.kept = writes
-            .into_iter()
-            .map(|written| (written.id.to_string(), written.kept))
-            .collect();
-
-        self.decide(
+        let labels = alerts.iter().map(|alert| alert.tlp);
+        submission.tlp = labels.fold(submission.tlp.max(label), Ord::max);
+        Ok(Release {
             submission,
-            SubmissionState::Released,
-            format!("released by {}", caller.name()),
-        )
-        .await
+            import,
+            steps: plan.steps,
+            alerts,
+        })
     }
 
     /// Rejects a pending submission. `reason` is shown to the submitter.
@@ -183,15 +226,15 @@ impl Inbox {
             .await
     }
 
-    /// Checks that the reviewer and the submitter may make the writes of `plan`, and returns their strictest label.
+    /// Checks that the reviewer and the submitter may publish the drafts of `plan`, and describes their alerts.
     async fn authorise(
         &self,
         reviewer: &Caller,
         submission: &Submission,
         targets: &Targets,
         plan: &Plan,
-    ) -> Result<Tlp, ServiceError> {
-        let mut label = targets.check_plan(plan)?;
+    ) -> Result<Vec<ReleasedAlert>, ServiceError> {
+        let mut alerts = Vec::new();
         for step in &plan.steps {
             let Step::Publish(draft) = step else {
                 continue;
@@ -204,13 +247,13 @@ impl Inbox {
             if authorised.is_err() {
                 targets.audit_refusal(self.context.audit(), external_id, draft.tlp);
             }
-            label = label.max(authorised?);
+            alerts.push(authorised?);
         }
 
-        Ok(label)
+        Ok(alerts)
     }
 
-    /// Checks that the reviewer and the submitter may publish `draft`, and returns the label that its alert would have.
+    /// Checks that the reviewer and the submitter may publish `draft`, and describes its alert.
     async fn authorise_draft(
         &self,
         reviewer: &Caller,
@@ -218,7 +261,7 @@ impl Inbox {
         targets: &Targets,
         external_id: &str,
         draft: &AlertDraft,
-    ) -> Result<Tlp, ServiceError> {
+    ) -> Result<ReleasedAlert, ServiceError> {
         let audience = self
             .records
             .preview_alert(reviewer, draft.clone())
@@ -231,10 +274,11 @@ impl Inbox {
         )
         .map_err(|error| targets.submitter_error(error))?;
 
-        match targets.to_update(external_id, audience.as_ref())? {
-            Some(existing) => Ok(existing.tlp.max(draft.tlp)),
-            None => Ok(draft.tlp),
-        }
+        let tlp = match targets.to_update(external_id, audience.as_ref())? {
+            Some(existing) => existing.tlp.max(draft.tlp),
+            None => draft.tlp,
+        };
+        Ok(ReleasedAlert { tlp, audience })
     }
 
     async fn content(
