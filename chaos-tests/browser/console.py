@@ -216,6 +216,7 @@ def sealed_alert_shows_its_recipients(ua, lt):
     ua.find("dialog[open]")
     ua.check_accessibility("the readdress dialog")
     choose("dialog [name=tlp][value=amber]")
+    ua.find("dialog .preview", "TLP:AMBER")
     ua.find("dialog button", "Replace alert").click()
     ua.gone("dialog[open]")
     lt.find("a.button", "View newer version").click()
@@ -700,15 +701,21 @@ def drafts_are_reviewed_in_the_inbox(ua):
     # A draft that is replaced during its review is not released.
     ua.click(".inbox a", "Phishing domain")
     ua.find(".inbox td", "bad1[.]example")
+    ua.click(".inbox .checkboxes label", "LT")
+    ua.find(".inbox button:enabled", "Release")
     ua.submit(1, "Phishing kit", modified="2026-01-15T06:00:00.000Z")
     ua.click(".inbox button", "Release")
     ua.click(".inbox a", "Phishing kit")
-    ua.click(".inbox button", "Release")
-    ua.find("[data-field=audience] .problem", "Select its recipients")
+    ua.find(".inbox .preview", "Select its recipients")
+    ua.find(".inbox button:disabled", "Release")
     ua.check_accessibility("a draft")
-    ua.click(".inbox .choice label", "TLP:AMBER")
+
+    # The page shows the label that the node would give to the unlabelled draft.
     ua.click(".inbox .checkboxes label", "LT")
-    ua.click(".inbox button", "Release")
+    ua.find(".inbox .preview", "TLP:AMBER+STRICT")
+    ua.find(".inbox .lead", "TLP:AMBER+STRICT")
+    ua.click(".inbox .choice label", "TLP:AMBER")
+    ua.click(".inbox button:enabled", "Release")
     ua.find(".inbox", "1 draft is waiting")
 
     released = next(

@@ -1,4 +1,4 @@
-"""Tests that the console's forms lose no input, write once, and keep the changes of other editors.
+"""Tests that the console's forms lose no input, write once, and say beforehand what the node will do.
 
 Usage: forms.py CHROMIUM CHROMEDRIVER URL TOKEN URL TOKEN
 
@@ -11,6 +11,7 @@ from desk import Desk, Node
 from selenium.webdriver.common.keys import Keys
 
 NUMBERS = "+37055500100", "+37055500101", "+37055500102"
+TLP_RED = "marking-definition--5e57c739-391a-4eb3-b6be-7d15ca92d5ed"
 
 # The node receives the next note, but the page does not get the response.
 LOSE_RESPONSE = """const send = fetch;
@@ -119,6 +120,78 @@ def note_does_not_inherit_the_previous_incident():
     assert filed == [(joint, "green"), (None, "amber")], filed
 
 
+def readdress_names_what_it_leaves_out():
+    sealing = {"tlp": "amber", "audience": ["LT"], "writers": ["UA", "LT"]}
+    alert = ua.publish("Sealed incident", **sealing)
+    edit_as_lt(alert, instruction="Disconnect the gateways")
+
+    ua.go(f"#/alert/{alert}")
+    ua.find(".todo", "Disconnect")
+    ua.choose_action("Change recipients")
+    ua.click("dialog label", "PL")
+    ua.find("dialog .preview", "will be left out of: Instructions")
+    ua.check_accessibility("the preview of a readdress")
+    assert ua.get(f"/alerts/{alert}")["status"] == "active", "a preview writes nothing"
+
+    ua.click("dialog button", "Replace alert")
+    ua.find(".alert header .sealed", "LT PL UA")
+    ua.gone(".todo")
+
+
+def restricted_update_of_an_open_alert_has_a_way_forward():
+    first = ua.submit(1, "Phishing domain")
+    body = {"unlabelled_tlp": "green"}
+    (alert,) = ua.call("POST", f"/inbox/{first}/release", body)["alerts"]
+    update = ua.submit(
+        1,
+        "Phishing by an insider",
+        modified="2026-01-15T06:00:00.000Z",
+        object_marking_refs=[TLP_RED],
+    )
+
+    ua.go(f"#/inbox/{update}")
+    ua.find(".inbox .preview", "cannot update an alert that all members can read")
+    ua.check_accessibility("a refused release")
+    ua.click(".inbox button", "Copy into a new alert")
+    ua.click("[data-field=audience] label", "LT")
+    ua.click("button.send")
+    ua.click("dialog button", "Send alert")
+
+    ua.find(".alert header", "TLP:RED")
+    ua.find(".indicators tr", "bad1[.]example")
+    ua.find(".related li", "Phishing domain")
+    assert ua.get(f"/alerts/{alert}")["title"] == "Phishing domain"
+
+
+def new_alert_is_checked_before_it_is_sent():
+    ua.go("#/publish")
+    ua.find("[name=title]").send_keys("Loader")
+    for choice in ("Minor", "TLP:GREEN", "Energy", "PAP:AMBER"):
+        ua.click(".fields :is(.choice, .checkboxes) label", choice)
+    ua.find("[name=countries]").send_keys("XX9")
+    ua.find(".side .preview", "would refuse")
+
+    ua.find("[name=pasted]").send_keys("203.0.113.7")
+    ua.click(".paste button", "Preview")
+    ua.click(".review button", "Add 1 value")
+    ua.find(".side .preview", "Not blocked: because of PAP:AMBER")
+    ua.check_accessibility("the preview of an alert")
+
+
+def removal_of_an_officer_names_their_shifts():
+    officer = ua.call("POST", "/contacts", {"name": "Olena"})["id"]
+    period = {"from": "2020-01-01T00:00:00Z", "to": "2099-01-01T00:00:00Z"}
+    shifts = [{"id": "s1", "person": officer, **period}]
+    ua.call("POST", "/contacts", {"name": "Our desk", "shifts": shifts})
+
+    ua.go("#/roster")
+    ua.find(".contacts li", "1 shift")
+    ua.click('[aria-label="Remove: Olena"]')
+    ua.find("dialog .notice", "1 current or coming shift will put nobody on call")
+    ua.check_accessibility("the removal of an officer")
+    ua.click("dialog button", "Back")
+
+
 def repeated_call_is_recorded_once():
     cut = {"members": ["LT", "PL"], "seconds": 300, "reason": "test"}
     ua.call("POST", "/links/cut", cut)
@@ -168,6 +241,10 @@ try:
     translation_survives_other_changes()
     assistance_can_be_withdrawn()
     note_does_not_inherit_the_previous_incident()
+    readdress_names_what_it_leaves_out()
+    restricted_update_of_an_open_alert_has_a_way_forward()
+    new_alert_is_checked_before_it_is_sent()
+    removal_of_an_officer_names_their_shifts()
     repeated_call_is_recorded_once()
     error_is_at_its_field_in_the_language_of_the_user()
     ua.check_log()

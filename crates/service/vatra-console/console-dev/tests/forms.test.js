@@ -9,6 +9,7 @@ import {
 import { assistanceLabel } from '../../console/js/alert/response-table.js';
 import { essenceOf, writeVersion } from '../../console/js/alert/versions.js';
 import { ApiError } from '../../console/js/lib/api.js';
+import { livePreview } from '../../console/js/lib/preview.js';
 
 const RESPONSE = {
   impact: { text: 'Two plants', outlook: 'stable' },
@@ -79,4 +80,23 @@ test('a call keeps its idempotency key until the node confirms it', async contex
 
   assert.equal(keys[0], keys[1]);
   assert.notEqual(keys[1], keys[2]);
+});
+
+test('a preview discards the answer to an earlier input', async context => {
+  context.mock.timers.enable({ apis: ['setTimeout'] });
+  const answers = [];
+  const ask = () => new Promise(resolve => answers.push(resolve));
+  const preview = livePreview(ask, () => {});
+
+  for (const tlp of ['green', 'red']) {
+    preview.update({ tlp });
+    context.mock.timers.tick(1000);
+  }
+  answers[1]('red');
+  answers[0]('green');
+  await new Promise(setImmediate);
+  assert.equal(preview.result, 'red');
+
+  preview.update({ tlp: 'amber' });
+  assert.equal(preview.result, null);
 });

@@ -95,7 +95,8 @@ test('a related alert does not take over another draft', () => {
   other.values.title = 'Unrelated';
   saveDraft(other);
 
-  const { values } = openDraft(undefined, undefined, null, ['a']);
+  const origin = new URLSearchParams({ related: 'a' });
+  const { values } = openDraft(undefined, undefined, null, origin);
   assert.deepEqual([values.title, values.related], ['', ['a']]);
   assert.deepEqual(openDraft().values.related, []);
 });

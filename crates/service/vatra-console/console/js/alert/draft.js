@@ -44,12 +44,12 @@ const FIELDS = {
 const FIELD_NAMES = /** @type {(keyof FormValues)[]} */ (Object.keys(FIELDS));
 
 /**
- * Returns the name of the draft that edits the alert `id`, or else of the new alert that is about the `related` ones.
+ * Returns the name of the draft that edits the alert `id`, or else of the new alert that has these `origins`.
  * @param {string | undefined} id
- * @param {string[]} related
+ * @param {string[]} origins
  */
-const draftName = (id, related = []) =>
-  ['draft', id ?? 'new', ...related].join('.');
+const draftName = (id, origins = []) =>
+  ['draft', id ?? 'new', ...origins].join('.');
 
 /**
  * A subdivision is an area that is named by its code. The form leaves all other areas alone.
@@ -82,14 +82,16 @@ const valuesOf = alert =>
   );
 
 /**
- * Returns the saved draft or a new one, which edits the version `etag` of `alert` or else links to the `related` alerts.
+ * Returns the saved draft or a new one, which edits the version `etag` of `alert` if that is given.
  * @param {string | undefined} id
  * @param {Alert | undefined} alert
  * @param {string | null} etag
- * @param {string[]} [related]
+ * @param {URLSearchParams} [origin] The `related` alerts of a new alert, and the `submission` that it was copied from.
  * @returns {Draft}
  */
-export function openDraft(id, alert, etag, related = []) {
+export function openDraft(id, alert, etag, origin = new URLSearchParams()) {
+  const related = origin.getAll('related');
+  const name = draftName(id, [...related, ...origin.getAll('submission')]);
   const base = alert ? valuesOf(alert) : { ...FIELDS, related };
 
   return {
@@ -98,8 +100,30 @@ export function openDraft(id, alert, etag, related = []) {
     essence: alert && essenceOf(alert),
     pasted: '',
     indicators: [],
-    ...loadDraft(draftName(id, related), base),
+    ...loadDraft(name, base),
   };
+}
+
+/**
+ * Starts the draft of a new alert from the content of a submission, unless the user has already done so.
+ * @param {Api<'AlertDraft'>} content
+ * @param {URLSearchParams} origin
+ */
+export function copyToDraft(content, origin) {
+  const draft = openDraft(undefined, undefined, null, origin);
+  if (hasInput(draft)) return;
+
+  const copied = Object.entries(content).filter(
+    ([field, value]) => field in FIELDS && field !== 'related' && value,
+  );
+  Object.assign(draft.values, Object.fromEntries(copied));
+
+  // An ID would tie the copy to the submitter's item.
+  draft.indicators = (content.indicators ?? []).map(
+    ({ iid, ...indicator }) =>
+      /** @type {ConfirmedIndicator} */ ({ to_ids: true, ...indicator }),
+  );
+  saveDraft(draft);
 }
 
 /** @param {Draft} draft */
@@ -178,10 +202,10 @@ export function confirmPaste(draft, rows, vulnerabilities) {
 }
 
 /**
- * Returns the request body and its idempotency key. The key changes only when the body changes.
+ * Converts the draft of a new alert to a request body.
  * @param {Draft} draft
  */
-export function publishRequest(draft) {
+export function alertOf(draft) {
   const { subdivisions, ...values } = draft.values;
   const filled = Object.entries(values).filter(
     ([, value]) => value !== null && value.length > 0,
@@ -196,6 +220,15 @@ export function publishRequest(draft) {
   if (body.exercise) delete body.audience;
   if (body.writers) body.writers = [ownMember(), ...body.writers];
 
+  return body;
+}
+
+/**
+ * Returns the request body and its idempotency key. The key changes only when the body changes.
+ * @param {Draft} draft
+ */
+export function publishRequest(draft) {
+  const body = alertOf(draft);
   const key = keyFor(draft, body);
   saveDraft(draft);
   return { body, key };

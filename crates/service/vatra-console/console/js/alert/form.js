@@ -10,11 +10,12 @@ import state, {
   withDefaults,
 } from '../lib/state.js';
 import { h, kbd, patch, required, setChildren } from '../lib/dom.js';
-import { messageOf, request } from '../lib/api.js';
+import { ApiError, messageOf, request } from '../lib/api.js';
 import { draftFilesField } from './attachments.js';
 import { alertBrief, briefOf, coveredAlerts } from '../lib/brief.js';
 import { errorLine } from '../lib/dialog.js';
 import {
+  alertOf,
   changesOf,
   discardDraft,
   hasDraft,
@@ -51,6 +52,7 @@ import {
   recipientsPreview,
   warnStillReadable,
 } from './recipients.js';
+import { livePreview } from '../lib/preview.js';
 import { now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 import { draftFiles, upload } from './uploads.js';
@@ -68,6 +70,9 @@ const OPTIONAL_FIELDS = [
   'lang',
   'expires',
 ];
+
+/** The restrictions that keep the indicators of an alert off every blocklist. */
+const NO_BLOCKING = ['no-automated-action', 'pap:amber', 'pap:red'];
 
 /** @param {string | undefined} id */
 const formTitle = id => (id ? t('form.editTitle') : t('form.publishTitle'));
@@ -132,8 +137,12 @@ export function openForm(main, { id, parameters }) {
         h('ul', changes.map(changeItem)),
         coveredAlerts(alertBrief(briefOf(alert))),
       );
+
+      // On a telephone, the notice is far above the button.
+      main.scrollTop = 0;
     };
 
+    form?.close();
     form = renderForm(main, draft, onDiscard, onConflict);
   }
 
@@ -162,8 +171,7 @@ export function openForm(main, { id, parameters }) {
     if (alertReason) return showError(alertReason);
 
     const alert = view ? withDefaults(view.data) : undefined;
-    const related = id ? [] : parameters.getAll('related');
-    show(openDraft(id, alert, view?.etag ?? null, related));
+    show(openDraft(id, alert, view?.etag ?? null, id ? undefined : parameters));
     form?.focus();
   }
 
@@ -174,6 +182,7 @@ export function openForm(main, { id, parameters }) {
     update: changes => form?.update(changes),
     close: () => {
       isClosed = true;
+      form?.close();
     },
   };
 }
@@ -265,6 +274,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
 
   const notice = h('div', { class: 'notice', role: 'alert' });
   const recipients = h('aside', { 'aria-label': t('recipients.title') });
+  const warnings = h('div', { class: 'preview', role: 'status' });
   const problem = errorLine();
   const hint = h('p', { class: 'hint' });
 
@@ -356,7 +366,11 @@ function renderForm(main, draft, onDiscard, onConflict) {
         time('expires', t('form.expiresUtc')),
       ),
     ),
-    h('div', { class: 'side' }, h('div', recipients, button, problem, hint)),
+    h(
+      'div',
+      { class: 'side' },
+      h('div', recipients, button, problem, hint, warnings),
+    ),
   );
 
   setChildren(main, form);
@@ -421,8 +435,42 @@ function renderForm(main, draft, onDiscard, onConflict) {
       : t('form.submit', { count });
   }
 
+  // Sending never waits for this, because the write makes the same checks and an alert may be urgent.
+  const dryRun = livePreview(
+    /** @param {Api<'AlertDraft'>} body */
+    async body => (await request('POST', '/alerts/preview', { body })).data,
+    renderWarnings,
+  );
+
+  function renderWarnings() {
+    const { result, error } = dryRun;
+    const withoutKey = result?.without_key ?? [];
+    const rules = values.handling.filter(rule => NO_BLOCKING.includes(rule));
+    const hasDetection = draft.indicators.some(item => item.to_ids);
+
+    const messages = [
+      error instanceof ApiError && t('form.refused', { reason: error.message }),
+      withoutKey.length > 0 &&
+        t('recipients.noKey', { members: formatList(withoutKey) }),
+      hasDetection &&
+        rules.length > 0 &&
+        t('form.notBlocked', {
+          rules: formatList(rules.map(VALUE_LABELS.handling)),
+        }),
+    ];
+    patch(
+      warnings,
+      messages.map(message => message && h('p', { class: 'notice' }, message)),
+    );
+  }
+
   function preview() {
     const reason = readOnlyReason() ?? validate();
+
+    // The node has checked the indicators at their extraction, and there may be thousands.
+    const isNew = !id && !reason;
+    dryRun.update(isNew ? alertOf({ ...draft, indicators: [] }) : null);
+    renderWarnings();
     patch(recipients, recipientsPreview(effectiveValues()));
 
     // Like an imported item, a draft without a label is treated as TLP:AMBER+STRICT.
@@ -536,6 +584,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
   preview();
   return {
     showNotice,
+    close: () => dryRun.update(null),
     focus: () =>
       /** @type {HTMLElement} */ (form.querySelector('[name=title]')).focus(),
     /** @param {Changes} changes */

@@ -1,27 +1,20 @@
 // The inbox: the drafts that tools and sources have submitted to this node, and the review of one draft.
 
-import state, { hasRole, ownMember, readOnlyReason } from '../lib/state.js';
+import state, { hasRole, readOnlyReason } from '../lib/state.js';
 import { h, patch, separated, setChildren } from '../lib/dom.js';
-import { ApiError, messageOf, request } from '../lib/api.js';
+import { messageOf, request } from '../lib/api.js';
 import { areasSection } from './areas.js';
 import { errorLine, openDialog } from '../lib/dialog.js';
 import { loadDraft } from '../lib/draft.js';
 import { strictestTlp } from '../lib/enums.js';
-import { controls } from '../lib/fields.js';
-import { InputError, bindForm, sendForm } from '../lib/form.js';
+import { bindForm } from '../lib/form.js';
 import { formatList, formatNumber, label, rich, t } from '../lib/i18n.js';
 import { handlingBadges, sealedBadge, tlpBadge } from '../lib/icons.js';
 import { defangedValue } from './indicators.js';
 import { refreshAttention } from '../lib/live-updates.js';
 import { markdown } from '../lib/markdown.js';
 import { pagedTable } from '../lib/paged-table.js';
-import {
-  allowedTlpLevels,
-  audienceOptions,
-  confirmRed,
-  needsAudience,
-  recipientsOf,
-} from './recipients.js';
+import { isReplaced, releaseForm } from './release-form.js';
 import { throttled } from '../lib/throttle.js';
 import { formatTime } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
@@ -30,12 +23,6 @@ const loadPending = async () =>
   (await request('GET', '/inbox')).data.items.filter(
     item => item.state === 'pending',
   );
-
-/**
- * Returns true if a request failed because a newer version has replaced the draft.
- * @param {unknown} error
- */
-const isReplaced = error => error instanceof ApiError && error.status === 404;
 
 /**
  * @param {HTMLElement} main
@@ -229,6 +216,8 @@ function effects({ changes, withdrawn, omissions, left_out: leftOut }) {
  */
 export function openSubmission(main, { id = '' }) {
   let isClosed = false;
+  /** @type {ReturnType<typeof releaseForm> | null} */
+  let form = null;
   const page = h(
     'div',
     { class: 'page inbox' },
@@ -295,141 +284,17 @@ export function openSubmission(main, { id = '' }) {
     );
   }
 
-  /**
-   * @param {Api<'Submission'>} submission
-   * @param {Api<'AlertDraft'>[]} drafts
-   * @param {Api<'SubmissionTarget'>[]} changes
-   */
-  function releaseForm({ tlp, from_source: isFromSource }, drafts, changes) {
-    // An update must repeat the audience of its alert.
-    const sealedFor =
-      changes.find(target => target.action === 'update')?.audience ?? [];
-    const audience =
-      sealedFor.length > 1
-        ? sealedFor.filter(code => code !== ownMember())
-        : [...sealedFor];
-    /** @type {{ audience: string[], unlabelled_tlp: Tlp | null }} */
-    const values = { audience, unlabelled_tlp: null };
-    const { radios, checkboxes } = controls(values, render);
-    const summary = h('p', { role: 'status' });
-    const button = h('button', { class: 'primary' }, t('inbox.release'));
-
-    /** The node uses the audience of the draft unless the reviewer chooses one. */
-    const readers = () =>
-      values.audience.length ? values.audience : (drafts.at(0)?.audience ?? []);
-
-    const form = h(
-      'form',
-      { class: 'fields', onsubmit: release },
-      drafts.length > 0 && [
-        !isFromSource && [
-          radios(
-            'unlabelled_tlp',
-            t('inbox.unlabelled'),
-            allowedTlpLevels(null),
-            tlpBadge,
-          ),
-          h('p', { class: 'hint' }, t('inbox.unlabelledHint')),
-        ],
-        checkboxes(
-          'audience',
-          t('field.audience'),
-          [...new Set([...audienceOptions(), ...audience])],
-          String,
-        ),
-        summary,
-      ],
-      h('p', { class: 'buttons' }, button, rejectButton),
-      problem,
-    );
-
-    function render() {
-      const members = sealedBadge(
-        [ownMember(), ...recipientsOf({ audience: readers() })].sort(),
-      );
-      const unsealed = needsAudience(tlp)
-        ? t('inbox.needsAudience')
-        : t('readdress.federation');
-
-      patch(
-        summary,
-        readers().length
-          ? rich('recipients.readableBy', { members })
-          : unsealed,
-      );
-    }
-
-    /** @param {Event} event */
-    async function release(event) {
-      event.preventDefault();
-
-      const isRed = strictestTlp([tlp, values.unlabelled_tlp]) === 'red';
-      if (isRed && readers().length) {
-        const isConfirmed = await confirmRed({
-          tlp: 'red',
-          audience: readers(),
-        });
-        if (!isConfirmed) return;
-      }
-
-      await sendForm(form, problem, write);
-    }
-
-    async function write() {
-      const body = {
-        ...values,
-        audience: values.audience.length ? values.audience : null,
-      };
-
-      try {
-        const { data } = await request('POST', '/inbox/{submission}/release', {
-          id,
-          body,
-        });
-        const kept = [...new Set(Object.values(data.kept ?? {}).flat())].map(
-          field => label('field', field),
-        );
-        backToList(
-          kept.length
-            ? t('inbox.releasedInPart', { fields: formatList(kept) })
-            : t('inbox.released'),
-        );
-      } catch (error) {
-        if (isReplaced(error)) return backToList(t('inbox.replaced'));
-
-        const invalid = error instanceof ApiError ? error : null;
-
-        // The node's remedy names command-line options.
-        if (
-          invalid?.status === 422 &&
-          invalid.field === 'audience' &&
-          !body.audience
-        ) {
-          throw new InputError(
-            'audience',
-            needsAudience(tlp)
-              ? t('inbox.needsAudience')
-              : t('inbox.needsAudienceOrLabel'),
-          );
-        }
-        throw error;
-      }
-    }
-
-    render();
-    return form;
-  }
-
   async function load() {
     const submission = (await loadPending()).find(item => item.id === id);
     if (!submission) return backToList(t('inbox.replaced'));
 
     const { tlp, title, by, at } = submission;
+    const badge = h('span', tlpBadge(tlp));
     const heading = [
       h(
         'p',
         { class: 'lead' },
-        tlpBadge(tlp),
+        badge,
         t('inbox.submitted', { name: by, time: formatTime(at) }),
       ),
       h('h1', h('bdi', title || id)),
@@ -450,16 +315,24 @@ export function openSubmission(main, { id = '' }) {
     const drafts = /** @type {Api<'AlertDraft'>[]} */ (
       /** @type {unknown} */ (data.drafts)
     );
+    if (isClosed) return;
+
+    /** @param {Tlp | undefined} released */
+    const onLabel = released => {
+      patch(badge, tlpBadge(released ?? tlp));
+      page.dataset.label = strictestTlp([tlp, released]);
+    };
+
     const reason = readOnlyReason();
+    const actions = { rejectButton, onLabel, onDecided: backToList };
+    form = reason ? null : releaseForm(submission, data, actions);
 
     setChildren(
       page,
       heading,
       effects(data),
       drafts.map(draftContent),
-      reason
-        ? h('p', { class: 'hint' }, reason)
-        : releaseForm(submission, drafts, data.changes),
+      form?.element ?? h('p', { class: 'hint' }, reason),
     );
   }
 
@@ -482,6 +355,7 @@ export function openSubmission(main, { id = '' }) {
     },
     close: () => {
       isClosed = true;
+      form?.close();
     },
   };
 }

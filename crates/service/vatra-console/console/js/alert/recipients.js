@@ -1,9 +1,8 @@
-// Recipients of an alert: the preview beside the form, the TLP:RED confirmation and the readdress dialog.
+// Recipients of an alert: the preview beside the form, and the TLP:RED confirmation.
 
 import state, {
   connectionOf,
   currentUser,
-  hasRole,
   isUnreachable,
   mayAddress,
   members,
@@ -13,15 +12,11 @@ import state, {
   ownMember,
   unreachableLabel,
 } from '../lib/state.js';
-import { h, patch } from '../lib/dom.js';
-import { request } from '../lib/api.js';
-import { errorLine, openDialog } from '../lib/dialog.js';
+import { h } from '../lib/dom.js';
+import { openDialog } from '../lib/dialog.js';
 import { TLP_LEVELS } from '../lib/enums.js';
-import { controls } from '../lib/fields.js';
-import { sendForm } from '../lib/form.js';
 import { formatList, label, rich, t } from '../lib/i18n.js';
 import { sealedBadge, tlpBadge } from '../lib/icons.js';
-import { toast } from '../lib/toast.js';
 
 /**
  * Returns the TLP levels from `lowest` up to the token's clearance.
@@ -134,6 +129,20 @@ export function recipientsPreview(values) {
 }
 
 /**
+ * Renders the label and the readers that the node's dry run has found.
+ * @param {Api<'ReleasedAlert'>} preview
+ */
+export const addressingLine = ({ tlp, audience }) =>
+  h(
+    'p',
+    tlpBadge(tlp),
+    ' ',
+    audience
+      ? rich('recipients.readableBy', { members: sealedBadge(audience) })
+      : t('readdress.federation'),
+  );
+
+/**
  * Asks for confirmation before a TLP:RED alert is sent. Resolves to true if the user confirms.
  * @param {Pick<FormValues, 'tlp' | 'audience'>} values
  * @returns {Promise<boolean>}
@@ -203,132 +212,3 @@ export const warnStillReadable = ids =>
       () => resolve(),
     );
   });
-
-/**
- * @param {Alert} alert
- * @param {string | null} etag
- */
-export function openReaddressDialog(alert, etag) {
-  // Only an operator may lower the label or add readers.
-  const mayWiden = hasRole('operator');
-  const mayAddReaders = mayWiden || !alert.audience;
-
-  const options = audienceOptions().filter(
-    name =>
-      mayAddReaders ||
-      recipientsOf({ audience: [name] }).every(code =>
-        alert.audience?.includes(code),
-      ),
-  );
-
-  const selected = (alert.audience ?? ['@all']).filter(code =>
-    options.includes(code),
-  );
-  /** @type {{ tlp: Tlp, audience: string[], reason: string, open: string[] }} */
-  const values = { tlp: alert.tlp, audience: selected, reason: '', open: [] };
-  const summary = h('div', { role: 'status' });
-  const problem = errorLine();
-  const button = h(
-    'button',
-    { class: 'primary', type: 'button', onclick: send },
-    t('readdress.submit'),
-  );
-  const { radios, checkboxes, text } = controls(values, render);
-  const isUnsealed = () => values.open.length > 0;
-
-  function render() {
-    const audience = [
-      ownMember(),
-      ...(values.audience.length ? recipientsOf(values) : []),
-    ].sort();
-    const removed = isUnsealed() ? [] : removedRecipients(alert, { audience });
-    button.disabled = isUnsealed()
-      ? needsAudience(values.tlp)
-      : !values.audience.length;
-
-    patch(
-      summary,
-      h(
-        'p',
-        isUnsealed()
-          ? t('readdress.federationSummary')
-          : rich('recipients.readableBy', { members: sealedBadge(audience) }),
-      ),
-      removed.length > 0 &&
-        h(
-          'p',
-          rich('readdress.alreadyDelivered', { members: formatList(removed) }),
-        ),
-    );
-  }
-
-  async function send() {
-    if (values.tlp === 'red' && !(await confirmRed(values))) return;
-
-    await sendForm(dialog, problem, write);
-  }
-
-  async function write() {
-    const audience = isUnsealed() ? ['@federation'] : values.audience;
-    const body = {
-      tlp: values.tlp,
-      audience,
-      reason: values.reason.trim() || null,
-    };
-
-    const { data } = await request('POST', '/alerts/{id}/readdress', {
-      id: alert.id,
-      body,
-      headers: { 'If-Match': etag },
-    });
-    dialog.close();
-
-    const leftOut =
-      data.left_out &&
-      t('readdress.leftOut', {
-        fields: formatList(data.left_out.map(field => label('field', field))),
-      });
-    toast(
-      [missingKeyWarning(data), leftOut].filter(Boolean).join(' ') ||
-        t('readdress.done'),
-    );
-
-    // Navigating closes any dialog, so it must wait for this one.
-    if (data.still_readable) await warnStillReadable(data.still_readable);
-    location.hash = `#/alert/${data.id}`;
-  }
-
-  const dialog = openDialog(
-    { class: 'prompt readdress', 'aria-label': t('readdress.title') },
-    [
-      h(
-        'div',
-        { class: 'fields' },
-        radios(
-          'tlp',
-          t('field.tlp'),
-          allowedTlpLevels(mayWiden ? null : alert.tlp),
-          tlpBadge,
-        ),
-        checkboxes('audience', t('field.audience'), options, String),
-        mayAddReaders &&
-          mayAddress(null) &&
-          checkboxes('open', t('readdress.or'), ['@federation'], () =>
-            t('readdress.federation'),
-          ),
-        text('reason', t('common.reason'), { maxlength: 200 }),
-      ),
-      !mayWiden && h('p', { class: 'hint' }, t('readdress.operatorHint')),
-      summary,
-      h(
-        'p',
-        { class: 'reason' },
-        button,
-        h('button', { onclick: () => dialog.close() }, t('common.back')),
-      ),
-      problem,
-    ],
-  );
-
-  render();
-}

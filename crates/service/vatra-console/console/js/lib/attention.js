@@ -253,8 +253,9 @@ export function callDetail(calls) {
     h(
       'a',
       { href: pageOf(call) },
-      restriction(callBrief(call)),
       h('code', call.code),
+      ' ',
+      restriction(callBrief(call)),
     );
 
   return separated(

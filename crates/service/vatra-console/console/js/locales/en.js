@@ -554,6 +554,10 @@ export const MESSAGES = {
     other: 'Send update to {count} members',
   },
   'form.sending': 'Sending…',
+  'form.notBlocked':
+    'Not blocked: because of {rules}, no member puts these indicators on a blocklist.',
+  'form.refused': 'The node would refuse this alert. {reason}',
+  'form.checking': 'Asking the node what this would do…',
   'form.published': 'Alert published on this node.',
   'form.updated': 'Alert updated on this node.',
   'form.noResponse':
@@ -591,17 +595,23 @@ export const MESSAGES = {
   'recipients.confirmSubmit': 'Send alert',
   'recipients.missingKey':
     'Alert saved, but {members} cannot decrypt it. Notify them by phone.',
+  'recipients.noKey':
+    '{members} will not be able to decrypt this alert. Notify them by phone.',
   'readdress.title': 'Change recipients',
   'readdress.or': 'Or',
   'readdress.federation': 'All members, not sealed',
-  'readdress.federationSummary':
-    'Readable by all members. Requires TLP:CLEAR or TLP:GREEN.',
+  'readdress.federationLabel':
+    'An alert that is not sealed must be TLP:CLEAR or TLP:GREEN.',
   'readdress.alreadyDelivered':
     '<b>Already delivered to {members}.</b> They keep the current version.',
   'readdress.operatorHint':
     'You need the Operator role to lower the label or add recipients.',
   'readdress.leftOut':
-    'Alert replaced. The new version omits what other members wrote in: {fields}.',
+    'Alert replaced, but this could not be copied: {fields}.',
+  'readdress.responsesStay':
+    'Responses, comments and open questions stay with the current version.',
+  'readdress.willLeaveOut':
+    '<b>What other members wrote will be left out of: {fields}.</b> Ask them to add it again afterwards, or write it yourself.',
   'readdress.stillReadable':
     'Saved, but the text of another version of this alert stays readable under a lower label. To remove it, ask an operator to run:',
   'readdress.submit': 'Replace alert',
@@ -926,6 +936,10 @@ export const MESSAGES = {
   'contacts.save': 'Save contact',
   'contacts.saved': 'Contact saved: {name}',
   'contacts.removeTitle': 'Remove {name} from the roster?',
+  'contacts.shiftsLost': {
+    one: '{count} current or coming shift will put nobody on call.',
+    other: '{count} current or coming shifts will put nobody on call.',
+  },
   'contacts.removed': 'Contact removed: {name}',
   'contacts.stale':
     'Another user has changed this contact. Go back, review the changes and try again.',
@@ -1005,8 +1019,13 @@ export const MESSAGES = {
   'inbox.leftOut': 'Submitted objects that are not part of any draft: {types}',
   'inbox.unlabelled': 'Label if missing',
   'inbox.unlabelledHint':
-    'An unlabelled draft is shown as TLP:GREEN, but needs a label or recipients. An existing label is kept.',
+    'An unlabelled draft is listed as TLP:GREEN, but is released as TLP:AMBER+STRICT unless you choose a label. An existing label is kept.',
   'inbox.needsAudience': 'This draft is restricted. Select its recipients.',
+  'inbox.otherAudience':
+    'This draft updates an alert that has other recipients. Select the same ones.',
+  'inbox.tooRestricted':
+    'This draft is restricted, so it cannot update an alert that all members can read. Publish its content as a related alert for the recipients that you choose, and then reject the draft.',
+  'inbox.copy': 'Copy into a new alert',
   'inbox.needsAudienceOrLabel':
     'This draft is restricted or has no label. Select its recipients, or TLP:CLEAR or TLP:GREEN as the missing label.',
   'inbox.release': 'Release',

@@ -16,7 +16,7 @@ import { download } from '../lib/downloads.js';
 import { label, t } from '../lib/i18n.js';
 import { restriction } from '../lib/icons.js';
 import { phoneLink } from '../lib/phones.js';
-import { DAY_MS, formatDateTime, now } from '../lib/time.js';
+import { DAY_MS, formatDateTime, formatTime, now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
 /** Maximum number of contacts in one list. A search finds the others. */
@@ -109,6 +109,42 @@ async function change({ id, version }, write, successMessage) {
   }
 }
 
+/**
+ * Returns the current and coming shifts that would put nobody on call without `contact`: those that it works, and those
+ * that it stores.
+ * @param {Contact} contact
+ */
+export const shiftsLostWith = contact =>
+  ownContacts()
+    .flatMap(({ id, shifts = [] }) =>
+      shifts.filter(shift => id === contact.id || shift.person === contact.id),
+    )
+    .filter(shift => Date.parse(shift.to) > now())
+    .sort((a, b) => Date.parse(a.from) - Date.parse(b.from));
+
+/** @param {Contact} contact */
+function removalWarning(contact) {
+  const shifts = shiftsLostWith(contact);
+  if (!shifts.length) return null;
+
+  const warning = t('contacts.shiftsLost', { count: shifts.length });
+  return h(
+    'div',
+    { class: 'notice preview' },
+    h('p', h('b', warning)),
+    h(
+      'ul',
+      { class: 'targets', tabindex: 0, 'aria-label': warning },
+      shifts.map(({ from, to, duty = 'primary' }) =>
+        h(
+          'li',
+          `${formatTime(from)} – ${formatTime(to)} · ${label('shiftDuty', duty)}`,
+        ),
+      ),
+    ),
+  );
+}
+
 /** @param {Contact} contact */
 function actions(contact) {
   const { id, name, version } = contact;
@@ -132,7 +168,7 @@ function actions(contact) {
     const isConfirmed = await confirmAction(
       t('contacts.removeTitle', { name }),
       t('common.remove'),
-      h('p', t('end.hint')),
+      [removalWarning(contact), h('p', t('end.hint'))],
     );
     if (!isConfirmed) return;
 
