@@ -46,6 +46,22 @@ def key_acts_on_the_focused_item():
     assert not is_acknowledged(row)
 
 
+def keys_lead_to_new_alerts_and_to_results():
+    def focused_row():
+        return ua.run("return document.activeElement.closest('tr')?.dataset.id")
+
+    ua.run("arguments[0].focus()", ua.find("tr[data-id] a"))
+    new = lt.publish("Ferry delayed", severity="minor")
+    ua.find(".arrivals", "Ferry delayed")
+    ua.press("n")
+    assert focused_row() == new
+
+    code = ua.get(f"/alerts/{joint}")["code"].replace("-", "")
+    ua.find("[type=search]").send_keys(code, Keys.ENTER)
+    ua.until("the focus on the result", lambda: focused_row() == joint)
+    ua.find("[type=search]").send_keys(Keys.CONTROL, "a", Keys.NULL, Keys.BACKSPACE)
+
+
 def urgent_item_is_visible_and_moves_no_button():
     routine = [lt.publish(f"Routine {n}", severity="moderate") for n in range(22)]
     ua.find(".attention", "Show more")
@@ -89,6 +105,12 @@ def call_shows_every_alert_that_it_closes():
     assert "TLP:RED" not in ua.find("[data-kind=isolated] [data-member=PL]").text
     ua.check_accessibility("the calls of an isolated node")
 
+    ua.resize(390, 844)
+    ua.go("#/board")
+    ua.find("tr[data-id] .undelivered", "Not delivered to LT PL")
+    ua.check_width("the board of an isolated node")
+    ua.resize(1366, 768)
+
 
 def dialogs_show_the_dispute(joint):
     for node, order in ((ua, "Evacuate now"), (lt, "Stay indoors")):
@@ -126,6 +148,7 @@ try:
     )
     ua.sign_in()
     key_acts_on_the_focused_item()
+    keys_lead_to_new_alerts_and_to_results()
     urgent_item_is_visible_and_moves_no_button()
     call_shows_every_alert_that_it_closes()
     dialogs_show_the_dispute(joint)

@@ -338,6 +338,7 @@ def quiet_hours_never_suppress_urgent_items(ua, lt):
 def many_tabs_do_not_exhaust_connections(ua, lt):
     """Browsers allow six connections per host, and each tab opens an event stream."""
     first = ua.browser.current_window_handle
+    ua.run("arguments[0].click()", ua.find("tr[data-id] .pick input"))
     for _ in range(7):
         ua.browser.switch_to.new_window("tab")
         ua.browser.get(f"{ua.url}/#login={ua.call('POST', '/login-codes')['code']}")
@@ -352,11 +353,12 @@ def many_tabs_do_not_exhaust_connections(ua, lt):
         assert "has not responded" not in ua.run("return document.body.innerText")
         ua.browser.close()
 
-    # The pointer is over this board, so new alerts are deferred.
+    # This board has a selected row, so new alerts are deferred.
     ua.browser.switch_to.window(first)
     ua.find(".arrivals", "new")
-    ua.press("n")
+    ua.click(".arrivals")
     ua.find(f'tr[data-id="{new}"]')
+    ua.click(".selection button", "Deselect")
 
 
 class OtherOrigin(http.server.BaseHTTPRequestHandler):

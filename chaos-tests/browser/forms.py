@@ -83,6 +83,12 @@ def translation_survives_other_changes():
     stored = ua.get(f"/alerts/{joint}")
     assert stored["attachments"] and not stored["translations"]["uk"].get("outdated")
 
+    ua.click("[name=translation] [value=uk]")
+    ua.find("h1", "інцидент")
+    ua.check_accessibility("a chosen translation")
+    ua.click("[name=translation] [value=en]")
+    ua.find("h1", "Joint incident")
+
 
 def assistance_can_be_withdrawn():
     ua.go(f"#/alert/{joint}")
@@ -178,6 +184,47 @@ def new_alert_is_checked_before_it_is_sent():
     ua.check_accessibility("the preview of an alert")
 
 
+def draft_names_lost_files_and_accepts_a_reference():
+    ua.find("[type=file]").send_keys(__file__)
+    ua.find(".files li", "forms.py")
+
+    # The prompt before a reload would block the driver.
+    ua.run("BeforeUnloadEvent.prototype.preventDefault = () => {}")
+    ua.browser.refresh()
+    ua.find(".publish .stale", "Attach them again: forms.py")
+
+    ua.find("[name=countries]").send_keys(Keys.CONTROL, "a", Keys.NULL, "LT")
+    ua.click(".publish summary")
+    code = ua.get(f"/alerts/{joint}")["code"]
+    ua.find("[name=related]").send_keys(code, Keys.CONTROL, Keys.ENTER)
+    ua.find(".related li", "Joint incident")
+
+
+def ended_alert_offers_only_what_the_node_accepts():
+    indicators = [{"value": "a.example", "comment": "C2"}, {"value": "b.example"}]
+    sealing = {"tlp": "amber", "audience": ["LT"]}
+    alert = ua.publish("Two domains", indicators=indicators, **sealing)
+    ua.go(f"#/alert/{alert}")
+    ua.activate('[aria-label="Correct: b[.]example"]:enabled')
+    ua.find("dialog textarea").send_keys(Keys.CONTROL, "a", Keys.NULL, "A[.]example")
+    ua.click("dialog button", "Save")
+    ua.find("dialog .field-error", "Another row")
+    ua.click("dialog button", "Back")
+
+    ua.call("POST", f"/alerts/{alert}/resolve", {"reason": "Sinkholed"})
+    ua.find(".warnings", "Reason: Sinkholed")
+    ua.gone('[aria-label^="Correct"]')
+    assert "Translate" not in ua.actions()
+    assert not ua.find(".picker").is_displayed()
+
+    ua.choose_action("Raise the label")
+    ua.click(".choice label", "TLP:RED")
+    assert not ua.find("[name=title]").is_displayed()
+    ua.check_accessibility("the label of an ended alert")
+    ua.click("button.send")
+    ua.find(".alert header", "TLP:RED")
+
+
 def removal_of_an_officer_names_their_shifts():
     officer = ua.call("POST", "/contacts", {"name": "Olena"})["id"]
     period = {"from": "2020-01-01T00:00:00Z", "to": "2099-01-01T00:00:00Z"}
@@ -244,6 +291,8 @@ try:
     readdress_names_what_it_leaves_out()
     restricted_update_of_an_open_alert_has_a_way_forward()
     new_alert_is_checked_before_it_is_sent()
+    draft_names_lost_files_and_accepts_a_reference()
+    ended_alert_offers_only_what_the_node_accepts()
     removal_of_an_officer_names_their_shifts()
     repeated_call_is_recorded_once()
     error_is_at_its_field_in_the_language_of_the_user()

@@ -257,6 +257,8 @@ declare global {
     /** The version that `base` was taken from, and what it has to read. */
     etag: string | null;
     essence: string | undefined;
+    /** The names of the files that the user has chosen. */
+    fileNames?: string[];
     /** Pasted text whose indicators have not been confirmed. */
     pasted: string;
     /** The confirmed indicators, which are added to those that the alert already has. */
@@ -312,6 +314,8 @@ declare global {
     /** The search query to restore. */
     searchText?: string;
     search?(text: string): void;
+    /** Moves the focus to the first result of the search, once there is one. */
+    focusResult?(): void;
     update?(changes: Changes): void;
     /** Called every 30 s. */
     tick?(): void;
@@ -328,7 +332,7 @@ declare global {
     keepActive(): void;
     assign(): void;
     unassign(): void;
-    toggleOriginal(): void;
+    chooseLanguage(tag: string): void;
   }
 
   type Child = Node | string | number | false | null | undefined | Child[];

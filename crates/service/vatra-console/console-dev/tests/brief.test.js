@@ -1,9 +1,11 @@
 import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
-import { addAlert, signIn } from './fixtures.js';
+import { addAlert, minutesAgo, signIn } from './fixtures.js';
 import { describeSkipped } from '../../console/js/alert/acknowledge-all.js';
-import { callBrief } from '../../console/js/lib/attention.js';
+import { callBrief, headline } from '../../console/js/lib/attention.js';
 import { briefOf } from '../../console/js/lib/brief.js';
+import { textOf } from '../../console/js/lib/language.js';
+import state, { isolatedSince } from '../../console/js/lib/state.js';
 
 function orders(fields) {
   const brief = briefOf(addAlert('a', fields));
@@ -70,4 +72,39 @@ test('every skipped alert is named', () => {
     'Skipped A and C: changed.',
     'Skipped B: ended.',
   ]);
+});
+
+test('an alert that has expired is not announced as if it applied', () => {
+  const item = {
+    kind: 'new',
+    owner: 'LT',
+    severity: 'severe',
+    status: 'active',
+  };
+  const expiring = minutes =>
+    headline({ ...item, brief: { expires: minutesAgo(minutes) } });
+
+  assert.equal(expiring(-1), 'New alert from LT (Severe)');
+  assert.equal(expiring(1), 'New alert from LT, no longer active: Expired');
+});
+
+test('a reader can choose the original or any translation', () => {
+  const translations = {
+    lt: { title: 'lt' },
+    pl: { title: 'pl' },
+    'en-US': { title: 'en-US' },
+  };
+  const alert = addAlert('a', { lang: 'en-GB', title: 'en-GB', translations });
+
+  for (const tag of ['en-GB', 'en-US', 'lt', 'pl']) {
+    assert.equal(textOf(alert, [tag]).title, tag);
+  }
+});
+
+test('an isolation begins when the last member is lost', () => {
+  const [ee, lt] = state.status.members;
+  ee.since = minutesAgo(600);
+  lt.since = minutesAgo(5);
+
+  assert.equal(isolatedSince(), minutesAgo(5));
 });

@@ -28,10 +28,43 @@ test('values are looked up, and a list is not a text search', () => {
     },
   );
 
+  const references = [
+    '108m-sbxh',
+    '108msbxh',
+    '108m sbxh',
+    '08114caf',
+    'wiper',
+  ];
   assert.deepEqual(
-    ['108m-sbxh', '08114caf', 'wiper'].map(text => planSearch(text).id),
-    ['108m-sbxh', '08114caf', undefined],
+    references.map(text => planSearch(text).ids),
+    [
+      ['108m-sbxh'],
+      ['108m-sbxh'],
+      ['108m-sbxh'],
+      ['08114caf', '0811-4caf'],
+      [],
+    ],
   );
+});
+
+test('a value is found as a sentence or a PDF spells it', () => {
+  for (const [input, value] of [
+    ['203.0.113.7.', '203.0.113.7'],
+    ['bad.example,', 'bad.example'],
+    ['bad.example:', 'bad.example'],
+    ['(bad.example).', 'bad.example'],
+    ['bad [.] example', 'bad[.]example'],
+    ['http://bad.example/a_(b)', 'http://bad.example/a_(b)'],
+  ]) {
+    const { text, values } = planSearch(input);
+    assert.deepEqual([text, values], [value, [value]], input);
+  }
+
+  assert.deepEqual(planSearch('a [.] example, b.example.').values, [
+    'a[.]example',
+    'b.example',
+  ]);
+  assert.equal(planSearch('2001:db8::').text, '2001:db8::');
 });
 
 test('a stale response is ignored, and a search is repeated while the index is behind', async context => {

@@ -12,7 +12,7 @@ import {
   resumeAudioOnInput,
 } from './alarm.js';
 import { openAlert } from './alert/alert.js';
-import { ApiError, NetworkError, messageOf, request } from './lib/api.js';
+import { ApiError, NetworkError, messageOf } from './lib/api.js';
 import { attentionItems } from './lib/attention.js';
 import { guardClicks } from './lib/click-guard.js';
 import { shortcutOf } from './lib/keyboard.js';
@@ -29,6 +29,7 @@ import { markPrintedPages } from './lib/marking.js';
 import { openMember } from './roster/member.js';
 import { openMesh } from './mesh/mesh.js';
 import { getPreference, setPreference } from './lib/preferences.js';
+import { findReference } from './lib/references.js';
 import { openRoster } from './roster/roster.js';
 import { pageEnded } from './session.js';
 import { begin, signOut } from './sign-in.js';
@@ -92,6 +93,13 @@ const search = h('input', {
     } else {
       searchBoard(search.value);
     }
+  },
+  onkeydown: event => {
+    if (event.key !== 'Enter' || event.isComposing) return;
+
+    // Otherwise the same keystroke would follow the link that gets the focus.
+    event.preventDefault();
+    view?.focusResult?.();
   },
 });
 
@@ -219,17 +227,13 @@ function updateTitle() {
  */
 async function resolveCode(code) {
   const hash = location.hash;
-  const query = { id: code, realm: 'ops,exercise' };
 
   // The search shows the error if the request fails.
-  const alerts = await request('GET', '/alerts', { query }).then(
-    ({ data }) => data.items,
-    () => [],
-  );
+  const id = await findReference(code).catch(() => null);
   if (location.hash !== hash) return;
 
-  if (alerts.length === 1) {
-    location.replace(hash.replace(code, alerts[0].id));
+  if (id) {
+    location.replace(hash.replace(code, id));
   } else {
     // Remove the address from the history, because going back to it would search again.
     history.replaceState(null, '', '#/');

@@ -5,6 +5,7 @@ import state, {
   fullNameOf,
   integrationIssues,
   isUnreachable,
+  isolatedSince,
   needsVerification,
   onDuty,
   otherMembers,
@@ -123,7 +124,7 @@ const readOnly = ({ store }) =>
 function outages(others, unreachable) {
   if (unreachable.length && unreachable.length === others.length) {
     const node = state.status.name;
-    const { since } = connectionOf(unreachable[0]);
+    const since = isolatedSince();
     const summary = since
       ? rich('statusBar.isolatedSince', { node, time: formatTime(since) })
       : rich('statusBar.isolated', { node });

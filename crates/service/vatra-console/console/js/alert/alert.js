@@ -1,6 +1,7 @@
 // The alert page: attention items, instructions, responses, comments, files, indicators and history.
 
 import state, {
+  acceptsEdits,
   isUnacknowledged,
   isUnreachable,
   nameOf,
@@ -17,6 +18,7 @@ import { alertHeader } from './header.js';
 import {
   deliverySection,
   detailsSection,
+  endingReason,
   historySection,
   relatedSection,
 } from './sidebar.js';
@@ -79,7 +81,11 @@ export function openAlert(main, { id = '', parameters }) {
    * @type {string[] | null}
    */
   let memberOrder = null;
-  let showsOriginal = false;
+  /**
+   * The language that the user has chosen on this page.
+   * @type {string | null}
+   */
+  let language = null;
   let isClosed = false;
   let isLoading = false;
   /**
@@ -164,8 +170,8 @@ export function openAlert(main, { id = '', parameters }) {
         );
       }
     },
-    toggleOriginal: () => {
-      showsOriginal = !showsOriginal;
+    chooseLanguage: tag => {
+      language = tag;
       render();
     },
   };
@@ -328,7 +334,7 @@ export function openAlert(main, { id = '', parameters }) {
 
     memberOrder ??= membersByImpact(alert);
 
-    const text = textOf(showsOriginal ? { ...alert, translations: {} } : alert);
+    const text = textOf(alert, language ? [language] : undefined);
     article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
     article.dataset.label = alert.tlp;
     article.dataset.handling = (alert.handling ?? []).join(' ');
@@ -340,11 +346,11 @@ export function openAlert(main, { id = '', parameters }) {
       top,
       alertHeader(alert, {
         text,
-        showsOriginal,
         canWrite: canWrite(),
         actions,
         formerRecipients,
         newerId,
+        endReason: endingReason(alert, history.items),
       }),
       h('div', outdatedNotice(text)),
       etag && conflictsSection(alert, canWrite() && resolveConflict),
@@ -379,9 +385,10 @@ export function openAlert(main, { id = '', parameters }) {
 
     attention.render();
     areas.update(alert);
-    attachments.update(alert, etag, canWrite());
+    const canEdit = canWrite() && acceptsEdits(alert);
+    attachments.update(alert, etag, canEdit);
     thread.render(alert);
-    indicators.update(etag, indicatorsVersion(history.items), canWrite());
+    indicators.update(etag, indicatorsVersion(history.items), canEdit);
     patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
     detailsForm.update(alert);
     detailsForm.element.hidden = readOnlyReason(alert) !== null;

@@ -8,10 +8,12 @@ import { download } from '../lib/downloads.js';
 import { formatBytes, formatList, t } from '../lib/i18n.js';
 import { throttled } from '../lib/throttle.js';
 import { toast } from '../lib/toast.js';
+import { saveDraft } from './draft.js';
 import {
   FILES_MAX,
   FILE_BYTES_MAX,
   dismissUpload,
+  draftFiles,
   fileProblem,
   upload,
   uploadListeners,
@@ -111,9 +113,11 @@ const percentOf = (bytes, size) => Math.floor((100 * bytes) / size);
 
 /**
  * Creates the row of the publish form that collects files. They are sent after the alert.
- * @param {File[]} files
+ * @param {Draft} draft
  */
-export function draftFilesField(files) {
+export function draftFilesField(draft) {
+  const files = draftFiles(draft);
+  const lost = h('p', { class: 'stale', role: 'status' });
   const list = h('ul', { class: 'files' });
 
   /** @param {File} file */
@@ -134,7 +138,23 @@ export function draftFilesField(files) {
     );
   };
 
-  const render = () => setChildren(list, files.map(row));
+  // A draft can store only the names of its files, so a reload loses their content.
+  let lostNames = draft.fileNames ?? [];
+
+  function render() {
+    const names = files.map(file => file.name);
+    lostNames = lostNames.filter(name => !names.includes(name));
+    draft.fileNames = [...names, ...lostNames];
+    saveDraft(draft);
+
+    setChildren(list, files.map(row));
+    patch(
+      lost,
+      lostNames.length > 0 &&
+        t('files.lost', { names: formatList(lostNames.map(visibleName)) }),
+    );
+  }
+
   const picker = filePicker(
     () => files.length,
     picked => {
@@ -148,7 +168,7 @@ export function draftFilesField(files) {
     'div',
     { class: 'line' },
     h('span', t('field.attachments')),
-    h('div', list, picker),
+    h('div', list, lost, picker),
   );
 }
 

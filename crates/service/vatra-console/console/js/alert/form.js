@@ -1,6 +1,7 @@
 // The form for publishing or editing an alert, with a preview of its recipients.
 
 import state, {
+  acceptsEdits,
   exercises,
   isObserver,
   mayAddress,
@@ -37,7 +38,7 @@ import {
   strictestTlp,
 } from '../lib/enums.js';
 import { VALUE_LABELS, controls, fieldValueLabel } from '../lib/fields.js';
-import { sendForm } from '../lib/form.js';
+import { InputError, sendForm } from '../lib/form.js';
 import { formatList, label, rich, t } from '../lib/i18n.js';
 import { severityIcon, tlpBadge } from '../lib/icons.js';
 import { indicatorField } from './indicator-paste.js';
@@ -53,6 +54,7 @@ import {
   warnStillReadable,
 } from './recipients.js';
 import { livePreview } from '../lib/preview.js';
+import { findReference, referenceOf } from '../lib/references.js';
 import { now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 import { draftFiles, upload } from './uploads.js';
@@ -86,6 +88,7 @@ export function openForm(main, { id, parameters }) {
   /** @type {ReturnType<typeof renderForm> | null} */
   let form = null;
   let isClosed = false;
+  let isEnded = false;
 
   /** @param {string} message */
   const showError = message =>
@@ -121,6 +124,7 @@ export function openForm(main, { id, parameters }) {
     const onConflict = (alert, etag) => {
       if (isClosed) return;
 
+      isEnded = !acceptsEdits(alert);
       const hadInput = hasInput(draft);
       const changes = rebase(draft, alert, etag);
 
@@ -144,6 +148,7 @@ export function openForm(main, { id, parameters }) {
 
     form?.close();
     form = renderForm(main, draft, onDiscard, onConflict);
+    if (isEnded) form.limitToLabel();
   }
 
   async function open() {
@@ -171,6 +176,7 @@ export function openForm(main, { id, parameters }) {
     if (alertReason) return showError(alertReason);
 
     const alert = view ? withDefaults(view.data) : undefined;
+    isEnded = Boolean(alert && !acceptsEdits(alert));
     show(openDraft(id, alert, view?.etag ?? null, id ? undefined : parameters));
     form?.focus();
   }
@@ -344,7 +350,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       textArea('body', t('field.body'), 9),
       minorRow,
       indicators,
-      !id && draftFilesField(draftFiles(draft)),
+      !id && draftFilesField(draft),
       checkboxes('actions', t('field.actions'), ACTIONS, VALUE_LABELS.actions),
       h(
         'details',
@@ -467,9 +473,14 @@ function renderForm(main, draft, onDiscard, onConflict) {
   function preview() {
     const reason = readOnlyReason() ?? validate();
 
-    // The node has checked the indicators at their extraction, and there may be thousands.
-    const isNew = !id && !reason;
-    dryRun.update(isNew ? alertOf({ ...draft, indicators: [] }) : null);
+    // The node has checked the indicators at their extraction, and there may be thousands. References are resolved later.
+    const related = values.related.filter(text => !referenceOf(text));
+    const checked = {
+      ...draft,
+      values: { ...values, related },
+      indicators: [],
+    };
+    dryRun.update(id || reason ? null : alertOf(checked));
     renderWarnings();
     patch(recipients, recipientsPreview(effectiveValues()));
 
@@ -511,7 +522,26 @@ function renderForm(main, draft, onDiscard, onConflict) {
     preview();
   }
 
+  /** Replaces the references among the related alerts with record IDs, which the node requires. */
+  async function resolveReferences() {
+    const ids = [];
+    for (const text of values.related) {
+      const code = referenceOf(text);
+      const found = code ? await findReference(code) : text;
+      if (!found)
+        throw new InputError(
+          'related',
+          t('form.unknownReference', { code: text }),
+        );
+      ids.push(found);
+    }
+
+    values.related = [...new Set(ids)];
+  }
+
   async function write() {
+    await resolveReferences();
+
     const { data } = id ? await update(id) : await publish();
     discardDraft(draft);
 
@@ -584,6 +614,20 @@ function renderForm(main, draft, onDiscard, onConflict) {
   preview();
   return {
     showNotice,
+    /** Hides what the node would refuse to change. What the user has already written stays, so that they can copy it. */
+    limitToLabel() {
+      const kept = ['tlp', ...Object.keys(changesOf(draft))];
+      for (const row of form.querySelectorAll(
+        '.fields > :is(.line, details)',
+      )) {
+        const rows = [row, ...row.querySelectorAll('[data-field]')];
+        const isKept = rows.some(it =>
+          kept.includes(it.getAttribute('data-field') ?? ''),
+        );
+        row.toggleAttribute('hidden', !isKept);
+      }
+      notice.before(h('p', { class: 'stale' }, t('form.ended')));
+    },
     close: () => dryRun.update(null),
     focus: () =>
       /** @type {HTMLElement} */ (form.querySelector('[name=title]')).focus(),

@@ -1,6 +1,7 @@
 // Header of the alert page: severity, publisher, times, warnings, the instruction and the actions.
 
 import state, {
+  acceptsEdits,
   currentUser,
   nameOf,
   ownMember,
@@ -124,35 +125,48 @@ function summaryLine(alert, language) {
 }
 
 /**
- * Names a language that the user may not read, or renders a toggle between the translation and the original.
+ * Renders the menu of the original and its translations, or else names a language that the user may not read.
  * @param {Alert} alert
  * @param {AlertText} text
- * @param {boolean} showsOriginal
- * @param {() => void} onToggle
+ * @param {(language: string) => void} onChoose
  */
-function languageNote(alert, text, showsOriginal, onToggle) {
-  if (showsOriginal) {
-    return h(
-      'button',
-      { class: 'quiet', onclick: onToggle },
-      t('alert.showTranslation'),
+function languageNote({ lang, owner, translations = {} }, text, onChoose) {
+  if (!lang) return null;
+
+  const tags = Object.keys(translations);
+  if (!tags.length) {
+    return (
+      text.isForeign &&
+      h('span', t('tag.language', { language: languageName(lang) }))
     );
   }
-  if (!alert.lang) return null;
-  if (text.isForeign) {
-    return h('span', t('tag.language', { language: languageName(alert.lang) }));
-  }
 
-  return (
-    text.isTranslated &&
+  /**
+   * @param {string} value
+   * @param {string} caption
+   */
+  const option = (value, caption) =>
     h(
-      'button',
-      { class: 'quiet', onclick: onToggle },
-      t('alert.showOriginal', {
-        member: alert.owner,
-        language: languageName(alert.lang),
-      }),
-    )
+      'option',
+      { value, selected: value === (text.outdated ?? text).lang },
+      caption,
+    );
+
+  return h(
+    'select',
+    {
+      name: 'translation',
+      'data-key': 'translation',
+      'aria-label': t('field.lang'),
+      onchange: event => onChoose(event.target.value),
+    },
+    option(lang, t('alert.original', { language: languageName(lang) })),
+    tags.map(tag =>
+      option(
+        tag,
+        t('alert.translation', { language: languageName(tag), member: owner }),
+      ),
+    ),
   );
 }
 
@@ -229,10 +243,12 @@ function actionMenu(alert, canWrite, actions) {
         h(
           'a',
           { class: 'button', href: `#/alert/${alert.id}/update` },
-          t('alert.edit'),
+          acceptsEdits(alert) ? t('alert.edit') : t('alert.raiseLabel'),
           kbd('u'),
         ),
-      canWrite && entry(t('translation.edit'), actions.translate),
+      canWrite &&
+        acceptsEdits(alert) &&
+        entry(t('translation.edit'), actions.translate),
       canReaddress && entry(t('alert.changeRecipients'), actions.readdress),
       canEnd && entry(t('alert.resolve'), () => actions.end('resolve')),
       canEnd && entry(t('alert.withdraw'), () => actions.end('cancel')),
@@ -267,11 +283,11 @@ const instruction = (alert, { instruction: shown, lang }) =>
 /**
  * Renders the header. `actions` has the button handlers; `canWrite` is true if this member may edit the alert.
  * @param {Alert} alert
- * @param {{ text: AlertText, showsOriginal: boolean, canWrite: boolean, actions: AlertActions, formerRecipients: string[], newerId?: string }} page
+ * @param {{ text: AlertText, canWrite: boolean, actions: AlertActions, formerRecipients: string[], newerId?: string, endReason?: string }} page
  */
 export function alertHeader(
   alert,
-  { text, showsOriginal, canWrite, actions, formerRecipients, newerId },
+  { text, canWrite, actions, formerRecipients, newerId, endReason },
 ) {
   const needsAck = awaitsAcknowledgement(alert);
 
@@ -283,15 +299,14 @@ export function alertHeader(
         { class: 'exercise-band' },
         rich('alert.exerciseBanner', { name: alert.exercise.name }),
       ),
-    summaryLine(
-      alert,
-      languageNote(alert, text, showsOriginal, actions.toggleOriginal),
-    ),
+    summaryLine(alert, languageNote(alert, text, actions.chooseLanguage)),
     h('h1', { lang: text.lang }, h('bdi', text.title)),
     h(
       'p',
       { class: 'warnings' },
       warnings(alert, newerId),
+      endReason &&
+        h('span', rich('alert.endReason', { reason: h('bdi', endReason) })),
       formerRecipients.length > 0 &&
         tag(
           t('alert.formerRecipients', {

@@ -4,7 +4,7 @@ import { h } from '../lib/dom.js';
 import { request } from '../lib/api.js';
 import { errorLine, openDialog } from '../lib/dialog.js';
 import { loadDraft } from '../lib/draft.js';
-import { bindForm } from '../lib/form.js';
+import { InputError, bindForm } from '../lib/form.js';
 import { t } from '../lib/i18n.js';
 import { defangedValue, plainValue } from './indicators.js';
 import { toast } from '../lib/toast.js';
@@ -35,11 +35,29 @@ function correction(
 }
 
 /**
+ * Throws if `text` is the value of one of `others`, in any spelling. The correction would overwrite that row.
+ * @param {string} text
+ * @param {ListedIndicator[]} others
+ */
+async function checkUnique(text, others) {
+  const { data } = await request('POST', '/indicators/extract', {
+    body: { text },
+  });
+  const [first, second] = data.indicators;
+  const spellings = [text, !second && first?.value];
+
+  if (others.some(other => spellings.includes(plainValue(other)))) {
+    throw new InputError('indicators', t('indicators.duplicate'));
+  }
+}
+
+/**
  * @param {Alert} alert
  * @param {string | null} etag
  * @param {ListedIndicator} indicator
+ * @param {ListedIndicator[]} all The indicators of the version `etag`.
  */
-export function openIndicatorDialog(alert, etag, indicator) {
+export function openIndicatorDialog(alert, etag, indicator, all) {
   const problem = errorLine();
   const draft = loadDraft(`indicator.${alert.id}.${indicator.iid}`, {
     indicators: plainValue(indicator),
@@ -100,8 +118,16 @@ export function openIndicatorDialog(alert, etag, indicator) {
     draft,
     problem,
     staleMessage: t('selection.stale'),
-    write: values =>
-      save(correction(indicator, values.indicators.trim(), values.isContext)),
+    write: async values => {
+      const text = values.indicators.trim();
+      if (text !== plainValue(indicator)) {
+        await checkUnique(
+          text,
+          all.filter(other => other.iid !== indicator.iid),
+        );
+      }
+      await save(correction(indicator, text, values.isContext));
+    },
   });
 
   fill();

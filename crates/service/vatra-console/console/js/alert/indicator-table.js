@@ -220,7 +220,7 @@ export function indicatorTable(currentAlert) {
           shownEtag !== null &&
           button(
             t('indicators.correct'),
-            () => openIndicatorDialog(currentAlert(), shownEtag, item),
+            () => openIndicatorDialog(currentAlert(), shownEtag, item, all),
             isOutdated(),
           ),
       ),

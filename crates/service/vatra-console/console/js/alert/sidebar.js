@@ -297,6 +297,26 @@ const timelineEvents = item =>
     }));
 
 /**
+ * Returns the reason that was written together with the resolution or the withdrawal of an alert, if any.
+ * @param {Alert} alert
+ * @param {Api<'HistoryItem'>[]} items
+ */
+export function endingReason({ status }, items) {
+  if (status !== 'resolved' && status !== 'cancelled') return undefined;
+
+  const ending = items.findLast(
+    ({ section, action, ops }) =>
+      section === 'core' &&
+      action !== 'create' &&
+      ops.some(op => fieldOf(op) === 'status' && writtenValue(op) === status),
+  );
+  const { text } = parseValue(
+    ending?.ops.find(op => fieldOf(op) === 'timeline'),
+  );
+  return typeof text === 'string' ? text : undefined;
+}
+
+/**
  * Renders an alert's changes and timeline entries, newest first.
  * @param {Api<'HistoryItem'>[]} items
  */

@@ -1,7 +1,7 @@
 // The board: the attention list, and one page of alerts with their status at each member.
 //
 // This module connects the parts, and decides when rows may move: not while the user points at, has focused or has
-// selected a row, so that no action hits another alert.
+// selected a row, so that no action hits another alert. The focus moves with its row, so it holds them only for a while.
 
 import state, {
   byUrgency,
@@ -37,6 +37,8 @@ import { boardToolbar } from './toolbar.js';
 
 /** Delay before new alerts are inserted, once the pointer and the focus have left the list. */
 const INSERT_DELAY_MS = 2500;
+/** The longest time for which the focus alone keeps a new alert out of the list. */
+const FOCUS_HOLD_MS = 20000;
 
 /**
  * @param {HTMLElement} main
@@ -49,7 +51,9 @@ export function openBoard(main, { parameters, search }) {
   let hadNextPage = false;
   let isPointerInside = false;
   let needsFocus = true;
+  let wantsResult = false;
   let insertTimer = 0;
+  let holdTimer = 0;
 
   const page = boardPage(onPageLoaded);
   const found = liveSearch(onSearchResult);
@@ -57,7 +61,7 @@ export function openBoard(main, { parameters, search }) {
   const table = new BoardTable(columns, () => selection.render());
   const selection = new BoardSelection(table, scheduleInsert);
   const attention = attentionPanel();
-  const keyboard = boardKeyboard(table, selection, attention, () => layOut());
+  const keyboard = boardKeyboard(table, selection, attention, showNewAlerts);
 
   const arrivals = h('button', { hidden: true, onclick: () => layOut() });
   const tools = boardToolbar(arrivals, changeFilters, resetFilters);
@@ -108,6 +112,8 @@ export function openBoard(main, { parameters, search }) {
   /** Adds, moves and removes rows to match the listed alerts. `isNew` is true for another page or query. */
   function layOut(isNew = false) {
     clearTimeout(insertTimer);
+    clearTimeout(holdTimer);
+    holdTimer = 0;
     if (!isNew) table.markAsNew(deferredAlerts().map(alert => alert.id));
 
     table.layOut(listedAlerts());
@@ -124,7 +130,24 @@ export function openBoard(main, { parameters, search }) {
     } else {
       table.updateInPlace(listedAlerts());
       renderControls();
+      if (deferredAlerts().length)
+        holdTimer ||= setTimeout(endHold, FOCUS_HOLD_MS);
     }
+  }
+
+  function endHold() {
+    holdTimer = 0;
+    if (isAiming()) {
+      render();
+    } else {
+      layOut();
+    }
+  }
+
+  function showNewAlerts() {
+    const first = deferredAlerts().at(0);
+    layOut();
+    return first?.id;
   }
 
   function renderControls() {
@@ -140,13 +163,17 @@ export function openBoard(main, { parameters, search }) {
     patch(footer, !isSearching() && pager(page, turnPage));
   }
 
-  function isInteracting() {
+  /** Returns whether a row that moves could make an action hit another alert. */
+  function isAiming() {
     return (
       isPointerInside ||
       !selection.isEmpty ||
-      table.element.contains(document.activeElement) ||
       document.querySelector('dialog[open]') !== null
     );
+  }
+
+  function isInteracting() {
+    return isAiming() || table.element.contains(document.activeElement);
   }
 
   function scheduleInsert() {
@@ -208,6 +235,13 @@ export function openBoard(main, { parameters, search }) {
     render(!isRepeat);
     if (!isRepeat && found.result)
       announce(t('search.found', { count: table.shown.size }));
+
+    if (wantsResult && document.activeElement === search) focusResult();
+  }
+
+  function focusResult() {
+    wantsResult = isSearching() && !found.result && !found.error;
+    if (!wantsResult) keyboard.focusRow([...table.shown.keys()].at(0) ?? null);
   }
 
   /** @param {Changes} changes */
@@ -267,8 +301,10 @@ export function openBoard(main, { parameters, search }) {
     searchText: filters.text,
     search: text => {
       filters.text = text;
+      wantsResult = false;
       applyFilters();
     },
+    focusResult,
     update,
     tick: () => {
       table.renderRows(() => true);
@@ -280,6 +316,7 @@ export function openBoard(main, { parameters, search }) {
     focus: keyboard.focusCurrent,
     close: () => {
       clearTimeout(insertTimer);
+      clearTimeout(holdTimer);
       wideScreen.removeEventListener('change', onWidthChange);
       found.setQuery(null);
       page.close();

@@ -14,11 +14,11 @@ import { openResponseDialog } from '../alert/dialogs.js';
 const hasFocus = element => element.contains(document.activeElement);
 
 /**
- * Returns the board's shortcuts, and the two commands that the view also runs itself.
+ * Returns the board's shortcuts, and the commands that the view also runs itself.
  * @param {BoardTable} table
  * @param {BoardSelection} selection
  * @param {ReturnType<typeof attentionPanel>} attention
- * @param {() => void} showNewAlerts Inserts the alerts that were deferred.
+ * @param {() => string | undefined} showNewAlerts Inserts the alerts that were deferred, and returns the first.
  */
 export function boardKeyboard(table, selection, attention, showNewAlerts) {
   /** @param {string | null} id */
@@ -100,12 +100,9 @@ export function boardKeyboard(table, selection, attention, showNewAlerts) {
     ArrowUp: () => move(-1),
     a: () => (hasFocus(attention.element) ? respondToItem() : respond()),
     x: () => selection.toggle(selection.current),
-    n: () => {
-      showNewAlerts();
-      focusCurrent();
-    },
+    n: () => focusRow(showNewAlerts() ?? selection.current),
     Escape: leaveTable,
   };
 
-  return { keys, focusCurrent, respond };
+  return { keys, focusRow, focusCurrent, respond };
 }

@@ -5,6 +5,7 @@ import state, {
   isUnacknowledged,
   isUnreachable,
   nameOf,
+  otherMembers,
   ownMember,
   progressOf,
   readOnlyReason,
@@ -188,6 +189,26 @@ function tags(alert, text) {
 }
 
 /**
+ * Names the recipients that lack an alert of ours. Only a telephone shows this, because it has no columns for them.
+ * @param {Alert} alert
+ */
+function undeliveredTag(alert) {
+  const missing = otherMembers().filter(
+    member => progressOf(alert, member).mark === 'missing',
+  );
+
+  return (
+    alert.owner === ownMember() &&
+    missing.length > 0 &&
+    h(
+      'b',
+      { class: 'tag warn undelivered' },
+      t('attention.undelivered', { member: missing.join(' ') }),
+    )
+  );
+}
+
+/**
  * Returns the first area and an onset that is still ahead, which tell the warnings of one storm apart.
  * @param {Alert} alert
  */
@@ -305,6 +326,7 @@ export function alertRow(id, alert, columns, isWide, isNew) {
             { class: 'tag' },
             t('form.exercise', { name: alert.exercise.name }),
           ),
+        !ended && undeliveredTag(alert),
         tags(alert, text),
         h('span', { class: 'code' }, alert.code),
       ),

@@ -2,6 +2,7 @@
 
 import state, { updated, withDefaults } from '../lib/state.js';
 import { messageOf, request } from '../lib/api.js';
+import { referenceOf } from '../lib/references.js';
 import { asOfNow } from './filters.js';
 
 const DEBOUNCE_MS = 200;
@@ -13,7 +14,9 @@ const RESULTS_MAX = 200;
 const FETCHES_MAX = 50;
 /** The node's limit for the `text` parameter. */
 const TEXT_MAX_BYTES = 512;
-const ID_OR_CODE = /^([\da-f]{8,32}|[\da-tv-z]{4}-[\da-tv-z]{4})$/i;
+const RECORD_ID = /^[\da-f]{8,32}$/i;
+/** A separator of a defanged value, with the spaces that a PDF or an email has put around it. */
+const SPACED_SEPARATOR = /[ \t]*([[({](?:\.|@|:|dot|at)[\])}])[ \t]*/gi;
 
 /**
  * Returns true if a term has the shape of an address, name, URL or hash. Only the node validates it.
@@ -23,9 +26,22 @@ const isValue = term =>
   /[.:@].*[^.:*]$|[[({](dot|at)[\])}]|^[\da-f]{32,}$/i.test(term);
 
 /**
- * Decides what to request: a text search, a lookup of `values`, an alert by its `id`, or several of these.
+ * Removes the punctuation of a sentence from around a value. Any other term is returned unchanged.
+ * @param {string} term
+ */
+function bareValue(term) {
+  // A colon can end an IPv6 address, and a bracket can be part of a URL.
+  let bare = term.replace(/[.!?…]+$|(?<!:):$/, '');
+  bare = bare.match(/^[(<](.*)[)>]$/)?.[1] ?? bare;
+  if (!bare.includes('(')) bare = bare.replace(/\)$/, '');
+
+  return isValue(bare) ? bare : term;
+}
+
+/**
+ * Decides what to request: a text search, a lookup of `values`, alerts by their `ids` or references, or several of these.
  * @param {string} input
- * @returns {{ text?: string, id?: string, values: string[] }}
+ * @returns {{ text?: string, ids?: string[], values: string[] }}
  */
 export function planSearch(input) {
   const text = input.trim();
@@ -33,11 +49,13 @@ export function planSearch(input) {
 
   // A URL can contain commas and semicolons.
   const terms = text
+    .replaceAll(SPACED_SEPARATOR, '$1')
     .split(/\s+/)
     .flatMap(term =>
       /\/\/|\/\]/.test(term) ? term.replace(/[,;]$/, '') : term.split(/[,;]/),
     )
-    .filter(Boolean);
+    .filter(Boolean)
+    .map(bareValue);
 
   const count = terms.filter(isValue).length;
 
@@ -51,12 +69,15 @@ export function planSearch(input) {
     return { values: [...new Set(terms)] };
   }
 
+  if (isSingleValue && terms[0] !== text) return planSearch(terms[0]);
+
+  const ids = [RECORD_ID.test(text) && text, referenceOf(text)];
   const last = input.split(/\s/).at(-1) ?? '';
   const isTyping = /^[\p{L}\p{N}'’-]{2,}$/u.test(last) && !isValue(last);
 
   return {
     text: isTyping ? `${text}*` : text,
-    id: ID_OR_CODE.test(text) ? text : undefined,
+    ids: ids.filter(id => typeof id === 'string'),
     values: isSingleValue ? terms : [],
   };
 }
@@ -66,7 +87,7 @@ export function planSearch(input) {
  * @returns {Promise<SearchResult>}
  */
 async function fetchResult({ text: input, scope }) {
-  const { text, id, values } = planSearch(input);
+  const { text, ids = [], values } = planSearch(input);
   const common = {
     ...asOfNow(scope),
     realm: scope.realm ?? 'ops,exercise',
@@ -90,7 +111,7 @@ async function fetchResult({ text: input, scope }) {
     values.length ? lookUp() : null,
     Promise.all([
       ...(text ? statuses.map(status => list({ text, status })) : []),
-      ...(id ? [list({ id })] : []),
+      ...ids.map(id => list({ id })),
     ]),
   ]);
 

@@ -7,6 +7,7 @@ import { label, t } from './i18n.js';
 import { restriction } from './icons.js';
 import { textOf } from './language.js';
 import { phoneLink } from './phones.js';
+import { now } from './time.js';
 
 /** Maximum length of an instruction or a body that an item shows in the user's language. */
 const TEXT_CHARS_MAX = 600;
@@ -163,8 +164,10 @@ function describeChanges({ brief, fields = [], previous_severity, severity }) {
 export function headline(item) {
   const member = item.member ?? item.owner;
   const severity = label('severity', item.severity);
-  const status = label('alertStatus', item.status);
-  const isActive = item.status === 'active';
+  const hasExpired =
+    item.status === 'active' && Date.parse(item.brief?.expires ?? '') <= now();
+  const status = label('alertStatus', hasExpired ? 'expired' : item.status);
+  const isActive = item.status === 'active' && !hasExpired;
   const fields = () =>
     (item.fields ?? []).map(field => label('field', field)).join(', ');
 

@@ -14,16 +14,13 @@ export function languageName(tag) {
 /**
  * Returns the text to display. An outdated translation never replaces the original, because it may say the opposite.
  * @param {Pick<Api<'AlertView'>, 'title' | 'event' | 'body' | 'instruction' | 'lang' | 'translations'>} alert
+ * @param {string[]} [languages] In order of preference.
  * @returns {AlertText}
  */
-export function textOf({
-  title,
-  event,
-  body,
-  instruction,
-  lang,
-  translations = {},
-}) {
+export function textOf(
+  { title, event, body, instruction, lang, translations = {} },
+  languages = preferredLanguages(),
+) {
   const original = {
     title,
     event,
@@ -35,12 +32,17 @@ export function textOf({
   };
   if (!lang) return original;
 
-  for (const preferred of preferredLanguages()) {
-    if (primarySubtag(lang) === preferred) return original;
+  for (const preferred of languages) {
+    // A tag that names a translation exactly has been chosen by the reader.
+    const isExact = preferred.includes('-') && preferred in translations;
+    if (!isExact && primarySubtag(lang) === primarySubtag(preferred))
+      return original;
 
-    const tags = Object.keys(translations).filter(
-      other => primarySubtag(other) === preferred,
-    );
+    const tags = isExact
+      ? [preferred]
+      : Object.keys(translations).filter(
+          other => primarySubtag(other) === preferred,
+        );
     const tag = tags.find(other => !translations[other].outdated) ?? tags.at(0);
     if (!tag) continue;
 

@@ -138,6 +138,13 @@ export const connectionOf = member =>
 export const isUnreachable = member =>
   connectionOf(member).reachability === 'unreachable';
 
+/** Returns the time at which an isolated node lost the last other member, or undefined if it has never seen one. */
+export const isolatedSince = () =>
+  otherMembers()
+    .flatMap(member => connectionOf(member).since ?? [])
+    .sort((a, b) => Date.parse(a) - Date.parse(b))
+    .at(-1);
+
 /**
  * Returns a label such as `Unreachable since 14:02`.
  * @param {string} member
@@ -197,6 +204,15 @@ export function remember(alert) {
  */
 export const statusOf = ({ status, expired }) =>
   status === 'active' && expired ? 'expired' : status;
+
+/**
+ * Returns whether the node accepts edits of an alert. Otherwise only its label can be raised.
+ * @param {Alert} alert
+ */
+export const acceptsEdits = ({ status, cancel_disputed, conflicts }) =>
+  status === 'active' ||
+  Boolean(cancel_disputed) ||
+  Object.keys(conflicts).length > 0;
 
 /**
  * Converts a response from `/alerts/{id}/reach` to delivery marks by member.

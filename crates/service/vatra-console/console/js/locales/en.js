@@ -250,8 +250,8 @@ export const MESSAGES = {
   'alert.issued': '{time}, {ago}',
   'alert.withConfidence': '{assessment} ({percent}% confidence)',
   'alert.reference': 'Reference <b>{code}</b>',
-  'alert.showTranslation': 'Show translation',
-  'alert.showOriginal': 'Translated by {member}. Show original ({language})',
+  'alert.original': '{language} (original)',
+  'alert.translation': '{language} (translated by {member})',
   'alert.acknowledge': 'Acknowledge',
   'alert.respond': 'Respond',
   'alert.assign': 'Assign to me',
@@ -262,6 +262,7 @@ export const MESSAGES = {
   'alert.assignedToYou': 'Assigned to you since {time}',
   'alert.assignedTo': 'Assigned to {name} since {time}',
   'alert.edit': 'Edit',
+  'alert.raiseLabel': 'Raise the label',
   'alert.changeRecipients': 'Change recipients',
   'alert.resolve': 'Resolve',
   'alert.withdraw': 'Withdraw alert',
@@ -271,6 +272,7 @@ export const MESSAGES = {
   'alert.editForbidden':
     'Only {members} can edit this alert. Press “a” to respond.',
   'alert.inactive': 'No longer active: {status}',
+  'alert.endReason': '<b>Reason:</b> {reason}',
   'alert.viewNewer': 'View newer version',
   'alert.newerUnavailable': 'No newer active version is shared with you.',
   'alert.endedByRemoval':
@@ -411,6 +413,8 @@ export const MESSAGES = {
   'indicators.listed': 'Listed',
   'indicators.correct': 'Correct',
   'indicators.corrected': 'The indicators were updated.',
+  'indicators.duplicate':
+    'Another row already has this value. Remove this row instead.',
   'indicators.contextOnly': 'Context only: do not block',
   'indicators.save': 'Save',
   'indicators.observed': 'Seen (UTC)',
@@ -565,12 +569,15 @@ export const MESSAGES = {
   'form.editForbidden':
     'Only the editors of this alert can change it. You can add a response instead.',
   'form.stale': 'This alert was changed while you were editing.',
+  'form.ended': 'This alert has ended, so only its label can be raised.',
   'form.showChanges': 'Show changes',
   'form.reviewChanges': 'Review the changes, then send again.',
   'form.fieldChanged': '<b>{field}</b> changed to “{value}”.',
   'form.ownValueKept':
     'You have changed it too, and sending replaces their value with yours.',
-  'form.relatedExample': 'Record IDs',
+  'form.relatedExample': 'References, such as 108M-SBXH, or record IDs',
+  'form.unknownReference':
+    'No single alert has the reference {code}. Check it, or enter the record ID.',
 
   // Recipients
   'recipients.title': 'Recipients',
@@ -862,6 +869,8 @@ export const MESSAGES = {
   'files.tooMany':
     'The limit is {limit} files per alert. Combine the files in an archive.',
   'files.failed': 'Could not attach {name}. {reason}',
+  'files.lost':
+    'A reload has removed these files from the draft. Attach them again: {names}.',
   'files.uploading': 'Uploading: {percent}%',
   'files.receiving': 'Receiving: {percent}%',
   'files.memberProgress': '{member}: {percent}%',

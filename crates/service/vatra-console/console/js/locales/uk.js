@@ -279,8 +279,8 @@ export const MESSAGES = {
   'alert.issued': '{time}, {ago}',
   'alert.withConfidence': '{assessment} (впевненість {percent}%)',
   'alert.reference': 'Код <b>{code}</b>',
-  'alert.showTranslation': 'Показати переклад',
-  'alert.showOriginal': 'Переклад від {member}. Показати оригінал ({language})',
+  'alert.original': '{language} (оригінал)',
+  'alert.translation': '{language} (переклад {member})',
   'alert.acknowledge': 'Підтвердити',
   'alert.respond': 'Відповісти',
   'alert.assign': 'Призначити мені',
@@ -291,6 +291,7 @@ export const MESSAGES = {
   'alert.assignedToYou': 'Призначено вам з {time}',
   'alert.assignedTo': 'Виконавець з {time}: {name}',
   'alert.edit': 'Редагувати',
+  'alert.raiseLabel': 'Підвищити мітку',
   'alert.changeRecipients': 'Змінити отримувачів',
   'alert.resolve': 'Завершити',
   'alert.withdraw': 'Відкликати оповіщення',
@@ -300,6 +301,7 @@ export const MESSAGES = {
   'alert.editForbidden':
     'Редагувати це оповіщення можуть лише {members}. Щоб відповісти, натисніть «a».',
   'alert.inactive': 'Більше не активне: {status}',
+  'alert.endReason': '<b>Причина:</b> {reason}',
   'alert.viewNewer': 'Переглянути новішу версію',
   'alert.newerUnavailable': 'Вам не надано новішої активної версії.',
   'alert.endedByRemoval':
@@ -444,6 +446,8 @@ export const MESSAGES = {
   'indicators.listed': 'У списку',
   'indicators.correct': 'Виправити',
   'indicators.corrected': 'Індикатори оновлено.',
+  'indicators.duplicate':
+    'Це значення вже є в іншому рядку. Натомість вилучіть цей рядок.',
   'indicators.contextOnly': 'Лише контекст: не блокувати',
   'indicators.save': 'Зберегти',
   'indicators.observed': 'Помічено (UTC)',
@@ -623,12 +627,16 @@ export const MESSAGES = {
   'form.editForbidden':
     'Змінювати це оповіщення можуть лише його редактори. Ви можете додати відповідь.',
   'form.stale': 'Оповіщення змінилося, поки ви його редагували.',
+  'form.ended':
+    'Це оповіщення завершено, тому можна лише підвищити його мітку.',
   'form.showChanges': 'Показати зміни',
   'form.reviewChanges': 'Перегляньте зміни й надішліть ще раз.',
   'form.fieldChanged': '<b>{field}</b>: змінено на «{value}».',
   'form.ownValueKept':
     'Ви теж його змінили, і надсилання замінить це значення вашим.',
-  'form.relatedExample': 'Ідентифікатори записів',
+  'form.relatedExample': 'Коди, як-от 108M-SBXH, або ідентифікатори записів',
+  'form.unknownReference':
+    'Код {code} не визначає одне оповіщення. Перевірте його або введіть ідентифікатор запису.',
 
   // Recipients
   'recipients.title': 'Отримувачі',
@@ -948,6 +956,8 @@ export const MESSAGES = {
   'files.tooMany':
     'Найбільша кількість файлів в оповіщенні: {limit}. Об’єднайте файли в архів.',
   'files.failed': 'Не вдалося додати {name}. {reason}',
+  'files.lost':
+    'Після перезавантаження ці файли зникли з чернетки. Долучіть їх знову: {names}.',
   'files.uploading': 'Надсилання: {percent}%',
   'files.receiving': 'Отримання: {percent}%',
   'files.memberProgress': '{member}: {percent}%',
