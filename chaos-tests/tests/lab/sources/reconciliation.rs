@@ -211,7 +211,7 @@ fn polled_table_keeps_its_columns_and_unblocks_a_row_that_is_taken_back() -> Res
         &url,
         "--unlabelled-tlp clear --column Adres=value --column Dostawca=ignore",
     )?;
-    assert_eq!(added["left_out"], json!({"column \"Dostawca\"": 1}));
+    assert_eq!(added["left_out"], json!({"column 'Dostawca'": 1}));
     assert_eq!(blocked(&lab)?, ["a", "b"]);
 
     lab.node_mut(0).kill()?;
