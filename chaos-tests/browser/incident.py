@@ -83,7 +83,7 @@ def maintain_roster():
     lt.click('[aria-label="Verified: Press office"]')
     lt.gone(".contacts .notice")
 
-    lt.click(".contacts button", "Import vCard")
+    lt.click(".contacts button", "Import contacts")
     lt.find("dialog [type=file]").send_keys(write_file("team.vcf", VCARDS.encode()))
     lt.find("dialog .notice", "Warning")
     check_view(lt, "the vCard preview")

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
+use chaos_tests::clients::{self, browser_command};
 use chaos_tests::lab::{CommandOutput, Lab, LabConfig, elements, text};
 use serde_json::{Value, json};
 use vatra_config::keys::{Key, KeyKind, ROOT_FILE};
@@ -273,4 +274,13 @@ fn roster_comes_from_tables() -> Result<()> {
         2
     );
     Ok(())
+}
+
+#[test]
+fn console_imports_tables_and_keeps_the_label_of_a_paste() -> Result<()> {
+    let lab = Lab::first_running(&["UA", "LT"])?;
+    match browser_command("files.py", &[], &[lab.client(0)]) {
+        Some(mut desk) => clients::run(&mut desk).map(drop),
+        None => Ok(()),
+    }
 }

@@ -33,6 +33,7 @@ ENUM_GROUPS = {
     "CONTACT_ROLES": "contactRole",
     "HANDLING": "handling",
     "KINDS": "kind",
+    "NO_BLOCKING": "handling",
     "OUTLOOKS": "outlook",
     "PHONE_USAGES": "phoneUsage",
     "ROLES": "role",

@@ -263,6 +263,8 @@ declare global {
     pasted: string;
     /** The confirmed indicators, which are added to those that the alert already has. */
     indicators: ConfirmedIndicator[];
+    /** The label of the text from which each pasted value was taken, if it had one. */
+    pastedLabels?: Record<string, Tlp>;
   }
 
   /** An indicator with the node's decisions, once they are known. */
@@ -276,7 +278,11 @@ declare global {
 
   /** A row in the preview of pasted text. */
   type ReviewRow = Api<'ExtractedIndicator'> & {
+    /** The indicator of the alert that has this value. */
+    replaced?: Partial<Api<'Indicator'>>;
     isKnown: boolean;
+    /** Whether the text forbids blocking the value. */
+    isBanned: boolean;
     isSelected: boolean;
     isContext: boolean;
   };

@@ -4,6 +4,7 @@ import { addAlert, signIn } from './fixtures.js';
 import {
   changesOf,
   confirmPaste,
+  pastedLabelAbove,
   openDraft,
   publishRequest,
   reviewRows,
@@ -131,4 +132,35 @@ test('only confirmed rows are sent, and a warning makes a value context', () => 
     indicators: { add },
   });
   assert.deepEqual(publishRequest(draft).body.indicators, add);
+});
+
+test('a pasted restriction reaches a value that the alert has, and its label stays with the value', () => {
+  const draft = openDraft('restricted');
+  draft.values.tlp = 'green';
+
+  const found = {
+    type: 'domain',
+    value: 'old',
+    warning: 'marked',
+    handling: ['pap:red'],
+  };
+  const rows = reviewRows(
+    [found],
+    [{ iid: 'a', type: 'domain', value: 'old' }],
+  );
+  confirmPaste(draft, rows, [], 'amber');
+  assert.deepEqual(draft.indicators, [
+    {
+      iid: 'a',
+      type: 'domain',
+      value: 'old',
+      comment: 'PAP:RED',
+      to_ids: false,
+    },
+  ]);
+
+  assert.equal(pastedLabelAbove(draft), 'amber');
+  assert.equal(pastedLabelAbove({ ...draft, indicators: [] }), undefined);
+  draft.values.tlp = 'red';
+  assert.equal(pastedLabelAbove(draft), undefined);
 });

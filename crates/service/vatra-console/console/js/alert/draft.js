@@ -1,5 +1,6 @@
 // Drafts of the publish form, one per alert, and the requests that they become.
 
+import { NO_BLOCKING, strictestTlp } from '../lib/enums.js';
 import {
   isSame,
   keyFor,
@@ -169,16 +170,24 @@ export const changesOf = ({ base, values, indicators }) => ({
  * Returns the rows of a preview. A value with a warning starts as context. A value in `existing` is not added again,
  * because that would overwrite its comment and validity.
  * @param {Api<'ExtractedIndicator'>[]} extracted
- * @param {{ value?: string }[]} existing
+ * @param {Partial<Api<'Indicator'>>[]} existing
  * @returns {ReviewRow[]}
  */
 export function reviewRows(extracted, existing) {
-  const known = new Set(existing.map(item => item.value));
+  const byValue = new Map(existing.map(item => [item.value, item]));
   return extracted.map(item => {
-    const isKnown = known.has(item.value);
+    const isBanned = item.handling?.some(rule => NO_BLOCKING.includes(rule));
+
+    // Only a restriction in the text changes a value that the alert has.
+    const replaced = byValue.get(item.value);
+    const isKnown = Boolean(
+      replaced && !(isBanned && replaced.to_ids !== false),
+    );
     return {
       ...item,
+      replaced,
       isKnown,
+      isBanned: Boolean(isBanned),
       isSelected: !isKnown,
       isContext: Boolean(item.warning),
     };
@@ -190,15 +199,62 @@ export function reviewRows(extracted, existing) {
  * @param {Draft} draft
  * @param {ReviewRow[]} rows
  * @param {string[]} vulnerabilities
+ * @param {Tlp | null} [tlp] The label that the alert must then have.
  */
-export function confirmPaste(draft, rows, vulnerabilities) {
-  const added = rows
-    .filter(row => row.isSelected)
-    .map(({ type, value, isContext }) => ({ type, value, to_ids: !isContext }));
-  draft.indicators = [...draft.indicators, ...added];
+export function confirmPaste(draft, rows, vulnerabilities, tlp) {
+  const added = rows.filter(row => row.isSelected).map(confirmedIndicator);
+  const values = new Set(added.map(item => item.value));
+  const kept = draft.indicators.filter(item => !values.has(item.value));
+  draft.indicators = [...kept, ...added];
   draft.values.vulnerabilities = [
     ...new Set([...draft.values.vulnerabilities, ...vulnerabilities]),
   ];
+
+  if (tlp) {
+    const entries = [...values, ...vulnerabilities].map(value => [value, tlp]);
+    draft.pastedLabels = {
+      ...draft.pastedLabels,
+      ...Object.fromEntries(entries),
+    };
+  }
+}
+
+/**
+ * @param {ReviewRow} row
+ * @returns {ConfirmedIndicator}
+ */
+function confirmedIndicator({
+  type,
+  value,
+  isContext,
+  replaced,
+  handling = [],
+}) {
+  const rules = handling.filter(
+    rule => !['pap:clear', 'pap:green'].includes(rule),
+  );
+  const comment = rules.length
+    ? { comment: rules.join(' ').toUpperCase() }
+    : {};
+  return { type, value, ...comment, ...replaced, to_ids: !isContext };
+}
+
+/**
+ * Returns the strictest label of the pasted values that the draft still has, if it is above the draft's own.
+ * @param {Draft} draft
+ */
+export function pastedLabelAbove({ pastedLabels = {}, indicators, values }) {
+  const present = new Set([
+    ...indicators.map(item => item.value),
+    ...values.vulnerabilities,
+  ]);
+  const entries = Object.entries(pastedLabels).filter(([value]) =>
+    present.has(value),
+  );
+  const labels = [...new Set(entries.map(([, tlp]) => tlp))];
+
+  const strictest = strictestTlp([...labels, values.tlp]);
+  return labels.length && strictest !== values.tlp ? strictest : undefined;
 }
 
 /**

@@ -23,6 +23,7 @@ import {
   hasInput,
   isBasedOn,
   openDraft,
+  pastedLabelAbove,
   publishRequest,
   rebase,
   saveDraft,
@@ -32,6 +33,7 @@ import {
   CERTAINTIES,
   HANDLING,
   KINDS,
+  NO_BLOCKING,
   SECTORS,
   SEVERITIES,
   URGENCIES,
@@ -40,7 +42,7 @@ import {
 import { VALUE_LABELS, controls, fieldValueLabel } from '../lib/fields.js';
 import { InputError, sendForm } from '../lib/form.js';
 import { formatList, label, rich, t } from '../lib/i18n.js';
-import { severityIcon, tlpBadge } from '../lib/icons.js';
+import { severityIcon, tlpBadge, tlpText } from '../lib/icons.js';
 import { indicatorField } from './indicator-paste.js';
 import { loadExercises } from '../lib/live-updates.js';
 import {
@@ -72,9 +74,6 @@ const OPTIONAL_FIELDS = [
   'lang',
   'expires',
 ];
-
-/** The restrictions that keep the indicators of an alert off every blocklist. */
-const NO_BLOCKING = ['no-automated-action', 'pap:amber', 'pap:red'];
 
 /** @param {string | undefined} id */
 const formTitle = id => (id ? t('form.editTitle') : t('form.publishTitle'));
@@ -426,6 +425,11 @@ function renderForm(main, draft, onDiscard, onConflict) {
     }
 
     if (draft.pasted.trim()) return t('paste.unconfirmed');
+
+    const pastedLabel = pastedLabelAbove(draft);
+    if (pastedLabel) {
+      return t('paste.stricter', { label: tlpText(pastedLabel) });
+    }
     if (id && !Object.keys(changes).length) return t('form.noChanges');
     return null;
   }

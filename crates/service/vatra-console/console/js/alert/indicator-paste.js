@@ -5,6 +5,7 @@ import { fetchAll, messageOf, request } from '../lib/api.js';
 import { errorLine } from '../lib/dialog.js';
 import { confirmPaste, reviewRows } from './draft.js';
 import { label, t } from '../lib/i18n.js';
+import { tlpText } from '../lib/icons.js';
 import { defangedValue } from './indicators.js';
 import { pagedTable } from '../lib/paged-table.js';
 
@@ -145,7 +146,8 @@ export function indicatorField(draft, onChange) {
    * @param {Api<'ExtractionResult'>} result
    * @param {ReviewRow[]} rows
    */
-  function showPreview({ rejected, vulnerabilities }, rows) {
+  function showPreview({ rejected, vulnerabilities, tlp }, rows) {
+    const relabel = h('input', { type: 'checkbox' });
     const cves = vulnerabilities.map(id => ({ id, isSelected: true }));
 
     const onConfirm = () => {
@@ -153,6 +155,7 @@ export function indicatorField(draft, onChange) {
         draft,
         rows,
         cves.flatMap(cve => (cve.isSelected ? cve.id : [])),
+        relabel.checked ? 'clear' : tlp,
       );
       clearText();
     };
@@ -214,7 +217,10 @@ export function indicatorField(draft, onChange) {
           ],
           h('small', t('paste.line', { line: row.line, text: row.text })),
           !row.isKnown &&
-            checkbox(row, 'isContext', t('paste.contextValue', { value })),
+            Object.assign(
+              checkbox(row, 'isContext', t('paste.contextValue', { value })),
+              { disabled: row.isBanned },
+            ),
         ];
       },
     );
@@ -243,6 +249,14 @@ export function indicatorField(draft, onChange) {
         { role: 'status' },
         rows.length ? t('paste.hint') : t('paste.nothing'),
       ),
+      tlp &&
+        tlp !== 'clear' &&
+        h(
+          'div',
+          { class: 'notice' },
+          h('p', t('paste.labelled', { label: tlpText(tlp) })),
+          h('label', { class: 'check' }, relabel, t('paste.relabel')),
+        ),
       found.element,
       invalid.element,
       cves.length > 0 &&
@@ -261,7 +275,9 @@ export function indicatorField(draft, onChange) {
       ),
     );
 
-    if (hadFocus) review.querySelector('input')?.focus();
+    // A stray key press must not relabel the text.
+    const inputs = [...review.querySelectorAll('input')];
+    if (hadFocus) inputs.find(input => input !== relabel)?.focus();
   }
 
   previewButton.hidden = !draft.pasted.trim();

@@ -144,3 +144,6 @@ export const PHONE_USAGES = [
 /** @type {Api<'ShiftDuty'>[]} */
 export const SHIFT_DUTIES = ['primary', 'backup'];
 export const ROLES = ['subscriber', 'contributor', 'operator', 'admin'];
+
+/** The handling restrictions that keep a value off blocklists. */
+export const NO_BLOCKING = ['no-automated-action', 'pap:amber', 'pap:red'];

@@ -1,19 +1,14 @@
-// Dialogs that add or edit one of our contacts with its shifts, and that import contacts from a vCard file.
+// The dialog that adds or edits one of our contacts with its shifts.
 
 import state, { ownContacts } from '../lib/state.js';
-import { h, patch, separated, setChildren } from '../lib/dom.js';
-import { NetworkError, messageOf, request } from '../lib/api.js';
+import { h, patch } from '../lib/dom.js';
+import { request } from '../lib/api.js';
 import { errorLine, openDialog, submit } from '../lib/dialog.js';
 import { newKey } from '../alert/draft.js';
-import {
-  CONTACT_ROLES,
-  PHONE_USAGES,
-  SHIFT_DUTIES,
-  strictestTlp,
-} from '../lib/enums.js';
+import { CONTACT_ROLES, PHONE_USAGES, SHIFT_DUTIES } from '../lib/enums.js';
 import { controls } from '../lib/fields.js';
-import { formatBytes, label, rich, t } from '../lib/i18n.js';
-import { restriction, sealedBadge, tlpBadge } from '../lib/icons.js';
+import { label, rich, t } from '../lib/i18n.js';
+import { sealedBadge, tlpBadge } from '../lib/icons.js';
 import {
   allowedTlpLevels,
   audienceOptions,
@@ -23,8 +18,6 @@ import { HOUR_MS, localTime, now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
 const DEFAULT_SHIFT_MS = 12 * HOUR_MS;
-/** The node's limit for a request body. */
-const VCARD_BYTES_MAX = 8 * 1024 ** 2;
 
 /**
  * @param {unknown} a
@@ -268,7 +261,7 @@ function nextShift(shifts) {
  * @param {HTMLElement} button
  * @param {() => void} onBack
  */
-const formEnd = (problem, button, onBack) => [
+export const formEnd = (problem, button, onBack) => [
   problem,
   h(
     'p',
@@ -471,193 +464,4 @@ export function openContactDialog(contact, etag) {
       ),
     ),
   );
-}
-
-/** Opens the dialog that previews the contacts in a vCard file and adds the selected ones. */
-export function openImportDialog() {
-  /** @type {{ draft: Api<'ContactDraft'>, key: string, isSelected: boolean, error?: string }[]} */
-  let cards = [];
-  /** @type {{ tlp: Tlp, audience: string[] }} */
-  const values = { tlp: 'green', audience: [] };
-  const preview = h('ul', { class: 'cards' });
-  const warnings = h('div', { class: 'notice' });
-  const problem = errorLine();
-  const button = h('button', { class: 'primary' });
-  const { radios, checkboxes } = controls(values, renderControls);
-
-  const audience = checkboxes(
-    'audience',
-    t('field.audience'),
-    audienceOptions(),
-    String,
-  );
-
-  const selected = () => cards.filter(card => card.isSelected);
-
-  /** @param {Api<'ContactDraft'>} draft */
-  const labelOf = draft => strictestTlp([draft.tlp, values.tlp]) ?? values.tlp;
-
-  function renderControls() {
-    audience.hidden =
-      !needsAudience(values.tlp) &&
-      !selected().some(card => needsAudience(labelOf(card.draft)));
-    button.disabled = !selected().length;
-    patch(button, t('contacts.importSubmit', { count: selected().length }));
-  }
-
-  /** @param {string} name */
-  const isKnown = name => ownContacts().some(contact => contact.name === name);
-
-  /** @param {(typeof cards)[number]} card */
-  function row(card) {
-    const { name, role, tlp, phones = [], emails = [] } = card.draft;
-
-    const onchange = () => {
-      card.isSelected = !card.isSelected;
-      renderControls();
-    };
-
-    const channels = [
-      ...phones.map(phone => phone.number),
-      ...emails.map(email => email.address),
-    ];
-
-    return h(
-      'li',
-      h(
-        'label',
-        { class: 'check' },
-        h('input', { type: 'checkbox', checked: card.isSelected, onchange }),
-        h(
-          'span',
-          restriction({ tlp }),
-          h('b', h('bdi', name)),
-          ' ',
-          h('small', separated(' · ', label('contactRole', role), ...channels)),
-          isKnown(name) &&
-            h('span', { class: 'tag warn' }, t('contacts.known')),
-        ),
-      ),
-      card.error && h('p', { class: 'problem' }, card.error),
-    );
-  }
-
-  function render() {
-    setChildren(preview, cards.map(row));
-    renderControls();
-  }
-
-  /** @param {File | undefined} file */
-  async function read(file) {
-    cards = [];
-    setChildren(problem);
-    setChildren(warnings);
-
-    render();
-    if (!file) return;
-
-    try {
-      const size = formatBytes(file.size);
-      const limit = formatBytes(VCARD_BYTES_MAX);
-
-      if (file.size > VCARD_BYTES_MAX) {
-        throw new Error(t('contacts.fileTooLarge', { size, limit }));
-      }
-
-      const { data } = await request('POST', '/contacts/extract', {
-        body: { text: await file.text() },
-      });
-      const drafts = /** @type {Api<'ContactDraft'>[]} */ (data.contacts);
-      cards = drafts.map(draft => ({
-        draft,
-        key: newKey(),
-        isSelected:
-          !isKnown(draft.name) ||
-          ownContacts().some(
-            contact => contact.external_id === draft.external_id,
-          ),
-      }));
-      setChildren(
-        warnings,
-        data.warnings.map(warning => h('p', t('paste.warning', { warning }))),
-      );
-      if (!cards.length) setChildren(problem, t('contacts.noCards'));
-    } catch (error) {
-      setChildren(problem, messageOf(error));
-    }
-
-    render();
-  }
-
-  async function addSelected() {
-    if (!audience.hidden && !values.audience.length) {
-      throw new Error(t('form.recipientsRequired'));
-    }
-
-    const chosen = selected();
-    for (const card of chosen) {
-      const tlp = labelOf(card.draft);
-      const body = {
-        ...card.draft,
-        tlp,
-        audience: needsAudience(tlp) ? values.audience : undefined,
-      };
-
-      try {
-        await request('POST', '/contacts', {
-          body,
-          headers: { 'Idempotency-Key': card.key },
-        });
-        cards = cards.filter(other => other !== card);
-      } catch (error) {
-        card.error = messageOf(error);
-        if (error instanceof NetworkError) break;
-      }
-    }
-
-    render();
-
-    const summary = t('contacts.imported', {
-      done: chosen.length - selected().length,
-      count: chosen.length,
-    });
-    if (selected().length) throw new Error(summary);
-
-    toast(summary);
-  }
-
-  const file = h('input', {
-    type: 'file',
-    accept: '.vcf,text/vcard',
-    onchange: event => read(event.target.files?.[0]),
-  });
-
-  /** @param {Event} event */
-  const onsubmit = event => {
-    event.preventDefault();
-    submit(dialog, problem, addSelected);
-  };
-
-  const dialog = openDialog(
-    { class: 'editor', 'aria-labelledby': 'import-title' },
-    h(
-      'form',
-      { class: 'fields', onsubmit },
-      h('h2', { id: 'import-title' }, t('contacts.import')),
-      h(
-        'label',
-        { class: 'line' },
-        h('span', t('contacts.file')),
-        h('div', file),
-      ),
-      warnings,
-      preview,
-      radios('tlp', t('field.tlp'), allowedTlpLevels(null), tlpBadge),
-      audience,
-      h('p', { class: 'hint' }, t('contacts.importHint')),
-      formEnd(problem, button, () => dialog.close()),
-    ),
-  );
-
-  render();
 }

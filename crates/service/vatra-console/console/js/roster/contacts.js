@@ -9,7 +9,8 @@ import state, {
 } from '../lib/state.js';
 import { h, separated } from '../lib/dom.js';
 import { isStaleWrite, messageOf, request } from '../lib/api.js';
-import { openContactDialog, openImportDialog } from './contact-dialogs.js';
+import { openContactDialog } from './contact-dialogs.js';
+import { openImportDialog } from './import-dialog.js';
 import { mergedNotice } from '../alert/conflicts.js';
 import { confirmAction } from '../lib/dialog.js';
 import { download } from '../lib/downloads.js';

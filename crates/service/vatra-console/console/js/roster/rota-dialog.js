@@ -1,11 +1,12 @@
-// The dialog that previews a rota from an iCalendar file, and stores it as the shifts of a contact.
+// The dialog that previews a rota from an iCalendar file or a table, and stores it as the shifts of a contact.
 
 import { h, separated, setChildren } from '../lib/dom.js';
-import { messageOf, request } from '../lib/api.js';
+import { request } from '../lib/api.js';
 import { errorLine, openDialog, submit } from '../lib/dialog.js';
 import { label, t } from '../lib/i18n.js';
 import { formatTime } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
+import { fileField, omissions } from './file-field.js';
 
 /** @param {Api<'Period'>} gap */
 function gapLine(gap) {
@@ -48,7 +49,8 @@ const patternLine = ({ pattern, read_as, level, understood, events }) =>
 
 /** @param {Contact} contact */
 export function openRotaDialog({ id, name }) {
-  let text = '';
+  /** @type {Api<'UploadedFile'> | undefined} The file of the preview. */
+  let previewed;
   const preview = h('div');
   const problem = errorLine();
   const button = h(
@@ -57,55 +59,53 @@ export function openRotaDialog({ id, name }) {
     t('rota.import'),
   );
 
-  /** @param {boolean} isPreview */
-  const send = isPreview =>
+  /**
+   * @param {Api<'UploadedFile'> | undefined} file
+   * @param {boolean} isPreview
+   */
+  const send = (file, isPreview) =>
     request('POST', '/contacts/{id}/shifts', {
       id,
-      body: { text, dry_run: isPreview },
+      body: { file, dry_run: isPreview },
     });
 
-  /** @param {File | undefined} file */
-  async function read(file) {
-    button.disabled = true;
-    setChildren(preview);
-    setChildren(problem);
-    if (!file) return;
+  /** @param {{ file: Api<'UploadedFile'>, rota: Api<'Rota'> }} [result] */
+  function show(result) {
+    previewed = result?.file;
+    button.disabled = !result;
 
-    try {
-      text = await file.text();
-      const { shifts, gaps, patterns, warnings } = (await send(true)).data;
-      setChildren(
-        preview,
-        h(
-          'div',
-          { class: 'notice' },
-          gaps.map(gapLine),
-          warnings.map(warning => h('p', t('paste.warning', { warning }))),
-        ),
+    const rota = result?.rota;
+    setChildren(
+      preview,
+      rota && [
+        h('div', { class: 'notice' }, rota.gaps.map(gapLine), omissions(rota)),
         h('h3', t('rota.patterns')),
-        h('ul', { class: 'targets', tabindex: 0 }, patterns.map(patternLine)),
+        h(
+          'ul',
+          { class: 'targets', tabindex: 0 },
+          rota.patterns.map(patternLine),
+        ),
         h('h3', t('contacts.shiftList')),
-        h('ul', { class: 'targets', tabindex: 0 }, shifts.map(shiftLine)),
-      );
-      button.disabled = false;
-    } catch (error) {
-      setChildren(problem, messageOf(error));
-    }
+        h('ul', { class: 'targets', tabindex: 0 }, rota.shifts.map(shiftLine)),
+      ],
+    );
   }
 
   /** @param {Event} event */
   const onsubmit = event => {
     event.preventDefault();
     submit(dialog, problem, async () => {
-      await send(false);
+      await send(previewed, false);
       toast(t('contacts.saved', { name }));
     });
   };
 
-  const file = h('input', {
-    type: 'file',
+  const file = fileField({
+    kind: 'rota',
     accept: '.ics,text/calendar',
-    onchange: event => read(event.target.files?.[0]),
+    problem,
+    read: async file => ({ file, rota: (await send(file, true)).data }),
+    show,
   });
   const dialog = openDialog(
     { class: 'editor', 'aria-labelledby': 'rota-title' },
@@ -113,7 +113,7 @@ export function openRotaDialog({ id, name }) {
       'form',
       { class: 'fields', onsubmit },
       h('h2', { id: 'rota-title' }, t('rota.import')),
-      h('label', { class: 'line' }, h('span', t('rota.file')), h('div', file)),
+      file,
       preview,
       h('p', { class: 'hint' }, t('rota.hint', { name })),
       problem,

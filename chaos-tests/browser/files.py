@@ -1,0 +1,95 @@
+"""Tests that the console imports the roster from tables, and keeps the labels of a pasted text.
+
+Usage: files.py CHROMIUM CHROMEDRIVER URL TOKEN
+
+The node must belong to the member UA. Prints nothing on success.
+"""
+
+import sys
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from desk import Desk
+from selenium.webdriver.common.keys import Keys
+from selenium.webdriver.support.select import Select
+
+WORKBOOK = Path(__file__).resolve().parents[1] / "tests/lab/files/desk.xlsx"
+
+
+def choose(name, value):
+    Select(ua.find(f"dialog [name={name}]")).select_by_value(value)
+
+
+def contacts_come_from_a_sheet():
+    ua.go("#/roster")
+    ua.click(".contacts button", "Import contacts")
+    ua.find("dialog [type=file]").send_keys(str(WORKBOOK))
+    choose("sheet", "Довідник")
+    ua.find("dialog .cards", "+380 67 555 0102")
+    ua.find("dialog .notice", "not read: №")
+    ua.check_accessibility("the preview of a workbook")
+
+    ua.click("dialog button", "Add 2 contacts")
+    ua.gone("dialog[open]")
+    ua.find(".contacts li", "Олена Коваль")
+
+
+def rota_needs_its_encoding_and_a_column(folder):
+    day = datetime.now(timezone.utc) + timedelta(days=2)
+    rota = Path(folder, "rota.csv")
+    rows = f"Дата;Час;Хто\r\n{day:%d.%m.%Y};08:00-20:00;Коваль О.\r\n"
+    rota.write_bytes(rows.encode("windows-1251"))
+
+    ua.click('[aria-label="Import rota: Duty desk"]')
+    ua.find("dialog [type=file]").send_keys(str(rota))
+    ua.find("dialog .problem", "line 1 is not valid UTF-8")
+    choose("encoding", "windows-1251")
+    ua.find("dialog .problem", "no known heading")
+    choose("column-2", "person")
+    ua.find("dialog .targets li", "Олена Коваль")
+    ua.check_accessibility("the preview of a rota")
+
+    ua.click("dialog button", "Import rota")
+    ua.gone("dialog[open]")
+    (shift,) = ua.get(f"/contacts/{desk}")["shifts"]
+    assert shift["from"].startswith(f"{day:%Y-%m-%d}T08:00"), shift
+
+
+def paste_cannot_lower_its_label():
+    def paste(text):
+        ua.find("[name=pasted]").send_keys(text)
+        ua.activate(".paste button", "Preview")
+        ua.find(".review .notice", "TLP:AMBER")
+
+    ua.go(f"#/alert/{alert}/update")
+    paste("TLP AMBER\n203.0.113.1")
+    ua.activate(".review .primary")
+    ua.find(".side .hint", "The pasted text is labelled TLP:AMBER")
+
+    ua.activate(".paste button", "Remove")
+    paste("TLP AMBER, PAP:RED\n203.0.113.1")
+    ua.check_accessibility("the preview of a labelled text")
+    ua.find(".review .notice input").send_keys(Keys.SPACE)
+    ua.activate(".review .primary")
+    ua.find("[name=title]").send_keys(Keys.CONTROL, Keys.ENTER)
+
+    ua.until("the edit", lambda: ua.get(f"/alerts/{alert}").get("indicators"))
+    (added,) = ua.get(f"/alerts/{alert}")["indicators"]
+    assert (added["value"], added["to_ids"]) == ("203.0.113.1", False), added
+
+
+ua = Desk(sys.argv[1:3], *sys.argv[3:5])
+
+try:
+    contact = {"name": "Duty desk", "party": "team", "tz": "UTC"}
+    desk = ua.call("POST", "/contacts", contact)["id"]
+    alert = ua.publish("Phishing wave")
+    ua.sign_in()
+
+    contacts_come_from_a_sheet()
+    with TemporaryDirectory() as scratch:
+        rota_needs_its_encoding_and_a_column(scratch)
+    paste_cannot_lower_its_label()
+finally:
+    ua.browser.quit()
