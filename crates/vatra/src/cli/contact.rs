@@ -2,6 +2,7 @@
 
 mod fields;
 mod import;
+mod roster;
 
 use std::path::PathBuf;
 

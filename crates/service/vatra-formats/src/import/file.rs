@@ -44,6 +44,7 @@ const MARKUP: [&str; 14] = [
 ];
 /// Names of a mail's first header fields. Mail programs translate them when they save a message as text.
 const SENDER_FIELDS: [&str; 4] = ["from", "від", "od", "nuo"];
+const RECIPIENT_FIELDS: [&str; 4] = ["to", "кому", "do", "kam"];
 const MESSAGE_FIELDS: [&str; 7] = [
     "subject",
     "тема",
@@ -260,5 +261,11 @@ fn is_mail(head: &str) -> bool {
 
     // The sender can come after more relays than `head` has room for.
     let is_relayed = fields.iter().filter(|field| **field == "received").count() > 1;
-    is_relayed || (has_any(&SENDER_FIELDS) && has_any(&MESSAGE_FIELDS))
+    // A list can name its author and its subject too.
+    let has_address = head
+        .lines()
+        .take(fields.len() + 1)
+        .any(|line| line.contains('@'));
+    let is_sent = has_address || has_any(&RECIPIENT_FIELDS);
+    is_relayed || (is_sent && has_any(&SENDER_FIELDS) && has_any(&MESSAGE_FIELDS))
 }

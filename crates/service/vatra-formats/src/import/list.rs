@@ -169,7 +169,7 @@ impl List<'_> {
         detect::refuse_zone(text)?;
         refuse_json(text)?;
         if format == Format::List {
-            return plain::read(text, self.rows_max());
+            return plain::read(text, self.rows_max(), self.defaults.is_polled);
         }
 
         let table = Table::from_text(text, &self.defaults.file)?;

@@ -202,7 +202,8 @@ fn for_field(error: FieldError, field: &str) -> FieldError {
 
 /// Returns the words of a person's name in the form in which they are compared: sorted, in lower case, and without
 /// apostrophes.
-pub(super) fn name_words(name: &str) -> Vec<String> {
+#[must_use]
+pub fn name_words(name: &str) -> Vec<String> {
     let words = name.split(|c: char| c.is_whitespace() || matches!(c, ',' | '.'));
     let mut words = Vec::from_iter(words.map(key).filter(|word| !word.is_empty()));
     words.sort();

@@ -13,6 +13,7 @@ use csv::StringRecord;
 use unicode_normalization::UnicodeNormalization;
 
 use self::dates::Order;
+pub(super) use self::unread::{is_confidential, is_rating};
 use crate::import::ImportProblem;
 use crate::import::file::{self, FileOptions};
 use crate::import::label::Label;
@@ -78,6 +79,11 @@ pub(super) trait Meaning: Clone + PartialEq + 'static {
         Self::of(cell).is_some()
     }
 
+    /// Returns whether the heading `cell` can be the content of a row too, as the name of a type can.
+    fn is_content(_cell: &str) -> bool {
+        false
+    }
+
     /// Returns whether `cell` has the kind of value that the table lists, which no header has.
     fn is_data(cell: &str) -> bool;
 }
@@ -90,6 +96,8 @@ pub(super) struct Table<M> {
     pub(super) notes: Vec<String>,
     /// Text of a workbook that may be about another sheet, such as a footer. Its labels can only restrict.
     pub(super) asides: Vec<String>,
+    /// The cells of the titles, and the name of the sheet.
+    pub(super) captions: Vec<String>,
     /// Descriptions of the content that is in no section.
     pub(super) warnings: Vec<String>,
 }
@@ -133,6 +141,7 @@ struct Grid {
     /// Whether the columns are separated by vertical bars, which also occur within values.
     has_bars: bool,
     is_workbook: bool,
+    captions: Vec<String>,
     asides: Vec<String>,
     warnings: Vec<String>,
     /// Number of cells of the longest row.
@@ -242,6 +251,18 @@ impl<M: Meaning> Table<M> {
         }
         label
     }
+
+    /// Returns the title that marks the table as confidential without a TLP label, if there is one.
+    pub(super) fn privacy_mark(&self) -> Option<&str> {
+        let mark = self
+            .captions
+            .iter()
+            .find(|caption| is_confidential(caption))?;
+        self.surrounding_label()
+            .effective()
+            .is_none()
+            .then_some(mark)
+    }
 }
 
 /// Parses the name of a meaning, which can end with the order of day and month, as in `last_seen:dmy`.
@@ -310,6 +331,13 @@ impl<M: Meaning> Section<M> {
         cells.filter(|(_, cell)| !cell.is_empty())
     }
 
+    /// Returns whether the key of any heading starts with `start`.
+    pub(super) fn has_heading_like(&self, start: &str) -> bool {
+        self.columns
+            .iter()
+            .any(|column| key(&column.heading).starts_with(start))
+    }
+
     /// Returns the positions of the columns that have one of the `meanings`.
     pub(super) fn indexes(&self, meanings: &[M]) -> Vec<usize> {
         let has_meaning = |index: &usize| {
@@ -358,7 +386,7 @@ impl<M: Meaning> Section<M> {
         what: &str,
         name: &str,
     ) -> Result<(), ImportProblem> {
-        if self.rows.is_empty() || !self.indexes(meanings).is_empty() {
+        if !self.indexes(meanings).is_empty() {
             return Ok(());
         }
 

@@ -93,6 +93,7 @@ fn poll_drops_only_the_values_that_touch_an_invalid_byte() {
 fn label_of_a_list_counts_in_every_spelling() {
     for line in [
         "TLP AMBER",
+        "TLP:\nAMBER",
         "# TLP-AMBER",
         "# TLP : AMBER",
         "Report, tlp_amber",
@@ -162,7 +163,7 @@ fn document_is_named_and_never_searched() {
             "e-mail",
         ),
         (
-            &utf16("Від:\tCERT\r\nТема:\tФішинг\r\n\r\nbad[.]example"),
+            &utf16("Від:\tCERT\r\nКому:\tSOC\r\nТема:\tФішинг\r\n\r\nbad[.]example"),
             "e-mail",
         ),
         (

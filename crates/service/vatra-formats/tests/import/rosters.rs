@@ -113,6 +113,8 @@ fn number_that_cannot_be_dialled_from_abroad_is_reported_and_not_stored() {
         ("380445550100", "country code"),
         ("044 555 0100", "country code"),
         ("+380 44 555 0100/0101", "not one"),
+        ("+380 44 555-01-25/26", "not one"),
+        ("+380 044 555 0100", "not one"),
         ("ask reception", "not one"),
     ] {
         let found = contacts(format!("Name;Phone\nOlena Koval;{number}\n")).unwrap();
@@ -123,6 +125,23 @@ fn number_that_cannot_be_dialled_from_abroad_is_reported_and_not_stored() {
             found.warnings
         );
     }
+}
+
+#[test]
+fn rows_of_one_person_are_joined_and_namesakes_are_not() {
+    let text = "Name;Team;Phone;Deputy phone\nDesk;Kyiv;+38 (0)44 555 0100;+380 44 555 0199\nDesk;Kyiv;+380 44 555 0101 (home)\n\
+        Desk;Lviv;+380 32 555 0100\nTotal;;3\n";
+    let found = contacts(text).unwrap().contacts;
+    let numbers = found
+        .iter()
+        .map(|it| Value::from_iter(it.phones.iter().map(|phone| phone.number.clone())));
+    assert_eq!(
+        Value::from_iter(numbers),
+        json!([
+            ["+38 044 555 0100", "+380 44 555 0101"],
+            ["+380 32 555 0100"]
+        ])
+    );
 }
 
 #[test]
@@ -148,6 +167,8 @@ fn label_of_a_contact_is_read_or_stops_the_import() {
     };
     for text in [
         card("TLP: AMBER"),
+        "Name;Phone\nA;+380 44 555 0100\nTLP:AMBER - do not forward\n".to_owned(),
+        "Для службового користування\nName;Phone\nA;+380 44 555 0100\n".to_owned(),
         card("Work,tlp amber"),
         "Staff, TLP-AMBER\nName;Phone\nA;+380 44 555 0100\n".to_owned(),
         "Name;Phone;Categories\nA;+380 44 555 0100;TLP: AMBER\n".to_owned(),
@@ -249,8 +270,19 @@ fn row_that_is_not_understood_stops_the_import() {
         assert!(refusal.contains(expected), "{refusal}");
     }
 
-    let refusal = schedule("Date;Name;Зміна\n27.03.2027;Taras Melnyk;08:00-20:00\n").unwrap_err();
-    assert!(refusal.contains("Зміна=hours"), "{refusal}");
+    for (heading, cell, expected) in [
+        ("Зміна", "08:00-20:00", "Зміна=hours"),
+        ("Зміна", "з 08.00 до 20.00", "Зміна=hours"),
+        ("Last day", "02.04.2027", "Last day=end"),
+        ("Duty", "Night", "has no times of day"),
+        ("Backup", "Олена Коваль (leave)", "names no active contact"),
+    ] {
+        let refusal = schedule(format!(
+            "Date;Name;{heading}\n27.03.2027;Taras Melnyk;{cell}\n"
+        ))
+        .unwrap_err();
+        assert!(refusal.contains(expected), "{refusal}");
+    }
 }
 
 #[test]

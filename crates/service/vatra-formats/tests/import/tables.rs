@@ -134,6 +134,69 @@ fn second_table_has_its_own_columns_or_is_refused() {
 }
 
 #[test]
+fn row_with_a_typo_is_not_a_header() {
+    for row in [
+        "ip,45.64.1,C2,",
+        "url,N/A,C2,",
+        "domain,evil_typo,Phishing URL,",
+        "filename,data,,0",
+    ] {
+        for rows in [
+            format!("ip,203.0.113.1,C2,1\n{row}"),
+            format!("{row}\nip,203.0.113.1,C2,1"),
+        ] {
+            let text = format!("type,value,comment,to_ids\n{rows}\nip,198.51.100.1,Victim,0\n");
+            assert_eq!(blocked(&text, &with_columns(&[])), "203.0.113.1", "{text}");
+        }
+    }
+}
+
+#[test]
+fn caption_that_restricts_its_table_stops_the_import() {
+    for (text, expected) in [
+        (
+            "IP,comment\n203.0.113.1,C2\n\nVictims\nIP,comment\n198.51.100.1,Clinic\n",
+            "caption \"Victims\"",
+        ),
+        (
+            "IP,comment\n203.0.113.1,C2\nFalse positives,\n198.51.100.1,CDN\n",
+            "caption",
+        ),
+        (
+            "Attacker,Victim\nIP,IP\n203.0.113.1,198.51.100.1\n",
+            "caption \"Victim\"",
+        ),
+        ("Allowed IPs\n198.51.100.1\n", "caption"),
+        (
+            "CONFIDENTIAL\nIP,comment\n203.0.113.1,C2\n",
+            "not a TLP label",
+        ),
+        (
+            "Classification,AMBER\nIP,comment\n203.0.113.1,C2\n",
+            "TLP:AMBER",
+        ),
+        (
+            "IP,Sharing\n203.0.113.1,public\n203.0.113.2,public\n203.0.113.3,AMBER\n",
+            "Sharing=tlp",
+        ),
+    ] {
+        assert_has(&blocked(text, &with_columns(&[])), expected);
+    }
+}
+
+#[test]
+fn poll_keeps_the_rows_that_only_resemble_a_restriction() {
+    for text in [
+        "#ip,ioc\n203.0.113.1,Possible C2\n",
+        "ip,expiration,distribution\n203.0.113.1,30 days,4\n",
+        "ip,threat_level,password,blocked,action\n203.0.113.1,amber,allow,0,alert\n",
+        "ip,title\n203.0.113.1,Login\n203.0.113.2,Webinar on TLP red\n",
+    ] {
+        assert_eq!(blocked(text, &polled()), "203.0.113.1", "{text}");
+    }
+}
+
+#[test]
 fn export_of_misp_keeps_its_tags_and_distribution() {
     let export = |rows: &[(&str, u8, &str)]| {
         let mut text =
@@ -342,7 +405,13 @@ fn sheet_is_the_only_one_with_data_or_is_named() {
     assert_eq!(read(&book, &defaults).unwrap().0.tlp, Tlp::Clear);
     assert_has(
         &blocked(
-            workbook([sheet("Cover", "Report\nTLP:AMBER"), list()]),
+            workbook([
+                sheet(
+                    "Cover",
+                    "Description;Phishing\nSource;https://cert.example/\nTLP;AMBER",
+                ),
+                list(),
+            ]),
             &defaults,
         ),
         "TLP:AMBER",

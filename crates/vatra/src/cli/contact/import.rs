@@ -10,11 +10,13 @@ use vatra_api_types::routes::{CreateContact, ExtractContacts, ImportRota};
 use vatra_api_types::{
     Period, RotaBody, TitlePattern, TitleReading, UploadedFile, VcardBody, WriteResult,
 };
+use vatra_client::Error;
 use vatra_formats::import::{is_workbook, read_text};
 use vatra_protocol::RecordPrefix;
 use vatra_schema::draft::ContactDraft;
 use vatra_schema::enums::Tlp;
 
+use super::roster::Roster;
 use crate::cli::alert::short_minutes;
 use crate::cli::api::Api;
 use crate::cli::audience::To;
@@ -75,31 +77,32 @@ pub(super) fn import(
         drafts.push(prepare_card(draft, args)?);
     }
 
+    let roster = Roster::read(&api)?;
     let mut results = Vec::new();
     let mut warnings = found.warnings;
+    let mut refused = 0;
     for body in drafts {
         let name = body.name.clone();
         let phones = Vec::from_iter(body.phones.iter().map(|phone| phone.number.clone()));
-        let (result, written) = if args.dry_run {
-            ("not added", None)
-        } else {
-            import_card(&api, body)?
-        };
+        let mut row_warnings = Vec::from_iter(roster.warning(&body));
 
-        match &written {
-            None if !args.dry_run => {
-                let warning = format!("{name} is skipped, because this contact was erased");
-                print::warning(&print::sanitize(&warning));
-                warnings.push(warning);
-            }
-            // This is no warning, because the same command must go on succeeding after a change of membership.
-            Some(written) if !written.without_key.is_empty() => {
-                let members = print::flat(&written.without_key);
-                print::note(&print::sanitize(&format!(
-                    "{name} cannot be read by {members}"
-                )));
-            }
-            _ => {}
+        let (result, written) = if args.dry_run {
+            (roster.forecast(&body), None)
+        } else {
+            import_card(&api, body, &mut row_warnings)?
+        };
+        refused += usize::from(result == "refused");
+
+        for warning in row_warnings {
+            print::warning(&print::sanitize(&warning));
+            warnings.push(warning);
+        }
+        // This is no warning, because the same command must go on succeeding after a change of membership.
+        if let Some(written) = written.as_ref().filter(|it| !it.without_key.is_empty()) {
+            let members = print::flat(&written.without_key);
+            print::note(&print::sanitize(&format!(
+                "{name} cannot be read by {members}"
+            )));
         }
 
         let id = written.map(|it| it.id);
@@ -115,19 +118,31 @@ pub(super) fn import(
     }
     Ok(if warnings.is_empty() {
         Exit::Success
+    } else if refused > 0 && refused == results.len() {
+        Exit::Failure
     } else {
         Exit::Partial
     })
 }
 
-/// Writes the contact of a card, and returns a word for the outcome. There is no result if the contact was erased.
+/// Writes the contact of a card, and returns a word for the outcome. If the node refuses it, there is a warning instead of
+/// a result, because the contacts before it are already written.
 fn import_card(
     api: &Api,
     body: ContactDraft,
+    warnings: &mut Vec<String>,
 ) -> anyhow::Result<(&'static str, Option<WriteResult>)> {
+    let name = body.name.clone();
     let written = match api.call(CreateContact { key: None, body }) {
-        Err(vatra_client::Error::Rejected(problem)) if problem.kind == "gone" => {
+        Err(Error::Rejected(problem)) if problem.kind == "gone" => {
+            warnings.push(format!(
+                "{name} is skipped, because this contact was erased"
+            ));
             return Ok(("skipped", None));
+        }
+        Err(error) if matches!(error.status(), Some(403 | 409 | 422)) => {
+            warnings.push(format!("{name} is refused: {error}"));
+            return Ok(("refused", None));
         }
         result => result?,
     };

@@ -293,7 +293,14 @@ fn is_same_person(written: &[String], name: &[String]) -> bool {
         }
     }
 
-    shared > 1 && shared == written.len().min(name.len())
+    // Any other further word, such as "leave", could change the meaning of the row.
+    const PATRONYMICS: [&str; 6] = ["ич", "вна", "чна", "ych", "ich", "vna"];
+    let is_explained = |word: &String| {
+        name.contains(word)
+            || word.chars().count() == 1
+            || PATRONYMICS.iter().any(|end| word.ends_with(end))
+    };
+    shared > 1 && shared == written.len().min(name.len()) && written.iter().all(is_explained)
 }
 
 /// Returns the shift that `event` gives to `person`. `words` are its title and categories, without the name.

@@ -9,6 +9,17 @@ use super::{Label, OPEN_MAX};
 use crate::import::handling;
 use crate::import::prose::{continues_name, fold, is_separator, without_paths};
 
+/// Words that can stand between "tlp" and its colour, as in "TLP level: AMBER".
+const CAPTIONS: [&str; 7] = [
+    "classification",
+    "colour",
+    "color",
+    "label",
+    "level",
+    "marking",
+    "rating",
+];
+
 impl Label {
     /// Returns the labels that free text mentions, such as "(TLPv2: TLP:CLEAR)" or "handle as TLP AMBER".
     pub(crate) fn from_text(text: &str) -> Label {
@@ -85,7 +96,8 @@ fn mentioned_levels(prose: &str) -> impl Iterator<Item = Tlp> {
 
         let rest = prose[at + prefix.len()..].trim_start_matches(is_separator);
         let rest = without_version(rest).trim_start_matches(is_separator);
-        let (tlp, after) = split_colour(rest)?;
+        let caption = CAPTIONS.iter().find_map(|word| rest.strip_prefix(word));
+        let (tlp, after) = split_colour(caption.unwrap_or(rest).trim_start_matches(is_separator))?;
         (!continues_name(after)).then_some(tlp)
     })
 }
@@ -231,6 +243,7 @@ mod tests {
                 Some(Tlp::AmberStrict),
             ),
             ("Traffic Light Protocol (TLP): AMBER", Some(Tlp::Amber)),
+            ("# TLP level: AMBER", Some(Tlp::Amber)),
             ("Under TLP 2.0: RED", Some(Tlp::Red)),
             ("PAP:GREEN/TLP-AMBER", Some(Tlp::Amber)),
             ("Звіт \u{422}L\u{420}\u{ff1a}R\u{415}D", Some(Tlp::Red)),

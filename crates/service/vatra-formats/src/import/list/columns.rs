@@ -140,6 +140,11 @@ impl Meaning for Column {
             || BYSTANDER_WORDS.contains(&name.strip_suffix('s').unwrap_or(&name))
     }
 
+    fn is_content(cell: &str) -> bool {
+        (names_indicators(cell) && Column::named_exactly(cell).is_none())
+            || super::cells::is_type(cell)
+    }
+
     fn is_data(cell: &str) -> bool {
         // The shortest value without punctuation is an MD5 hash.
         let can_be_value = cell.len() >= 32 || cell.contains(['.', ':', '[', '(', '{']);

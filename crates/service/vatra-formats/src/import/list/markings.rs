@@ -9,7 +9,7 @@ use super::columns::Column;
 use super::plain::split_comment;
 use super::table::{self, RowReader};
 use super::{Content, detect};
-use crate::import::label::Label;
+use crate::import::label::{Label, known_colour};
 use crate::import::lines::is_comment;
 use crate::import::table::Table;
 use crate::import::{FileOptions, ImportDefaults, handling};
@@ -20,6 +20,8 @@ use crate::indicators::{Extraction, Found, extract};
 pub struct Markings {
     /// The strictest label anywhere in the text.
     pub(super) label: Label,
+    /// The strictest colour that is a line or a cell of its own, whose caption is elsewhere or in another language.
+    pub(super) colour: Option<Tlp>,
     /// The restrictions on lines without a value, which apply to all values.
     pub(super) handling: BTreeSet<Handling>,
     /// The restrictions beside a value.
@@ -35,6 +37,7 @@ impl Markings {
         let mut markings = Markings::default();
         for line in text.lines() {
             markings.label.merge(Label::from_text(line));
+            markings.colour = markings.colour.max(bare_colour(line));
 
             let rules = handling_beside_values(line);
             if rules.is_empty() {
@@ -56,6 +59,7 @@ impl Markings {
 
         // Cells that were copied from a spreadsheet have bare colours below a heading.
         if detect::has_header(text, &FileOptions::default()) {
+            markings.colour = None;
             markings.add_table(text);
         }
         markings
@@ -64,7 +68,7 @@ impl Markings {
     /// Returns the strictest TLP label that the text states or mentions.
     #[must_use]
     pub fn tlp(&self) -> Option<Tlp> {
-        self.label.strictest()
+        self.label.strictest().max(self.colour)
     }
 
     /// Returns the restrictions that apply to `value`.
@@ -97,11 +101,14 @@ impl Markings {
             return;
         };
 
-        // The text is not refused as a table, so a doubt spares its row as it does in a poll.
+        // The text is not refused as a table, so a doubt spares its row as it does in a sealed poll.
         let defaults = ImportDefaults {
             is_polled: true,
+            audience: Some(Vec::new()),
             ..ImportDefaults::default()
         };
+        self.label.merge(table.surrounding_label());
+
         let mut content = Content::default();
         for section in &mut table.sections {
             table::infer_meanings(section);
@@ -134,6 +141,17 @@ impl Markings {
             }
         }
     }
+}
+
+/// Returns the strictest restrictive colour that is the whole `line`, or one of its cells.
+fn bare_colour(line: &str) -> Option<Tlp> {
+    let cells = line
+        .split(['\t', '|'])
+        .filter(|cell| !cell.contains(|c: char| c.is_ascii_digit() || c == '.'));
+    cells
+        .filter_map(known_colour)
+        .max()
+        .filter(|tlp| *tlp > Tlp::Green)
 }
 
 /// Returns the handling restrictions beside the values in `data`. A value cannot restrict itself.

@@ -12,7 +12,7 @@ use crate::indicators::{Extraction, extract};
 const COMMENTED_LINE_BYTES_MAX: usize = 4_096;
 
 /// Reads the indicators of a list. A label in a comment line applies to all of them.
-pub(super) fn read(text: &str, rows_max: usize) -> Result<Content, ImportProblem> {
+pub(super) fn read(text: &str, rows_max: usize, is_polled: bool) -> Result<Content, ImportProblem> {
     let words =
         data_lines(text).flat_map(|line| split_comment(line).0.split([' ', '\t', ',', ';', '|']));
     if words.filter(|word| is_value(word)).nth(rows_max).is_some() {
@@ -24,7 +24,12 @@ pub(super) fn read(text: &str, rows_max: usize) -> Result<Content, ImportProblem
         label.merge(Label::from_text(comment));
     }
 
-    let markings = Markings::of(text);
+    // In a feed, a bare colour is more likely a rating.
+    let mut markings = Markings::of(text);
+    markings
+        .label
+        .merge(Label::from_tlp(markings.colour.filter(|_| !is_polled)));
+
     Ok(Content {
         rows: list_rows(text, &markings),
         label,

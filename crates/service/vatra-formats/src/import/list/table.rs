@@ -14,11 +14,23 @@ use super::markings::handling_beside_values;
 use super::{Content, Row, cells, is_value, too_many, verdict};
 use crate::import::label::{self, Label};
 use crate::import::table::dates::{self, Order};
-use crate::import::table::{self, Meaning, Section, Table, flag, is_placeholder, key, quoted};
+use crate::import::table::{
+    self, Meaning, Section, Table, flag, is_confidential, is_placeholder, key, quoted,
+};
 use crate::import::{ImportDefaults, ImportProblem, count, handling};
 
 /// Number of leading rows that show what a column holds.
 const SAMPLE_ROWS: usize = 200;
+/// Words that stand for a date that has not come yet.
+const OPEN_ENDS: [&str; 7] = [
+    "active",
+    "forever",
+    "indefinite",
+    "now",
+    "ongoing",
+    "permanent",
+    "present",
+];
 
 /// Reads the indicators of `table`. Counts the cells of each ignored column in `skipped`.
 pub(super) fn read(
@@ -38,6 +50,10 @@ pub(super) fn read(
     }
     for text in table.notes.iter().chain(&table.asides) {
         content.handling.extend(handling::find_in_text(text));
+    }
+
+    if !defaults.is_polled {
+        check_captions(&table)?;
     }
 
     for (position, section) in table.sections.iter_mut().enumerate() {
@@ -74,6 +90,43 @@ pub(super) fn unrecognised(section: &Section<Column>, alternative: &str) -> Impo
     ImportProblem::new("", detail).with_remedy(format!(
         "name the column of the indicators, as in --column \"HEADING=value\"{alternative}"
     ))
+}
+
+/// Fails if a title says that the values below it are not to be blocked or shared.
+fn check_captions(table: &Table<Column>) -> Result<(), ImportProblem> {
+    if let Some(mark) = table.privacy_mark() {
+        let detail = format!(
+            "the table is marked {}, which is not a TLP label",
+            quoted(mark)
+        );
+        return Err(ImportProblem::new("", detail)
+            .with_remedy("ask its author for its TLP label, and add that to its title"));
+    }
+
+    // The heading of a single column is its title too.
+    let single = table
+        .sections
+        .iter()
+        .filter(|section| section.header_width == 1)
+        .map(|section| &section.columns[0]);
+    let headings = single
+        .filter(|column| column.meaning.is_none() && !column.is_chosen)
+        .map(|column| &column.heading);
+    let Some(caption) = table
+        .captions
+        .iter()
+        .chain(headings)
+        .find(|caption| verdict::is_harmless_caption(caption))
+    else {
+        return Ok(());
+    };
+
+    let detail = format!(
+        "the caption {} says that the values below it are not threats",
+        quoted(caption)
+    );
+    Err(ImportProblem::new("", detail)
+        .with_remedy("remove those values, or change the caption if they are to be blocked"))
 }
 
 /// Fails if the rows of `section` may be anything but indicators. Detection has checked the first table of a text file.
@@ -144,20 +197,40 @@ pub(super) fn infer_meanings(section: &mut Section<Column>) {
             }
             // "Data" is a date in Polish and Lithuanian.
             Some(Column::Value) if !cells.is_empty() && how_many(is_date) == cells.len() => None,
-            // Malware has a distribution too, such as "spam".
-            Some(Column::Distribution)
-                if how_many(|cell| distribution_level(cell).is_some()) == 0 =>
+            // In `ip,ioc`, the second column describes the first.
+            Some(Column::Value)
+                if !has_type && how_many(Column::is_data) == 0 && has_typed_values(section) =>
+            {
+                Some(Column::Comment)
+            }
+            // An expiry can be a period, such as "30 days".
+            Some(Column::ValidUntil)
+                if key(&column.heading).starts_with("expirat") && how_many(is_date) == 0 =>
             {
                 None
             }
+            // Malware has a distribution too, such as "spam".
+            Some(Column::Distribution) if !section.has_heading_like("event") => None,
             _ => continue,
         };
         section.columns[index].meaning = meaning;
     }
 }
 
+fn has_typed_values(section: &Section<Column>) -> bool {
+    let is_typed = |index: usize| matches!(section.columns[index].meaning, Some(Column::Typed(_)));
+    let mut first = section
+        .rows
+        .first()
+        .into_iter()
+        .flat_map(table::Row::filled);
+    first.any(|(index, cell)| is_typed(index) && Column::is_data(cell))
+}
+
 fn is_date(cell: &str) -> bool {
-    dates::parse(cell, Some(Order::DayFirst)).is_some_and(|when| when.day.is_some())
+    [Order::DayFirst, Order::MonthFirst]
+        .into_iter()
+        .any(|order| dates::instant(cell, Some(order)).is_some())
 }
 
 /// Parses a level of distribution as MISP numbers or names it.
@@ -203,6 +276,8 @@ enum Hint {
     Colours,
     /// Its heading is like "Removed".
     Removed,
+    /// Its heading is like "Status".
+    Status,
     /// Its heading is like "Block".
     Block,
 }
@@ -290,7 +365,13 @@ impl<'a> RowReader<'a> {
             }
 
             let meaning = self.meaning(index, text);
-            content.mentioned.merge(Label::from_text(text));
+            let label = Label::from_text(text);
+            if self.is_stray_label(meaning, text, &label) {
+                reading.omission = Some(self.section.unexplained(row, index, "tlp").with_advice());
+                continue;
+            }
+
+            content.mentioned.merge(label);
             self.read_cell(row, index, meaning, &mut reading, content);
 
             let is_free_text = matches!(
@@ -327,6 +408,15 @@ impl<'a> RowReader<'a> {
             content.handling.extend(handling::find_in_text(only.text));
         }
         Ok(reading)
+    }
+
+    /// Returns whether `text` has a `label` that would stop a whole feed, but may be a third party's words, such as the
+    /// title of a page.
+    fn is_stray_label(&self, meaning: Option<&Column>, text: &str, label: &Label) -> bool {
+        let would_stop = self.defaults.is_polled
+            && self.defaults.audience.is_none()
+            && !label.allows_inclusion(self.defaults);
+        would_stop && meaning != Some(&Column::Tlp) && !text.to_ascii_lowercase().contains("tlp:")
     }
 
     /// Returns the meaning of the cell `text` in the column `index`. Without a header, the cell itself shows it.
@@ -382,10 +472,15 @@ impl<'a> RowReader<'a> {
                 template.indicator.to_ids =
                     Some(flag == Some(true) && template.indicator.to_ids != Some(false));
             }
-            Column::Status if verdict::is_watch_only(text) => {
+            // In Microsoft Defender, "Alert" means that the value is not blocked. An IDS logs every match as one.
+            Column::Status
+                if verdict::is_watch_only(text)
+                    || (key(text) == "alert"
+                        && self.section.has_heading_like("indicatorvalue")) =>
+            {
                 template.indicator.to_ids = Some(false)
             }
-            Column::Status if verdict::is_harmless(text) => {
+            Column::Status if verdict::is_harmless_status(text) => {
                 reading.omission = Some(describe("says not to block it"))
             }
             Column::Removed if verdict::is_marked(text) => {
@@ -429,7 +524,12 @@ impl<'a> RowReader<'a> {
     fn date(&self, text: &str) -> Result<Option<WallMs>, ()> {
         match dates::instant(text, self.order) {
             Some(at) => Ok(Some(at).filter(|at| at.0 > 0)),
-            None if is_placeholder(text) || key(text).bytes().all(|byte| byte == b'0') => Ok(None),
+            None if is_placeholder(text)
+                || OPEN_ENDS.contains(&key(text).as_str())
+                || key(text).bytes().all(|byte| byte == b'0') =>
+            {
+                Ok(None)
+            }
             None => Err(()),
         }
     }
@@ -443,9 +543,12 @@ impl<'a> RowReader<'a> {
             Hint::Colours if label::known_colour(text) > Some(Tlp::Green) => Some("tlp"),
             Hint::Removed if verdict::is_marked(text) => Some("removed"),
             Hint::Block if flag(text) == Some(false) => Some("to_ids"),
-            _ if verdict::is_harmless(text) && meaning != Some(&Column::Bystander) => {
+            Hint::Status if verdict::is_harmless_status(text) => Some("status"),
+            _ if meaning == Some(&Column::Bystander) => None,
+            _ if verdict::is_harmless(text, meaning.is_some() || self.defaults.is_polled) => {
                 Some("status")
             }
+            _ if meaning.is_none() && is_confidential(text) => Some("tlp"),
             _ if !is_read && handling_beside_values(text).into_iter().any(is_restriction) => {
                 Some("tags")
             }
@@ -472,12 +575,14 @@ impl<'a> RowReader<'a> {
 
 fn hint(section: &Section<Column>, index: usize) -> Hint {
     let heading = &section.columns[index].heading;
-    if verdict::is_harmless(heading) {
+    if verdict::is_removal_heading(heading) {
         Hint::Removed
     } else if verdict::is_block_heading(heading) {
         Hint::Block
     } else if section.has_colours(index) {
         Hint::Colours
+    } else if verdict::is_status_heading(heading) {
+        Hint::Status
     } else {
         Hint::None
     }

@@ -4,20 +4,31 @@
 
 use crate::import::table::{flag, is_placeholder, key};
 
-/// Whole cells or headings that say "do not block".
-const HARMLESS: &[&str] = &[
-    "allow",
+/// Phrases that say "do not block" wherever they stand, in the form of their keys.
+const PHRASES: &[&str] = &[
+    "falsepositive",
+    "donotblock",
+    "dontblock",
+    "notmalicious",
+    "неблокувати",
+    "хибнеспрацюв",
+    "хибніспрацюв",
+    "хибнопозитив",
+    "білийсписок",
+    "nieblokować",
+    "fałszywyalarm",
+    "neblokuoti",
+];
+/// Words that say the same at the start of a cell or a heading.
+const FIRST_WORDS: &[&str] = &[
     "allowed",
     "allowlist",
     "allowlisted",
     "whitelist",
     "whitelisted",
     "benign",
-    "clean",
     "harmless",
     "legitimate",
-    "safe",
-    "fp",
     "removed",
     "deleted",
     "delisted",
@@ -25,12 +36,13 @@ const HARMLESS: &[&str] = &[
     "unblocked",
     "revoked",
     "withdrawn",
-    "expired",
     "дозволено",
     "дозволений",
+    "дозволити",
     "видалено",
     "вилучено",
     "розблоковано",
+    "розблокувати",
     "легітимний",
     "dozwolony",
     "dozwolone",
@@ -43,25 +55,28 @@ const HARMLESS: &[&str] = &[
     "leidžiama",
     "pašalinta",
 ];
-/// Starts of cells or headings that say the same, whatever follows.
-const HARMLESS_STARTS: &[&str] = &[
-    "falsepositive",
-    "donotblock",
-    "dontblock",
-    "notmalicious",
-    "неблокувати",
-    "хибнеспрацюв",
-    "хибнопозитив",
-    "nieblokować",
-    "fałszywyalarm",
-    "neblokuoti",
+/// Words that say it only as a status. Elsewhere, they can be a password or the name of a product.
+const STATUS_WORDS: &[&str] = &[
+    "allow", "permit", "pass", "remove", "ignore", "noaction", "clean", "safe", "fp", "expired",
 ];
-/// Cells that ask for detection without a block. Microsoft Defender has the first three.
-const WATCH: &[&str] = &["audit", "warn", "alert", "monitor"];
+/// Headings of a status.
+const STATUS_HEADINGS: &[&str] = &[
+    "status",
+    "state",
+    "verdict",
+    "decision",
+    "classification",
+    "статус",
+    "стан",
+    "дія",
+    "stan",
+    "būsena",
+];
+/// First words of a status that asks for detection without a block.
+const WATCH: &[&str] = &["audit", "warn", "monitor"];
 /// Headings of a flag that must be set for a value to be blocked.
 const BLOCK_HEADINGS: &[&str] = &[
     "block",
-    "blocked",
     "blocklist",
     "malicious",
     "enabled",
@@ -69,24 +84,74 @@ const BLOCK_HEADINGS: &[&str] = &[
     "blokuj",
     "blokuoti",
 ];
+/// Captions of the values of victims.
+const VICTIMS: &[&str] = &[
+    "victim",
+    "victims",
+    "постраждалі",
+    "постраждалий",
+    "жертви",
+    "ofiary",
+    "aukos",
+];
 
-/// Returns whether `text` says that its value must not be blocked.
-pub(super) fn is_harmless(text: &str) -> bool {
+fn first_word(text: &str) -> String {
+    key(text
+        .split([' ', '_', ',', ':', '(', '/'])
+        .next()
+        .unwrap_or_default())
+}
+
+/// Returns whether free text says that its value must not be blocked. With `is_whole`, it must say nothing else, because a
+/// comment such as "Legitimate site, hacked" is about a threat.
+pub(super) fn is_harmless(text: &str, is_whole: bool) -> bool {
     // MISP's tag `false-positive:risk="low"` only rates the chance of one.
     if text.contains('=') {
         return false;
     }
 
-    // A date can follow, as in "removed 2027-01-05".
-    let key = key(text);
-    let word = key.trim_end_matches(|c: char| c.is_ascii_digit());
-    let word = if word.chars().count() > 2 { word } else { &key };
-    HARMLESS.contains(&word) || HARMLESS_STARTS.iter().any(|start| word.starts_with(start))
+    let whole = key(text);
+    let word = if is_whole {
+        whole.clone()
+    } else {
+        first_word(text)
+    };
+    [&whole, &word]
+        .iter()
+        .any(|it| FIRST_WORDS.contains(&it.as_str()))
+        || PHRASES.iter().any(|phrase| whole.starts_with(phrase))
 }
 
-/// Returns whether `cell` asks for detection without a block.
+/// Returns whether a status says that its value must not be blocked.
+pub(super) fn is_harmless_status(text: &str) -> bool {
+    let is_listed = |word: String| STATUS_WORDS.contains(&word.as_str());
+    is_harmless(text, false) || is_listed(key(text)) || is_listed(first_word(text))
+}
+
+/// Returns whether a status asks for detection without a block.
 pub(super) fn is_watch_only(cell: &str) -> bool {
-    WATCH.contains(&key(cell).as_str())
+    WATCH.contains(&first_word(cell).as_str())
+}
+
+/// Returns whether a title, or the name of a sheet, says that the values below it are not threats.
+pub(super) fn is_harmless_caption(text: &str) -> bool {
+    let is_list =
+        ["allowed", "allowlist", "whitelist", "дозволені"].contains(&first_word(text).as_str());
+    is_list || is_harmless(text, true) || VICTIMS.contains(&key(text).as_str())
+}
+
+/// Returns whether `heading` is that of a status.
+pub(super) fn is_status_heading(heading: &str) -> bool {
+    let heading = key(heading);
+    STATUS_HEADINGS.contains(&heading.as_str()) || heading.ends_with("status")
+}
+
+/// Returns whether `heading` is that of a flag or a date that takes a value off the list, such as "Removed".
+pub(super) fn is_removal_heading(heading: &str) -> bool {
+    let is_date = ["at", "on", "date"]
+        .iter()
+        .any(|word| key(heading) == first_word(heading) + word);
+    is_harmless(heading, !is_date) || matches!(key(heading).as_str(), "fp" | "expired")
 }
 
 /// Returns whether `heading` is that of a flag that must be set for a value to be blocked.

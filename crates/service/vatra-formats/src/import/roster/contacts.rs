@@ -1,6 +1,6 @@
 //! Contacts from a table, such as the telephone list of a desk.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_protocol::Sha256;
 use vatra_schema::contact_elements::{Email, Phone};
@@ -11,22 +11,16 @@ use super::details::{phone_of, push_new, push_phone, role_of, try_change};
 use super::{CONTACTS_MAX, Contacts, LIMITS, ROW_PREFIX, name_words};
 use crate::import::ImportProblem;
 use crate::import::label::{self, Label};
+use crate::import::table::dates;
 use crate::import::table::{
-    Limits, Meaning, Row, Section, Table, flag, is_placeholder, key, quoted, too_large,
+    Limits, Meaning, Row, Section, Table, flag, is_confidential, is_placeholder, key, quoted,
+    too_large,
 };
 
 /// Number of digits of an international telephone number (ITU-T E.164).
 const NUMBER_DIGITS: std::ops::RangeInclusive<usize> = 7..=15;
-/// Cells that keep an entry from the public.
-const PRIVATE_WORDS: [&str; 7] = [
-    "private",
-    "confidential",
-    "restricted",
-    "дск",
-    "конфіденційно",
-    "poufne",
-    "konfidencialu",
-];
+/// Number of digits of every number of some countries, by their codes. With another count, a number reaches nobody.
+const NATIONAL_DIGITS: [(&str, usize); 4] = [("380", 12), ("370", 11), ("371", 11), ("48", 11)];
 
 /// Meaning of a column.
 #[derive(Clone, Copy, PartialEq)]
@@ -78,7 +72,6 @@ impl Meaning for Column {
         Some(match key.as_str() {
             "name"
             | "fullname"
-            | "displayname"
             | "person"
             | "officer"
             | "піб"
@@ -148,7 +141,8 @@ fn channel(heading: &str, key: &str) -> Option<Column> {
     let has_part = |parts: &[&str]| parts.iter().any(|part| key.contains(part));
 
     // Outlook and Google describe each address in further columns.
-    if has_word(&["type", "label", "display"]) || has_part(&["phonetic"]) {
+    let is_another_person = has_part(&["assistant", "deputy", "заступник", "секретар"]);
+    if has_word(&["type", "label", "display"]) || has_part(&["phonetic"]) || is_another_person {
         return None;
     }
     if has_part(&[
@@ -180,7 +174,8 @@ fn channel(heading: &str, key: &str) -> Option<Column> {
 
 /// Reads one contact from each row that has a name and any other detail.
 pub(super) fn read(mut table: Table<Column>) -> Result<Contacts, ImportProblem> {
-    let file_label = table.surrounding_label().strictest();
+    let privacy = table.privacy_mark().map(|_| Tlp::Amber);
+    let file_label = table.surrounding_label().strictest().max(privacy);
     let mut found = Contacts {
         warnings: std::mem::take(&mut table.warnings),
         ignored_columns: table.ignored_columns(),
@@ -191,47 +186,158 @@ pub(super) fn read(mut table: Table<Column>) -> Result<Contacts, ImportProblem> 
         return Err(ImportProblem::new("", "the file has no contacts").with_remedy(remedy));
     }
 
-    for section in &table.sections {
-        section.require(
-            &[Column::Name, Column::GivenName, Column::FamilyName],
-            "names",
-            "name",
-        )?;
-        section.refuse_unread_labels()?;
-        section.refuse_unread("private", is_private)?;
+    let mut listed = Vec::new();
+    for section in table
+        .sections
+        .iter()
+        .filter(|section| !section.rows.is_empty())
+    {
+        check_columns(section)?;
 
-        // A subtitle with a label is about the rows below it.
-        let mut group_label = file_label;
         for row in &section.rows {
             let place = section.row_name(row);
-            let label = label_of(section, row).max(group_label);
-            if row.width() == 1 {
-                group_label = label;
-                found.warn(&place, "skipped, because it has only one cell");
-                continue;
+            if is_remark(row) {
+                found.warn(&place, "skipped, because it is not a contact");
+            } else if let Some(contact) =
+                contact_of(section, row, &mut |warning| found.warn(&place, &warning))
+            {
+                let tlp = label_of(section, row).max(file_label);
+                listed.push(Listed {
+                    place,
+                    draft: ContactDraft { tlp, ..contact },
+                    detail: distinction(section, row),
+                });
             }
 
-            let contact = contact_of(section, row, &mut |warning| found.warn(&place, &warning));
-            if let Some(contact) = contact {
-                if found.contacts.len() == CONTACTS_MAX {
-                    return Err(too_large(CONTACTS_MAX, "contacts"));
-                }
-                found.add(
-                    &place,
-                    ContactDraft {
-                        tlp: label,
-                        ..contact
-                    },
-                );
+            if listed.len() > CONTACTS_MAX {
+                return Err(too_large(CONTACTS_MAX, "contacts"));
             }
         }
     }
 
+    add_distinct(&mut found, listed);
     Ok(found)
 }
 
+/// A contact whose external ID is still the text of its identity.
+struct Listed {
+    place: String,
+    draft: ContactDraft,
+    /// What tells it from its namesakes.
+    detail: String,
+}
+
+/// Adds the `listed` contacts with their external IDs. Rows that differ only in their numbers or addresses are one contact.
+fn add_distinct(found: &mut Contacts, listed: Vec<Listed>) {
+    let mut details = BTreeMap::<_, BTreeSet<String>>::new();
+    for Listed { draft, detail, .. } in &listed {
+        details
+            .entry(draft.external_id.clone())
+            .or_default()
+            .insert(detail.clone());
+    }
+
+    for Listed {
+        place,
+        mut draft,
+        detail,
+    } in listed
+    {
+        let has_namesakes = details[&draft.external_id].len() > 1;
+        let identity =
+            draft.external_id.unwrap_or_default() + if has_namesakes { &detail } else { "" };
+        draft.external_id = Some(format!(
+            "{ROW_PREFIX}{}",
+            hex::encode(&Sha256::digest(identity)[..16])
+        ));
+
+        let Some(earlier) = found
+            .contacts
+            .iter_mut()
+            .find(|other| other.external_id == draft.external_id)
+        else {
+            found.contacts.push(draft);
+            continue;
+        };
+
+        let mut warnings = Vec::new();
+        earlier.tlp = earlier.tlp.max(draft.tlp);
+        try_change(
+            earlier,
+            "a further row",
+            &mut |warning| warnings.push(warning),
+            |earlier| {
+                for phone in draft.phones {
+                    push_phone(&mut earlier.phones, phone);
+                }
+                for email in draft.emails {
+                    push_new(&mut earlier.emails, email);
+                }
+            },
+        );
+        for warning in warnings {
+            found.warn(&place, &warning);
+        }
+    }
+}
+
+/// Returns the team and the patronymic in `row`.
+fn distinction(section: &Section<Column>, row: &Row) -> String {
+    let is_patronymic = |index: usize| {
+        matches!(
+            key(&section.columns[index].heading).as_str(),
+            "побатькові" | "middlename" | "patronymic"
+        )
+    };
+    let patronymics = row
+        .filled()
+        .filter(|(index, _)| is_patronymic(*index))
+        .map(|(_, cell)| cell);
+    section
+        .texts(row, &Column::Team)
+        .chain(patronymics)
+        .map(|text| format!("\n{}", key(text)))
+        .collect()
+}
+
+/// Fails unless each row of `section` can be read as one contact.
+fn check_columns(section: &Section<Column>) -> Result<(), ImportProblem> {
+    // An unknown column may be that of the names.
+    let mut names = vec![Column::Name, Column::GivenName, Column::FamilyName];
+    if section
+        .columns
+        .iter()
+        .all(|column| column.meaning.is_some() || key(&column.heading).is_empty())
+    {
+        names.extend([Column::Team, Column::Organisation]);
+    }
+    section.require(&names, "names", "name")?;
+
+    if let [first, second, ..] = section.indexes(&[Column::Name])[..] {
+        let detail = format!(
+            "the columns {} and {} both have names",
+            section.column_name(first),
+            section.column_name(second)
+        );
+        let remedy =
+            "put one contact in each row, or exclude a column with --column \"HEADING=ignore\"";
+        return Err(ImportProblem::new("", detail).with_remedy(remedy));
+    }
+
+    section.refuse_unread_labels()?;
+    section.refuse_unread("private", is_private)
+}
+
+/// Returns whether `row` is a subtitle, or a footer such as "Total; 12" or "Updated; 05.01.2027".
+fn is_remark(row: &Row) -> bool {
+    let is_figure = |cell: &str| {
+        cell.parse::<u8>().is_ok() || (cell.len() == 10 && dates::parse(cell, None).is_some())
+    };
+    row.filled().filter(|(_, cell)| !is_figure(cell)).count() <= 1
+}
+
 fn is_private(cell: &str) -> bool {
-    PRIVATE_WORDS.contains(&key(cell).as_str())
+    is_confidential(cell) || matches!(key(cell).as_str(), "private" | "restricted")
 }
 
 /// Returns the strictest label in `row`. A private entry is amber, as in a vCard.
@@ -317,10 +423,7 @@ fn contact_of(
     let organisation = key(&text(Column::Organisation).unwrap_or_default());
     let identity = text(Column::Id)
         .unwrap_or_else(|| format!("{}\n{organisation}", name_words(&draft.name).join(" ")));
-    draft.external_id = Some(format!(
-        "{ROW_PREFIX}{}",
-        hex::encode(&Sha256::digest(identity)[..16])
-    ));
+    draft.external_id = Some(identity);
     Some(draft)
 }
 
@@ -334,6 +437,17 @@ fn add_channels(
     for (index, cell) in row.filled().filter(|(_, cell)| !is_placeholder(cell)) {
         match section.columns[index].meaning {
             Some(Column::Phone(usage)) => {
+                // Google names the use of a number in the column before it.
+                let before = index
+                    .checked_sub(1)
+                    .filter(|before| section.columns[*before].meaning.is_none());
+                let usage = match before
+                    .and_then(|before| channel(row.cell(before), &key(row.cell(before))))
+                {
+                    Some(Column::Phone(named)) => usage.or(named),
+                    _ => usage,
+                };
+
                 for text in numbers(cell) {
                     match international(&text, usage) {
                         Ok(phone) => try_change(draft, "a number", warn, |draft| {
@@ -415,20 +529,43 @@ fn international(text: &str, usage: Option<PhoneUsage>) -> Result<Phone, &'stati
     }
 
     let mut phone = phone_of(text, usage);
+
+    // A remark such as "(home)" can follow the number.
+    if let Some(start) = phone
+        .number
+        .find(char::is_alphabetic)
+        .filter(|start| *start > 0)
+    {
+        let remark = phone.number.split_off(start);
+        phone.comment = Some(remark.trim_end_matches(')').to_owned());
+        phone.number = phone.number.trim_end_matches([' ', '(', '-']).to_owned();
+    }
     if let Some(rest) = phone.number.strip_prefix("00") {
         phone.number = format!("+{}", rest.trim_start());
     }
 
-    // The zero in `+44 (0)20` is dialled only within the country.
-    phone.number = phone.number.replace("(0)", "");
-    let digits = phone.number.bytes().filter(u8::is_ascii_digit).count();
+    // The zero in `+44 (0)20` is dialled only within the country, but that in `+38 (0)44` completes Ukraine's code.
+    let is_ukrainian = key(&phone.number).starts_with("380")
+        && phone
+            .number
+            .find("(0)")
+            .is_some_and(|at| key(&phone.number[..at]) == "38");
+    phone.number = phone
+        .number
+        .replace("(0)", if is_ukrainian { "0" } else { "" });
+
+    let dialled = key(&phone.number);
+    let digits = dialled.bytes().filter(u8::is_ascii_digit).count();
+    let expected = NATIONAL_DIGITS
+        .iter()
+        .find(|(code, _)| dialled.starts_with(code));
     if digits > 0 && !phone.number.trim_start_matches('(').starts_with('+') {
         return Err(
             "it has no country code; format the column as text, and start the number with +",
         );
     }
-    if !NUMBER_DIGITS.contains(&digits) {
-        return Err("it is not one telephone number");
+    if !NUMBER_DIGITS.contains(&digits) || expected.is_some_and(|(_, count)| digits != *count) {
+        return Err("it is not one telephone number, or has too many or too few digits");
     }
     Ok(phone)
 }

@@ -6,6 +6,7 @@
 use jiff::SignedDuration;
 use jiff::tz::TimeZone;
 use vatra_protocol::WallMs;
+use vatra_schema::enums::Tlp;
 
 use super::{LIMITS, Schedule};
 use crate::import::ImportProblem;
@@ -50,6 +51,8 @@ const PRIMARY: &[&str] = &[
     "pagrindinis",
     "budėjimas",
 ];
+/// Starts of the duties that do not last a whole day.
+const PARTS_OF_DAY: &[&str] = &["day", "night", "ден", "ніч"];
 const BACKUP: &[&str] = &[
     "reserve",
     "резервне",
@@ -237,9 +240,20 @@ pub(super) fn read(
     names: &Names,
     now: WallMs,
 ) -> Result<Schedule, ImportProblem> {
+    let is_utc = |text: &String| {
+        text.split(|c: char| c.is_whitespace() || "(),.".contains(c))
+            .any(|word| word == "UTC")
+    };
+    let zone = if table.captions.iter().any(is_utc) {
+        Some("UTC")
+    } else {
+        zone
+    };
+
+    let privacy = table.privacy_mark().map(|_| Tlp::Amber);
     let mut schedule = Schedule {
         events: Vec::new(),
-        tlp: table.surrounding_label().strictest(),
+        tlp: table.surrounding_label().strictest().max(privacy),
         warnings: std::mem::take(&mut table.warnings),
         ignored_columns: table.ignored_columns(),
     };
@@ -250,13 +264,14 @@ pub(super) fn read(
         section.require(&[Column::Date, Column::Start], "dates", "date")?;
         section.refuse_unread_labels()?;
         section.refuse_unread("duty", |cell| Duty::mentioned(cell).is_some())?;
-        refuse_unread_times(section)?;
+        let has_times = check_times(section)?;
 
         let dated = section.indexes(&[Column::Date, Column::Start, Column::End]);
         let order = section.date_order(&dated)?;
         let reader = RowReader {
             section,
             order,
+            has_times,
             zone,
             names,
             now,
@@ -294,24 +309,34 @@ pub(super) fn read(
     Ok(schedule)
 }
 
-/// Fails if the only times of day are in an unknown column. Each shift would otherwise last from midnight to midnight.
-fn refuse_unread_times(section: &Section<Column>) -> Result<(), ImportProblem> {
-    let has_clock = |cell: &str| {
-        dates::parse(cell, Some(Order::DayFirst)).is_some_and(|when| when.clock.is_some())
+/// Returns whether the table has times of day. Fails if its only times, or its only ends, are in an unknown column, because
+/// each shift would otherwise last from midnight to midnight.
+fn check_times(section: &Section<Column>) -> Result<bool, ImportProblem> {
+    let when = |cell: &str| dates::parse(cell, Some(Order::DayFirst)).unwrap_or_default();
+    let is_range = |cell: &str| {
+        let words = cell.split(|c: char| !c.is_ascii_digit() && !matches!(c, ':' | '.'));
+        words
+            .filter(|word| word.len() > 3 && parse_clock(word).is_some())
+            .count()
+            == 2
     };
-    let has_hours = |cell: &str| cell.contains(':') && split_hours(cell).is_some();
 
-    let known = section.indexes(&[Column::Date, Column::Start, Column::End, Column::Hours]);
-    if known
-        .iter()
-        .flat_map(|index| section.cells(*index))
-        .any(|(_, cell)| has_clock(cell) || split_hours(cell).is_some())
-    {
-        return Ok(());
+    let timed = section.indexes(&[Column::Date, Column::Start, Column::End, Column::Hours]);
+    let mut cells = timed.iter().flat_map(|index| section.cells(*index));
+    let has_times = cells.any(|(_, cell)| {
+        when(cell).clock.is_some() || parse_clock(cell).is_some() || split_hours(cell).is_some()
+    });
+    if !has_times {
+        section.refuse_unread("hours", |cell| {
+            is_range(cell) || split_hours(cell).is_some()
+        })?;
+        section.refuse_unread("start", |cell| when(cell).clock.is_some())?;
+    }
+    if section.indexes(&[Column::End, Column::Hours]).is_empty() {
+        section.refuse_unread("end", Column::is_data)?;
     }
 
-    section.refuse_unread("start", has_clock)?;
-    section.refuse_unread("hours", has_hours)
+    Ok(has_times)
 }
 
 /// Parses a time of day as people type it: `08:00`, `8.30` or `8`.
@@ -332,7 +357,9 @@ fn split_hours(cell: &str) -> Option<[When; 2]> {
 struct RowReader<'a> {
     section: &'a Section<Column>,
     order: Option<Order>,
-    /// The time zone of the desk.
+    /// Whether any row has a time of day.
+    has_times: bool,
+    /// The time zone that the title names, or else that of the desk.
     zone: Option<&'a str>,
     names: &'a Names,
     now: WallMs,
@@ -349,12 +376,29 @@ impl RowReader<'_> {
         }
 
         // A past row can name somebody who has left.
-        let (from, to) = self.period(row)?;
+        let (start, end) = self.times(row)?;
+        let (from, to) = self.period(row, start, end)?;
         if to <= self.now || from >= self.now.plus(HORIZON_MS) {
             return Ok(Vec::new());
         }
 
         let duty = self.duty(row)?;
+        let is_part_of_day = self
+            .section
+            .texts(row, &Column::Duty)
+            .any(|cell| PARTS_OF_DAY.iter().any(|word| key(cell).starts_with(word)));
+        let is_shift = matches!(duty, Duty::Primary | Duty::Backup);
+        if is_shift
+            && start.clock.is_none()
+            && end.clock.is_none()
+            && (self.has_times || is_part_of_day)
+        {
+            return Err(format!(
+                "{} has no times of day",
+                self.section.row_name(row)
+            ));
+        }
+
         let backup_duty = if duty == Duty::Cancelled {
             duty
         } else {
@@ -413,8 +457,7 @@ impl RowReader<'_> {
     }
 
     /// Returns the start and the end of the shift in `row`.
-    fn period(&self, row: &Row) -> Result<(WallMs, WallMs), String> {
-        let (start, mut end) = self.times(row)?;
+    fn period(&self, row: &Row, start: When, mut end: When) -> Result<(WallMs, WallMs), String> {
         let problem = |what: &str| format!("{} {what}", self.section.row_name(row));
         let Some(first_day) = start.day else {
             return Err(problem("has no date"));

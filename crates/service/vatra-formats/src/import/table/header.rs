@@ -4,10 +4,13 @@
 //! A later row starts another table if it has known headings.
 
 use csv::StringRecord;
+use vatra_schema::enums::Tlp;
 
-use super::{Column, Grid, Meaning, Row, Section, Table, is_same_heading, quoted, row_name};
+use super::{
+    Column, Grid, Meaning, Row, Section, Table, is_rating, is_same_heading, quoted, row_name,
+};
 use crate::import::file::FileOptions;
-use crate::import::label;
+use crate::import::{handling, label};
 
 /// Number of leading rows among which the first header is.
 pub(super) const SEARCHED_ROWS: usize = 100;
@@ -53,8 +56,26 @@ impl<'a, M: Meaning> Finder<'a, M> {
             .count()
     }
 
+    /// Returns whether `row`, which has no value, is a row like `data` whose value is missing or mistyped.
+    fn continues(&self, row: &Row, data: &Row) -> bool {
+        let is_certain = |(_, cell): (usize, &str)| {
+            self.is_named(cell) || (M::is_heading(cell) && !M::is_content(cell))
+        };
+        let repeats_content =
+            |(at, cell): (usize, &str)| M::is_content(cell) && M::is_content(data.cell(at));
+
+        let certain = row.filled().filter(|cell| is_certain(*cell)).count();
+        let is_set_apart = certain > 1 || (certain == 1 && row.follows_gap);
+        let has_number = row
+            .cells
+            .iter()
+            .any(|cell| cell.starts_with(|c: char| c.is_ascii_digit()));
+        let is_vague = certain == 0 && self.known(row) < row.width();
+        !is_set_apart && (has_number || is_vague || row.filled().any(repeats_content))
+    }
+
     /// Returns whether `row` has a value. A heading that the operator names outweighs one like `feed.name` beside it.
-    fn is_data(&self, row: &Row) -> bool {
+    pub(super) fn is_data(&self, row: &Row) -> bool {
         row.cells.iter().any(M::is_data) && !row.filled().any(|(_, cell)| self.is_named(cell))
     }
 
@@ -75,8 +96,10 @@ impl<'a, M: Meaning> Finder<'a, M> {
 
         // A line such as "Contact; soc@cert.example" can be above the header.
         let later = first_data.and_then(|start| {
-            let index = (start..rows.len())
-                .find(|&at| !self.is_data(&rows[at]) && self.known(&rows[at]) > 1)?;
+            let is_header = |row: &Row| {
+                !self.is_data(row) && self.known(row) > 1 && !self.continues(row, &rows[start])
+            };
+            let index = (start..rows.len()).find(|&at| is_header(&rows[at]))?;
             let values = rows[..index].iter().filter(|row| self.is_data(row));
             (values.count() <= PREAMBLE_VALUES_MAX).then_some(index)
         });
@@ -109,7 +132,10 @@ impl<'a, M: Meaning> Finder<'a, M> {
             }
 
             let covered = row.filled().filter(|(at, _)| !data.cell(*at).is_empty());
-            let score = self.known(row) + covered.count();
+            let repeated = row
+                .filled()
+                .filter(|(at, cell)| M::is_content(cell) && M::is_content(data.cell(*at)));
+            let score = (self.known(row) + covered.count()).saturating_sub(2 * repeated.count());
 
             // A title precedes the heading of a single column, but a row without a value follows a wider header.
             if best.is_none_or(|(_, best)| score > best || (score == best && is_alone)) {
@@ -145,6 +171,13 @@ impl<'a, M: Meaning> Finder<'a, M> {
                 && below.is_some_and(|below| below.width() == 1 && self.is_data(below));
         }
 
+        if above
+            .or(below)
+            .is_some_and(|data| self.continues(row, data))
+        {
+            return false;
+        }
+
         let replaces_value = |(at, cell): (usize, &str)| {
             self.is_heading(cell) && above.is_some_and(|above| M::is_data(above.cell(at)))
         };
@@ -154,6 +187,31 @@ impl<'a, M: Meaning> Finder<'a, M> {
 
 fn is_label(row: &Row) -> bool {
     row.width() <= 2 && label::parse_tlp_text(&row.text()).is_some()
+}
+
+/// Returns the labels that `rows` give as a bare colour, beside or below a caption such as "Classification" or "PAP".
+pub(super) fn captioned_labels(rows: &[Row]) -> Vec<String> {
+    let mut labels = Vec::new();
+    for (position, row) in rows.iter().enumerate() {
+        for (index, cell) in row
+            .filled()
+            .filter(|(_, cell)| label::known_colour(cell) > Some(Tlp::Green))
+        {
+            let beside = index.checked_sub(1).map(|left| row.cell(left));
+            let above = position.checked_sub(1).map(|upper| rows[upper].cell(index));
+
+            let captions = Vec::from_iter(beside.into_iter().chain(above));
+            if captions
+                .iter()
+                .any(|caption| handling::is_pap_field(caption))
+            {
+                labels.push(format!("PAP:{cell}"));
+            } else if !captions.iter().any(|caption| is_rating(caption)) {
+                labels.push(format!("TLP:{cell}"));
+            }
+        }
+    }
+    labels
 }
 
 /// Divides `grid` into tables and the text around them.
@@ -169,9 +227,14 @@ pub(super) fn divide<M: Meaning>(mut grid: Grid, options: &FileOptions) -> Table
         sections: Vec::new(),
         notes: grid.comments.iter().map(Row::text).collect(),
         asides: grid.asides,
+        captions: grid.captions,
         warnings: grid.warnings,
     };
+    table.asides.extend(captioned_labels(&grid.rows[..start]));
     for row in grid.rows.drain(..start) {
+        table
+            .captions
+            .extend(row.filled().map(|(_, cell)| cell.to_owned()));
         if let Some((_, value)) = row
             .filled()
             .find(|(_, cell)| M::is_data(cell) && !cell.contains(' '))
@@ -198,12 +261,11 @@ pub(super) fn divide<M: Meaning>(mut grid: Grid, options: &FileOptions) -> Table
             continue;
         } else if finder.starts_table(&row, above, rows.peek()) {
             // The next table can have a title too.
-            while let Some(title) = section
+            while section
                 .rows
                 .pop_if(|row| row.width() == 1 && !finder.is_data(row))
-            {
-                table.asides.push(title.text());
-            }
+                .is_some()
+            {}
 
             let next = Section::new(row.cells, grid.is_workbook);
             table.add(std::mem::replace(&mut section, next));
@@ -211,6 +273,10 @@ pub(super) fn divide<M: Meaning>(mut grid: Grid, options: &FileOptions) -> Table
             continue;
         }
 
+        if row.width() == 1 && last_data != Some(section.rows.len()) {
+            table.asides.push(row.text());
+            table.captions.push(row.text());
+        }
         section.rows.push(row);
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use vatra_schema::enums::Tlp;
 
-use super::{IGNORE, Meaning, Row, Section, Table, is_placeholder, quoted};
+use super::{IGNORE, Meaning, Row, Section, Table, is_placeholder, key, quoted};
 use crate::import::ImportProblem;
 use crate::import::label::known_colour;
 use crate::import::text::excerpt;
@@ -12,7 +12,7 @@ use crate::import::text::excerpt;
 /// Number of leading cells that show what a column holds.
 const SAMPLE_CELLS: usize = 200;
 /// Words in the heading of a column whose colours rate a risk, and are no labels.
-const RATING_WORDS: [&str; 7] = [
+const RATING_WORDS: [&str; 8] = [
     "color",
     "colour",
     "confidence",
@@ -20,7 +20,34 @@ const RATING_WORDS: [&str; 7] = [
     "rag",
     "risk",
     "severity",
+    "threat",
 ];
+
+/// Markings other than those of TLP, and the Ukrainian names of amber, in the form of their keys.
+const CONFIDENTIAL: [&str; 9] = [
+    "confidential",
+    "дск",
+    "дляслужбовогокористування",
+    "конфіденційно",
+    "жовтий",
+    "бурштиновий",
+    "poufne",
+    "zastrzeżone",
+    "konfidencialu",
+];
+
+/// Returns whether `text` is a marking such as "Confidential".
+pub(in crate::import) fn is_confidential(text: &str) -> bool {
+    CONFIDENTIAL.contains(&key(text).as_str())
+}
+
+/// Returns whether `heading` is that of a rating.
+pub(in crate::import) fn is_rating(heading: &str) -> bool {
+    let heading = heading.to_lowercase();
+    heading
+        .split(|c: char| !c.is_alphabetic())
+        .any(|word| RATING_WORDS.contains(&word))
+}
 
 impl<M: Meaning> Table<M> {
     /// Returns the names of the columns that have data and no meaning.
@@ -52,11 +79,10 @@ impl<M: Meaning> Section<M> {
             .filter(|cell| known_colour(cell).is_some())
             .count();
 
-        let heading = self.columns[index].heading.to_lowercase();
-        let is_rating = heading
-            .split(|c: char| !c.is_alphabetic())
-            .any(|word| RATING_WORDS.contains(&word));
-        colours * 2 >= sample.len() && !is_rating
+        let has_amber = sample
+            .iter()
+            .any(|cell| matches!(known_colour(cell), Some(Tlp::Amber | Tlp::AmberStrict)));
+        (has_amber || colours * 2 >= sample.len()) && !is_rating(&self.columns[index].heading)
     }
 
     /// Fails if an unknown column has the colour of a restrictive label.
@@ -102,7 +128,7 @@ impl<M: Meaning> Section<M> {
     ) -> ImportProblem {
         let heading = excerpt(&self.columns[index].name(index));
         let detail = format!(
-            "{}: {} could change what the row means, but the column is not understood",
+            "{}: {} could change what the row means, but its column is not read for that",
             self.cell_name(row, index),
             quoted(row.cell(index))
         );

@@ -12,7 +12,7 @@ use csv::StringRecord;
 use regex::Regex;
 use zip::ZipArchive;
 
-use super::header::Finder;
+use super::header::{Finder, SEARCHED_ROWS, captioned_labels};
 use super::{Grid, Limits, Meaning, NAMED_MAX, Row, quoted, too_large};
 use crate::encoding;
 use crate::import::ImportProblem;
@@ -40,16 +40,17 @@ pub(super) fn read<M: Meaning>(bytes: &[u8], options: &FileOptions) -> Result<Gr
     let mut grid = book.read_sheet(&name)?;
     grid.asides.append(&mut book.asides);
 
-    // A sheet without a table of its own, such as a cover, can have the label of the whole workbook.
+    // A cover, or the title of another table, can have the label of the whole workbook. The rows of that table cannot.
     let finder = Finder::<M>::new(options);
     for other in sheets.iter().filter(|other| **other != name) {
-        let rows = book.read_cells(other, super::header::SEARCHED_ROWS)?.rows;
-        if finder.first_data(&rows).is_none() || rows.iter().all(|row| finder.known(row) == 0) {
-            grid.asides.extend(rows.iter().map(Row::text));
-        }
+        let mut rows = book.read_cells(other, SEARCHED_ROWS)?.rows;
+        rows.retain(|row| row.width() == 1 || !finder.is_data(row));
+        grid.asides.extend(rows.iter().map(Row::text));
+        grid.asides.extend(captioned_labels(&rows));
     }
 
-    grid.asides.push(name);
+    grid.asides.push(name.clone());
+    grid.captions.push(name);
     Ok(grid)
 }
 
