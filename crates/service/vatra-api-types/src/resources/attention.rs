@@ -85,6 +85,8 @@ pub enum AttentionKind {
     PagesHeld,
     /// The clock of the node that `title` names is suspect, or differs from that of its sibling.
     WrongClock,
+    /// Concurrent edits of the `fields` of our contact that `title` names contradict each other.
+    ContactConflict,
 }
 
 /// The action that closes an attention item.
@@ -145,7 +147,7 @@ impl AttentionKind {
             (Kind::Undelivered, _) => (Escalating, Call),
             (Kind::FalsePositive | Kind::OverBudget, _) => (Never, Clear),
             (Kind::Isolated, _) => (Escalating, Call),
-            (Kind::Uncovered | Kind::NoPagerAddress, _) => (Never, Clear),
+            (Kind::Uncovered | Kind::NoPagerAddress | Kind::ContactConflict, _) => (Never, Clear),
             (Kind::PageFailed | Kind::FeedFailed | Kind::NodeFailed, _) => (Escalating, Clear),
             (Kind::PagesHeld | Kind::WrongClock, _) => (Escalating, Clear),
         }
@@ -415,6 +417,7 @@ impl AttentionItem {
             AttentionKind::Isolated => "No other member is reachable".to_owned(),
             AttentionKind::Uncovered => "A shift is not covered".to_owned(),
             AttentionKind::NoPagerAddress => "A person on shift has no pager address".to_owned(),
+            AttentionKind::ContactConflict => "Conflicting edits of a contact".to_owned(),
             AttentionKind::PageFailed => "Pages are not being delivered".to_owned(),
             AttentionKind::FeedFailed => "Warnings or alarms are not being imported".to_owned(),
             AttentionKind::NodeFailed => "This node cannot store alerts".to_owned(),

@@ -7,6 +7,7 @@ use vatra_api_types::{AttentionItem, AttentionKind, Finding, FindingCode, IssueS
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_protocol::{Sha256, WallMs};
 use vatra_replica::CLOCK_GRACE_MS;
+use vatra_schema::enums::ContactStatus;
 use vatra_schema::view::ContactView;
 
 use super::diff::truncated;
@@ -21,6 +22,8 @@ use crate::sink_trust::{SinkSummary, source_key};
 const NODE_FAILURE_GRACE_MS: u64 = 10_000;
 /// Time after which a cleared item about the roster returns, so that the next shift sees it: 12 hours.
 const ROSTER_REMINDER_MS: u64 = 12 * 3_600_000;
+/// Maximum number of contacts whose conflicts are listed. Others appear as these are settled.
+const CONTACT_CONFLICTS_MAX: usize = 10;
 
 impl Desk {
     /// Returns the items whose topics have not been `cleared` since their cause began, including those that are not due.
@@ -61,7 +64,33 @@ impl Desk {
             .into_iter()
             .chain(self.people_without_address(&roster, now));
         items.extend(roster_items.filter(|item| is_open(item, last_reminder)));
+
+        let conflicts = contacts.iter().filter_map(|it| self.contact_conflict(it));
+        let open_conflicts = conflicts.filter(|item| is_open(item, item.at));
+        items.extend(open_conflicts.take(CONTACT_CONFLICTS_MAX));
         items
+    }
+
+    /// Returns the item about the conflicts of one of our contacts, if it has any that a person must settle.
+    fn contact_conflict(&self, contact: &ContactView) -> Option<AttentionItem> {
+        // Two desks that have both verified a contact do not disagree.
+        let mut fields = Vec::from_iter(contact.conflicts.keys().cloned());
+        fields.retain(|field| field != "last_verified");
+        if fields.is_empty() || contact.status != ContactStatus::Active {
+            return None;
+        }
+
+        let topic = format!("contact_conflict:{}", contact.id);
+        let at = contact.modified_at.to_ms();
+        let mut item = self.site_item(AttentionKind::ContactConflict, &topic, at);
+
+        // A clearing then applies to this version of the contact only.
+        item.key += &at.0.to_string();
+        item.title.clone_from(&contact.name);
+        item.fields = fields;
+        item.tlp = item.tlp.max(contact.tlp);
+        item.sealed = contact.audience.is_some();
+        Some(item)
     }
 
     /// Returns the item about an isolation of this node. It is not urgent if it has been `cleared`.
