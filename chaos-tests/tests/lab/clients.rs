@@ -120,6 +120,19 @@ fn open_alert_page_equals_a_fresh_one() -> anyhow::Result<()> {
 }
 
 #[test]
+fn console_shows_and_settles_what_is_wrong_in_the_roster() -> anyhow::Result<()> {
+    // The script restarts the nodes, so it runs them itself.
+    let lab = Lab::empty(2, None)?;
+    let binary = lab.binary().display().to_string();
+    let base_port = lab.addresses(0).0.port().to_string();
+
+    if let Some(mut page) = browser_command("roster.py", &[&binary, &base_port], &[]) {
+        run(&mut page)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let Some(mut desks) = browser_command("incident.py", &[], &[lab.client(0), lab.client(1)])

@@ -12,6 +12,7 @@ import state, {
 } from '../lib/state.js';
 import { h, kbd, patch, required, setChildren } from '../lib/dom.js';
 import { guardClicks } from '../lib/click-guard.js';
+import { pathLabel, settlement } from '../lib/conflict-values.js';
 import { markdown } from '../lib/markdown.js';
 import { openEndDialog, openResponseDialog } from './dialogs.js';
 import { alertHeader } from './header.js';
@@ -41,7 +42,7 @@ import {
 } from './changes.js';
 import { commentThread } from './comments.js';
 import { conflictsSection, mergedNotice } from './conflicts.js';
-import { formatAuthor, formatList, label, rich, t } from '../lib/i18n.js';
+import { formatAuthor, formatList, rich, t } from '../lib/i18n.js';
 import { displayStatus, statusBadge } from '../lib/icons.js';
 import { indicatorTable } from './indicator-table.js';
 import { textOf } from '../lib/language.js';
@@ -454,15 +455,17 @@ export function openAlert(main, { id = '', parameters }) {
   async function resolveConflict(
     field,
     value,
-    message = t('conflicts.resolved', { field: label('field', field) }),
+    message = t('conflicts.resolved', { field: pathLabel(field) }),
   ) {
     try {
-      await request('PATCH', '/alerts/{id}', {
+      const { data } = await request('PATCH', '/alerts/{id}', {
         id,
-        body: { [field]: value },
+        body: settlement(field, value),
         headers: { 'If-Match': etag },
       });
-      toast(message);
+
+      // The node skips an indicator that equals the one that it shows.
+      toast(data.changed ? message : t('conflicts.unchanged'));
     } catch (error) {
       toast(isStaleWrite(error) ? t('conflicts.stale') : messageOf(error));
     }

@@ -69,6 +69,7 @@ const groupOf = item =>
 const SITE_PAGES = {
   isolated: '#/mesh',
   uncovered: '#/roster',
+  contact_conflict: '#/roster',
   no_pager_address: '#/integrations',
   page_failed: '#/integrations',
   feed_failed: '#/integrations',
@@ -327,7 +328,7 @@ function cardHeading(item) {
         h('bdi', { lang: text.lang }, text.title || code),
       ),
     ),
-    alert &&
+    (alert || kind === 'contact_conflict') &&
       h(
         'p',
         restriction({ ...marked, sealed: item.sealed }),

@@ -1,8 +1,8 @@
-// Conflict resolution. Shows the concurrent values of a field side by side, each with its author and time.
+// Conflict resolution for alerts and contacts. Shows the concurrent values of a field side by side, with their authors and times if known.
 
 import { h, separated } from '../lib/dom.js';
-import { fieldValueLabel } from '../lib/fields.js';
-import { formatList, label, t } from '../lib/i18n.js';
+import { pathLabel, valueLabel } from '../lib/conflict-values.js';
+import { formatList, t } from '../lib/i18n.js';
 import { formatTime } from '../lib/time.js';
 
 /**
@@ -46,12 +46,12 @@ export function mergedNotice(members, version, confirm) {
 }
 
 /**
- * Renders an alert's conflicts. `resolve(field, value)` writes the chosen value; without it, there are no buttons.
- * @param {Alert} alert
- * @param {false | ((field: string, value: unknown) => void)} resolve
+ * Renders a record's conflicts. `resolve(path, value)` writes the chosen value; without it, there are no buttons.
+ * @param {Pick<Alert, 'code' | 'version' | 'writers' | 'conflict_writers'>} record
+ * @param {false | ((path: string, value: unknown) => void)} resolve
  */
-export function conflictsSection(alert, resolve) {
-  const fields = Object.entries(alert.conflict_writers ?? {});
+export function conflictsSection(record, resolve) {
+  const fields = Object.entries(record.conflict_writers ?? {});
   if (!fields.length) return null;
 
   /**
@@ -61,10 +61,10 @@ export function conflictsSection(alert, resolve) {
    * @param {boolean} isShown
    */
   const option = (field, { value, member, at }, others, isShown) => {
-    const text = fieldValueLabel(field, value);
-    const otherTexts = others.map(other => fieldValueLabel(field, other.value));
+    const text = valueLabel(field, value);
+    const otherTexts = others.map(other => valueLabel(field, other.value));
     const buttonLabel = t('conflicts.useLabel', {
-      field: label('field', field),
+      field: pathLabel(field),
       value: text,
     });
 
@@ -83,14 +83,18 @@ export function conflictsSection(alert, resolve) {
       resolve &&
         h(
           'button',
-          { 'aria-label': buttonLabel, onclick: () => resolve(field, value) },
+          {
+            'aria-label': buttonLabel,
+            'data-version': record.version.join(),
+            onclick: () => resolve(field, value),
+          },
           t('conflicts.use'),
         ),
       h(
         'small',
         separated(
           ' · ',
-          separated(', ', member, at && formatTime(at)),
+          member && separated(', ', member, at && formatTime(at)),
           isShown && t('conflicts.current'),
         ),
       ),
@@ -99,11 +103,14 @@ export function conflictsSection(alert, resolve) {
 
   const hint = resolve
     ? t('conflicts.chooseHint')
-    : t('conflicts.readOnlyHint', { members: formatList(alert.writers) });
+    : t('conflicts.readOnlyHint', { members: formatList(record.writers) });
 
   return h(
     'section',
-    { class: 'conflicts', 'aria-label': t('conflicts.label') },
+    {
+      class: 'conflicts',
+      'aria-label': `${t('conflicts.label')}: ${record.code}`,
+    },
     h(
       'h2',
       t('conflicts.title', { count: fields.length }),
@@ -113,7 +120,7 @@ export function conflictsSection(alert, resolve) {
       h(
         'div',
         { class: 'conflict' },
-        h('h3', label('field', field)),
+        h('h3', pathLabel(field)),
         h(
           'div',
           { class: 'values' },

@@ -19,6 +19,8 @@ import { formatDuration, formatTime } from '../lib/time.js';
 
 /** The history shows the delivery delay of a change if it exceeds this threshold. */
 const DELAY_THRESHOLD_MS = 60000;
+/** The fields whose values the history shows. */
+const QUOTED_FIELDS = ['title', 'instruction'];
 
 /**
  * Renders the delivery status. `reach` is the response from `/alerts/{id}/reach`.
@@ -317,10 +319,36 @@ export function endingReason({ status }, items) {
 }
 
 /**
+ * Returns the writes of the quoted fields that have had several values. After a conflict, nothing else shows the value
+ * that lost.
+ * @param {Api<'HistoryItem'>[]} items
+ */
+function quotedWrites(items) {
+  const ops = items.flatMap(item => (item.section === 'core' ? item.ops : []));
+
+  return new Set(
+    QUOTED_FIELDS.flatMap(field => {
+      const writes = ops.filter(op => fieldOf(op) === field);
+      return writes.length > 1 ? writes : [];
+    }),
+  );
+}
+
+/** @param {Api<'HistoryOp'>} op */
+const quotation = op =>
+  h(
+    'bdi',
+    { class: 'written' },
+    String(writtenValue(op) ?? t('common.emptyValue')),
+  );
+
+/**
  * Renders an alert's changes and timeline entries, newest first.
  * @param {Api<'HistoryItem'>[]} items
  */
 export function historySection(items) {
+  const quoted = quotedWrites(items);
+
   // Skip changes that only add timeline entries, since those entries are listed themselves.
   const changes = items
     .filter(
@@ -330,7 +358,10 @@ export function historySection(items) {
     .map(item => ({
       at: item.at,
       delayMs: Date.parse(item.received_at) - Date.parse(item.at),
-      message: describeChange(item),
+      message: [
+        describeChange(item),
+        item.ops.filter(op => quoted.has(op)).map(quotation),
+      ],
       note: attribution(
         item,
         parseValue(item.ops.find(op => fieldOf(op) === 'acknowledged')).by,

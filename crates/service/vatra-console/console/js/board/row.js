@@ -13,6 +13,7 @@ import state, {
   unreachableLabel,
 } from '../lib/state.js';
 import { h, srOnly } from '../lib/dom.js';
+import { pathLabel } from '../lib/conflict-values.js';
 import { formatAuthor, formatList, label, t } from '../lib/i18n.js';
 import {
   displayStatus,
@@ -131,9 +132,7 @@ function latestResponseCell(alert) {
  * @param {AlertText} text
  */
 function tags(alert, text) {
-  const conflicts = Object.keys(alert.conflicts).map(field =>
-    label('field', field),
-  );
+  const conflicts = [...new Set(Object.keys(alert.conflicts).map(pathLabel))];
   const claim = state.claims.get(alert.id);
   const requesters = Object.keys(alert.responses).filter(
     member => alert.responses[member].assistance === 'requested',

@@ -2,6 +2,7 @@
 
 import state, { isUnacknowledged } from './state.js';
 import { alertBrief, briefLines, briefOf } from './brief.js';
+import { pathLabel } from './conflict-values.js';
 import { separated, h, srOnly } from './dom.js';
 import { label, t } from './i18n.js';
 import { restriction } from './icons.js';
@@ -168,8 +169,7 @@ export function headline(item) {
     item.status === 'active' && Date.parse(item.brief?.expires ?? '') <= now();
   const status = label('alertStatus', hasExpired ? 'expired' : item.status);
   const isActive = item.status === 'active' && !hasExpired;
-  const fields = () =>
-    (item.fields ?? []).map(field => label('field', field)).join(', ');
+  const fields = () => [...new Set(item.fields?.map(pathLabel))].join(', ');
 
   switch (item.kind) {
     case 'new':
@@ -182,6 +182,8 @@ export function headline(item) {
       return t('attention.corrected');
     case 'conflict':
       return t('attention.conflict', { fields: fields() });
+    case 'contact_conflict':
+      return t('attention.contactConflict', { fields: fields() });
     case 'removed':
       return t('attention.alertRemoved');
     case 'isolated':

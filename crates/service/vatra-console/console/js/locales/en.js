@@ -355,13 +355,15 @@ export const MESSAGES = {
     other: 'Conflicts in {count} fields',
   },
   'conflicts.chooseHint':
-    'These values were written concurrently. Choose one to keep. The others remain in the history.',
+    'These values were written concurrently. Choose one to keep.',
   'conflicts.readOnlyHint':
     'These values were written concurrently. Only {members} can resolve the conflict.',
   'conflicts.use': 'Use this value',
   'conflicts.useLabel': 'Use this value for {field}: {value}',
   'conflicts.current': 'Currently shown',
   'conflicts.resolved': 'Conflict resolved: {field}',
+  'conflicts.unchanged':
+    'The conflict remains, because the node already shows this value. To keep the value, edit it.',
   'conflicts.stale':
     'Another user has changed this alert. Review the changes and choose again.',
 
@@ -702,6 +704,8 @@ export const MESSAGES = {
   'roster.noShift': 'No shift scheduled',
   'roster.shift': 'Until {time}',
   'roster.shiftWithBackup': 'Until {time}, backup: {name}',
+  'roster.conflict': 'Conflicting edits: this may be wrong',
+  'roster.shiftWithPrimary': 'Until {time}, also primary: {name}',
   'roster.gap': 'No shift from {from} until {to}',
   'roster.openGap': 'No shift from {from}',
   'roster.email': 'Email',
@@ -739,6 +743,10 @@ export const MESSAGES = {
   'sheet.callLog': 'Call time, person reached',
   'sheet.undelivered': 'Alerts to report',
   'sheet.moreAlerts': '+{count}',
+  'sheet.filtered': 'Only matches for “{query}”',
+  'sheet.swap': 'replaces the imported shift',
+  'sheet.unstaffed': 'No known contact',
+  'sheet.shifts': 'Shifts in the next three days (UTC)',
 
   // File sizes
   'size.bytes': '{size} B',
@@ -783,6 +791,7 @@ export const MESSAGES = {
   'attention.revised': 'Changed, and changed back',
   'attention.corrected': 'Minor correction',
   'attention.conflict': 'Conflicting edits: {fields}',
+  'attention.contactConflict': 'Conflicting edits of this contact: {fields}',
   'attention.alertRemoved':
     'An alert that we responded to was erased, retracted or quarantined',
   'attention.isolated': 'No other member is reachable',
@@ -953,6 +962,21 @@ export const MESSAGES = {
   'contacts.shiftsLost': {
     one: '{count} current or coming shift will put nobody on call.',
     other: '{count} current or coming shifts will put nobody on call.',
+  },
+  'contacts.markDesk': 'Mark as desk',
+  'contacts.markDeskHint':
+    'The contact becomes a team with the role of duty officer. Other members call it after the primary on shift. If another contact holds the shifts, that one remains the desk.',
+  'contacts.desk': 'Listed as the desk',
+  'contacts.unknownPerson': 'A removed or restricted contact',
+  'contacts.unstaffedHint': 'Add a contact for the person, or edit the shift.',
+  'contacts.linkShifts': {
+    one: 'Link {count} shift to the contact of that name',
+    other: 'Link {count} shifts to the contacts of those names',
+  },
+  'contacts.unstaffed': {
+    one: '{count} shift puts nobody on call, because its person is not an active contact.',
+    other:
+      '{count} shifts put nobody on call, because their persons are not active contacts.',
   },
   'contacts.removed': 'Contact removed: {name}',
   'contacts.stale':
@@ -1196,6 +1220,15 @@ export const MESSAGES = {
   'field.cleared': 'Cleared attention items',
   'field.comments': 'Comments',
   'field.files': 'Uploaded files',
+  'field.valid_until': 'Valid until',
+  'field.hours': 'Hours',
+  'field.shifts': 'Shifts',
+  'field.emails': 'Email',
+  'field.phones': 'Phones',
+  'field.tz': 'Time zone',
+  'field.team': 'Team',
+  'field.role': 'Role',
+  'field.name': 'Name',
 
   'severity.extreme': 'Extreme',
   'severity.severe': 'Severe',

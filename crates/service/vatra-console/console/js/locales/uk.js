@@ -387,13 +387,15 @@ export const MESSAGES = {
     other: 'Конфлікти у {count} полях',
   },
   'conflicts.chooseHint':
-    'Ці значення записано одночасно. Виберіть, яке залишити. Решта збережеться в історії.',
+    'Ці значення записано одночасно. Виберіть, яке залишити.',
   'conflicts.readOnlyHint':
     'Ці значення записано одночасно. Розв’язати конфлікт можуть лише {members}.',
   'conflicts.use': 'Використати це значення',
   'conflicts.useLabel': 'Використати це значення для поля «{field}»: {value}',
   'conflicts.current': 'Показано зараз',
   'conflicts.resolved': 'Конфлікт розв’язано: {field}',
+  'conflicts.unchanged':
+    'Конфлікт залишився, бо вузол уже показує це значення. Щоб залишити його, відредагуйте його.',
   'conflicts.stale':
     'Інший користувач змінив це оповіщення. Перегляньте зміни та виберіть знову.',
 
@@ -778,6 +780,8 @@ export const MESSAGES = {
   'roster.noShift': 'Чергування не заплановано',
   'roster.shift': 'До {time}',
   'roster.shiftWithBackup': 'До {time}, резерв: {name}',
+  'roster.conflict': 'Суперечливі зміни: дані можуть бути хибні',
+  'roster.shiftWithPrimary': 'До {time}, також основний: {name}',
   'roster.gap': 'Немає чергового: {from} – {to}',
   'roster.openGap': 'Немає чергового, початок: {from}',
   'roster.email': 'Ел. пошта',
@@ -816,6 +820,10 @@ export const MESSAGES = {
   'sheet.callLog': 'Час дзвінка, хто відповів',
   'sheet.undelivered': 'Що передати',
   'sheet.moreAlerts': '+{count}',
+  'sheet.filtered': 'Лише збіги для «{query}»',
+  'sheet.swap': 'замінює імпортовану зміну',
+  'sheet.unstaffed': 'Контакт невідомий',
+  'sheet.shifts': 'Зміни на найближчі три дні (UTC)',
 
   // File sizes
   'size.bytes': '{size} Б',
@@ -863,6 +871,7 @@ export const MESSAGES = {
   'attention.revised': 'Змінено й повернуто назад',
   'attention.corrected': 'Незначне виправлення',
   'attention.conflict': 'Суперечливі зміни: {fields}',
+  'attention.contactConflict': 'Суперечливі зміни цього контакту: {fields}',
   'attention.alertRemoved':
     'Оповіщення, на яке ми відповіли, стерто, анульовано або поміщено в карантин',
   'attention.isolated': 'Немає зв’язку з жодним іншим учасником',
@@ -1053,6 +1062,26 @@ export const MESSAGES = {
     few: '{count} поточні або майбутні зміни залишаться без чергового.',
     many: '{count} поточних або майбутніх змін залишаться без чергового.',
     other: '{count} поточної або майбутньої зміни залишиться без чергового.',
+  },
+  'contacts.markDesk': 'Позначити як чергову службу',
+  'contacts.markDeskHint':
+    'Контакт стане командою з роллю чергового. Інші учасники телефонуватимуть йому після основного чергового. Якщо зміни записано в іншому контакті, черговою службою залишиться той контакт.',
+  'contacts.desk': 'Указано як чергову службу',
+  'contacts.unknownPerson': 'Вилучений або недоступний контакт',
+  'contacts.unstaffedHint':
+    'Додайте контакт цієї особи або відредагуйте зміну.',
+  'contacts.linkShifts': {
+    one: 'Пов’язати {count} зміну з однойменним контактом',
+    few: 'Пов’язати {count} зміни з однойменними контактами',
+    many: 'Пов’язати {count} змін з однойменними контактами',
+    other: 'Пов’язати {count} зміни з однойменними контактами',
+  },
+  'contacts.unstaffed': {
+    one: '{count} зміна без чергового: вказаної особи немає серед чинних контактів.',
+    few: '{count} зміни без чергового: вказаних осіб немає серед чинних контактів.',
+    many: '{count} змін без чергового: вказаних осіб немає серед чинних контактів.',
+    other:
+      '{count} зміни без чергового: вказаних осіб немає серед чинних контактів.',
   },
   'contacts.removed': 'Контакт видалено: {name}',
   'contacts.stale':
@@ -1306,6 +1335,15 @@ export const MESSAGES = {
   'field.cleared': 'Опрацьовані пункти',
   'field.comments': 'Коментарі',
   'field.files': 'Надіслані файли',
+  'field.valid_until': 'Чинний до',
+  'field.hours': 'Години роботи',
+  'field.shifts': 'Зміни',
+  'field.emails': 'Електронна пошта',
+  'field.phones': 'Телефони',
+  'field.tz': 'Часовий пояс',
+  'field.team': 'Команда',
+  'field.role': 'Роль',
+  'field.name': 'Ім’я або назва',
 
   'severity.extreme': 'Критичний',
   'severity.severe': 'Високий',

@@ -3,6 +3,7 @@
 import { openRotaDialog } from './rota-dialog.js';
 import state, {
   needsVerification,
+  onDuty,
   ownContacts,
   ownMember,
   readOnlyReason,
@@ -11,13 +12,15 @@ import { h, separated } from '../lib/dom.js';
 import { isStaleWrite, messageOf, request } from '../lib/api.js';
 import { openContactDialog } from './contact-dialogs.js';
 import { openImportDialog } from './import-dialog.js';
-import { mergedNotice } from '../alert/conflicts.js';
+import { linkableShifts, shiftsLostWith, unstaffedShifts } from './shifts.js';
+import { pathLabel, settlement, shiftLabel } from '../lib/conflict-values.js';
+import { conflictsSection, mergedNotice } from '../alert/conflicts.js';
 import { confirmAction } from '../lib/dialog.js';
 import { download } from '../lib/downloads.js';
 import { label, t } from '../lib/i18n.js';
 import { restriction } from '../lib/icons.js';
 import { phoneLink } from '../lib/phones.js';
-import { DAY_MS, formatDateTime, formatTime, now } from '../lib/time.js';
+import { DAY_MS, formatDateTime, now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
 /** Maximum number of contacts in one list. A search finds the others. */
@@ -111,53 +114,147 @@ async function change({ id, version }, write, successMessage) {
 }
 
 /**
- * Returns the current and coming shifts that would put nobody on call without `contact`: those that it works, and those
- * that it stores.
- * @param {Contact} contact
+ * Renders a warning about shifts, and lists them.
+ * @param {string} warning
+ * @param {Api<'Shift'>[]} shifts
+ * @param {Child} [remedy]
  */
-export const shiftsLostWith = contact =>
-  ownContacts()
-    .flatMap(({ id, shifts = [] }) =>
-      shifts.filter(shift => id === contact.id || shift.person === contact.id),
-    )
-    .filter(shift => Date.parse(shift.to) > now())
-    .sort((a, b) => Date.parse(a.from) - Date.parse(b.from));
-
-/** @param {Contact} contact */
-function removalWarning(contact) {
-  const shifts = shiftsLostWith(contact);
-  if (!shifts.length) return null;
-
-  const warning = t('contacts.shiftsLost', { count: shifts.length });
-  return h(
+const shiftNotice = (warning, shifts, remedy) =>
+  shifts.length > 0 &&
+  h(
     'div',
     { class: 'notice preview' },
     h('p', h('b', warning)),
     h(
       'ul',
       { class: 'targets', tabindex: 0, 'aria-label': warning },
-      shifts.map(({ from, to, duty = 'primary' }) =>
-        h(
-          'li',
-          `${formatTime(from)} – ${formatTime(to)} · ${label('shiftDuty', duty)}`,
-        ),
-      ),
+      shifts.map(shift => h('li', h('bdi', shiftLabel(shift)))),
     ),
+    remedy,
   );
+
+/** @param {Contact} contact */
+function removalWarning(contact) {
+  const shifts = shiftsLostWith(contact);
+  return shiftNotice(
+    t('contacts.shiftsLost', { count: shifts.length }),
+    shifts,
+  );
+}
+
+/**
+ * Changes the version of `contact` that is displayed.
+ * @param {Contact} contact
+ * @param {Api<'ContactPatch'>} body
+ */
+const update = (
+  contact,
+  body,
+  successMessage = t('contacts.saved', { name: contact.name }),
+) =>
+  change(
+    contact,
+    headers =>
+      request('PATCH', '/contacts/{id}', { id: contact.id, body, headers }),
+    successMessage,
+  );
+
+/**
+ * Warns of the shifts of one of our contacts that put nobody on call.
+ * @param {Contact} contact
+ */
+function unstaffedNotice(contact) {
+  const shifts = unstaffedShifts(contact);
+  const add = linkableShifts(contact);
+  const link = () => update(contact, { shifts: { add } });
+
+  const remedy =
+    add.length > 0 && !readOnlyReason()
+      ? h(
+          'button',
+          { 'data-version': contact.version.join(), onclick: link },
+          t('contacts.linkShifts', { count: add.length }),
+        )
+      : h('p', t('contacts.unstaffedHint'));
+  return shiftNotice(
+    t('contacts.unstaffed', { count: shifts.length }),
+    shifts,
+    remedy,
+  );
+}
+
+/**
+ * Renders the conflicts of a contact. Two desks that have both verified it do not disagree.
+ * @param {Contact} contact
+ * @param {boolean} canSettle
+ */
+function contactConflicts(contact, canSettle) {
+  const conflicts = Object.entries(contact.conflicts ?? {})
+    .filter(([path]) => path !== 'last_verified')
+    .map(([path, values]) => [path, values.map(value => ({ value }))]);
+
+  /** @type {(path: string, value: unknown) => Promise<void>} */
+  const settle = (path, value) =>
+    update(
+      contact,
+      settlement(path, value),
+      t('conflicts.resolved', { field: pathLabel(path) }),
+    );
+
+  const record = {
+    ...contact,
+    conflict_writers: Object.fromEntries(conflicts),
+  };
+  return conflictsSection(record, canSettle && settle);
+}
+
+/** @param {Contact | undefined} contact */
+const isMarkedAsDesk = contact =>
+  contact?.party === 'team' && contact.role === 'duty-officer';
+
+/**
+ * Marks the contact that the node lists as its member's desk. Until that is a team, offers to make a contact the desk.
+ * @param {Contact} contact
+ * @param {boolean} canWrite
+ */
+function deskMark(contact, canWrite) {
+  const { name, owner, party, role, phones = [] } = contact;
+  const desk = onDuty(owner).contact;
+  const isCandidate =
+    !isMarkedAsDesk(desk) &&
+    !isMarkedAsDesk(contact) &&
+    party !== 'person' &&
+    (role ?? 'duty-officer') === 'duty-officer' &&
+    phones.length > 0;
+
+  const action = t('contacts.markDesk');
+  const caption = `${action}: ${name}`;
+  const mark = async () => {
+    if (
+      await confirmAction(caption, action, h('p', t('contacts.markDeskHint')))
+    ) {
+      update(contact, { party: 'team', role: 'duty-officer' });
+    }
+  };
+
+  return [
+    desk?.id === contact.id && h('b', { class: 'tag' }, t('contacts.desk')),
+    canWrite &&
+      isCandidate &&
+      h(
+        'button',
+        { class: 'quiet', 'aria-label': caption, onclick: mark },
+        action,
+      ),
+  ];
 }
 
 /** @param {Contact} contact */
 function actions(contact) {
   const { id, name, version } = contact;
 
-  const verify = () => {
-    const body = { last_verified: new Date(now()).toISOString() };
-    change(
-      contact,
-      headers => request('PATCH', '/contacts/{id}', { id, body, headers }),
-      t('contacts.saved', { name }),
-    );
-  };
+  const verify = () =>
+    update(contact, { last_verified: new Date(now()).toISOString() });
 
   const edit = () =>
     request('GET', '/contacts/{id}', { id }).then(
@@ -210,18 +307,13 @@ function actions(contact) {
  * @param {'note' | 'constituency' | 'holidays'} field
  */
 function freeText(contact, field) {
-  const { id, version, writers, [field]: text } = contact;
+  const { version, writers, [field]: text } = contact;
   if (!text) return null;
 
   const members = contact.merged?.[field];
   const canWrite = writers.includes(ownMember()) && !readOnlyReason();
-  const body = { [field]: text };
   const confirm = () =>
-    change(
-      contact,
-      headers => request('PATCH', '/contacts/{id}', { id, body, headers }),
-      t('merged.confirmed'),
-    );
+    update(contact, { [field]: text }, t('merged.confirmed'));
 
   return h(
     'div',
@@ -283,6 +375,7 @@ export function contactRow(contact, isPrintable = false) {
   const count = shifts.filter(shift => Date.parse(shift.to) > now()).length;
   const isOwn = owner === ownMember();
   const isDue = needsVerification(contact);
+  const canWrite = isOwn && !isPrintable && !readOnlyReason();
 
   return h(
     'li',
@@ -291,6 +384,7 @@ export function contactRow(contact, isPrintable = false) {
       'p',
       restriction(contact),
       h('b', h('bdi', name)),
+      deskMark(contact, canWrite),
       h(
         'small',
         separated(
@@ -321,11 +415,9 @@ export function contactRow(contact, isPrintable = false) {
       contact.newer_than_node &&
         h('small', { class: 'stale' }, ' ', t('contacts.newerFormat')),
     ),
-    h(
-      'p',
-      { class: 'buttons' },
-      isOwn && !isPrintable && !readOnlyReason() && actions(contact),
-    ),
+    h('p', { class: 'buttons' }, canWrite && actions(contact)),
+    contactConflicts(contact, canWrite),
+    isOwn && !isPrintable && unstaffedNotice(contact),
     isPrintable && details(contact),
     freeText(contact, 'note'),
     freeText(contact, 'constituency'),
@@ -353,7 +445,9 @@ const list = contacts => [
  */
 export function contactLists(query) {
   const own = ownContacts().sort(
-    (a, b) => Number(needsVerification(b)) - Number(needsVerification(a)),
+    (a, b) =>
+      Number(Boolean(b.conflicts)) - Number(Boolean(a.conflicts)) ||
+      Number(needsVerification(b)) - Number(needsVerification(a)),
   );
   const count = own.filter(needsVerification).length;
   const found = [...state.contacts.values()].filter(

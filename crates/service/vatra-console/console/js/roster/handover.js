@@ -15,6 +15,8 @@ import { statusLabel, restriction, severityIcon } from '../lib/icons.js';
 import { callListEntry } from './contacts.js';
 import { callLabel } from '../alert/calls.js';
 import { noteForm } from './note-form.js';
+import { textOf } from '../lib/language.js';
+import { loadAlert } from '../lib/live-updates.js';
 import { throttled } from '../lib/throttle.js';
 import { HOUR_MS, formatDateTime, formatTime, now } from '../lib/time.js';
 
@@ -43,6 +45,29 @@ const noteLine = ({ at, by, call, text, tlp }) =>
         h('bdi', { class: 'note-text' }, text),
     ),
   );
+
+/**
+ * Renders a note that is not listed under an open incident. It names its alert, if it has one and that has loaded.
+ * @param {Api<'DeskNote'>} note
+ */
+function looseNote(note) {
+  const alert = state.alerts.get(note.alert ?? '');
+  const line = noteLine(note);
+  if (!alert) return line;
+
+  line.append(
+    ' · ',
+    h(
+      'a',
+      { href: `#/alert/${alert.id}`, 'data-label': alert.tlp },
+      h('code', alert.code),
+      ' ',
+      restriction(alert),
+      h('bdi', textOf(alert).title),
+    ),
+  );
+  return line;
+}
 
 /**
  * @param {Api<'DutyAlert'>} alert
@@ -263,12 +288,14 @@ export function openHandover(main, { parameters }) {
       ]);
       hasFailed = false;
       form.offer(report);
-      patch(
-        notes,
-        report.notes
-          .filter(note => report.incidents.every(({ id }) => id !== note.alert))
-          .map(noteLine),
+
+      const loose = report.notes.filter(note =>
+        report.incidents.every(({ id }) => id !== note.alert),
       );
+      for (const id of new Set(loose.flatMap(note => note.alert ?? []))) {
+        await loadAlert(id);
+      }
+      patch(notes, loose.map(looseNote));
 
       const from = formatDateTime(report.since);
       const to = formatDateTime(report.at);

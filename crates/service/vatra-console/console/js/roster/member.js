@@ -5,7 +5,7 @@ import { h, patch, setChildren } from '../lib/dom.js';
 import { callListEntry, contactRow } from './contacts.js';
 import { t } from '../lib/i18n.js';
 import { restriction } from '../lib/icons.js';
-import { sheetHeader } from './roster.js';
+import { sheetHeader, shiftSheet } from './roster.js';
 
 /** @param {string} member */
 function content(member) {
@@ -37,6 +37,7 @@ function content(member) {
           )
         : h('p', t('roster.noPhone')),
     ),
+    h('div', shiftSheet([member])),
     h(
       'section',
       { class: 'contacts' },

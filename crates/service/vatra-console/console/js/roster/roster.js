@@ -19,6 +19,8 @@ import {
   matchesContact,
   verificationLabel,
 } from './contacts.js';
+import { sheetShifts } from './shifts.js';
+import { strictestTlp } from '../lib/enums.js';
 import { label, rich, t } from '../lib/i18n.js';
 import { outdatedTag, restriction } from '../lib/icons.js';
 import { languageName } from '../lib/language.js';
@@ -96,15 +98,62 @@ function shiftCell(contact, { people: [first, second] }) {
   if (!first) return [h('b', contact.name), h('small', t('roster.noShift'))];
 
   const time = formatTime(first.until);
-  return [
-    h('b', first.name),
+  const name = second?.name ?? '';
+
+  let shift = t('roster.shift', { time });
+  if (second?.duty === 'primary') {
+    shift = t('roster.shiftWithPrimary', { time, name });
+  } else if (second) {
+    shift = t('roster.shiftWithBackup', { time, name });
+  }
+
+  return [h('b', first.name), h('small', shift)];
+}
+
+/**
+ * Warns that the number or the person of a row may be wrong.
+ * @param {Contact} contact
+ */
+const conflictTag = ({ conflicts = {} }) =>
+  Object.keys(conflicts).some(path => /^(shifts|phones)\//.test(path)) &&
+  h('small', { class: 'stale' }, t('roster.conflict'));
+
+/**
+ * Renders the coming shifts of `listed` members, for the printed sheet.
+ * @param {string[]} listed
+ */
+export function shiftSheet(listed) {
+  /** @param {ReturnType<typeof sheetShifts>[number]} row */
+  const entry = ({ shift, desk, officer, isSwap }) =>
     h(
-      'small',
-      second
-        ? t('roster.shiftWithBackup', { time, name: second.name })
-        : t('roster.shift', { time }),
-    ),
-  ];
+      'li',
+      { 'data-label': strictestTlp([desk.tlp, officer?.tlp]) },
+      separated(
+        ' · ',
+        `${formatDateTime(shift.from)} – ${formatDateTime(shift.to)}`,
+        label('shiftDuty', shift.duty ?? 'primary'),
+        officer ? h('b', h('bdi', officer.name)) : t('sheet.unstaffed'),
+        officer?.phones?.find(phone => phone.usage !== 'fax')?.number,
+        isSwap && t('sheet.swap'),
+      ),
+    );
+
+  const lists = listed.flatMap(member => {
+    const rows = sheetShifts(member);
+    return rows.length
+      ? h('div', h('h3', member), h('ul', rows.map(entry)))
+      : [];
+  });
+
+  return (
+    lists.length > 0 &&
+    h(
+      'section',
+      { class: 'shift-sheet' },
+      h('h2', t('sheet.shifts')),
+      h('div', lists),
+    )
+  );
 }
 
 /**
@@ -202,7 +251,13 @@ function row(member) {
     contact
       ? [
           h('td', { class: 'local-time' }, localTimeCell(contact)),
-          h('td', restriction(duty), shiftCell(contact, duty), gapNotice(duty)),
+          h(
+            'td',
+            restriction(duty),
+            shiftCell(contact, duty),
+            gapNotice(duty),
+            conflictTag(contact),
+          ),
           h('td', { class: 'phone' }, phoneCell(member, duty)),
           h('td', { class: 'channels' }, channelsCell(contact, duty)),
           h('td', (contact.languages ?? []).map(languageName).join(', ')),
@@ -297,8 +352,8 @@ function callout(code) {
   );
 }
 
-/** Renders the header of the printed contact sheet. */
-export function sheetHeader() {
+/** Renders the header of the printed contact sheet, which says if the search `query` has left members out. */
+export function sheetHeader(query = '') {
   const time = formatDateTime(now());
   return h(
     'header',
@@ -312,6 +367,7 @@ export function sheetHeader() {
         epoch: state.charter.epoch,
       }),
     ),
+    query && h('b', t('sheet.filtered', { query })),
     h('p', { class: 'copy-number' }, t('sheet.copyNumber')),
   );
 }
@@ -343,7 +399,7 @@ export function openRoster(main) {
     patch(
       page,
       h('h1', { class: 'sr' }, t('roster.title')),
-      sheetHeader(),
+      sheetHeader(query),
       h('div', toCall.map(callout)),
       h(
         'table',
@@ -379,6 +435,7 @@ export function openRoster(main) {
           }),
         ),
       ),
+      h('div', shiftSheet(shown)),
       contactLists(query),
     );
   }
