@@ -54,14 +54,25 @@ def form_sets_restrictions_and_co_writers():
     ua.find("tr[data-id] .handling", "PAP:RED")
 
 
+def open_calls():
+    """Returns the calls that the node lists. Its pagers follow the same items."""
+    calls = [
+        call for item in ua.get("/attention")["items"] for call in item.get("calls", [])
+    ]
+    assert calls
+    return calls
+
+
 def no_answer_offers_the_next_number_until_paging_is_stopped():
     ua.find("[data-kind=isolated] .call-row", DESK)
     ua.activate("[data-kind=isolated] [data-member=LT] button", "No answer")
     ua.find("[data-kind=isolated] .call-row", CRISIS)
     ua.find("[data-kind=isolated]", "Pages resume")
+    assert all(call.get("paused_until") for call in open_calls())
 
     ua.activate("[data-kind=isolated] button", "Stop paging")
     ua.gone("[data-kind=isolated] > .buttons button")
+    assert not any(call["urgent"] or call.get("paused_until") for call in open_calls())
 
     ua.go("#/roster")
     ua.find(".callnow .big", CRISIS)

@@ -12,6 +12,7 @@ from selenium.common.exceptions import WebDriverException
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
+from taxii2client.v21 import ApiRoot
 
 sys.path.insert(0, str(pathlib.Path(__file__).parents[1] / "support"))
 from driver import ApiError, Node, wait_until
@@ -49,7 +50,7 @@ class Desk(Node):
         )
 
     def submit(self, number, name, **properties):
-        """Posts an unlabelled STIX indicator to the inbox. The same `number` makes a new version of the same object."""
+        """Sends an unlabelled STIX indicator to the inbox with a TAXII client. The same `number` makes a new version."""
         at = "2026-01-14T06:00:00.000Z"
         indicator = {
             "type": "indicator",
@@ -68,10 +69,10 @@ class Desk(Node):
             "pattern": f"[domain-name:value = 'bad{number}.example']",
             **properties,
         }
-        path = "/api/ops/collections/inbox/objects/"
-        media_type = "application/taxii+json;version=2.1"
-
-        return self.call("POST", path, {"objects": [indicator]}, "", media_type)["id"]
+        with ApiRoot(f"{self.url}/api/ops/", user="desk", password=self.token) as root:
+            inbox = next(it for it in root.collections if it.alias == "inbox")
+            envelope = {"objects": [indicator]}
+            return inbox.add_objects(envelope, wait_for_completion=False).id
 
     def command(self, name, **parameters):
         return self.browser.execute_cdp_cmd(name, parameters)

@@ -35,34 +35,29 @@ fn console_prints_strictest_label_and_notifies_by_code() -> Result<()> {
     run(&mut desk).map(drop)
 }
 
-#[test]
-fn console_publishes_with_restrictions_and_follows_the_call_list() -> Result<()> {
+/// Runs a browser test with the nodes of UA and LT, in a federation that also has PL.
+fn run_with_three_members(script: &str) -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let clients = [lab.client(UA), lab.client(LT)];
-    match browser_command("calls.py", &[], &clients) {
+    match browser_command(script, &[], &clients) {
         Some(mut desk) => run(&mut desk).map(drop),
         None => Ok(()),
     }
+}
+
+#[test]
+fn console_publishes_with_restrictions_and_follows_the_call_list() -> Result<()> {
+    run_with_three_members("calls.py")
 }
 
 #[test]
 fn console_actions_cover_what_they_show() -> Result<()> {
-    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let clients = [lab.client(UA), lab.client(LT)];
-    match browser_command("actions.py", &[], &clients) {
-        Some(mut desk) => run(&mut desk).map(drop),
-        None => Ok(()),
-    }
+    run_with_three_members("actions.py")
 }
 
 #[test]
 fn console_forms_lose_no_input_and_write_once() -> Result<()> {
-    let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let clients = [lab.client(UA), lab.client(LT)];
-    match browser_command("forms.py", &[], &clients) {
-        Some(mut desk) => run(&mut desk).map(drop),
-        None => Ok(()),
-    }
+    run_with_three_members("forms.py")
 }
 
 #[test]
