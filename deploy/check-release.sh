@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks that TAG names the version in Cargo.toml, and that the changelog has a section for it.
+# Checks that TAG names the version in Cargo.toml, and that this version has a section in the changelog and a fixture.
 #
 # Usage: check-release.sh [TAG]
 set -euo pipefail
@@ -19,5 +19,10 @@ fi
 
 if ! grep -qF "## [$version]" CHANGELOG.md; then
   echo "CHANGELOG.md has no section \"## [$version]\"" >&2
+  exit 1
+fi
+
+if [ ! -s "chaos-tests/fixtures/$version/redb.tar.zst" ]; then
+  echo "version $version has no fixture; run: python3 -B chaos-tests/fixtures/freeze.py target/debug/vatra" >&2
   exit 1
 fi

@@ -1,5 +1,6 @@
 //! A rolling upgrade to a version with a larger schema. A debug build stands in for the older version.
 
+mod fixtures;
 mod load;
 mod previous_release;
 mod receivers;
