@@ -52,13 +52,24 @@ jobs:
       image: rust:1.95-bookworm
       # The scenarios create network namespaces and mount file systems.
       options: --privileged --init --shm-size 1g
-    timeout-minutes: 180
+    env:
+      # The commit of version 0.4.0, for the scenarios with mixed versions.
+      PREVIOUS_RELEASE: "26fe2a08"
+      # That release is built from the history, and Git refuses to read a checkout that another user owns.
+      GIT_CONFIG_COUNT: "1"
+      GIT_CONFIG_KEY_0: safe.directory
+      GIT_CONFIG_VALUE_0: "*"
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@fbc6f3992d24b796d5a048ff273f7fcc4a7b6c09 # v5.1.0
         with:
+          fetch-depth: 0
           persist-credentials: false
+      - uses: actions/setup-node@a0853c24544627f65ddf259abe73b1d18a591444 # v5.0.0
+        with:
+          node-version: 20
       - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
-      - run: make chaos
+      - run: make chaos BASE="$PREVIOUS_RELEASE"
       # Each day since the Unix epoch has its own three seeds.
       - name: Run site-swarm with new seeds
         if: ${{ !cancelled() }}

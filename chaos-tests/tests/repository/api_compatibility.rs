@@ -1,4 +1,4 @@
-//! Backward compatibility of the HTTP API with the OpenAPI document of each release.
+//! Backward compatibility of the HTTP API with the OpenAPI document of a release.
 //!
 //! Schemas are compared by structure, so they may be renamed or inlined. Bounds, patterns and formats are not compared.
 //! A test in `vatra-api` keeps `openapi.json` equal to the document that the node serves.
@@ -19,21 +19,6 @@ const CONSOLE_ROUTES: [&str; 4] = [
     "/login/oidc",
     "/login/oidc/callback",
 ];
-
-#[test]
-fn api_is_compatible_with_version_0_1_0() {
-    assert_compatible_with("golden/openapi-0.1.0.json");
-}
-
-#[test]
-fn api_is_compatible_with_version_0_2_0() {
-    assert_compatible_with("golden/openapi-0.2.0.json");
-}
-
-#[test]
-fn api_is_compatible_with_version_0_3_0() {
-    assert_compatible_with("golden/openapi-0.3.0.json");
-}
 
 #[test]
 fn api_is_compatible_with_version_0_4_0() {

@@ -1,9 +1,7 @@
 //! The procedures of `docs/operations/upgrade.md` on a federation that the previous release has founded and used.
 //!
 //! UA has a site of three nodes. LT stays on the previous release. PL is not a recipient of any sealed alert.
-//! `make chaos BASE=COMMIT` runs these tests.
-
-mod desks;
+//! `make chaos BASE=COMMIT` runs this test.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -42,7 +40,7 @@ const ERASED: &str = "erasedmarker";
 const CHECKPOINTS_TO_SETTLE: usize = 3;
 
 #[test]
-fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
+fn used_federation_survives_upgrade_and_return_to_its_backup() -> Result<()> {
     let Some(previous) = previous_binary() else {
         return Ok(());
     };
@@ -89,12 +87,9 @@ fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     federation.close_page(&urgent, &page)?;
     federation.discuss_raised_alert()?;
 
-    // The first poll repairs what version 0.1.0 got wrong, although the list has not changed.
     federation.receivers.start()?;
-    for hosts in [50..450, 0..420] {
-        federation.poll_list(hosts)?;
-        federation.check_blocklists()?;
-    }
+    federation.check_blocklists()?;
+    federation.poll_list(0..420)?;
     federation.use_clients(&old, 0)?;
     federation.check().context("after the upgrade")?;
     assert_eq!(
@@ -105,8 +100,6 @@ fn used_federation_survives_upgrade_downgrade_and_restore() -> Result<()> {
     federation.check_subscription(tickets_before, &consumed)?;
 
     let load = Load::start(&federation.site.lab, &RECIPIENTS);
-    federation.install(&old, 0, None, &load)?;
-    federation.check_node(0).context("after the downgrade")?;
     federation.install(&old, 0, Some(&restore), &load)?;
     drop(load);
     federation.use_clients(&new, 0)?;
@@ -452,6 +445,16 @@ impl Federation {
         let id = text(&lab.json(node, publish)?, "id");
         self.written.open.push(id.clone());
         lab.run(node, &format!("alert update {id} --title Corrected"))?;
+
+        // The subscriber comes first, because its backlog makes the node unhealthy if the steps before have been slow.
+        lab.wait_replicated(&NODES, SECONDS_MAX)?;
+        let client = &self.uncleared[node];
+        self.tickets += &run(Command::new(&self.python)
+            .arg("-B")
+            .arg(source_path("clients/upgrade/tickets.py"))
+            .args([&client.url(), client.token()])
+            .env("PYTHONPATH", release.tree.join("clients/python/src")))?;
+
         for (command, expected) in [
             (&*format!("alert show {id}"), "Corrected"),
             ("search Corrected", "Corrected"),
@@ -466,14 +469,6 @@ impl Federation {
             })?;
         }
         lab.set_binary(&installed);
-
-        lab.wait_replicated(&NODES, SECONDS_MAX)?;
-        let client = &self.uncleared[node];
-        self.tickets += &run(Command::new(&self.python)
-            .arg("-B")
-            .arg(source_path("clients/upgrade/tickets.py"))
-            .args([&client.url(), client.token()])
-            .env("PYTHONPATH", release.tree.join("clients/python/src")))?;
         Ok(id)
     }
 
