@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use vatra_protocol::{ChangeId, WallMs};
 use vatra_record::{AuthoredChange, Record};
-use vatra_schema::brief::{Difference, Known, orders_field};
+use vatra_schema::brief::Known;
 use vatra_schema::draft::ResponseDraft;
 use vatra_schema::view::{AlertView, View};
 use vatra_schema::{Change, RecordKind, SectionId, record_id};
@@ -68,25 +68,12 @@ impl NodeCore {
             return;
         };
 
-        // Version 0.3.0 has recorded nothing, and takes an editor to have read the whole alert.
+        // If no state is recorded, as before version 0.4.0, an editor counts as having read the whole alert.
         let recorded = Known::recorded(alert, member).filter(|_| !named_version);
         let known = recorded.unwrap_or_else(|| Known::of(alert));
         let mut cleared = known.cleared_by_edit(alert, &after, &fields);
         if recorded.is_none() && (named_version || !cleared.is_empty()) {
             cleared.push(known.to_cleared(alert.acknowledged_version(member)));
-        }
-
-        // Version 0.3.0 would page the writer about its own settlement, restriction or onset, unless `changed` is cleared.
-        // It recognises the writer's edit of the content by itself, and a clearing would then hide a concurrent edit from it.
-        let is_bare_revision =
-            after.revision != alert.revision && after.content_tag() == alert.content_tag();
-        let is_settlement = after.conflicts.len() < alert.conflicts.len();
-        let is_written = |difference: &Difference| match difference {
-            Difference::Dispute => fields.contains(orders_field(alert)),
-            _ => fields.contains(difference.field()),
-        };
-        if (is_bare_revision || is_settlement) && known.differences(alert).iter().all(is_written) {
-            cleared.extend(after.cleared_change(member));
         }
 
         writes.own.extend(self.clearing(&edited, &after, cleared));

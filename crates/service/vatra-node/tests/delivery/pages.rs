@@ -8,7 +8,7 @@ use vatra_runtime::clock::wall;
 use vatra_schema::brief::READ_TOPIC;
 use vatra_schema::draft::ResponseDraft;
 
-use crate::federation::{Federation, admin, edit, publish};
+use crate::federation::{Federation, admin, edit, publish, view};
 use crate::receivers::{Behaviour, Kind, Receiver};
 use crate::{advance, in_paused_time};
 
@@ -220,6 +220,40 @@ fn own_edits_neither_page_nor_cover_the_order_of_another_writer() {
         advance(2).await;
         desk.edit_at(0, alert, json!({"title": "Wiper"})).await;
         assert_eq!(desk.items().await[0].headline(), "Changed instruction");
+    });
+}
+
+#[test]
+fn own_restriction_onset_and_settlement_need_no_clearing() {
+    in_paused_time(async {
+        let mut desk = Desk::start(Federation::with_site_of(1).await).await;
+        let draft =
+            json!({"writers": ["LT", "UA"], "instruction": "Wait.", "onset": in_minutes(600)});
+        let alert = desk.acknowledged(draft).await;
+
+        // The order of UA is the later one, so it wins.
+        let order = json!({"instruction": "Open the breaker."});
+        desk.federation.partition(&[1]);
+        desk.edit_at(1, alert, json!({"instruction": "Close the breaker."}))
+            .await;
+        advance(2).await;
+        desk.edit_at(0, alert, order.clone()).await;
+        desk.federation.heal().await;
+        desk.urgent_pages().await;
+
+        for fields in [
+            order,
+            json!({"handling": ["no-automated-action"]}),
+            json!({"onset": in_minutes(300)}),
+        ] {
+            desk.edit_at(0, alert, fields.clone()).await;
+            assert_eq!(desk.urgent_pages().await, [""; 0], "{fields}");
+            assert_eq!(desk.items().await, [], "{fields}");
+
+            let view = view(&desk.federation.node(0), alert).await.unwrap();
+            let cleared = &view["responses"]["UA"]["cleared"];
+            assert!(cleared["changed"].is_null(), "{fields}: {cleared}");
+        }
     });
 }
 

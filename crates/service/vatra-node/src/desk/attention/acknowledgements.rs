@@ -9,7 +9,7 @@ use vatra_api_types::{
 };
 use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
-use vatra_schema::brief::Known;
+use vatra_schema::brief::{Known, READ_TOPIC};
 use vatra_schema::check;
 use vatra_schema::draft::ResponseDraft;
 
@@ -90,31 +90,19 @@ impl Desk {
         let own = self.context.member;
         let read_state = move |records: &VisibleRecords<'_>| {
             let Some(alert) = records.alert(id)? else {
-                return Ok(Vec::new());
+                return Ok(None);
             };
 
             let read_history = &|| History::read(records, &alert);
             let rules = Rules::new(&alert, own, alert.issued_at, read_history);
-            let changes = rules.changes();
-            let conflict = rules.conflict();
-            let mut open = changes.iter().chain(&conflict);
-            if !open.any(|item| keys.contains(&item.key)) {
-                return Ok(Vec::new());
-            }
-
-            // Where we list only a conflict, version 0.3.0 also lists a change.
-            let mut state = Vec::new();
-            if changes.is_empty() {
-                state.extend(alert.cleared_change(own));
-            }
-
-            state.push(Known::of(&alert).to_cleared(alert.acknowledged_version(own)));
-            Ok(state)
+            let mut open = rules.changes().into_iter().chain(rules.conflict());
+            let is_read = open.any(|item| keys.contains(&item.key));
+            Ok(is_read.then(|| Known::of(&alert).to_cleared(alert.acknowledged_version(own))))
         };
         let reader = self.catalog.reader(caller);
-        for (topic, value) in reader.read_unaudited(read_state).await? {
-            draft.cleared.retain(|(other, _)| *other != topic);
-            draft.cleared.push((topic, value));
+        if let Some(read) = reader.read_unaudited(read_state).await? {
+            draft.cleared.retain(|(topic, _)| topic != READ_TOPIC);
+            draft.cleared.push(read);
         }
 
         self.records

@@ -316,7 +316,7 @@ impl<'a> Rules<'a> {
             .history
             .last_by(self.own, &["cleared:changed", "cleared:read"]);
 
-        // This version clears `changed` for the sake of older nodes, but records the state in the same entry.
+        // The clearing of a current item records the state in the same entry.
         last.is_some_and(|write| {
             write.field == "cleared:changed" && !self.history.is_recorded(write)
         })
