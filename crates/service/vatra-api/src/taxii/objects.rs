@@ -30,7 +30,7 @@ const SELECT_BATCH_RECORDS: usize = 1_024;
 const RECORD_MICROS: Range<u16> = 700..1_000;
 /// The microseconds of the shared objects that precede indicators.
 const SHARED_MICROS: Range<u16> = 0..700;
-/// The microseconds of indicators. Version 0.1.0 used those below 700 in another order, so its cursors skip none.
+/// The microseconds of indicators.
 const INDICATOR_MICROS: Range<u16> = 700..950;
 /// The microseconds of the objects that follow indicators.
 const REPORT_MICROS: Range<u16> = 950..1_000;

@@ -156,21 +156,11 @@ impl Query {
     }
 
     fn resume_from(&mut self, next: &str) -> Option<()> {
-        let (store, scope, added, micros, rank) = match Vec::from_iter(next.split('.'))[..] {
-            [store, scope, added, micros, rank] => (
-                store,
-                scope,
-                added,
-                micros.parse().ok()?,
-                rank.parse().ok()?,
-            ),
-            // Version 0.1.0 ordered the objects of a record differently, so repeat all of them.
-            [store, scope, added, index] if index.parse::<usize>().is_ok() => {
-                (store, scope, added, 0, 0)
-            }
-            _ => return None,
+        let [store, scope, added, micros, rank] = Vec::from_iter(next.split('.'))[..] else {
+            return None;
         };
-        let date = WallUs::new(WallMs(added.parse().ok()?), micros);
+        let date = WallUs::new(WallMs(added.parse().ok()?), micros.parse().ok()?);
+        let rank = rank.parse().ok()?;
 
         // Times from another store are meaningless here. Restart from the beginning, so that the client misses nothing.
         if store != self.store.to_string() {

@@ -212,21 +212,6 @@ fn limit_below_the_objects_of_one_microsecond_skips_nothing() {
 }
 
 #[test]
-fn cursors_of_version_0_1_0_repeat_the_unfinished_alert() {
-    let alerts = Alerts::with(&[3, 20]);
-    let (added, _) = alerts.0[1];
-    let date = WallUs::new(added, 699);
-
-    // The last field of `next` was an index.
-    let next = parse("", "alerts").next_cursor(ObjectPosition::before(WallUs::new(added, 900)));
-    let next = next.strip_suffix(".0").unwrap();
-    for cursor in [format!("next={next}"), format!("added_after={date}")] {
-        let ids = alerts.read_pages(&cursor, 100, true);
-        assert_eq!(of_type(&ids, "indicator").len(), 20, "{cursor}");
-    }
-}
-
-#[test]
 fn alert_that_changes_between_pages_is_served_again() {
     let mut alerts = Alerts::with(&[1, 1, 1]);
     let (first, _) = alerts.manifest("limit=1&match[type]=indicator");
@@ -262,7 +247,7 @@ fn cursor_of_other_store_restarts_and_restricted_alerts_are_omitted() {
     let mut alerts = Alerts::with(&[2]);
     alerts.store(2, 5, "amber");
     let ids = alerts.read_pages(
-        &format!("next={}.0.{}.0", StoreId([2; 16]), u32::MAX),
+        &format!("next={}.0.{}.0.0", StoreId([2; 16]), u32::MAX),
         100,
         true,
     );
