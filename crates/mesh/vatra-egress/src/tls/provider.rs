@@ -20,8 +20,9 @@ pub struct HybridSettingError;
 /// Returns the provider for incoming connections. It accepts the hybrid key exchange and the classical ones.
 #[must_use]
 pub fn server_provider() -> Arc<CryptoProvider> {
-    // The groups are named, so that an update of rustls cannot change them. A client sends key shares for the first two.
-    // A node of version 0.3.0 insists on P-384 if it is listed at all, so any other second group costs a round trip.
+    // The groups are named, so that an update of rustls cannot change them. A client sends a key share for only the first
+    // classical one. Among those, a rustls server insists on P-384 if it is listed at all, whatever its own order, so any
+    // other would cost every link a round trip.
     let kx_groups = vec![
         kx_group::X25519MLKEM768,
         kx_group::SECP384R1,
