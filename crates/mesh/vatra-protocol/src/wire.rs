@@ -191,10 +191,10 @@ pub struct Hello {
     pub uplink: Uplink,
 }
 
-/// The last field of a [`Hello`]. By stating it, a node also allows the link to be spare (ADR 0125).
+/// The last field of a [`Hello`]. Either end can make a link metered (ADR 0125).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Uplink {
-    /// The field is absent, as in version 0.1.0, or has an unknown value.
+    /// The field is absent, or has an unknown value. It counts as unmetered.
     #[default]
     Unstated = 0,
     /// The sender has no reason to save traffic.

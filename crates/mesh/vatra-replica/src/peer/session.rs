@@ -349,7 +349,7 @@ impl Replica {
         if self.peers.is_uplink_metered || uplink == Uplink::Metered {
             peer.path.set_own_cost(Cost::Metered);
         }
-        if peer.path.cost() == Cost::Metered && uplink != Uplink::Unstated {
+        if peer.path.cost() == Cost::Metered {
             peer.optional = Some(OptionalLink::new(now.mono, other.member));
         }
     }

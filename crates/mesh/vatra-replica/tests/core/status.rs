@@ -299,12 +299,13 @@ fn peer_has_an_entry_only_once_its_height_is_beyond_it() {
 }
 
 #[test]
-fn either_end_can_declare_a_link_metered_but_both_must_allow_it_to_be_spare() {
+fn either_end_can_declare_a_link_metered() {
     for (is_declared, uplink, cost, role_count) in [
         (false, Uplink::Unmetered, Cost::Wan, 0),
         (false, Uplink::Metered, Cost::Metered, 1),
         (true, Uplink::Unmetered, Cost::Metered, 1),
-        (true, Uplink::Unstated, Cost::Metered, 0),
+        (false, Uplink::Unstated, Cost::Wan, 0),
+        (true, Uplink::Unstated, Cost::Metered, 1),
     ] {
         let mut node = Node::new(0);
         if is_declared {
