@@ -205,7 +205,7 @@ impl NodeCore {
             edits.push(Vec::new());
         }
 
-        // The state orders concurrent imports, and version 0.1.0 takes an edit without it for a person's.
+        // The state orders concurrent imports.
         let mut own = Vec::new();
         for mut ops in edits {
             ops.push(state_op.clone());

@@ -19,7 +19,7 @@ const REQUEST_KEY: MetaKey = MetaKey::new("life order");
 
 /// The reason recorded when peers reveal that another process may be writing with this node's key.
 ///
-/// This text is persisted and matched as a prefix (older versions appended to it), so it must not change.
+/// This text is persisted and compared, so it must not change.
 pub const REVEALED: &str = "peers showed entries of this node that its store lacked";
 
 /// Formats an incarnation as it appears in logs, status output and `vatra doctor`: 16 hexadecimal digits.

@@ -191,13 +191,6 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
     }
     print::note(&clearance);
 
-    if role == TokenRole::Constituent {
-        print::note(
-            "a node before version 0.4.0 rejects a tokens file with this role; upgrade every node that reads the file, \
-             and remove the token before a downgrade",
-        );
-    }
-
     if has_only_tokens(dir) {
         print::hint(&format!(
             "distribute {TOKENS_FILE} to the nodes, which then load it by themselves"

@@ -370,7 +370,7 @@ fn is_history(now: Now, written_at: WallMs) -> bool {
 fn urgent_places(entry: &CheckedEntry) -> Vec<(LogId, u64)> {
     let header = entry.header();
 
-    // A key is confirmed with the entry that needs it. Before version 0.4.0, even that of an acknowledgement was flash.
+    // A key is confirmed with the entry that needs it.
     let is_flash = header.class == Class::Flash && !header.is_announcement();
 
     let mut places = Vec::new();

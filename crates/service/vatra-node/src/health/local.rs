@@ -216,10 +216,7 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
 
     // Without a fork, the new incarnation only means that peers had more entries than a restored store.
     let is_forked = facts.forks.iter().any(|fork| fork.node == facts.node);
-    let is_revealed = incarnation
-        .reason
-        .as_ref()
-        .is_some_and(|reason| reason.starts_with(REVEALED));
+    let is_revealed = incarnation.reason.as_deref() == Some(REVEALED);
     let is_forked_now =
         is_revealed && is_forked && incarnation.opened.0 >= start.0 + STARTUP_GRACE_MS;
 

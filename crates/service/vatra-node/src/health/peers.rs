@@ -389,12 +389,8 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
         let severity = if is_old { Note } else { severity };
 
         // If the log was abandoned for another reason, the fork may have been detected later, at an unknown time.
-        let is_caused_by_fork = |incarnation: &&IncarnationInfo| {
-            incarnation
-                .reason
-                .as_ref()
-                .is_some_and(|reason| reason.starts_with(REVEALED))
-        };
+        let is_caused_by_fork =
+            |incarnation: &&IncarnationInfo| incarnation.reason.as_deref() == Some(REVEALED);
         let since = successor
             .filter(is_caused_by_fork)
             .map(|incarnation| incarnation.opened);
