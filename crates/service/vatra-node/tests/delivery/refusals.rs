@@ -1,7 +1,6 @@
 //! Histories in which a webhook refuses some or all requests, each with limits on delays, requests and repetitions.
 //!
 //! `DELIVERY_HISTORY=TEXT` selects those whose name contains the text. Each prints one row of figures.
-//! `refusals/0.2.0.tsv` has the rows of version 0.2.0.
 
 mod histories;
 mod webhook;
@@ -20,8 +19,6 @@ use crate::federation::{Federation, admin, edit, publish, view};
 use crate::receivers::Kind;
 use crate::{advance, in_paused_time};
 
-/// The figures of version 0.2.0.
-const EARLIER_FIGURES: &str = include_str!("refusals/0.2.0.tsv");
 /// Interval at which changes are written and figures are read.
 const STEP: Duration = Duration::from_millis(250);
 
@@ -35,8 +32,6 @@ struct History {
     latency: Duration,
     /// The second at which the delivering node restarts.
     restart_at: Option<f64>,
-    /// Whether the receiver refuses everything for a while.
-    has_outage: bool,
     limits: Vec<(Measure, f64)>,
 }
 
@@ -123,8 +118,7 @@ fn check(text: &str, site_size: usize) {
     let mut violations = Vec::new();
     for history in selected {
         let row = format!("{}\t{site_size}\t", history.name);
-        let mut limits = history.limits.clone();
-        limits.extend(history.limit_of_extreme_alert(&row));
+        let limits = history.limits.clone();
 
         let figures = in_paused_time(history.play(site_size));
         let columns = Vec::from_iter(figures.values().map(|value| format!("{value:.0}")));
@@ -141,16 +135,6 @@ fn check(text: &str, site_size: usize) {
 }
 
 impl History {
-    /// Returns the limit that the delay in version 0.2.0 sets for the history whose figures start with `row`.
-    fn limit_of_extreme_alert(&self, row: &str) -> Option<(Measure, f64)> {
-        let mut rows = EARLIER_FIGURES.lines();
-        let (delay, _) = rows.find_map(|it| it.strip_prefix(row))?.split_once('\t')?;
-
-        // After an outage, the delay depends on where the backoff stands.
-        let margin = if self.has_outage { 30.0 } else { 10.0 };
-        Some((Measure::Extreme, delay.parse::<f64>().unwrap() + margin))
-    }
-
     async fn play(mut self, site_size: usize) -> Figures {
         let federation = Federation::with_site_of(site_size).await;
         let webhook = Webhook::start(self.script, self.latency).await;

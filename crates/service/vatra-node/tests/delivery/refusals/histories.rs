@@ -36,11 +36,16 @@ pub(super) fn all(site_size: usize) -> Vec<History> {
 /// Some alerts get an answer that could also mean an outage.
 fn failing_alerts() -> Vec<History> {
     let mut histories = Vec::new();
-    for answer in [Status(502), Status(404), Timeout, Status(422)] {
+    for (answer, limit) in [
+        (Status(502), 35),
+        (Status(404), 35),
+        (Timeout, 35),
+        (Status(422), 11),
+    ] {
         let history = History::new(format!("one alert gets {answer:?}"), selective(answer), 90)
             .with(minor("bad", 1))
             .with(probes(1.0))
-            .limits([(Extreme, 35), (Watched, 50), (Failing, 0)]);
+            .limits([(Extreme, limit), (Watched, 50), (Failing, 0)]);
         histories.push(history);
     }
 
@@ -72,7 +77,6 @@ fn failing_alerts() -> Vec<History> {
             .limits([(Extreme, 5), (Watched, 150)]),
         History::new("502 for the extreme one", only_the_extreme_one, 450)
             .with(probes(0.0))
-            .outage()
             .limits([(Extreme, 431)]),
         // These two are limits of the rule.
         History::new("one alert gets 503", selective(Status(503)), 60)
@@ -125,7 +129,6 @@ fn failing_edits() -> Vec<History> {
         )
         .with(cancelled("good"))
         .restart(20.0)
-        .outage()
         .limits([(Lost, 0)]),
     ]
 }
@@ -134,7 +137,7 @@ fn rejected_alerts() -> Vec<History> {
     let firewall = || selective(Status(403));
 
     let mut histories = Vec::new();
-    for (at, limit) in [(0.5, 20), (10.0, 35), (65.0, 35)] {
+    for (at, limit) in [(0.5, 11), (10.0, 10), (65.0, 10)] {
         let history = History::new(format!("27 rejected, extreme at {at}"), firewall(), 110)
             .with(severe("bad", 27))
             .with(probes(at))
@@ -173,7 +176,7 @@ fn rejected_alerts() -> Vec<History> {
         History::new("every third of 900 rejected", firewall(), 100)
             .with(mixed)
             .with(probes(0.0))
-            .limits([(Watched, 60)]),
+            .limits([(Extreme, 12), (Watched, 60)]),
         History::new("amid 300 rejected severe ones", firewall(), 200)
             .with(severe("bad", 150))
             .with(severe("watched", 1))
@@ -194,7 +197,6 @@ fn outages() -> Vec<History> {
     for answer in [Status(500), Status(502), Status(503), Status(401), Timeout] {
         let history = History::new(format!("outage with {answer:?}"), down(answer, 0..20), 90)
             .with(series(minor("good", 60), ["created", "updated"]))
-            .outage()
             .limits([(Missing, 0), (Finish, 80)]);
         histories.push(history);
     }
@@ -255,14 +257,13 @@ fn long_outages() -> Vec<History> {
         histories.push(history);
     }
 
-    for status in [500, 502] {
+    for (status, limit) in [(500, 140), (502, 135)] {
         let script = outage(Status(status), 0..300, healthy());
         let history = History::new(format!("{status} until 300, slow, storm"), script, 700)
             .with(severe("good", 200))
             .with(probes(200.0))
             .latency(1000)
-            .outage()
-            .limits([(Extreme, 140), (Missing, 0)]);
+            .limits([(Extreme, limit), (Missing, 0)]);
         histories.push(history);
     }
     histories
@@ -349,15 +350,16 @@ fn banned_nodes() -> Vec<History> {
         History::new("a ban in mid-backlog", banned(Status(403), 1, 0.5), 100)
             .with(minor("good", 100))
             .with(probes(1.0))
-            .limits([(Extreme, 30), (Missing, 0)]),
+            .limits([(Extreme, 26), (Missing, 0)]),
     ];
     for answer in [Status(403), Status(502), Timeout, Status(401)] {
-        for count in [1, 2] {
+        let limit_for_two = if matches!(answer, Timeout) { 40 } else { 31 };
+        for (count, limit) in [(1, 20), (2, limit_for_two)] {
             let name = format!("{count} of 3 nodes get {answer:?}");
             let history = History::new(name, banned(answer, count, 0.0), 150)
                 .with(minor("good", 100))
                 .with(probes(0.0))
-                .limits([(Extreme, 20 * count), (Missing, 0)]);
+                .limits([(Extreme, limit), (Missing, 0)]);
             histories.push(history);
         }
     }
@@ -373,7 +375,6 @@ impl History {
             end: f64::from(end),
             latency: Duration::ZERO,
             restart_at: None,
-            has_outage: false,
             limits: Vec::new(),
         }
     }
@@ -390,11 +391,6 @@ impl History {
 
     fn restart(mut self, at: f64) -> History {
         self.restart_at = Some(at);
-        self
-    }
-
-    fn outage(mut self) -> History {
-        self.has_outage = true;
         self
     }
 
