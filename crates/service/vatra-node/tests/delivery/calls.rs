@@ -86,6 +86,12 @@ async fn paging_members(node: &NodeHandle) -> Vec<String> {
     Vec::from_iter(members)
 }
 
+/// Returns whether a call to LT will page again after its pause.
+async fn is_paused_for_lt(node: &NodeHandle) -> bool {
+    let mut calls = open_calls(node).await.into_iter();
+    calls.any(|it| it.member.unwrap().as_str() == "LT" && it.paused_until.is_some())
+}
+
 async fn offered_for_lt(node: &NodeHandle) -> Option<String> {
     let mut calls = open_calls(node).await.into_iter();
     calls
@@ -209,6 +215,61 @@ fn following_the_offers_reaches_whichever_listed_person_answers() {
             }
         });
     }
+}
+
+#[test]
+fn caller_of_low_clearance_ends_the_pages_only_after_every_number_or_five() {
+    for seed in seeds(0..8) {
+        println!("seed {seed}");
+        in_paused_time(async {
+            let mut federation = Federation::with_nodes(&["UA", "LT", "PL"], 2, 4).await;
+            write_roster(&mut federation, &mut StdRng::seed_from_u64(seed)).await;
+            let desk = federation.node(0);
+
+            federation.partition(&[0, 1]);
+            publish(&desk, 1, json!({})).await;
+            advance(40).await;
+
+            let operator = Caller::new("operator", Role::Operator, Tlp::Green);
+            let readable = list_of_lt(&desk, &operator).await.callable_count();
+            let listed = list_of_lt(&desk, &admin()).await.callable_count();
+            for attempts in 1..=readable.clamp(1, 5) {
+                no_answer(&desk, &operator).await;
+
+                let has_tried_all = attempts >= listed && readable == listed;
+                let has_ended = !is_paused_for_lt(&desk).await;
+                assert_eq!(has_ended, has_tried_all || attempts == 5, "call {attempts}");
+            }
+        });
+    }
+}
+
+#[test]
+fn caller_of_low_clearance_does_not_end_the_pages_about_a_number_that_it_cannot_read() {
+    in_paused_time(async {
+        let mut federation = Federation::with_site_of(1).await;
+        for (name, tlp, number) in [
+            ("Desk", "green", "+3705550100"),
+            ("Crisis", "amber", "+3705550101"),
+        ] {
+            let fields = json!({"name": name, "party": "team", "role": "duty-officer", "tlp": tlp, "audience": ["LT", "UA"], "phones": [{"number": number}]});
+            add_contact(&federation.author(), &fields).await;
+        }
+        advance(3).await;
+
+        let desk = federation.node(0);
+        federation.isolate(0);
+        publish(&desk, 1, json!({})).await;
+        advance(40).await;
+
+        no_answer(&desk, &Caller::new("operator", Role::Operator, Tlp::Green)).await;
+        assert!(is_paused_for_lt(&desk).await);
+        assert_eq!(offered_for_lt(&desk).await.unwrap(), "+3705550101");
+
+        no_answer(&desk, &admin()).await;
+        assert!(!is_paused_for_lt(&desk).await);
+        assert_eq!(paging_members(&desk).await, [""; 0]);
+    });
 }
 
 #[test]

@@ -25,6 +25,8 @@ use crate::read::{RecordReader, VisibleRecords};
 const RECONNECTION_GRACE_MS: u64 = 10_000;
 /// Age, as a number of pauses, after which an unanswered call no longer counts: two hours by default.
 const CALL_AGE_PAUSES_MAX: u64 = 8;
+/// The line of a call by somebody who may read no number. A note without a line would count as an attempt at the first.
+const NO_LINE: &str = "none";
 
 /// Selects the items that a call concerns: those of its member, about one `alert` or all, that the caller has `seen`.
 pub(in crate::desk) struct Concerned<'a> {
@@ -98,7 +100,8 @@ impl Desk {
 
         let (log, lines) = self.call_list(self.catalog.reader(caller), member).await?;
         let next = log.progress(member, &items, &lines).next;
-        Ok(next.map(|index| lines[index].clone()))
+        let line = next.map_or(NO_LINE, |index| &lines[index]);
+        Ok(Some(line.to_owned()))
     }
 
     /// Closes the items that a recorded call concerns. If nobody answered, they stay listed, and stop paging once the
