@@ -25,20 +25,30 @@ export PROPTEST_MAX_SHRINK_ITERS=0 PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 RUST_B
 
 mkdir -p "$out/mutants"
 failed=()
+
+# Mutates the guards of the crate $2, and names the results $1. The other arguments are those of cargo-mutants.
+mutate() {
+  local name=$1 crate=$2
+  shift 2
+
+  # The two other packages keep the features of the whole workspace, as in `cargo unit`.
+  echo "== $name"
+  "${cargo[@]}" mutants --in-place --package "$crate" --output "$out/mutants/$name" \
+    --cargo-arg=--package={vatra,vatra-features} ${MUTANTS_ARGS:-} "$@" || failed+=("$name")
+}
+
 for crate in "${crates[@]}"; do
   case $crate in
     # A core needs a simulated world around it.
-    vatra-core) tests=(--package=vatra-sim --test=guards) ;;
-    vatra-record) tests=(--lib --test=record) ;;
-    *) tests=(--lib) ;;
+    vatra-core) mutate "$crate" "$crate" --cargo-arg={--package=vatra-sim,--test=guards} ;;
+    vatra-record) mutate "$crate" "$crate" --cargo-arg={--lib,--test=record} ;;
+    # The call list needs whole nodes, whose other tests would take too long for each mutant.
+    vatra-node)
+      mutate "$crate" "$crate" --cargo-arg=--lib --exclude '**/desk/**'
+      mutate "$crate-calls" "$crate" --cargo-arg=--test=delivery --file '**/desk/**' -- calls::
+      ;;
+    *) mutate "$crate" "$crate" --cargo-arg=--lib ;;
   esac
-
-  # The two other packages keep the features of the whole workspace, as in `cargo unit`.
-  arguments=("${tests[@]}" --package=vatra --package=vatra-features)
-
-  echo "== $crate"
-  "${cargo[@]}" mutants --in-place --package "$crate" --output "$out/mutants/$crate" \
-    "${arguments[@]/#/--cargo-arg=}" ${MUTANTS_ARGS:-} || failed+=("$crate")
 done
 
 if [ "${#failed[@]}" -gt 0 ]; then

@@ -1,9 +1,10 @@
 //! Convergence: the same changes yield the same record despite reordering, duplication and snapshot reloads.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use proptest::prelude::*;
-use proptest::sample::Index;
+use proptest::sample::{Index, select};
 use vatra_protocol::{ChangeId, Hlc};
 use vatra_record::{ApplyOutcome, Record, RejectReason};
 use vatra_schema::SectionId;
@@ -88,20 +89,67 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![4 => enum_values, 2 => numbers, 4 => sets, 1 => strange, 3 => response_ops]
 }
 
+/// Returns, for one field of each merge rule, operations that contradict each other.
+fn rivals() -> Vec<Vec<Op>> {
+    let values = |field, values: &[&str]| Vec::from_iter(values.iter().map(|it| set(field, it)));
+    let reference = |id| {
+        add_json(
+            "references",
+            "https://a",
+            &format!(r#"{{"url":"https://a","id":"{id}"}}"#),
+        )
+    };
+
+    vec![
+        values("status", &["active", "resolved", "superseded", "cancelled"]),
+        values("severity", &["minor", "severe", "extreme"]),
+        values("tlp", &["clear", "amber", "red"]),
+        values("title", &["a", "b", "c"]),
+        vec![
+            set_int("confidence", 1),
+            set_int("confidence", 2),
+            clear("confidence"),
+        ],
+        vec![
+            reference(1),
+            reference(2),
+            remove("references", "https://a"),
+        ],
+    ]
+}
+
 /// One generated edit: author and section, dependencies as indices into the section's earlier changes, time,
 /// operations, and initiator with version vector entries, which need not be truthful.
 type Step = (u8, Vec<Index>, u64, Vec<Op>, (u8, Vec<(bool, u32)>));
 
-fn step() -> impl Strategy<Value = Step> {
+fn step(authors: Range<u8>, ops: impl Strategy<Value = Vec<Op>>) -> impl Strategy<Value = Step> {
     let deps = proptest::collection::vec(any::<Index>(), 0..3);
     let seen = proptest::collection::vec((any::<bool>(), 0_u32..5), 0..2);
-    (
-        0_u8..9,
-        deps,
-        0_u64..6,
-        proptest::collection::vec(op(), 0..5),
-        (0_u8..4, seen),
-    )
+    (authors, deps, 0_u64..6, ops, (0_u8..4, seen))
+}
+
+/// Generates arbitrary edits, or edits of the two writers that all write one field.
+///
+/// Arbitrary ones rarely leave a field with concurrent values.
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    let arbitrary = step(0..9, proptest::collection::vec(op(), 0..5));
+    let contested = select(rivals()).prop_flat_map(|ops| {
+        let one_op = select(ops).prop_map(|op| vec![op]);
+        proptest::collection::vec(step(0..5, one_op), 6..12)
+    });
+
+    // In a partition, no person has seen the edit of another.
+    let partitioned = contested.clone().prop_map(|steps| {
+        let isolate =
+            |(author, _, at, ops, _): Step| (author, Vec::new(), at, ops, (0, Vec::new()));
+        Vec::from_iter(steps.into_iter().map(isolate))
+    });
+
+    prop_oneof![
+        proptest::collection::vec(arbitrary, 0..14),
+        contested,
+        partitioned
+    ]
 }
 
 /// Builds two creates, edits by UA and LT, and responses by PL and UA.
@@ -206,11 +254,11 @@ fn outcome(record: &Record) -> Outcome {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 288, ..ProptestConfig::default() })]
 
     #[test]
     fn record_converges_in_any_arrival_order(
-        (made, orders) in proptest::collection::vec(step(), 0..14).prop_map(changes).prop_flat_map(|made| {
+        (made, orders) in steps().prop_map(changes).prop_flat_map(|made| {
             let numbers: Vec<usize> = (0..made.len()).collect();
             let order = (Just(numbers).prop_shuffle(), any::<Index>(), any::<Index>());
             (Just(made), proptest::collection::vec(order, 3))
@@ -268,7 +316,7 @@ proptest! {
     }
 
     #[test]
-    fn views_round_trip_through_json(steps in proptest::collection::vec(step(), 0..10)) {
+    fn views_round_trip_through_json(steps in steps()) {
         let made = changes(steps);
         let record = Record::from_changes(joint_record(), made.iter().map(TestChange::authored));
         let view = record.view().expect("the create was applied");

@@ -318,6 +318,36 @@ fn concurrent_terminal_statuses_are_not_disputed() {
 }
 
 #[test]
+fn concurrent_statuses_are_listed_newest_first_in_any_arrival_order() {
+    // The status that is shown leads the list. At equal times, the higher change ID counts as newer.
+    for (cancelled_at, expected) in [
+        (1, ["resolved", "superseded", "cancelled"]),
+        (2, ["resolved", "superseded", "cancelled"]),
+        (3, ["resolved", "cancelled", "superseded"]),
+    ] {
+        let first = create(1, 0, alert_ops());
+        let cancel = edit(
+            2,
+            "UA",
+            cancelled_at,
+            &[1],
+            vec![set("status", "cancelled")],
+        );
+        let replace = edit(3, "LT", 2, &[1], vec![set("status", "superseded")]);
+        let resolve = edit(4, "LT", 1, &[1], vec![set("status", "resolved")]);
+
+        let view = alert(&built(&[
+            first.clone(),
+            cancel.clone(),
+            replace.clone(),
+            resolve.clone(),
+        ]));
+        assert_eq!(view, alert(&built(&[first, resolve, replace, cancel])));
+        assert_eq!(view.conflicts["status"], texts(&expected));
+    }
+}
+
+#[test]
 fn responses_do_not_dispute_cancel() {
     let changes = [
         create(1, 0, alert_ops()),

@@ -1,5 +1,6 @@
 //! Tests of recovery from the two journal files, in front of an engine in memory.
 
+use proptest::prelude::*;
 use tempfile::TempDir;
 
 use super::*;
@@ -60,6 +61,95 @@ fn crash_during_recovery_does_not_restore_older_rows() {
         disk.set_fault(None);
 
         assert_eq!(row(&open(&disk, &dir).unwrap()), [2], "{numbers:?}");
+    }
+}
+
+#[test]
+fn failed_checkpoint_keeps_its_commits_in_the_files() {
+    for rotations in [1, 2, 3] {
+        let dir = crashed_with([&[], &[]]);
+        let disk = MemoryDisk::new();
+        let journal = open(&disk, &dir).unwrap();
+
+        // The lock keeps the background thread from checkpointing the commit before the fault.
+        let rotation = journal.inner.rotation.lock();
+        journal.commit(&batch(b"acknowledged")).unwrap();
+        disk.set_fault(Some(ReadOnlyReason::Io));
+        let results = Vec::from_iter((0..rotations).map(|_| journal.inner.rotate_and_checkpoint()));
+        drop(rotation);
+
+        // Closing a journal whose engine has failed writes nothing, like a crash.
+        drop(journal);
+        disk.set_fault(None);
+
+        assert_eq!(row(&open(&disk, &dir).unwrap()), b"acknowledged");
+        assert!(results[0].is_err());
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Commit,
+    Checkpoint,
+    /// The engine fails, or works again.
+    ToggleFault,
+    Crash,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        3 => Just(Step::Commit),
+        2 => Just(Step::Checkpoint),
+        2 => Just(Step::ToggleFault),
+        1 => Just(Step::Crash),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn acknowledged_commits_survive_any_faults_and_crashes(steps in proptest::collection::vec(step(), 0..24)) {
+        let dir = crashed_with([&[], &[]]);
+        let disk = MemoryDisk::new();
+        let mut fault = None;
+        let mut acknowledged = Vec::new();
+        let mut key = 0_u8;
+
+        for run in steps.split(|step| matches!(step, Step::Crash)) {
+            disk.set_fault(fault);
+            let journal = open(&disk, &dir).unwrap();
+            let _rotation = journal.inner.rotation.lock();
+
+            for step in run {
+                match step {
+                    Step::Commit => {
+                        key += 1;
+                        let mut batch = Batch::new();
+                        batch.put(Space::Meta, &[key], b"value");
+                        acknowledged.extend(journal.commit(&batch).is_ok().then_some(key));
+                    }
+                    Step::Checkpoint => {
+                        let result = journal.inner.rotate_and_checkpoint();
+                        prop_assert!(result.is_ok() || fault.is_some());
+                    }
+                    Step::Crash => unreachable!("a crash ends the run"),
+                    Step::ToggleFault => {
+                        fault = fault.xor(Some(ReadOnlyReason::Io));
+                        disk.set_fault(fault);
+                    }
+                }
+            }
+
+            // Without a fault, closing the journal would checkpoint it.
+            disk.set_fault(Some(ReadOnlyReason::Io));
+        }
+
+        disk.set_fault(None);
+        let journal = open(&disk, &dir).unwrap();
+        let snapshot = journal.snapshot().unwrap();
+        let is_stored = |key: &u8| snapshot.get(Space::Meta, &[*key]).unwrap().is_some();
+        prop_assert_eq!(Vec::from_iter((1..=key).filter(is_stored)), acknowledged);
     }
 }
 
