@@ -21,9 +21,7 @@ def generation(description, members):
     """Parses a generator's arguments. Yields a temporary lab, a scratch directory, and the directory to write."""
     parser = argparse.ArgumentParser(description=description.splitlines()[0])
     parser.add_argument("vatra", type=Path, help="the program that writes the formats")
-    parser.add_argument(
-        "directory", type=Path, help="such as corpus/2 or corpus/2/forks"
-    )
+    parser.add_argument("directory", type=Path, help="such as chaos-tests/corpus/2")
     parser.add_argument("--base-port", type=int, default=9400)
     arguments = parser.parse_args()
 

@@ -41,7 +41,7 @@ from corpus_encoding import (
 )
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-DICTIONARY = REPOSITORY / "corpus/1/alert-1.zdict"
+DICTIONARY = REPOSITORY / "chaos-tests/corpus/1/alert-1.zdict"
 
 LOG = log_id()
 FIRST = opening()
@@ -534,7 +534,7 @@ def write_vector(path, fields):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("directory", type=Path, help="such as corpus/2")
+    parser.add_argument("directory", type=Path, help="such as chaos-tests/corpus/2")
     directory = parser.parse_args().directory
 
     for index, (name, fields) in enumerate(messages().items()):

@@ -19,7 +19,7 @@ const MAPS: [&str; 4] = ["/cleared", "/conflicts", "/responses", "/translations"
 
 /// Returns the path of a file of the first generation.
 fn frozen(name: &str) -> String {
-    format!("{}/../corpus/1/{name}", env!("CARGO_MANIFEST_DIR"))
+    format!("{}/corpus/1/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
 fn items(list: &Value) -> &[Value] {

@@ -78,7 +78,7 @@ fn differences(corpus: &Path, generations: &[(&str, &str)]) -> Vec<String> {
 
 #[test]
 fn frozen_corpus_matches_pinned_hashes() {
-    let differences = differences(&root().join("corpus"), GENERATIONS);
+    let differences = differences(&root().join("chaos-tests/corpus"), GENERATIONS);
     assert!(
         differences.is_empty(),
         "restore these files, and add a generation as docs/internals/releasing.md describes: {differences:#?}"
@@ -89,7 +89,7 @@ fn frozen_corpus_matches_pinned_hashes() {
 fn frozen_dictionary_is_the_one_in_use() {
     let read = |path| fs::read(root().join(path)).expect("the file is readable");
     let in_use = read("crates/mesh/vatra-protocol/dict/alert-1.zdict");
-    assert!(read("corpus/1/alert-1.zdict") == in_use);
+    assert!(read("chaos-tests/corpus/1/alert-1.zdict") == in_use);
 }
 
 #[test]

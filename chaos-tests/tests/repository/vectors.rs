@@ -28,7 +28,7 @@ const INCARNATION: Incarnation = Incarnation(7);
 const NOW: WallMs = WallMs(1_800_000_000_000);
 
 fn path(name: &str) -> PathBuf {
-    root().join("corpus/1").join(name)
+    root().join("chaos-tests/corpus/1").join(name)
 }
 
 /// Returns the bytes of a file of commented hexadecimal lines.

@@ -341,7 +341,7 @@ mod tests {
     /// Returns the frames of a vector in the frozen corpus.
     fn corpus_frames(name: &str) -> Vec<Bytes> {
         let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
-        let path = format!("{root}/corpus/1/framing/{name}.hex");
+        let path = format!("{root}/chaos-tests/corpus/1/framing/{name}.hex");
         let text = std::fs::read_to_string(path).expect("the vector is readable");
         let digits: String = text.lines().filter(|line| !line.starts_with('#')).collect();
         let stream = hex::decode(digits).expect("the vector is hexadecimal");

@@ -495,6 +495,9 @@ impl EncodedEvent {
     }
 
     /// Returns the event as an SSE message: an `id:` line, a `data:` line and a blank line.
+    ///
+    /// The data is on one line, because `sseclient` and `sseclient-py` use the first lines of an event that was cut off. Part
+    /// of one line is either discarded or invalid JSON.
     #[must_use]
     pub fn sse(&self) -> Bytes {
         self.frame.clone()

@@ -1,6 +1,6 @@
 //! Golden-file tests, which detect accidental changes to the encoding of changes and views.
 //!
-//! These files are not test vectors. The frozen formats are in `corpus/`.
+//! These files are not test vectors. The frozen formats are in `chaos-tests/corpus/`.
 
 use vatra_record::{Record, view_of_create};
 use vatra_schema::change::Change;

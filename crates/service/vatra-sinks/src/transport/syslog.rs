@@ -49,6 +49,8 @@ pub(crate) async fn send(
         .map(|message| frame(&endpoint.url, &line(node, message)))
         .collect();
 
+    // While its server is down, HAProxy reads and discards the data, and closes in order once it has given up. Only a
+    // connection that stays open for longer than that reveals the loss.
     let started = Instant::now();
     if transmit(endpoint, &frames, REFUSAL_TIMEOUT).await? == Close::Late {
         transmit(endpoint, &frames, started.elapsed() + LINGER_MARGIN).await?;
