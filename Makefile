@@ -68,7 +68,7 @@ test-all: test ## Also run the simulator, the slow tests and those that need roo
 
 check: ## Check formatting, lints, types and rustdoc without modifying files.
 	@$(SCRIPTS)/setup.sh
-	@$(SCRIPTS)/check.sh format console python lints docs
+	@$(SCRIPTS)/check.sh format console python scripts lints docs
 
 fix: ## Apply clippy's automatic fixes and format the code.
 	@$(SCRIPTS)/check.sh fix

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks formatting, lints, types and rustdoc, or fixes what can be fixed automatically. Run by `make check` and `make fix`.
 #
-# Usage: check.sh format|lints|docs|console|python|fix...
+# Usage: check.sh format|lints|docs|console|python|scripts|fix...
 source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 
 console_dev=crates/service/vatra-console/console-dev
@@ -59,6 +59,10 @@ check_python() (
   test -f vatra/py.typed
   python3 -c 'from vatra import Site'
 )
+
+check_scripts() {
+  "$scripts/lint-scripts.sh"
+}
 
 fix() {
   "$scripts/install-tools.sh" console python
