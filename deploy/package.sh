@@ -49,7 +49,7 @@ cp -r --no-preserve=mode deploy/chart deploy/compose.node.yaml "$share/doc/vatra
   cat LICENSE LICENSE-MIT LICENSE-APACHE
   printf '\n%s\n\n' "The binaries include the following third-party software, each under its own licence:"
   python3 deploy/sbom.py licences
-  printf '\n%s\n\n' "They also include some of the following sample data:"
+  printf '\n%s\n\n' "They also include some of the following data:"
   cat crates/service/vatra-formats/data/{NOTICE.md,kev/LICENSE,misp/LICENSE}
 } > "$share/doc/vatra/LICENSES"
 

@@ -1,4 +1,4 @@
-//! Deterministic generator of distinct test alerts, based on real texts from the CISA KEV extract.
+//! Deterministic generator of distinct test alerts, based on the texts of the sample catalogue.
 //!
 //! The same number yields the same alert in every run. Each alert contains high-entropy values (addresses, hashes and
 //! host names), because repeated text would compress unrealistically well and distort the benchmarks.
@@ -35,7 +35,7 @@ const FACILITIES: &[&str] = &[
 ];
 const ACTIONS: &[&str] = &["report-sightings", "patch", "isolate", "monitor"];
 
-/// Returns the directory that contains the licensed data extracts.
+/// Returns the directory that contains the sample documents.
 pub fn extracts_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/service/vatra-formats/data")
 }

@@ -143,8 +143,8 @@ fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
     let data = source_path("../crates/service/vatra-formats/data");
     for feed in [
         "kev/kev-extract.json",
-        "misp/misp-telebots.json",
-        "misp/misp-turla-crutch-event.json",
+        "misp/wiper.json",
+        "misp/espionage.json",
     ] {
         let path = data.join(feed).display().to_string();
         let import = [

@@ -20,8 +20,8 @@ fn repeated_import_is_idempotent() -> anyhow::Result<()> {
 
     for name in [
         "kev/kev-extract.json",
-        "misp/endor.json",
-        "stix/poisonivy.json",
+        "misp/backdoor.json",
+        "stix/report.json",
     ] {
         let file = extracts_dir().join(name).display().to_string();
         let before = lab.client(0).alert_count()?;

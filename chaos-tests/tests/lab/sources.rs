@@ -219,9 +219,9 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
 fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
-    let real: Value = serde_json::from_str(&sample("misp/endor.json")?)?;
+    let sampled: Value = serde_json::from_str(&sample("misp/backdoor.json")?)?;
     let mut events = vec![
-        json!({"Event": real.get("Event").unwrap_or(&real)}),
+        json!({"Event": sampled["Event"]}),
         event(1, 1_700_000_900, &["tlp:green"]),
     ];
     serve_feed(&server, &events);
@@ -417,7 +417,7 @@ fn csaf_provider_is_read_through_a_proxy() -> Result<()> {
 fn cap_messages_inside_a_feed_are_imported() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     let server = Server::start()?;
-    server.put("/", sample("cap/amber.atom")?);
+    server.put("/", sample("cap/embedded.atom")?);
 
     let added = add(&lab, "cap", &server.url, "--unlabelled-tlp clear")?;
     assert!(

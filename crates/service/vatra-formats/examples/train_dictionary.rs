@@ -7,7 +7,7 @@
 //!
 //! The arguments are the output file, the directory of the extracts, and the input files. The training samples are the
 //! `Create` changes imported from the input files. `alert-1` was trained on the complete CISA catalogue and 19 ESET
-//! events, at the commits listed in `data/NOTICE.md`. The extracts are held out from training and used for measurement,
+//! events, as described in `data/NOTICE.md`. The extracts are held out from training and used for measurement,
 //! so that neither this tool nor the benchmarks, which are built from the extracts, measure memorised content.
 //!
 //! The output is reproducible given the same inputs, input order and zstd version. Never modify a published dictionary,
@@ -28,12 +28,11 @@ const DICTIONARY_BYTES: usize = 16 * 1024;
 /// Files used by the benchmarks and tests, which are held out from training.
 const EXTRACTS: &[&str] = &[
     "kev/kev-extract.json",
-    "misp/alderaan.json",
-    "misp/endor.json",
-    "misp/misp-telebots.json",
-    "misp/misp-turla-crutch-event.json",
-    "stix/indicators-for-C2-with-COA.json",
-    "stix/poisonivy.json",
+    "misp/backdoor.json",
+    "misp/wiper.json",
+    "misp/espionage.json",
+    "stix/malware.json",
+    "stix/report.json",
 ];
 /// Maximum size of a training sample, in bytes. Longer samples would bias the dictionary towards their content instead
 /// of the common structure.

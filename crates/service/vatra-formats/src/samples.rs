@@ -1,6 +1,4 @@
-//! Real public documents, embedded so that the demo and the benchmarks need no source tree.
-//!
-//! `data/NOTICE.md` gives their sources and licences. Their indicators are years old; do not use them for blocking.
+//! Fictional documents in the formats of real feeds, embedded so that the demo and the benchmarks need no source tree.
 
 /// A document that [`import`](crate::import::import) accepts.
 #[derive(Debug)]
@@ -11,20 +9,20 @@ pub struct Sample {
     pub content: &'static str,
 }
 
-/// The first 60 entries of CISA's Known Exploited Vulnerabilities catalogue of 2025-08-25.
+/// Sixty entries in the format of CISA's Known Exploited Vulnerabilities catalogue.
 pub static KEV: Sample = Sample {
     file_name: "kev-extract.json",
     content: include_str!("../data/kev/kev-extract.json"),
 };
 
-/// Two MISP events from ESET's public indicator repository.
+/// Two MISP events.
 pub static MISP_EVENTS: [Sample; 2] = [
     Sample {
-        file_name: "misp-telebots.json",
-        content: include_str!("../data/misp/misp-telebots.json"),
+        file_name: "wiper.json",
+        content: include_str!("../data/misp/wiper.json"),
     },
     Sample {
-        file_name: "misp-turla-crutch-event.json",
-        content: include_str!("../data/misp/misp-turla-crutch-event.json"),
+        file_name: "espionage.json",
+        content: include_str!("../data/misp/espionage.json"),
     },
 ];

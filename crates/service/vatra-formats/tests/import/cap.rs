@@ -13,11 +13,11 @@ use vatra_schema::enums::{AlertStatus, Severity, Tlp, Urgency};
 
 use crate::{all, drafts, problems, skipped};
 
-const AUSTRALIA: &[u8] = include_bytes!("../../data/cap/australia.cap");
-const CANADA: &[u8] = include_bytes!("../../data/cap/canada.cap");
-const EARTHQUAKE: &[u8] = include_bytes!("../../data/cap/earthquake-iso8859-1.cap");
-const EMBEDDED: &[u8] = include_bytes!("../../data/cap/amber.atom");
-const INDEX: &[u8] = include_bytes!("../../data/cap/ny_index.rss");
+const FIRE: &[u8] = include_bytes!("../../data/cap/fire.cap");
+const ALL_CLEAR: &[u8] = include_bytes!("../../data/cap/all-clear.cap");
+const EARTHQUAKE: &[u8] = include_bytes!("../../data/cap/signed-iso8859-1.cap");
+const EMBEDDED: &[u8] = include_bytes!("../../data/cap/embedded.atom");
+const INDEX: &[u8] = include_bytes!("../../data/cap/index.rss");
 
 /// Returns the message `m<number>`, which is sent at that hour.
 fn message(number: u8, kind: &str, references: &[u8]) -> String {
@@ -57,9 +57,9 @@ fn problem(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn real_messages_keep_their_areas_languages_and_encoding() {
-    let fire = draft(AUSTRALIA);
-    let area = json!({"description": "Yerong Creek Structure Fire", "codes": ["AU-NSW"], "circles": ["-35.3888,147.0598 25.0"]});
+fn messages_keep_their_areas_languages_and_encoding() {
+    let fire = draft(FIRE);
+    let area = json!({"description": "Example Flat", "codes": ["AU-NSW"], "circles": ["-33.5,146.25 12.0"]});
     let mut areas = fire.areas.clone();
     assert_eq!(std::mem::take(&mut areas[0].geocodes).len(), 2);
     assert_eq!(json!(areas), json!([area]));
@@ -67,9 +67,9 @@ fn real_messages_keep_their_areas_languages_and_encoding() {
     assert_eq!(fire.tlp, Tlp::Clear);
     assert!(json!(fire.actions).to_string().contains("evacuate"));
 
-    let storm = draft(CANADA);
+    let storm = draft(ALL_CLEAR);
     assert_eq!(storm.source_status, Some(AlertStatus::Resolved));
-    assert_eq!(storm.title, "severe thunderstorm watch");
+    assert_eq!(storm.title, "blizzard warning ended");
     assert_eq!(storm.lang.as_deref(), Some("en-CA"));
     assert_eq!(
         json!(Vec::from_iter(storm.translations.keys())),
@@ -77,8 +77,8 @@ fn real_messages_keep_their_areas_languages_and_encoding() {
     );
     assert!(storm.areas.len() == 2 && storm.areas.iter().all(|area| area.polygons.len() == 1));
 
-    assert!(draft(EARTHQUAKE).title.contains("Usulután"));
-    assert_eq!(draft(EMBEDDED).title, "Amber Alert in Washington D.C.");
+    assert!(draft(EARTHQUAKE).title.contains("Peñón"));
+    assert_eq!(draft(EMBEDDED).title, "Boil water in Example Heights");
     let text = format!(
         "\u{feff}{}",
         message(1, "Alert", &[]).replace("Outage", "Аварія")
@@ -307,9 +307,9 @@ fn index_lists_the_messages_that_it_does_not_contain() {
     assert_eq!(links.len(), 2);
     assert_eq!(
         links[0].updated.as_deref(),
-        Some("Fri, 04 Feb 2011 20:20:00 GMT")
+        Some("Mon, 03 Mar 2025 09:50:00 GMT")
     );
-    assert!(links[0].url.ends_with("3167113") && feed_links(EMBEDDED).unwrap().is_empty());
+    assert!(links[0].url.ends_with("1042") && feed_links(EMBEDDED).unwrap().is_empty());
 
     let atom = br#"<feed><entry><link href="/page"/><link type="application/cap+xml" href="/1.xml"/></entry></feed>"#;
     assert_eq!(
@@ -323,13 +323,13 @@ fn index_lists_the_messages_that_it_does_not_contain() {
         skipped(atom, Format::Cap, &ImportDefaults::default()),
         [("link to a CAP message".to_owned(), 1)]
     );
-    assert!(feed_links(CANADA).unwrap().is_empty());
+    assert!(feed_links(ALL_CLEAR).unwrap().is_empty());
 }
 
 proptest! {
     #[test]
     fn substituted_text_never_produces_an_invalid_draft(at: Index, text in r"[^<&]{0,300}") {
-        let file = str::from_utf8(AUSTRALIA).unwrap();
+        let file = str::from_utf8(FIRE).unwrap();
         let starts = Vec::from_iter(file.match_indices('>').map(|(offset, _)| offset + 1));
         let (head, tail) = file.split_at(*at.get(&starts));
         let file = format!("{head}{text}{}", &tail[tail.find('<').unwrap_or(0)..]);

@@ -21,17 +21,17 @@ fn entry_becomes_alert() {
     assert_eq!(drafts.len(), 60);
 
     let draft = &drafts[0];
-    assert_eq!(draft.external_id.as_deref(), Some("kev:CVE-2025-48384"));
+    assert_eq!(draft.external_id.as_deref(), Some("kev:CVE-2025-990001"));
     assert_eq!(
         draft.title,
-        "CVE-2025-48384: Git Link Following Vulnerability"
+        "CVE-2025-990001: Alderwick Edge Gateway OS Command Injection Vulnerability"
     );
     assert_eq!(draft.kind, AlertKind::Vulnerability);
     assert_eq!(draft.severity, Severity::Moderate);
     assert_eq!(draft.tlp, Tlp::Clear);
     assert_eq!(draft.class, Some(Class::Bulk));
     assert_eq!(&draft.sectors[..], &[Sector::DigitalInfrastructure][..]);
-    assert_eq!(draft.vulnerabilities, ["CVE-2025-48384"]);
+    assert_eq!(draft.vulnerabilities, ["CVE-2025-990001"]);
     assert_eq!(draft.actions, [Action::Patch]);
     assert_eq!(
         draft.effective.map(|at| at.to_string()).as_deref(),
@@ -48,10 +48,10 @@ fn entry_becomes_alert() {
     let nvd = draft.references.last().expect("has references");
     assert_eq!(
         nvd.url.as_deref(),
-        Some("https://nvd.nist.gov/vuln/detail/CVE-2025-48384")
+        Some("https://nvd.nist.gov/vuln/detail/CVE-2025-990001")
     );
-    assert_eq!(nvd.id.as_deref(), Some("CVE-2025-48384"));
-    assert_eq!(draft.references.len(), 6);
+    assert_eq!(nvd.id.as_deref(), Some("CVE-2025-990001"));
+    assert_eq!(draft.references.len(), 3);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn catalogue_metadata_requires_complete_file() {
 
     let released = |at: &str| Some(("kev:", Some(at.to_owned())));
     assert_eq!(catalogue(V1), released("2026-12-01T10:00:00.000Z"));
-    assert_eq!(catalogue(KEV), released("2025-08-25T17:04:19.979Z"));
+    assert_eq!(catalogue(KEV), released("2025-08-25T12:30:45.123Z"));
     let version = br#"{"catalogVersion": "2026.12.01", "vulnerabilities": []}"#;
     assert_eq!(catalogue(version), released("2026-12-01T00:00:00.000Z"));
 

@@ -1,4 +1,4 @@
-//! Import tests with the licensed extracts in `data`, partly invalid files and hostile input.
+//! Import tests with the samples in `data`, partly invalid files and hostile input.
 
 mod cap;
 mod cases;
@@ -24,25 +24,23 @@ use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::Tlp;
 
 const KEV: &[u8] = include_bytes!("../../data/kev/kev-extract.json");
-const ALDERAAN: &[u8] = include_bytes!("../../data/misp/alderaan.json");
-const ENDOR: &[u8] = include_bytes!("../../data/misp/endor.json");
-const TELEBOTS: &[u8] = include_bytes!("../../data/misp/misp-telebots.json");
-const CRUTCH: &[u8] = include_bytes!("../../data/misp/misp-turla-crutch-event.json");
-const POISON_IVY: &[u8] = include_bytes!("../../data/stix/poisonivy.json");
-const C2: &[u8] = include_bytes!("../../data/stix/indicators-for-C2-with-COA.json");
+const BACKDOOR: &[u8] = include_bytes!("../../data/misp/backdoor.json");
+const WIPER: &[u8] = include_bytes!("../../data/misp/wiper.json");
+const ESPIONAGE: &[u8] = include_bytes!("../../data/misp/espionage.json");
+const STIX_REPORT: &[u8] = include_bytes!("../../data/stix/report.json");
+const STIX_MALWARE: &[u8] = include_bytes!("../../data/stix/malware.json");
 
 /// Every extract with its format.
-const EXTRACTS: [(&[u8], Format); 7] = [
+const EXTRACTS: [(&[u8], Format); 6] = [
     (KEV, Format::Kev),
-    (ALDERAAN, Format::Misp),
-    (ENDOR, Format::Misp),
-    (TELEBOTS, Format::Misp),
-    (CRUTCH, Format::Misp),
-    (POISON_IVY, Format::Stix),
-    (C2, Format::Stix),
+    (BACKDOOR, Format::Misp),
+    (WIPER, Format::Misp),
+    (ESPIONAGE, Format::Misp),
+    (STIX_REPORT, Format::Stix),
+    (STIX_MALWARE, Format::Stix),
 ];
 
-/// Returns the options that the extracts need. Most of ESET's events are unlabelled and unpublished.
+/// Returns the options that the extracts need. Most of the MISP events are unlabelled and unpublished.
 fn unlabelled_is_clear() -> ImportDefaults {
     ImportDefaults {
         unlabelled_tlp: Some(Tlp::Clear),

@@ -7,7 +7,7 @@ use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, Handling, Sector, Severity, Tlp};
 
 use crate::{
-    ALDERAAN, CRUTCH, TELEBOTS, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts,
+    BACKDOOR, ESPIONAGE, WIPER, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts,
 };
 
 const UUID: &str = "5bad1dfe-05bc-4c68-a9f3-50e00a016219";
@@ -42,11 +42,11 @@ pub(crate) fn problem(event: &Value, defaults: &ImportDefaults) -> String {
 }
 
 #[test]
-fn real_event_becomes_alert() {
-    let draft = drafts(TELEBOTS, Format::Misp, &ImportDefaults::default()).remove(0);
+fn event_becomes_alert() {
+    let draft = drafts(WIPER, Format::Misp, &ImportDefaults::default()).remove(0);
     assert_eq!(
         draft.external_id.as_deref(),
-        Some("misp:58503e2f-4c78-442d-833f-8ad202de0b81")
+        Some("misp:7c1d3a52-9e64-4b0f-8a17-5d2e6f90c4b3")
     );
     assert_eq!(draft.kind, AlertKind::Threat);
     assert_eq!(draft.severity, Severity::Moderate);
@@ -54,43 +54,41 @@ fn real_event_becomes_alert() {
     assert_eq!(draft.class(), Class::Bulk);
     assert_eq!(
         draft.classification,
-        ["Type:OSINT", "misp-galaxy:threat-actor=\"TeleBots\""]
+        ["Type:OSINT", "misp-galaxy:threat-actor=\"Grey_Heron\""]
     );
-    assert_eq!(draft.indicators.len(), 78);
-    assert_eq!(draft.references.len(), 17);
+    assert_eq!(draft.indicators.len(), 6);
+    assert_eq!(draft.references.len(), 3);
     assert_eq!(
         draft.onset.map(|at| at.to_string()).as_deref(),
-        Some("2016-12-13T00:00:00.000Z")
+        Some("2025-02-11T00:00:00.000Z")
     );
     assert_eq!(
         draft.effective.map(|at| at.to_string()).as_deref(),
-        Some("2016-12-13T18:41:32.000Z")
+        Some("2025-02-11T16:15:00.000Z")
     );
 
     let server = draft
         .indicators
         .iter()
-        .find(|i| i.value.as_deref() == Some("93.190.137.212"))
+        .find(|i| i.value.as_deref() == Some("203.0.113.21"))
         .expect("the indicator is present");
     assert_eq!(
         server.pattern.as_deref(),
-        Some("[ipv4-addr:value = '93.190.137.212']")
+        Some("[ipv4-addr:value = '203.0.113.21']")
     );
     assert_eq!(server.kind.as_str(), "ipv4-addr");
     assert_eq!(server.to_ids, Some(true));
 
     let body = draft.body.expect("has a body");
-    assert!(body.starts_with("In the second half of 2016"));
+    assert!(body.starts_with("A wiper has hit three"));
     assert!(
-        body.contains(
-            "- hostname `api.telegram.org`: Legitimate servers abused by malware authors"
-        )
+        body.contains("- hostname `api.chat.example`: A legitimate service that the wiper abuses")
     );
 }
 
 #[test]
 fn unlabelled_event_requires_default_tlp() {
-    for bytes in [ALDERAAN, CRUTCH] {
+    for bytes in [BACKDOOR, ESPIONAGE] {
         let reported = problems(
             bytes,
             Format::Misp,

@@ -5,7 +5,7 @@ use vatra_formats::{Format, ImportDefaults, ProblemCause};
 use vatra_schema::enums::Tlp;
 
 use crate::misp::{draft, event, problem};
-use crate::{CRUTCH, all, drafts, problems, skipped, unlabelled_is_clear};
+use crate::{ESPIONAGE, all, drafts, problems, skipped, unlabelled_is_clear};
 
 const VICTIM: &str = "198.51.100.7";
 
@@ -121,7 +121,7 @@ fn unpublished_events_require_option() {
     for file in unpublished
         .map(|changes| event(changes).to_string().into_bytes())
         .into_iter()
-        .chain([CRUTCH.to_vec()])
+        .chain([ESPIONAGE.to_vec()])
     {
         assert!(matches!(
             cause(&file, false),

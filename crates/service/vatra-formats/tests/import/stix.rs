@@ -5,7 +5,9 @@ use vatra_formats::{Format, ImportDefaults, ImportedItem, ItemLocation, ProblemC
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, Sector, Severity, Tlp};
 
-use crate::{C2, POISON_IVY, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts};
+use crate::{
+    STIX_MALWARE, STIX_REPORT, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts,
+};
 
 pub(crate) const CLEAR: &str = "marking-definition--94868c89-83c2-464b-929b-a1a8aa3c8487";
 const GREEN_TLP1: &str = "marking-definition--34098fce-860f-48ae-8e50-ebd3cc5e41da";
@@ -63,54 +65,51 @@ pub(crate) fn in_report(parts: &[Value]) -> Value {
 }
 
 #[test]
-fn real_report_becomes_one_alert() {
-    let drafts = drafts(POISON_IVY, Format::Stix, &unlabelled_is_clear());
+fn report_becomes_one_alert() {
+    let drafts = drafts(STIX_REPORT, Format::Stix, &unlabelled_is_clear());
     assert_eq!(drafts.len(), 1, "every object belongs to the report");
 
     let draft = &drafts[0];
     assert_eq!(
         draft.external_id.as_deref(),
-        Some("report--f2b63e80-b523-4747-a069-35c002c690db")
+        Some("report--3b8f6c20-51d7-4e9a-b6c4-0a7e19d2f845")
     );
-    assert_eq!(
-        draft.title,
-        "Poison Ivy: Assessing Damage and Extracting Intelligence"
-    );
-    assert_eq!(draft.indicators.len(), 25);
-    assert_eq!(draft.vulnerabilities.len(), 6);
+    assert_eq!(draft.title, "Bindweed: two campaigns with one tool");
+    assert_eq!(draft.indicators.len(), 4);
+    assert_eq!(draft.vulnerabilities.len(), 2);
 
     let address = draft
         .indicators
         .iter()
-        .find(|i| i.value.as_deref() == Some("219.76.208.163"))
+        .find(|i| i.value.as_deref() == Some("203.0.113.63"))
         .expect("the indicator is present");
     assert_eq!(address.kind, "ipv4-addr");
     assert_eq!(
         draft.effective.map(|at| at.to_string()).as_deref(),
-        Some("2013-08-21T00:00:00.000Z")
+        Some("2025-04-07T00:00:00.000Z")
     );
     assert!(
         draft
             .instruction
             .as_deref()
-            .is_some_and(|text| text.starts_with("Calamine is a set of free tools"))
+            .is_some_and(|text| text.starts_with("Search the proxy logs of the last"))
     );
     assert!(
         draft
             .body
             .as_deref()
-            .is_some_and(|body| body.contains("- campaign: admin@338, menuPass, th3bug"))
+            .is_some_and(|body| body.contains("- campaign: Autumn Ledger, Night Ferry"))
     );
 }
 
 #[test]
 fn malware_with_indicators_and_course_of_action_becomes_one_alert() {
-    let drafts = drafts(C2, Format::Stix, &unlabelled_is_clear());
+    let drafts = drafts(STIX_MALWARE, Format::Stix, &unlabelled_is_clear());
     let ids: Vec<_> = drafts
         .iter()
         .filter_map(|draft| draft.external_id.as_deref())
         .collect();
-    assert_eq!(ids, ["malware--fdd60b30-b67c-41e3-b0b9-f01faf20d111"]);
+    assert_eq!(ids, ["malware--9d04e7b1-2c68-4f35-a9d0-6b1c83e5f217"]);
 
     let kinds: Vec<&str> = drafts[0]
         .indicators
@@ -465,7 +464,7 @@ fn invalid_and_revoked_objects_are_reported() {
 fn truncated_or_unsupported_bundle_is_rejected_entirely() {
     let first_problem =
         |bytes: &[u8]| problems(bytes, Format::Stix, &unlabelled_is_clear()).remove(0);
-    let (location, problem) = first_problem(&POISON_IVY[..POISON_IVY.len() / 2]);
+    let (location, problem) = first_problem(&STIX_REPORT[..STIX_REPORT.len() / 2]);
     assert_eq!(location, ItemLocation::File);
     assert!(problem.starts_with("invalid JSON: EOF"), "{problem}");
 

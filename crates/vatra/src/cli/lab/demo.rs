@@ -147,7 +147,7 @@ impl Stage<'_> {
         let file = sample.file_name;
         fs::write(self.home.join(file), sample.content)?;
 
-        // The samples are public, although not all of them are labelled or marked as published.
+        // Like the items of real feeds, not all samples are labelled or marked as published.
         self.run_command(&format!(
             "alert import {file} --dir {DEFAULT_DIR}/{node} --unlabelled-tlp clear --include-unpublished"
         ))?;

@@ -137,7 +137,7 @@ impl Members<'_> {
         })?;
 
         stage.say(&format!(
-            "PL imports real CISA KEV entries, and LT real MISP events. Every Feeds tab has all {alerts}."
+            "PL imports a sample KEV catalogue, and LT two MISP events. Every Feeds tab has all {alerts}."
         ))
     }
 
