@@ -1,7 +1,8 @@
 //! Import of a rota from iCalendar (RFC 5545).
 //!
 //! `calcard` parses the file and expands recurrence rules in local time. Zones and overrides are applied here, by UID
-//! and instant. A recurring shift starts and ends by the wall clock, so that a clock change leaves no hour uncovered.
+//! and instant: `calcard` matches overrides by `SEQUENCE` and start alone, so it expands each series on its own.
+//! A recurring shift starts and ends by the wall clock, so that a clock change leaves no hour uncovered.
 
 mod titles;
 mod zones;

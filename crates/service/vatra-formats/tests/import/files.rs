@@ -100,7 +100,7 @@ fn label_of_a_list_counts_in_every_spelling() {
         "b.example # TLP RED",
     ] {
         for ending in ["\n", "\r\n", "\r"] {
-            let text = format!("{line}{ending}a.example{ending}");
+            let text = format!("{line}\na.example\n").replace('\n', ending);
             let item = all(text.as_bytes(), Format::List, &unlabelled_is_clear()).remove(0);
             assert_eq!(
                 item.result.unwrap_err().cause,

@@ -245,15 +245,14 @@ fn send_all(
     Ok(())
 }
 
-/// Sends one request. Repeats it without the restricted values if the node refuses them.
+/// Sends one request. Repeats it without the restricted values if they make it too large.
 fn send(api: &Api, mut body: ImportRequest) -> Result<ImportReport, Error> {
     if body.items.iter().all(|it| it.restricted_values.is_empty()) {
         return api.call(ImportItems { body });
     }
 
-    // Version 0.1.0 does not know the field, and it can make a request too large.
     match api.call(ImportItems { body: body.clone() }) {
-        Err(Error::Rejected(problem)) if matches!(problem.status.as_u16(), 400 | 413 | 422) => {}
+        Err(Error::Rejected(problem)) if problem.status.as_u16() == 413 => {}
         result => return result,
     }
 

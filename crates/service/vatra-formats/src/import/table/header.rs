@@ -65,7 +65,7 @@ impl<'a, M: Meaning> Finder<'a, M> {
             |(at, cell): (usize, &str)| M::is_content(cell) && M::is_content(data.cell(at));
 
         let certain = row.filled().filter(|cell| is_certain(*cell)).count();
-        let is_set_apart = certain > 1 || (certain == 1 && row.follows_gap);
+        let is_set_apart = certain > 1 || (certain == 1 && row.number > data.number + 1);
         let has_number = row
             .cells
             .iter()
