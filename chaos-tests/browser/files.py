@@ -6,7 +6,7 @@ The node must belong to the member UA. Prints nothing on success.
 """
 
 import sys
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -36,7 +36,7 @@ def contacts_come_from_a_sheet():
 
 
 def rota_needs_its_encoding_and_a_column(folder):
-    day = datetime.now(timezone.utc) + timedelta(days=2)
+    day = datetime.now(UTC) + timedelta(days=2)
     rota = Path(folder, "rota.csv")
     rows = f"Дата;Час;Хто\r\n{day:%d.%m.%Y};08:00-20:00;Коваль О.\r\n"
     rota.write_bytes(rows.encode("windows-1251"))

@@ -68,7 +68,7 @@ json_bodies! {
     required ImportRequest => parse;
     required NoteBody => parse;
     required OutlineBody => parse, {"kind": "contacts", "file": {"content": "TmFtZSxQaG9uZQo="}};
-    required RotaBody => parse, {"text": "Person,Start,End\nOlena Koval,2027-01-31T08:00Z,2027-01-31T20:00Z\n"};
+    required RotaBody => parse;
     required ReleaseBody => parse;
     required RejectBody => parse;
     required EraseBody => parse;

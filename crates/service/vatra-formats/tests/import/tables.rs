@@ -616,7 +616,7 @@ fn row() -> impl Strategy<Value = [String; 5]> {
         r#"|Сервер [а-я]{1,8}|Loader, stage [1-3]|The "second" wave"#,
         "|202[0-6]-0[1-9]-(0[1-9]|1[0-9]|2[0-8])",
     ]
-    .map(|pattern| proptest::string::string_regex(pattern).unwrap())
+    .map(|pattern| proptest::string::string_regex(pattern).expect("the pattern is valid"))
 }
 
 proptest! {
