@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use vatra_protocol::{ChangeId, WallMs};
 use vatra_record::{AuthoredChange, Record};
-use vatra_schema::brief::Known;
+use vatra_schema::brief::{Difference, Known, orders_field};
 use vatra_schema::draft::ResponseDraft;
 use vatra_schema::view::{AlertView, View};
 use vatra_schema::{Change, RecordKind, SectionId, record_id};
@@ -74,6 +74,17 @@ impl NodeCore {
         let mut cleared = known.cleared_by_edit(alert, &after, &fields);
         if recorded.is_none() && (named_version || !cleared.is_empty()) {
             cleared.push(known.to_cleared(alert.acknowledged_version(member)));
+        }
+
+        // A settlement that repeats another writer's text is no write of its own in the history. That writer's edit would
+        // then look unread, and page the one who has just chosen it.
+        let is_settlement = after.conflicts.len() < alert.conflicts.len();
+        let is_written = |difference: &Difference| match difference {
+            Difference::Dispute => fields.contains(orders_field(alert)),
+            _ => fields.contains(difference.field()),
+        };
+        if is_settlement && known.differences(alert).iter().all(is_written) {
+            cleared.extend(after.cleared_change(member));
         }
 
         writes.own.extend(self.clearing(&edited, &after, cleared));

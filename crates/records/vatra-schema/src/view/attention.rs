@@ -110,6 +110,23 @@ impl AlertView {
         )
     }
 
+    /// Returns the topic and the value of `cleared` that mark the current version as read by `member`, or `None` if the
+    /// alert is still new to that member.
+    #[must_use]
+    pub fn cleared_change(&self, member: MemberCode) -> Option<(String, String)> {
+        let is_author = self.owner == member && self.external_id.is_none();
+        let has_cleared = |topic| {
+            let response = self.responses.get(&member);
+            response.is_some_and(|response| response.cleared.contains_key(topic))
+        };
+        let is_known = is_author
+            || self.acknowledged_version(member).is_some()
+            || has_cleared("new")
+            || has_cleared("changed");
+
+        is_known.then(|| ("changed".to_owned(), self.content_key()))
+    }
+
     /// Returns what an acknowledgement of the current version covers.
     #[must_use]
     pub fn coverage(&self) -> Answered {

@@ -8,7 +8,7 @@ use vatra_runtime::clock::wall;
 use vatra_schema::brief::READ_TOPIC;
 use vatra_schema::draft::ResponseDraft;
 
-use crate::federation::{Federation, admin, edit, publish, view};
+use crate::federation::{Federation, admin, edit, publish};
 use crate::receivers::{Behaviour, Kind, Receiver};
 use crate::{advance, in_paused_time};
 
@@ -224,7 +224,7 @@ fn own_edits_neither_page_nor_cover_the_order_of_another_writer() {
 }
 
 #[test]
-fn own_restriction_onset_and_settlement_need_no_clearing() {
+fn own_restriction_onset_and_settlement_do_not_page() {
     in_paused_time(async {
         let mut desk = Desk::start(Federation::with_site_of(1).await).await;
         let draft =
@@ -249,11 +249,30 @@ fn own_restriction_onset_and_settlement_need_no_clearing() {
             desk.edit_at(0, alert, fields.clone()).await;
             assert_eq!(desk.urgent_pages().await, [""; 0], "{fields}");
             assert_eq!(desk.items().await, [], "{fields}");
-
-            let view = view(&desk.federation.node(0), alert).await.unwrap();
-            let cleared = &view["responses"]["UA"]["cleared"];
-            assert!(cleared["changed"].is_null(), "{fields}: {cleared}");
         }
+    });
+}
+
+#[test]
+fn settlement_for_the_order_of_another_writer_does_not_page() {
+    in_paused_time(async {
+        let mut desk = Desk::start(Federation::with_site_of(1).await).await;
+        let draft = json!({"writers": ["LT", "UA"], "instruction": "Wait."});
+        let alert = desk.acknowledged(draft).await;
+
+        // The order of LT is the later one, so it wins.
+        let order = json!({"instruction": "Close the breaker."});
+        desk.federation.partition(&[1]);
+        desk.edit_at(0, alert, json!({"instruction": "Open the breaker."}))
+            .await;
+        advance(2).await;
+        desk.edit_at(1, alert, order.clone()).await;
+        desk.federation.heal().await;
+        desk.urgent_pages().await;
+
+        desk.edit_at(0, alert, order).await;
+        assert_eq!(desk.urgent_pages().await, [""; 0]);
+        assert_eq!(desk.items().await, []);
     });
 }
 

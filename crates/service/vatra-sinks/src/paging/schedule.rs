@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{RecordId, Sha256, WallMs};
+use vatra_schema::brief::Brief;
 use vatra_schema::enums::{AlertStatus, ShiftDuty};
 
 use super::closing::{Closing, Outcome, PagedItem, Told};
@@ -645,6 +646,14 @@ impl Page {
             .iter()
             .map(|item| (item_id(item), version_of(item)))
             .collect();
+
+        // The keys that version 0.3.0 has stored do not cover a dispute, and an upgrade must not repeat its open pages.
+        let is_disputed =
+            |item: &&AttentionItem| item.brief.as_ref().is_some_and(Brief::is_disputed);
+        if self.is_inherited() && self.orders_tag.is_none() && items.iter().any(is_disputed) {
+            self.sent = self.sent.map(|(level, _)| (level, self.version()));
+        }
+
         self.is_urgent = items.iter().any(|item| item.urgent);
         self.is_extreme = items.iter().any(|item| item.is_extreme());
         self.escalates = items.iter().any(|item| item.escalates);
