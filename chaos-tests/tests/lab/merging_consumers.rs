@@ -389,6 +389,32 @@ fn only_lists_drop_their_withdrawals_after_30_days() -> Result<()> {
 }
 
 #[test]
+fn cursor_between_revisions_misses_nothing_after_an_upgrade() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let client = lab.client(0);
+    let id = publish(
+        client,
+        "List",
+        "green",
+        json!({"indicators": domains("d", 0..5)}),
+    )?;
+    publish(client, "Other", "green", json!({}))?;
+    client.update(&id, &json!({"indicators": {"add": domains("d", 5..6)}}))?;
+
+    // Version 0.1.0 listed none of the indicators before the report of the other alert.
+    let objects = "/api/ops/collections/alerts/objects/?match%5Btype%5D";
+    let cursor = client.get(&format!("{objects}=report&limit=1"))?.added_last;
+    lab.node_mut(0).kill()?;
+    lab.start(0)?;
+
+    let page = lab
+        .client(0)
+        .read(&format!("{objects}=indicator&added_after={cursor}"))?;
+    assert_eq!(page["objects"].as_array().map(Vec::len), Some(6));
+    Ok(())
+}
+
+#[test]
 fn imported_event_is_not_exported_under_its_source_uuid() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     publish(

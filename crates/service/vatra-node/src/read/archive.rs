@@ -14,6 +14,7 @@ use vatra_formats::origin::federation_id;
 use vatra_projection::listing::{ListRow, Listing, Revision};
 use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_runtime::clock::wall;
+use vatra_runtime::threads::served::ServedFile;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::foreign::{RECORD_PREFIX_BYTES, Uuid};
@@ -200,6 +201,7 @@ impl Archive {
         let listing = records.current_listing();
         let mut selection = Selection {
             query,
+            served: &self.reader.catalog.unscoped.served,
             entries: Vec::new(),
             bound: u64::MAX,
         };
@@ -269,6 +271,7 @@ fn is_derived_from(uuid: &Uuid, record: RecordId) -> bool {
 /// The best entries that a scan has found so far. Its memory is bounded by the query's limit.
 struct Selection<'q> {
     query: &'q ArchiveQuery<'q>,
+    served: &'q ServedFile,
     entries: Vec<ArchiveEntry>,
     /// The sort key from which an entry can no longer be among the best.
     bound: u64,
@@ -293,6 +296,14 @@ impl Selection<'_> {
                 return;
             };
 
+            listed_from = revisions[first].added;
+            revisions = &revisions[first..];
+        }
+
+        // An earlier run may have listed all indicators of an alert at one late revision, as this rule does itself. The
+        // cursors that clients hold can then be past the earlier revisions although they have received nothing of them.
+        let served = revisions.partition_point(|it| self.served.was_served_before_start(it));
+        if let Some(first) = served.checked_sub(1) {
             listed_from = revisions[first].added;
             revisions = &revisions[first..];
         }

@@ -100,8 +100,9 @@ fn placeholder_of_a_list_reveals_no_change_under_a_stricter_label() {
     });
 }
 
+/// A cursor of version 0.1.0 can be past the first revision although its client has none of the indicators.
 #[test]
-fn restart_does_not_list_an_alert_again_at_its_last_served_revision() {
+fn restart_lists_an_alert_from_its_last_served_revision() {
     in_paused_time(async {
         let mut federation = Federation::with_site_of(1).await;
         let alert = federation.publish(1, json!({})).await[0];
@@ -113,8 +114,6 @@ fn restart_does_not_list_an_alert_again_at_its_last_served_revision() {
         federation.stop(0).await;
         federation.start(0).await;
         let listed = entries(&federation.node(0), Dating::EveryRevision);
-        assert_eq!(listed.len(), 2);
-        assert_eq!(listed[0].added, served[0].added);
-        assert_eq!(listed[1].listed_from, served[1].listed_from);
+        assert_eq!(listed[0].listed_from, served[1].added);
     });
 }

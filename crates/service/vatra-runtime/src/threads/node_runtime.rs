@@ -223,7 +223,7 @@ impl NodeRuntime {
         core.set_workers(start_workers()?);
 
         let address_book = AddressBook::load(reader)?;
-        let served = ServedFile::load(&config.dir);
+        let served = ServedFile::load(&config.dir, end);
         let bounds = ClockBounds {
             not_before: core.not_before(),
             served: served.get(),

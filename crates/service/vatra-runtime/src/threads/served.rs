@@ -7,12 +7,17 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use vatra_config::layout::SERVED_FILE;
 use vatra_config::state_file::StateFile;
-use vatra_protocol::WallMs;
+use vatra_projection::listing::Revision;
+use vatra_protocol::{Position, WallMs};
 
 /// The file `served` in the node directory, and the time that it contains.
 pub struct ServedFile {
     path: PathBuf,
     saved: Mutex<WallMs>,
+    /// The time in the file when the node started.
+    time_at_start: WallMs,
+    /// The last stream position when the node started.
+    end_at_start: Position,
 }
 
 /// The content of the file.
@@ -28,17 +33,25 @@ impl StateFile for ServedTime {
 
 impl ServedFile {
     /// Reads the file in `dir`. Without a readable file, no time is known to have been served.
-    pub(crate) fn load(dir: &Path) -> ServedFile {
+    pub(crate) fn load(dir: &Path, end_at_start: Position) -> ServedFile {
         let path = dir.join(SERVED_FILE);
         let saved = ServedTime::read_or_log(&path).map_or(WallMs(0), |it| it.0);
         ServedFile {
             path,
             saved: Mutex::new(saved),
+            time_at_start: saved,
+            end_at_start,
         }
     }
 
     pub(crate) fn get(&self) -> WallMs {
         *self.saved.lock()
+    }
+
+    /// Returns whether an earlier run of the node may have served `revision`.
+    pub fn was_served_before_start(&self, revision: &Revision) -> bool {
+        // The time alone would also cover new revisions if it comes from a clock that was ahead.
+        revision.added <= self.time_at_start && revision.position <= self.end_at_start
     }
 
     /// Durably raises the time to `served`. A failure is only logged, because a node with a full disk must keep serving.
