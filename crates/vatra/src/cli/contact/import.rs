@@ -23,6 +23,7 @@ use crate::cli::audience::To;
 use crate::cli::exit::Exit;
 use crate::cli::fields::enum_parser;
 use crate::cli::file_options::FileArgs;
+use crate::cli::hints;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
@@ -141,7 +142,10 @@ fn import_card(
             return Ok(("skipped", None));
         }
         Err(error) if matches!(error.status(), Some(403 | 409 | 422)) => {
-            warnings.push(format!("{name} is refused: {error}"));
+            warnings.push(match hints::for_error(&error) {
+                Some(remedy) => format!("{name} is refused: {error}; {remedy}"),
+                None => format!("{name} is refused: {error}"),
+            });
             return Ok(("refused", None));
         }
         result => result?,
