@@ -336,6 +336,22 @@ def paging():
     sh(f"vatra sink remove pager {KYIV}")
 
 
+def roster_tables():
+    """Plays the page about spreadsheets with its own rota, moved to the coming days."""
+    desk = sh(
+        f"vatra contact add --name 'Night desk' --tz Europe/Kyiv --tlp green --json {KYIV}"
+    )
+    words["DESK"] = json.loads(desk)["id"]
+    pathlib.Path("team.csv").write_text(
+        "Name;Phone\nTaras Melnyk;+380 44 555 0101\nMariia Bondar;+380 44 555 0102\n"
+    )
+    rota = blocks("roster-tables.md", "text")[0]
+    day = time.strftime("%d.%m.%Y", time.gmtime(time.time() + 2 * 86400))
+    pathlib.Path("rota.csv").write_text(re.sub(r"\d\d\.\d\d\.\d{4}", day, rota))
+
+    play("roster-tables.md", {"import-rota": f"vatra contact import team.csv {KYIV}"})
+
+
 def daily_operation():
     def start_scripted_exercise():
         words["LANTERN"] = "LANTERN2"
@@ -371,6 +387,7 @@ def daily_operation():
     play("console.md")
     play("monitoring.md", {"alert reach": lambda: publish("kyiv-1")})
     paging()
+    roster_tables()
     play("quarantine.md")
     play("quota.md")
     play("verify.md", {"vatra verify": reach_both_members})
