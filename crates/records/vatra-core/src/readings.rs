@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use vatra_protocol::{ChangeId, WallMs};
 use vatra_record::{AuthoredChange, Record};
-use vatra_schema::brief::{Difference, Known, orders_field};
+use vatra_schema::brief::{Difference, Known, Times, orders_field};
 use vatra_schema::draft::ResponseDraft;
 use vatra_schema::view::{AlertView, View};
 use vatra_schema::{Change, RecordKind, SectionId, record_id};
@@ -75,6 +75,9 @@ impl NodeCore {
         if recorded.is_none() && (named_version || !cleared.is_empty()) {
             cleared.push(known.to_cleared(alert.acknowledged_version(member)));
         }
+
+        let told = Times::recorded(alert, member);
+        cleared.extend(told.map(|told| told.after_edit(&after, &fields).to_cleared()));
 
         // A settlement that repeats another writer's text is no write of its own in the history. That writer's edit would
         // then look unread, and page the one who has just chosen it.

@@ -4,14 +4,19 @@
 //! partitions and retractions change the order of writes. Pages, mail, chat, lists and the console only lay it out.
 
 mod known;
+mod times;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use vatra_protocol::WallMs;
 use vatra_protocol::text::truncate;
 
-pub use self::known::{Known, READ_TOPIC, is_brought_forward};
+pub use self::known::{Known, READ_TOPIC};
 pub(crate) use self::known::{adds_restriction, is_written_topic};
+pub use self::times::{
+    ALARM_LIFETIME_MS, ALARM_PREFIX, TIMES_TOPIC, TimeChange, Times, alarm_expiry,
+    is_brought_forward,
+};
 use crate::alert_elements::write_element;
 use crate::area;
 use crate::enums::{AlertStatus, Handling, Severity, Tlp};

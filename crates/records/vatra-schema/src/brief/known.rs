@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use vatra_protocol::{MemberCode, Sha256, WallMs};
 
-use super::{Difference, disputed_instructions, orders_field};
+use super::{Difference, disputed_instructions, is_brought_forward, orders_field};
 use crate::alert_elements::write_element;
 use crate::enums::{Handling, Severity};
 use crate::response_elements::Answered;
@@ -19,8 +19,6 @@ pub const READ_TOPIC: &str = "read";
 const WRITTEN_PREFIX: &str = "read:";
 
 const MINUTE_MS: u64 = 60_000;
-/// Smallest advance of an onset that people must learn of, in minutes.
-const ADVANCE_MINUTES_MIN: u64 = 60;
 
 /// A fact about an alert. Its number is its position in the stored form, so new ones go last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +67,7 @@ impl Known {
 
     /// Returns what the people of `member` know about `alert`, or `None` if that was not recorded.
     ///
-    /// A node of version 0.3.0 acknowledges without recording it, so the stored state must name the acknowledgement.
+    /// Acknowledgements from before version 0.4.0 did not record it, so the stored state must name the acknowledgement.
     #[must_use]
     pub fn recorded(alert: &AlertView, member: MemberCode) -> Option<Known> {
         let cleared = &alert.responses.get(&member)?.cleared;
@@ -233,18 +231,6 @@ impl Known {
     fn get(&self, fact: Fact) -> u32 {
         self.0[fact as usize]
     }
-}
-
-/// Returns whether an edit at the time `now` moves an onset that is still ahead earlier by an hour or more.
-///
-/// Some weather services move the onset to the present with every update, which is no news once it has passed.
-#[must_use]
-pub fn is_brought_forward(before: Option<WallMs>, after: Option<WallMs>, now: WallMs) -> bool {
-    let (Some(before), Some(after)) = (before, after) else {
-        return false;
-    };
-
-    before > now && after.0 / MINUTE_MS + ADVANCE_MINUTES_MIN <= before.0 / MINUTE_MS
 }
 
 /// Returns whether one of the `added` rules forbids something that those `before` allow.

@@ -8,7 +8,7 @@ use vatra_protocol::time::WallMs;
 use vatra_protocol::{FieldError, Sha256};
 
 use crate::alert_elements::{Element, write_element};
-use crate::brief::{Known, READ_TOPIC, is_written_topic};
+use crate::brief::{Known, READ_TOPIC, TIMES_TOPIC, Times, is_written_topic};
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};
 use crate::draft::ops::{Ops, enum_value};
@@ -154,6 +154,15 @@ impl ResponseDraft {
         let mut entries = self.cleared.clone();
         if self.acknowledged.as_new().is_some() {
             entries.push(Known::of(alert).to_cleared(Some(&alert.coverage())));
+        }
+
+        // Whoever has read the whole alert knows its times. Most alerts have none, and their responses stay short.
+        let times = Times::of(alert);
+        if entries.iter().any(|(topic, _)| topic == READ_TOPIC)
+            && (times != Times::default() || cleared(TIMES_TOPIC).is_some())
+        {
+            entries.retain(|(topic, _)| topic != TIMES_TOPIC);
+            entries.push(times.to_cleared());
         }
 
         let mut ops = Ops::default();

@@ -47,6 +47,8 @@ pub enum AttentionKind {
     Changed,
     /// The owner has made a minor correction. The item is silent.
     Corrected,
+    /// The times among `fields` differ from those that we acknowledged or cleared. The item is silent.
+    Rescheduled,
     /// An alert that we acknowledged or cleared was cancelled, resolved or superseded.
     Ended,
     /// An alert that had ended is active again, or its ending is disputed.
@@ -131,7 +133,7 @@ impl AttentionKind {
             (Kind::New, Active) => (Escalating, Acknowledge),
             (Kind::New, _) => (Never, Acknowledge),
             (Kind::Changed, _) => (Escalating, Acknowledge),
-            (Kind::Corrected, _) => (Never, Acknowledge),
+            (Kind::Corrected | Kind::Rescheduled, _) => (Never, Acknowledge),
             (Kind::Ended, Cancelled) => (Escalating, Acknowledge),
             (Kind::Ended, Superseded) => (Once, Acknowledge),
             (Kind::Ended, _) => (Never, Acknowledge),
@@ -410,6 +412,7 @@ impl AttentionItem {
             AttentionKind::New => format!("New {severity} alert"),
             AttentionKind::Changed => self.describe_changes(),
             AttentionKind::Corrected => "Minor correction".to_owned(),
+            AttentionKind::Rescheduled => "Times changed".to_owned(),
             AttentionKind::Removed => {
                 "An alert that we responded to was erased, retracted or quarantined".to_owned()
             }

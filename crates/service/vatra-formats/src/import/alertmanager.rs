@@ -16,7 +16,7 @@ use super::builder::DraftBuilder;
 use super::{ImportDefaults, ImportProblem, Imported, ItemLocation, timestamps};
 
 /// Prefix of the external ID of every alarm.
-pub const PREFIX: &str = "alertmanager:";
+pub const PREFIX: &str = vatra_schema::brief::ALARM_PREFIX;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -8,11 +8,11 @@ use vatra_api_types::{
     WriteResult,
 };
 use vatra_formats::identity;
-use vatra_formats::import::alertmanager::occurrences::LIFETIME_MS;
 use vatra_formats::import::{ImportDefaults, alertmanager};
 use vatra_protocol::WallMs;
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
+use vatra_schema::brief::ALARM_LIFETIME_MS;
 use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertStatus, Sector, Tlp};
 use vatra_schema::view::AlertView;
@@ -333,7 +333,7 @@ fn current_occurrence(draft: &AlertDraft, occurrences: &Occurrences, undated: Un
 
 /// Returns the number of the occurrence that `draft` begins after every earlier one was erased or pruned, if it is recent.
 fn first_number(draft: &AlertDraft, has_erased: bool) -> Option<WallMs> {
-    let is_recent = |date: &WallMs| wall() < date.plus(LIFETIME_MS);
+    let is_recent = |date: &WallMs| wall() < date.plus(ALARM_LIFETIME_MS);
     let modified = draft.source_modified.filter(is_recent);
     let recent = draft.onset.filter(is_recent).or(modified)?;
 

@@ -4,25 +4,15 @@
 //! were told. Each label has its own count, so that no token can take or observe a number above its clearance.
 
 use vatra_protocol::WallMs;
+pub use vatra_schema::brief::alarm_expiry as expiry;
 use vatra_schema::enums::Tlp;
 use vatra_schema::view::AlertView;
 
 use crate::identity::OCCURRENCE_SEPARATOR;
 
 const HOUR_MS: u64 = 3_600_000;
-/// Time after which an alarm that is not repeated counts as over. One that resolves while it is silenced is never
-/// reported as resolved.
-pub const LIFETIME_MS: u64 = 24 * HOUR_MS;
 
 const HOLD_SUFFIX: &str = "#hold";
-
-/// Returns the time until which an alarm counts as firing after a notification at `heard`.
-///
-/// It is a whole hour, so that frequent repeats change nothing.
-#[must_use]
-pub fn expiry(heard: WallMs) -> WallMs {
-    WallMs(heard.0.next_multiple_of(HOUR_MS)).plus(LIFETIME_MS)
-}
 
 /// Returns each [`expiry`] that has not passed at `now`, allowing for a sibling whose clock is slightly ahead.
 pub fn pending_expiries(now: WallMs) -> impl Iterator<Item = WallMs> {
