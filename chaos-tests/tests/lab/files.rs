@@ -277,6 +277,68 @@ fn roster_comes_from_tables() -> Result<()> {
 }
 
 #[test]
+fn row_updates_its_contact_and_never_adds_a_twin() -> Result<()> {
+    let lab = Lab::first_running(&["UA", "LT"])?;
+    let import = |name: &str, table: &str, options: &str, code| {
+        let file = lab.write(name, table)?;
+        run(&lab, &format!("contact import {file}{options}"), code)
+    };
+    let numbers = || {
+        let contacts = lab.json(0, "contact list")?;
+        let mut numbers =
+            Vec::from_iter(elements(&contacts["items"]).map(|it| text(&it["phones"][0], "number")));
+        numbers.sort();
+        anyhow::Ok(numbers)
+    };
+
+    let by_hand = text(
+        &lab.json(0, "contact add --name Koval --phone +380505550100")?,
+        "id",
+    );
+    import(
+        "team.csv",
+        "Name;Phone\nKOVAL;+380505550101\nBondar;+380505550102\n",
+        "",
+        0,
+    )?;
+    assert_eq!(numbers()?, ["+380505550101", "+380505550102"]);
+
+    // The other row stays open, although the file now needs recipients.
+    let stricter = "Name;Phone;TLP\nKoval;+380505550103;AMBER\nBondar;+380505550104;\n";
+    for options in [" --to LT --dry-run", " --to LT"] {
+        let refused = import("team.csv", stricter, options, 3)?;
+        assert!(
+            refused.stderr.contains("cannot change its readers"),
+            "{}",
+            refused.stderr
+        );
+    }
+    assert_eq!(numbers()?, ["+380505550101", "+380505550104"]);
+
+    run(&lab, &format!("contact remove {by_hand}"), 0)?;
+    import("team.csv", stricter, " --to LT", 0)?;
+    assert_eq!(numbers()?, ["+380505550103", "+380505550104"]);
+
+    import(
+        "team_TLP-AMBER.csv",
+        "Name;Phone\nMelnyk;+380505550105\n",
+        " --to LT",
+        0,
+    )?;
+    let contacts = lab.json(0, "contact list")?;
+    let melnyk = elements(&contacts["items"]).find(|it| it["name"] == "Melnyk");
+    assert_eq!(melnyk.unwrap()["tlp"], "amber");
+
+    let unreadable = import("notes.csv", "One;Two\n1;2\n", "", 1)?;
+    assert!(
+        unreadable.stderr.contains("notes.csv cannot be imported"),
+        "{}",
+        unreadable.stderr
+    );
+    Ok(())
+}
+
+#[test]
 fn console_imports_tables_and_keeps_the_label_of_a_paste() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     match browser_command("files.py", &[], &[lab.client(0)]) {

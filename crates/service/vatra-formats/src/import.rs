@@ -199,6 +199,20 @@ pub struct ImportDefaults {
     pub federation: Option<String>,
 }
 
+impl ImportDefaults {
+    /// Returns the name under which somebody has saved the file. That of a source is only an identifier, so it is empty.
+    fn chosen_name(&self) -> &str {
+        let name = self.file_name.as_deref().filter(|_| !self.is_polled);
+        name.unwrap_or_default()
+    }
+}
+
+/// Returns the strictest TLP label that the name of a file mentions, as `contacts_TLP-AMBER.xlsx` does.
+#[must_use]
+pub fn label_in_name(name: &str) -> Option<Tlp> {
+    label::Label::from_file_name(name).strictest()
+}
+
 /// The result of importing one item of a file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Imported {

@@ -15,6 +15,10 @@ pub struct UploadedFile {
     #[serde(serialize_with = "to_base64", deserialize_with = "from_base64")]
     #[schemars(with = "String", extend("contentEncoding" = "base64"))]
     pub content: Vec<u8>,
+    /// Name of the file. A TLP label in it restricts the content.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 255))]
+    pub name: Option<String>,
     /// Encoding of a text file without a byte order mark, such as `windows-1251`. Defaults to UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,

@@ -130,6 +130,17 @@ impl Label {
         self.is_open() || defaults.relabel_tlp.is_some()
     }
 
+    /// Returns whether this label, which was found in `text`, would stop a whole feed, but may be a third party's words, such
+    /// as the title of a page.
+    pub(crate) fn is_stray_in(&self, text: &str, defaults: &ImportDefaults) -> bool {
+        self.stops_feed(defaults) && !text.to_ascii_lowercase().contains("tlp:")
+    }
+
+    /// Returns whether a source with these `defaults` must refuse content with this label.
+    pub(crate) fn stops_feed(&self, defaults: &ImportDefaults) -> bool {
+        defaults.is_polled && defaults.audience.is_none() && !self.allows_inclusion(defaults)
+    }
+
     /// Returns whether a part with this label is restricted, but no more than the sealed alert (labelled `alert`) that
     /// contains it.
     pub(crate) fn is_covered_by(&self, alert: Tlp) -> bool {
@@ -145,7 +156,23 @@ impl Label {
     }
 
     /// Decides the label of the draft, or returns a problem on `field` if `defaults` do not permit importing the item.
+    ///
+    /// An item without a label has the one that the name of its file mentions.
     pub(crate) fn decide(
+        &self,
+        field: &str,
+        defaults: &ImportDefaults,
+    ) -> Result<Decision, ImportProblem> {
+        if self.effective().is_some() {
+            return self.decide_as_labelled(field, defaults);
+        }
+
+        let mut label = Label::from_file_name(defaults.chosen_name());
+        label.merge(self.clone());
+        label.decide_as_labelled(field, defaults)
+    }
+
+    fn decide_as_labelled(
         &self,
         field: &str,
         defaults: &ImportDefaults,

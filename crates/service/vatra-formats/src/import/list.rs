@@ -1,7 +1,7 @@
 //! Importer for plain lists of indicators and for tables. A file becomes one alert.
 //!
 //! The external ID is `list:` and the file name, so a newer file of the same name updates the alert. A TLP label in a
-//! comment line or a title applies to the whole file, and the strictest label of any row raises it.
+//! comment line, a title or the name applies to the whole file, and the strictest label of any row raises it.
 
 mod cells;
 mod columns;
@@ -26,10 +26,11 @@ use crate::import::builder::{DraftBuilder, comment};
 use crate::import::detect::refuse_json;
 use crate::import::label::{self, Label};
 use crate::import::lines::with_line_feeds;
+use crate::import::prose::name_as_prose;
 use crate::import::table::{Table, WARNINGS_MAX};
 use crate::import::text::single_line;
 use crate::import::{
-    Format, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause, file,
+    Format, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause, file, handling,
 };
 
 /// Maximum number of characters of the file name in the external ID.
@@ -169,7 +170,7 @@ impl List<'_> {
         detect::refuse_zone(text)?;
         refuse_json(text)?;
         if format == Format::List {
-            return plain::read(text, self.rows_max(), self.defaults.is_polled);
+            return plain::read(text, self.rows_max(), self.defaults);
         }
 
         let table = Table::from_text(text, &self.defaults.file)?;
@@ -178,7 +179,7 @@ impl List<'_> {
 
     fn items(
         &self,
-        content: Content,
+        mut content: Content,
         id: &str,
         skipped: &mut BTreeMap<String, usize>,
     ) -> Result<Vec<Imported>, ImportProblem> {
@@ -192,6 +193,12 @@ impl List<'_> {
         if content.rows.is_empty() && !is_emptied {
             return Err(no_indicator);
         }
+
+        let name = self.defaults.chosen_name();
+        content.mentioned.merge(Label::from_file_name(name));
+        let rules = handling::find_in_text(&name_as_prose(name));
+        let restrictions = rules.into_iter().filter(|it| !handling::is_permission(*it));
+        content.handling.extend(restrictions);
 
         let decision = content.decide_label(self.defaults)?;
         let Content {

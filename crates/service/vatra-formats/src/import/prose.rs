@@ -82,3 +82,9 @@ pub(super) fn continues_name(after: &str) -> bool {
     // Without a dot, "TLP-AMBER-internal" is still a label.
     rest.trim_end_matches('.').contains(['.', '@'])
 }
+
+/// Returns the words of a file's name as prose, so that `Report_TLPAmber.csv` mentions `tlp amber`.
+pub(super) fn name_as_prose(name: &str) -> String {
+    let words = fold(name).replace(|c: char| !c.is_alphanumeric(), " ");
+    words.replace("tlp", "tlp ")
+}

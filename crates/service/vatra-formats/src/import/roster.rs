@@ -2,16 +2,18 @@
 
 mod contacts;
 pub(super) mod details;
+mod identity;
 mod shifts;
 
 use vatra_protocol::{FieldError, WallMs};
 use vatra_schema::draft::ContactDraft;
 use vatra_schema::enums::Tlp;
 
+pub use self::identity::{contact_for_row, name_words, other_readers};
 use crate::encoding;
 use crate::import::icalendar::{self, Event, Names};
 use crate::import::label::Label;
-use crate::import::table::{self, Limits, Meaning, Table, WARNINGS_MAX, key};
+use crate::import::table::{self, Limits, Meaning, Table, WARNINGS_MAX};
 use crate::import::{FileOptions, ImportProblem, read_text, vcard};
 
 /// Maximum number of contacts in one file.
@@ -198,14 +200,4 @@ fn starts_with(bytes: &[u8], options: &FileOptions, start: &str) -> bool {
 
 fn for_field(error: FieldError, field: &str) -> FieldError {
     FieldError::new(field, error.problem, error.remedy)
-}
-
-/// Returns the words of a person's name in the form in which they are compared: sorted, in lower case, and without
-/// apostrophes.
-#[must_use]
-pub fn name_words(name: &str) -> Vec<String> {
-    let words = name.split(|c: char| c.is_whitespace() || matches!(c, ',' | '.'));
-    let mut words = Vec::from_iter(words.map(key).filter(|word| !word.is_empty()));
-    words.sort();
-    words
 }

@@ -295,3 +295,15 @@ fn label_of_a_rota_is_read() {
         assert_eq!(schedule(text).unwrap().tlp, Some(Tlp::Amber));
     }
 }
+
+#[test]
+fn rota_with_a_column_for_each_day_is_refused_by_name() {
+    for header in [
+        "ПІБ;1;2;3;4;5;6",
+        "Name;01.03.2027;02.03.2027;03.03.2027;04.03.2027;05.03.2027;06.03.2027",
+        "Графік на березень\nПІБ;01.03;02.03;03.03;04.03;05.03;06.03",
+    ] {
+        let refusal = schedule(format!("{header}\nОлена Коваль;Д;Н;;Д;Н;\n")).unwrap_err();
+        assert!(refusal.contains("a column for each day"), "{refusal}");
+    }
+}

@@ -641,3 +641,70 @@ proptest! {
         prop_assert_eq!(read(saved, &defaults), Ok(expected));
     }
 }
+
+#[test]
+fn label_in_the_name_restricts_a_file_but_not_a_source() {
+    let named = |name: &str, is_polled| ImportDefaults {
+        file_name: Some(name.to_owned()),
+        is_polled,
+        ..unlabelled_is_clear()
+    };
+    let table = "value\n203.0.113.1\n";
+
+    assert_has(
+        &blocked(table, &named("iocs_TLP-AMBER.csv", false)),
+        "labelled TLP:AMBER",
+    );
+    assert_has(
+        &blocked(format!("TLP:CLEAR\n{table}"), &named("TLP_RED.csv", false)),
+        "labelled TLP:RED",
+    );
+    assert_eq!(blocked(table, &named("iocs_PAP-RED.csv", false)), "");
+    assert_eq!(blocked(table, &named("tlp-amber", true)), "203.0.113.1");
+
+    let (draft, _) = read(table, &named("tlp-green.csv", false)).unwrap();
+    assert_eq!(draft.tlp, Tlp::Green);
+
+    let event = br#"{"Event": {"uuid": "5e6f7a8b-0000-4000-8000-000000000001", "info": "Wiper", "published": true, "distribution": "3"}}"#;
+    let item = all(event, Format::Misp, &named("event.TLP-AMBER.json", false)).remove(0);
+    assert_has(&item.result.unwrap_err().detail, "labelled TLP:AMBER");
+}
+
+#[test]
+fn unknown_status_beside_a_known_one_does_not_block() {
+    let table = "ip;Рішення\n203.0.113.1;Заблоковано\n203.0.113.2;Знято\n203.0.113.3;\n";
+    assert_has(
+        &blocked(table, &with_columns(&[])),
+        "--column \"Рішення=status\"",
+    );
+
+    let defaults = with_columns(&["Рішення=status"]);
+    assert_eq!(blocked(table, &defaults), "203.0.113.1 203.0.113.3");
+    assert_has(
+        &read(table, &defaults).unwrap().1,
+        "\"Знято\" is not a known status",
+    );
+
+    let actions = "ip,action\n203.0.113.1,Block\n203.0.113.2,Lifted\n";
+    assert_eq!(blocked(actions, &with_columns(&[])), "203.0.113.1");
+
+    let log = "ip,action\n203.0.113.1,login\n203.0.113.2,scan\n";
+    assert_eq!(blocked(log, &with_columns(&[])), "203.0.113.1 203.0.113.2");
+}
+
+#[test]
+fn stray_label_costs_a_polled_list_only_its_line() {
+    let list = |comment: &str| {
+        let text = format!("203.0.113.1 # {comment}\n203.0.113.2\n");
+        all(text.as_bytes(), Format::List, &polled()).remove(0)
+    };
+
+    let item = list("page title: TLP red shoes");
+    let Ok(ImportedItem::Alert(draft)) = item.result else {
+        panic!("the feed is refused");
+    };
+    assert_eq!(draft.indicators.len(), 1);
+    assert_has(&item.omissions.join("\n"), "skipped line 1");
+
+    assert!(list("TLP:RED").result.is_err());
+}

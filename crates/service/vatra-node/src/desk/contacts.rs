@@ -33,7 +33,11 @@ impl Desk {
 
         let mut own_shifts = contact.draft.shifts.clone();
         own_shifts.retain(|shift| shift.person.to_lowercase() == name);
-        let written = self.records.create_contact(caller, contact).await?;
+        let roster = self.read_contacts(caller, None).await?;
+        let written = self
+            .records
+            .create_contact(caller, contact, &roster)
+            .await?;
         if own_shifts.is_empty() || !written.created {
             return Ok(written);
         }

@@ -144,7 +144,7 @@ fn plan(
             .unwrap_or_default();
         return Err(FieldError::new(
             upload.field,
-            format!("has no current or future shift{example}"),
+            format!("has no current or future shift within a year{example}"),
             "export the coming weeks, with the name or e-mail address of one contact in each title or row",
         ));
     }
@@ -237,10 +237,11 @@ fn read<'a>(
     let Upload {
         bytes,
         options,
+        label,
         field,
     } = upload;
     let schedule = roster::schedule(bytes, options, field, desk.tz.as_deref(), &names, now)?;
-    if let Some(label) = schedule.tlp.filter(|label| *label > desk.tlp) {
+    if let Some(label) = schedule.tlp.max(*label).filter(|label| *label > desk.tlp) {
         return Err(FieldError::new(
             *field,
             format!(

@@ -3,13 +3,16 @@
 use vatra_api_types::{
     ExtractedContacts, OutlineBody, TableColumn, TableKind, TableOutline, UploadedFile, VcardBody,
 };
-use vatra_formats::import::{FileOptions, roster};
+use vatra_formats::import::{FileOptions, label_in_name, roster};
 use vatra_protocol::FieldError;
+use vatra_schema::enums::Tlp;
 
 /// A file, which a request gives either as text or as bytes.
 pub(super) struct Upload {
     pub(super) bytes: Vec<u8>,
     pub(super) options: FileOptions,
+    /// The label that its name mentions.
+    pub(super) label: Option<Tlp>,
     /// The field of the request that has it.
     pub(super) field: &'static str,
 }
@@ -23,11 +26,13 @@ impl Upload {
             (Some(text), None) => Ok(Upload {
                 bytes: text.into_bytes(),
                 options: FileOptions::default(),
+                label: None,
                 field: "text",
             }),
             (None, Some(file)) => Ok(Upload {
                 options: FileOptions::parse(file.encoding.as_deref(), file.sheet, file.columns)?,
                 bytes: file.content,
+                label: file.name.as_deref().and_then(label_in_name),
                 field: "file",
             }),
             (None, None) => Err(FieldError::new("text", "is missing", "add text or file")),
@@ -45,9 +50,13 @@ pub fn extract_contacts(body: VcardBody) -> Result<ExtractedContacts, FieldError
     let Upload {
         bytes,
         options,
+        label,
         field,
     } = Upload::new(body.text, body.file)?;
-    let found = roster::contacts(&bytes, &options, field)?;
+    let mut found = roster::contacts(&bytes, &options, field)?;
+    for contact in &mut found.contacts {
+        contact.tlp = contact.tlp.max(label);
+    }
 
     Ok(ExtractedContacts {
         contacts: found.contacts,
@@ -62,6 +71,7 @@ pub fn outline_table(body: OutlineBody) -> Result<TableOutline, FieldError> {
         bytes,
         options,
         field,
+        ..
     } = Upload::new(None, Some(body.file))?;
     let outline = match body.kind {
         TableKind::Contacts => roster::contacts_outline(&bytes, &options),

@@ -1,8 +1,10 @@
 //! Writes to this member's roster.
 
+use std::sync::Arc;
+
 use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
-use vatra_formats::import::roster::{CARD_PREFIX, ROW_PREFIX};
+use vatra_formats::import::roster::{CARD_PREFIX, ROW_PREFIX, contact_for_row, other_readers};
 use vatra_protocol::{Audience, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_schema::draft::{ContactDraft, ContactPatch, Patched, SetPatch};
@@ -22,11 +24,13 @@ pub struct NewContact {
 }
 
 impl Records {
-    /// Adds a contact to this member's roster. A vCard that was imported before updates its contact.
+    /// Adds a contact to this member's roster. A vCard or a row that was imported before updates its contact, and so does a row
+    /// about somebody in `roster`.
     pub async fn create_contact(
         &self,
         caller: &Caller,
         mut contact: NewContact,
+        roster: &[Arc<ContactView>],
     ) -> Result<WriteResult, ServiceError> {
         let tlp = contact.draft.tlp.unwrap_or(Tlp::Green);
         check_clearance(caller, tlp)?;
@@ -38,6 +42,17 @@ impl Records {
             .await?;
         if let Some(key) = &key {
             self.check_not_erased(key, audience.as_ref()).await?;
+        }
+
+        if let Some(stored) = contact_for_row(&contact.draft, roster.iter().map(AsRef::as_ref))? {
+            if audience.is_some_and(|it| it.is_widened_by(stored.audience.as_ref())) {
+                return Err(other_readers(stored).into());
+            }
+
+            let patch = card_patch(contact.draft, stored);
+            return self
+                .update_contact(caller, stored.id, patch, IfMatch::default())
+                .await;
         }
 
         let mut written = self.write_contact(caller, contact, tlp).await?;

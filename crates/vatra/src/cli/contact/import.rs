@@ -11,7 +11,7 @@ use vatra_api_types::{
     Period, RotaBody, TitlePattern, TitleReading, UploadedFile, VcardBody, WriteResult,
 };
 use vatra_client::Error;
-use vatra_formats::import::{is_workbook, read_text};
+use vatra_formats::import::{is_workbook, label_in_name, read_text};
 use vatra_protocol::RecordPrefix;
 use vatra_schema::draft::ContactDraft;
 use vatra_schema::enums::Tlp;
@@ -64,21 +64,28 @@ pub(super) fn import(
 ) -> anyhow::Result<Exit> {
     let (text, file) = read_file(&args.file, &args.reading)?;
     let api = target.connect()?;
-    let found = api.call(ExtractContacts {
-        body: VcardBody { text, file },
-    })?;
+    let body = VcardBody { text, file };
+    let found = api.call(ExtractContacts { body });
+    let found = found.map_err(|error| about_file(error, &args.file))?;
     for warning in &found.warnings {
         print::warning(&print::sanitize(warning));
     }
     print_ignored(&found.ignored_columns);
 
+    // One restricted row requires `--to`, which is then no request to restrict the open contacts of the other rows.
+    let roster = Roster::read(&api)?;
+    let is_restricted = |draft: &ContactDraft| draft.tlp.max(Some(args.tlp)) > Some(Tlp::Green);
+    let is_mixed = found.contacts.iter().any(is_restricted);
+
     // Validate every card before adding any.
     let mut drafts = Vec::new();
     for draft in found.contacts {
-        drafts.push(prepare_card(draft, args)?);
+        let stays_open = is_mixed && !is_restricted(&draft) && roster.has_open_contact(&draft);
+        let mut draft = prepare_card(draft, args)?;
+        draft.audience.take_if(|_| stays_open);
+        drafts.push(draft);
     }
 
-    let roster = Roster::read(&api)?;
     let mut results = Vec::new();
     let mut warnings = found.warnings;
     let mut refused = 0;
@@ -88,7 +95,7 @@ pub(super) fn import(
         let mut row_warnings = Vec::from_iter(roster.warning(&body));
 
         let (result, written) = if args.dry_run {
-            (roster.forecast(&body), None)
+            (roster.forecast(&body, &mut row_warnings), None)
         } else {
             import_card(&api, body, &mut row_warnings)?
         };
@@ -198,7 +205,8 @@ pub(super) fn import_rota(
     let rota = api.call(ImportRota {
         id: api.contact_id(args.id)?,
         body,
-    })?;
+    });
+    let rota = rota.map_err(|error| about_file(error, &args.file))?;
     if out.is_json() {
         out.json(&rota)?;
         return Ok(Exit::Success);
@@ -288,7 +296,11 @@ fn read_file(
 ) -> anyhow::Result<(Option<String>, Option<UploadedFile>)> {
     let content = input::read_bounded(path, BODY_BYTES_MAX as u64)?;
     let options = args.options();
-    if !is_workbook(&content) && !options.is_for_table() {
+    let name = path
+        .file_name()
+        .map(|name| name.to_string_lossy().into_owned());
+    let is_labelled = name.as_deref().and_then(label_in_name).is_some();
+    if !is_workbook(&content) && !options.is_for_table() && !is_labelled {
         let text = read_text(&content, options.encoding)
             .map_err(|problem| input::refusal(path, &problem))?;
         return Ok((Some(text.into_owned()), None));
@@ -296,11 +308,24 @@ fn read_file(
 
     let file = UploadedFile {
         content,
+        name,
         encoding: options.encoding.map(|encoding| encoding.name().to_owned()),
         sheet: options.sheet,
         columns: options.columns.into_iter().collect(),
     };
     Ok((None, Some(file)))
+}
+
+/// Names the file by its `path` in an error of the node, which knows it only as a field of the request.
+fn about_file(mut error: Error, path: &Path) -> Error {
+    if let Error::Rejected(problem) = &mut error
+        && let Some(field @ ("text" | "file")) = problem.field.as_deref()
+        && let Some(predicate) = problem.detail.strip_prefix(field)
+    {
+        problem.detail = format!("{}{predicate}", path.display());
+        problem.field = None;
+    }
+    error
 }
 
 fn print_ignored(columns: &[String]) {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use vatra_api_types::routes::{ReadMe, ReadRoster};
 use vatra_api_types::{Filters, ListParameters, PageLimit};
-use vatra_formats::export::tlp_label;
-use vatra_formats::import::roster::{ROW_PREFIX, name_words};
+use vatra_formats::import::roster::{ROW_PREFIX, contact_for_row, name_words};
+use vatra_protocol::FieldError;
 use vatra_schema::draft::ContactDraft;
 use vatra_schema::enums::ContactStatus;
 use vatra_schema::view::ContactView;
@@ -47,45 +47,62 @@ impl Roster {
         self.0.get(&name_words(&draft.name)).into_iter().flatten()
     }
 
-    /// Returns the contact that an import of `draft` updates. A sealed contact and an open one are different records.
-    fn earlier(&self, draft: &ContactDraft) -> Option<&ContactView> {
-        let mut imported = self
-            .namesakes(draft)
-            .filter(|it| it.external_id == draft.external_id);
-        imported.find(|it| it.audience.is_some() == draft.audience.is_some())
+    /// Returns the contact that an import of `draft` updates, or the node's refusal.
+    fn earlier(&self, draft: &ContactDraft) -> Result<Option<&ContactView>, FieldError> {
+        // A sealed contact and an open one are different records.
+        let imported = self.namesakes(draft).find(|it| {
+            it.external_id == draft.external_id && it.audience.is_some() == draft.audience.is_some()
+        });
+        Ok(contact_for_row(draft, self.namesakes(draft))?.or(imported))
     }
 
-    /// Returns the result of a dry run.
-    pub(super) fn forecast(&self, draft: &ContactDraft) -> &'static str {
+    /// Returns whether the row `draft` updates a contact that all members can read.
+    pub(super) fn has_open_contact(&self, draft: &ContactDraft) -> bool {
+        is_row(draft)
+            && matches!(self.earlier(draft), Ok(Some(contact)) if contact.audience.is_none())
+    }
+
+    /// Returns the result of a dry run, and adds the reason for a refusal to `warnings`.
+    pub(super) fn forecast(
+        &self,
+        draft: &ContactDraft,
+        warnings: &mut Vec<String>,
+    ) -> &'static str {
         match self.earlier(draft) {
-            Some(_) => "exists",
-            None => "not added",
+            Ok(Some(_)) => "exists",
+            Ok(None) => "not added",
+            Err(error) => {
+                warnings.push(format!("{} is refused: {error}", draft.name));
+                "refused"
+            }
         }
     }
 
     /// Says why importing the row `draft` leaves the roster in another state than the table, if it does.
     pub(super) fn warning(&self, draft: &ContactDraft) -> Option<String> {
         let name = &draft.name;
-        draft
-            .external_id
-            .as_ref()
-            .filter(|id| id.starts_with(ROW_PREFIX))?;
+        if !is_row(draft) {
+            return None;
+        }
 
-        if let Some(earlier) = self.earlier(draft) {
+        if let Some(earlier) = self.earlier(draft).ok()? {
             let has_left = earlier.status == ContactStatus::Left;
             return has_left
                 .then(|| format!("{name} was removed from the roster, and stays removed"));
         }
 
-        // Shifts and pagers refer to the other contact, so an import must not remove it.
         let other = self
             .namesakes(draft)
             .find(|it| it.status == ContactStatus::Active)?;
         Some(format!(
-            "{name} is added beside the {} contact {code} of that name, which keeps its details and shifts; if they are \
-             one person, run `vatra contact remove {code}`",
-            tlp_label(other.tlp),
+            "{name} is added beside the contact {code}, which has that name but another organisation, team or ID; if they \
+             are one person, run `vatra contact remove {code}`",
             code = other.id.code()
         ))
     }
+}
+
+fn is_row(draft: &ContactDraft) -> bool {
+    let id = draft.external_id.as_deref();
+    id.is_some_and(|id| id.starts_with(ROW_PREFIX))
 }

@@ -122,7 +122,7 @@ export function fileField({ kind, accept, problem, read, show }) {
           t('file.sheet'),
           [['', t('file.chooseSheet')], ...names],
           undefined,
-          name => refresh({ content: file.content, sheet: name }),
+          name => refresh({ ...file, sheet: name }),
         ),
       );
     }
@@ -174,7 +174,7 @@ export function fileField({ kind, accept, problem, read, show }) {
         throw new Error(t('file.tooLarge', { size, limit }));
       }
 
-      const content = await base64Of(file);
+      const saved = { name: file.name, content: await base64Of(file) };
       if (!isLatest()) return;
 
       /** @type {[string, string][]} */
@@ -186,10 +186,10 @@ export function fileField({ kind, accept, problem, read, show }) {
           t('file.encoding'),
           [['', 'UTF-8, UTF-16'], ...names],
           undefined,
-          name => refresh({ content, encoding: name }),
+          name => refresh({ ...saved, encoding: name }),
         ),
       );
-      await refresh({ content });
+      await refresh(saved);
     } catch (error) {
       if (isLatest()) setChildren(problem, messageOf(error));
     }

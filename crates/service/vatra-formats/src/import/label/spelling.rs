@@ -7,7 +7,7 @@ use vatra_schema::enums::Tlp;
 
 use super::{Label, OPEN_MAX};
 use crate::import::handling;
-use crate::import::prose::{continues_name, fold, is_separator, without_paths};
+use crate::import::prose::{continues_name, fold, is_separator, name_as_prose, without_paths};
 
 /// Words that can stand between "tlp" and its colour, as in "TLP level: AMBER".
 const CAPTIONS: [&str; 7] = [
@@ -34,11 +34,20 @@ impl Label {
             return Label::from_tlp(Some(tlp));
         }
 
-        let declared = declared_levels(&text).max();
-        let mentioned = mentioned_levels(&without_paths(&text)).max();
+        let mut label = Label::mentioned(mentioned_levels(&without_paths(&text)).max());
+        label.merge(Label::from_tlp(declared_levels(&text).max()));
+        label
+    }
+
+    /// Returns the labels that the name of a file mentions, such as `iocs_TLP-AMBER.csv`. They can only restrict.
+    pub(crate) fn from_file_name(name: &str) -> Label {
+        Label::mentioned(mentioned_levels(&name_as_prose(name)).max())
+    }
+
+    fn mentioned(level: Option<Tlp>) -> Label {
         Label {
-            tlp: declared.max(mentioned.filter(|tlp| *tlp > OPEN_MAX)),
-            at_least: mentioned.filter(|tlp| *tlp <= OPEN_MAX),
+            tlp: level.filter(|tlp| *tlp > OPEN_MAX),
+            at_least: level.filter(|tlp| *tlp <= OPEN_MAX),
             ..Label::default()
         }
     }
@@ -274,6 +283,21 @@ mod tests {
 
         label.merge(Label::from_tlp(Some(Tlp::Clear)));
         assert_eq!(label.effective(), Some(Tlp::Green));
+    }
+
+    #[test]
+    fn name_of_a_file_only_restricts() {
+        for (name, tlp) in [
+            ("iocs_TLP-AMBER.csv", Some(Tlp::Amber)),
+            ("TLP_RED_2027-01-06.xlsx (Sheet 1)", Some(Tlp::Red)),
+            ("report.tlp.amber+strict.txt", Some(Tlp::AmberStrict)),
+            ("Звіт TLPAmber.csv", Some(Tlp::Amber)),
+            ("tlp-green.csv", None),
+            ("tlp-redirects.csv", None),
+            ("red-team.csv", None),
+        ] {
+            assert_eq!(Label::from_file_name(name).effective(), tlp, "{name}");
+        }
     }
 
     #[test]

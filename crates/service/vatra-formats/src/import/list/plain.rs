@@ -1,18 +1,24 @@
 //! Lists with one indicator per line, and hosts files.
 
+use std::borrow::Cow;
+
 use super::markings::Markings;
 use super::{Content, Row, is_value, too_many};
-use crate::import::ImportProblem;
 use crate::import::label::Label;
 use crate::import::lines::{data_lines, is_comment};
 use crate::import::text::excerpt;
+use crate::import::{ImportDefaults, ImportProblem};
 use crate::indicators::{Extraction, extract};
 
 /// Maximum length of a line whose text is kept as the comment of its values.
 const COMMENTED_LINE_BYTES_MAX: usize = 4_096;
 
 /// Reads the indicators of a list. A label in a comment line applies to all of them.
-pub(super) fn read(text: &str, rows_max: usize, is_polled: bool) -> Result<Content, ImportProblem> {
+pub(super) fn read(
+    text: &str,
+    rows_max: usize,
+    defaults: &ImportDefaults,
+) -> Result<Content, ImportProblem> {
     let words =
         data_lines(text).flat_map(|line| split_comment(line).0.split([' ', '\t', ',', ';', '|']));
     if words.filter(|word| is_value(word)).nth(rows_max).is_some() {
@@ -24,20 +30,45 @@ pub(super) fn read(text: &str, rows_max: usize, is_polled: bool) -> Result<Conte
         label.merge(Label::from_text(comment));
     }
 
+    let mut content = Content {
+        label,
+        is_blank: has_only_comments(text),
+        ..Content::default()
+    };
+
+    let mut text = Cow::Borrowed(text);
+    let mut markings = Markings::of(&text);
+    if markings.label.stops_feed(defaults) {
+        text = Cow::Owned(without_stray_labels(&text, defaults, &mut content));
+        markings = Markings::of(&text);
+    }
+
     // In a feed, a bare colour is more likely a rating.
-    let mut markings = Markings::of(text);
-    markings
-        .label
-        .merge(Label::from_tlp(markings.colour.filter(|_| !is_polled)));
+    let colour = markings.colour.filter(|_| !defaults.is_polled);
+    markings.label.merge(Label::from_tlp(colour));
 
     Ok(Content {
-        rows: list_rows(text, &markings),
-        label,
+        rows: list_rows(&text, &markings),
         mentioned: markings.label,
         handling: markings.handling,
-        is_blank: has_only_comments(text),
-        warnings: Vec::new(),
+        ..content
     })
+}
+
+/// Empties and reports each line of a feed that has a [stray label](Label::is_stray_in) beside its value.
+fn without_stray_labels(text: &str, defaults: &ImportDefaults, content: &mut Content) -> String {
+    let mut kept = String::with_capacity(text.len());
+    for (number, line) in (1..).zip(text.lines()) {
+        let is_stray = Label::from_text(line).is_stray_in(line, defaults)
+            && !extract(split_comment(line).0).found.is_empty();
+        if is_stray {
+            content.warn(format!("skipped line {number}, which may have a TLP label"));
+        } else {
+            kept.push_str(line);
+        }
+        kept.push('\n');
+    }
+    kept
 }
 
 /// Returns whether `text` is a list without values, as opposed to an empty download.

@@ -280,6 +280,8 @@ enum Hint {
     Status,
     /// Its heading is like "Block".
     Block,
+    /// It has a few different words, and one is like "Blocked". Any other may mean the opposite.
+    Verdicts,
 }
 
 impl<'a> RowReader<'a> {
@@ -366,7 +368,7 @@ impl<'a> RowReader<'a> {
 
             let meaning = self.meaning(index, text);
             let label = Label::from_text(text);
-            if self.is_stray_label(meaning, text, &label) {
+            if meaning != Some(&Column::Tlp) && label.is_stray_in(text, self.defaults) {
                 reading.omission = Some(self.section.unexplained(row, index, "tlp").with_advice());
                 continue;
             }
@@ -408,15 +410,6 @@ impl<'a> RowReader<'a> {
             content.handling.extend(handling::find_in_text(only.text));
         }
         Ok(reading)
-    }
-
-    /// Returns whether `text` has a `label` that would stop a whole feed, but may be a third party's words, such as the
-    /// title of a page.
-    fn is_stray_label(&self, meaning: Option<&Column>, text: &str, label: &Label) -> bool {
-        let would_stop = self.defaults.is_polled
-            && self.defaults.audience.is_none()
-            && !label.allows_inclusion(self.defaults);
-        would_stop && meaning != Some(&Column::Tlp) && !text.to_ascii_lowercase().contains("tlp:")
     }
 
     /// Returns the meaning of the cell `text` in the column `index`. Without a header, the cell itself shows it.
@@ -483,6 +476,13 @@ impl<'a> RowReader<'a> {
             Column::Status if verdict::is_harmless_status(text) => {
                 reading.omission = Some(describe("says not to block it"))
             }
+            Column::Status
+                if (self.section.columns[index].is_chosen || self.has_verdicts(index))
+                    && !verdict::is_threat_status(text) =>
+            {
+                content.warn(describe("is not a known status, so the row is context"));
+                template.indicator.to_ids = Some(false);
+            }
             Column::Removed if verdict::is_marked(text) => {
                 reading.omission = Some(describe("says not to block it"))
             }
@@ -543,7 +543,8 @@ impl<'a> RowReader<'a> {
             Hint::Colours if label::known_colour(text) > Some(Tlp::Green) => Some("tlp"),
             Hint::Removed if verdict::is_marked(text) => Some("removed"),
             Hint::Block if flag(text) == Some(false) => Some("to_ids"),
-            Hint::Status if verdict::is_harmless_status(text) => Some("status"),
+            Hint::Status | Hint::Verdicts if verdict::is_harmless_status(text) => Some("status"),
+            _ if self.has_verdicts(index) && !verdict::is_threat_status(text) => Some("status"),
             _ if meaning == Some(&Column::Bystander) => None,
             _ if verdict::is_harmless(text, meaning.is_some() || self.defaults.is_polled) => {
                 Some("status")
@@ -554,6 +555,11 @@ impl<'a> RowReader<'a> {
             }
             _ => None,
         }
+    }
+
+    /// Returns whether an unknown word in the column `index` is a reason not to block. In a feed, it rarely is.
+    fn has_verdicts(&self, index: usize) -> bool {
+        self.hints[index] == Hint::Verdicts && !self.defaults.is_polled
     }
 
     fn count_unused(&mut self, index: usize) {
@@ -581,6 +587,10 @@ fn hint(section: &Section<Column>, index: usize) -> Hint {
         Hint::Block
     } else if section.has_colours(index) {
         Hint::Colours
+    } else if matches!(section.columns[index].meaning, None | Some(Column::Status))
+        && verdict::are_verdicts(section.cells(index).map(|(_, cell)| cell))
+    {
+        Hint::Verdicts
     } else if verdict::is_status_heading(heading) {
         Hint::Status
     } else {

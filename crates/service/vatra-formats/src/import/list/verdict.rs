@@ -2,6 +2,8 @@
 //!
 //! `offline` and `inactive` are not among them. Feeds keep such values listed, because servers come back.
 
+use std::collections::BTreeSet;
+
 use crate::import::table::{flag, is_placeholder, key};
 
 /// Phrases that say "do not block" wherever they stand, in the form of their keys.
@@ -59,6 +61,52 @@ const FIRST_WORDS: &[&str] = &[
 const STATUS_WORDS: &[&str] = &[
     "allow", "permit", "pass", "remove", "ignore", "noaction", "clean", "safe", "fp", "expired",
 ];
+/// Statuses that ask for a block.
+const BLOCKED: &[&str] = &[
+    "block",
+    "blocked",
+    "blockandremediate",
+    "alertandblock",
+    "blocklisted",
+    "blacklisted",
+    "deny",
+    "denied",
+    "блокувати",
+    "заблокувати",
+    "заблоковано",
+    "заблокований",
+    "blokuj",
+    "zablokowany",
+    "zablokowane",
+    "zablokowano",
+    "blokuoti",
+    "užblokuota",
+];
+/// Other statuses of a value that is a threat.
+const THREATS: &[&str] = &[
+    "active",
+    "inactive",
+    "online",
+    "offline",
+    "new",
+    "open",
+    "malicious",
+    "confirmed",
+    "alert",
+    "drop",
+    "reject",
+    "sinkhole",
+    "sinkholed",
+    "активний",
+    "активна",
+    "новий",
+    "шкідливий",
+    "підтверджено",
+    "aktywny",
+    "aktyvus",
+];
+/// Maximum number of different cells in a column of statuses.
+const STATUSES_MAX: usize = 12;
 /// Headings of a status.
 const STATUS_HEADINGS: &[&str] = &[
     "status",
@@ -126,6 +174,31 @@ pub(super) fn is_harmless(text: &str, is_whole: bool) -> bool {
 pub(super) fn is_harmless_status(text: &str) -> bool {
     let is_listed = |word: String| STATUS_WORDS.contains(&word.as_str());
     is_harmless(text, false) || is_listed(key(text)) || is_listed(first_word(text))
+}
+
+/// Returns whether a status is known to leave its value blocked.
+pub(super) fn is_threat_status(cell: &str) -> bool {
+    let is_listed =
+        |word: String| BLOCKED.contains(&word.as_str()) || THREATS.contains(&word.as_str());
+    is_listed(key(cell))
+        || is_listed(first_word(cell))
+        || is_placeholder(cell)
+        || flag(cell) == Some(true)
+}
+
+/// Returns whether the `cells` of a column say for each row whether it is blocked.
+pub(super) fn are_verdicts<'a>(cells: impl Iterator<Item = &'a str>) -> bool {
+    let mut distinct = BTreeSet::new();
+    for cell in cells {
+        distinct.insert(cell);
+        if distinct.len() > STATUSES_MAX {
+            return false;
+        }
+    }
+
+    distinct
+        .iter()
+        .any(|cell| BLOCKED.contains(&key(cell).as_str()))
 }
 
 /// Returns whether a status asks for detection without a block.

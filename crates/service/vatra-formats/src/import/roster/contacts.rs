@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_protocol::Sha256;
 use vatra_schema::contact_elements::{Email, Phone};
 use vatra_schema::draft::ContactDraft;
 use vatra_schema::enums::{Party, PhoneUsage, Tlp};
 
 use super::details::{phone_of, push_new, push_phone, role_of, try_change};
-use super::{CONTACTS_MAX, Contacts, LIMITS, ROW_PREFIX, name_words};
+use super::identity::{external_id, plain_identity};
+use super::{CONTACTS_MAX, Contacts, LIMITS};
 use crate::import::ImportProblem;
 use crate::import::label::{self, Label};
 use crate::import::table::dates;
@@ -246,10 +246,7 @@ fn add_distinct(found: &mut Contacts, listed: Vec<Listed>) {
         let has_namesakes = details[&draft.external_id].len() > 1;
         let identity =
             draft.external_id.unwrap_or_default() + if has_namesakes { &detail } else { "" };
-        draft.external_id = Some(format!(
-            "{ROW_PREFIX}{}",
-            hex::encode(&Sha256::digest(identity)[..16])
-        ));
+        draft.external_id = Some(external_id(&identity));
 
         let Some(earlier) = found
             .contacts
@@ -420,10 +417,7 @@ fn contact_of(
         draft.note = Some(note).filter(|note| !note.is_empty())
     });
 
-    let organisation = key(&text(Column::Organisation).unwrap_or_default());
-    let identity = text(Column::Id)
-        .unwrap_or_else(|| format!("{}\n{organisation}", name_words(&draft.name).join(" ")));
-    draft.external_id = Some(identity);
+    draft.external_id = Some(text(Column::Id).unwrap_or_else(|| plain_identity(&draft)));
     Some(draft)
 }
 

@@ -21,6 +21,9 @@ use crate::import::table::{
 
 /// Maximum number of problems that a refusal names.
 const PROBLEMS_MAX: usize = 20;
+/// Number of days side by side from which a table is a grid, and the number of leading rows that can name them.
+const GRID_DAYS_MIN: usize = 5;
+const GRID_HEADER_ROWS: usize = 3;
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 
 /// Words for a duty, in addition to those in the titles of a calendar. A cell with none of them is refused.
@@ -260,6 +263,7 @@ pub(super) fn read(
 
     let mut problems = Vec::new();
     for section in &table.sections {
+        refuse_grid(section)?;
         section.require(&[Column::Person, Column::Backup], "people", "person")?;
         section.require(&[Column::Date, Column::Start], "dates", "date")?;
         section.refuse_unread_labels()?;
@@ -307,6 +311,32 @@ pub(super) fn read(
 
     schedule.events.sort();
     Ok(schedule)
+}
+
+/// Fails if the table has a column for each day. Its cells have codes whose hours only the desk knows.
+fn refuse_grid(section: &Section<Column>) -> Result<(), ImportProblem> {
+    let is_day = |cell: &str| {
+        let number = cell.split(['.', '/', ' ']).next().unwrap_or_default();
+        Column::is_data(cell)
+            || number
+                .parse::<u8>()
+                .is_ok_and(|day| (1..=31).contains(&day))
+    };
+
+    let headings = section.columns.iter().map(|column| column.heading.as_str());
+    let mut days = headings.filter(|cell| is_day(cell)).count();
+    if section.indexes(&[Column::Date, Column::Start]).is_empty() {
+        // A row of dates is not taken for a header.
+        for row in section.rows.iter().take(GRID_HEADER_ROWS) {
+            days = days.max(row.cells.iter().filter(|cell| is_day(cell)).count());
+        }
+    }
+
+    if days < GRID_DAYS_MIN {
+        return Ok(());
+    }
+    Err(ImportProblem::new("", "the rota has a column for each day")
+        .with_remedy("write one row for each shift, with its person, date, start and end"))
 }
 
 /// Returns whether the table has times of day. Fails if its only times, or its only ends, are in an unknown column, because
