@@ -32,6 +32,7 @@ const FIELDS: [&str; 10] = [
 const RESPONSE: &str = "response";
 
 /// One write of a field.
+#[cfg_attr(test, derive(Clone))]
 pub(super) struct Write {
     /// Position in the history. A write that its author had received has a lower one.
     pub(super) order: usize,
@@ -75,6 +76,7 @@ impl Write {
 }
 
 /// The writes to one alert.
+#[cfg_attr(test, derive(Clone, Default))]
 pub(super) struct History {
     /// In the order of their hybrid logical timestamps, which is the same on every node.
     writes: Vec<Write>,
@@ -389,6 +391,34 @@ fn entries_of_raise(
     }
 
     entries
+}
+
+#[cfg(test)]
+impl History {
+    /// Appends one change by `member`, which gives each of the `fields` its text.
+    pub(super) fn push(
+        &mut self,
+        member: MemberCode,
+        at: WallMs,
+        fields: Vec<(String, Option<String>)>,
+    ) {
+        let order = self.writes.last().map_or(0, |write| write.order + 1);
+        for (field, text) in fields {
+            self.writes.push(Write {
+                order,
+                id: order.to_string(),
+                member,
+                is_imported: false,
+                at,
+                field,
+                text,
+                log: LogId([0; 16]),
+                seq: Seq(order as u64),
+                key: None,
+                stamp: None,
+            });
+        }
+    }
 }
 
 #[cfg(test)]

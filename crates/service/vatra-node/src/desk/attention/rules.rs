@@ -1037,3 +1037,6 @@ pub(super) struct Delivery {
     /// Whether a version from before the admission of `to` need not reach it.
     pub(super) is_to_newcomer: bool,
 }
+
+#[cfg(test)]
+mod tests;
