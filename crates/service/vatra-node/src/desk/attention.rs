@@ -2,19 +2,28 @@
 //!
 //! The items of an alert are derived from replicated state, so all nodes of a member agree on them and they survive a
 //! restore. They are cached until the alert changes. Conditions on the clock or the mesh are applied per request.
+//!
+//! Start with [`rules`], which says why an item about an alert appears.
 
 mod acknowledgements;
 mod budgets;
 mod call_log;
 mod calls;
+mod changes;
 mod clock;
+mod deadlines;
+mod deliveries;
 mod diff;
 mod evaluation;
 mod history;
 mod hold;
+mod knowledge;
+mod lifecycle;
 mod outcomes;
+mod requests;
 mod rules;
 mod site_items;
+mod subject;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,7 +138,7 @@ impl Desk {
             let mut items = self
                 .catalog
                 .reader(caller)
-                .read_unaudited(move |records| evaluation::requests(records, id, own))
+                .read_unaudited(move |records| evaluation::open_requests(records, id, own))
                 .await?;
 
             items.retain(|item| item.member == Some(to) && seen.contains(item));

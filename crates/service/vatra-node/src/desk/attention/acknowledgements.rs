@@ -15,7 +15,8 @@ use vatra_schema::draft::ResponseDraft;
 
 use super::evaluation::removal_topic;
 use super::history::History;
-use super::rules::Rules;
+use super::subject::Subject;
+use super::{changes, rules};
 use crate::desk::Desk;
 use crate::desk::notes::ClearedTopics;
 use crate::read::VisibleRecords;
@@ -94,8 +95,10 @@ impl Desk {
             };
 
             let read_history = &|| History::read(records, &alert);
-            let rules = Rules::new(&alert, own, alert.issued_at, read_history);
-            let mut open = rules.changes().into_iter().chain(rules.conflict());
+            let subject = Subject::new(&alert, own, alert.issued_at, read_history);
+            let mut open = rules::announcements(&subject, None)
+                .into_iter()
+                .chain(changes::conflict(&subject));
             let is_read = open.any(|item| keys.contains(&item.key));
             Ok(is_read.then(|| Known::of(&alert).to_cleared(alert.acknowledged_version(own))))
         };
@@ -181,11 +184,9 @@ impl Desk {
         };
 
         let read_history = &|| History::read(records, &alert);
-        let rules = Rules::new(&alert, self.context.member, row.latest_at, read_history);
-        let mut open = rules.changes();
-        if let Some(removal) = cleared.get(&removal_topic(&row)) {
-            open.extend(rules.return_after_removal(removal.at));
-        }
+        let subject = Subject::new(&alert, self.context.member, row.latest_at, read_history);
+        let removal = cleared.get(&removal_topic(&row));
+        let open = rules::announcements(&subject, removal.map(|it| it.at));
 
         if open.is_empty() {
             Comparison::Closed

@@ -14,7 +14,7 @@ use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::ResponseDraft;
 
-use super::rules::{ATTEMPT_PREFIX, PAUSE_PREFIX};
+use super::knowledge::{ATTEMPT_PREFIX, PAUSE_PREFIX};
 use super::{CallLog, Seen};
 use crate::desk::Desk;
 use crate::desk::index::DeskIndex;

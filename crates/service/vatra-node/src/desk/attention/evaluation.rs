@@ -16,9 +16,11 @@ use vatra_stream::Filter;
 
 use super::budgets::{BudgetItems, Unreadable};
 use super::clock::missed_validity;
+use super::deadlines::{self, Reader};
+use super::deliveries::{self, Delivery};
 use super::history::History;
-use super::rules::{Delivery, Reader, Rules};
-use super::{Selection, Situation, cause_of};
+use super::subject::Subject;
+use super::{Selection, Situation, cause_of, requests, rules};
 use crate::desk::index::{DeskIndex, Next};
 use crate::desk::notes::ClearedTopics;
 use crate::read::VisibleRecords;
@@ -268,8 +270,8 @@ impl Evaluation<'_> {
                 .flatten()
                 .ok_or(Unreadable)?;
             let read_history = &|| History::read(self.records, &alert);
-            let rules = Rules::new(&alert, self.own, row.latest_at, read_history);
-            Ok(rules.over_budget())
+            let subject = Subject::new(&alert, self.own, row.latest_at, read_history);
+            Ok(requests::over_budget(&subject))
         });
 
         // The label may have been raised since the row was read.
@@ -308,7 +310,7 @@ impl Evaluation<'_> {
         };
 
         let read_history = &|| History::read(self.records, &alert);
-        let rules = Rules::new(
+        let subject = Subject::new(
             &alert,
             self.own,
             self.records.received_at(row)?,
@@ -330,14 +332,8 @@ impl Evaluation<'_> {
                 .is_full_member(it.member)
         });
 
-        let mut items = rules.changes();
-        if let Some(removal) = cleared.get(&removal_topic(row)) {
-            items.extend(rules.return_after_removal(removal.at));
-        }
-        items.extend(rules.conflict());
-        items.extend(rules.requests());
-        items.extend(rules.false_positives());
-        items.extend(rules.deadlines(&responders, self.config));
+        let removal_cleared_at = cleared.get(&removal_topic(row)).map(|it| it.at);
+        let items = rules::items(&subject, removal_cleared_at, &responders, self.config);
 
         let ends_at = if alert.status.is_terminal() {
             Some(alert.modified_at.to_ms())
@@ -354,10 +350,10 @@ impl Evaluation<'_> {
             _ => modified_at,
         };
 
-        let deliveries = rules.deliveries(&readers);
+        let deliveries = deliveries::awaited(&subject, &readers);
         let mut pauses = BTreeMap::new();
         for item in items.iter().chain(deliveries.iter().map(|it| &it.item)) {
-            pauses.extend(rules.paused_at(item).map(|at| (item.key.clone(), at)));
+            pauses.extend(deliveries::paused_at(&subject, item).map(|at| (item.key.clone(), at)));
         }
 
         Ok(Some(Derived {
@@ -367,11 +363,9 @@ impl Evaluation<'_> {
             ends_at,
             known_since,
             responded_at: None,
-            missed_validity: missed_validity(&alert, rules.received_at)
+            missed_validity: missed_validity(&alert, subject.received_at)
                 .filter(|_| alert.owner != self.own),
-            warning_period: rules
-                .warning_period()
-                .filter(|_| !rules.has_only_unrecorded_differences()),
+            warning_period: deadlines::warning_period(&subject),
             exercise: alert.exercise.as_ref().map(|it| it.name.clone()),
         }))
     }
@@ -538,7 +532,7 @@ impl Evaluation<'_> {
 }
 
 /// Returns the open questions, answers and requests for assistance of the alert `id`.
-pub(super) fn requests(
+pub(super) fn open_requests(
     records: &VisibleRecords<'_>,
     id: RecordId,
     own: MemberCode,
@@ -548,8 +542,8 @@ pub(super) fn requests(
     };
 
     let read_history = &|| History::read(records, &alert);
-    let rules = Rules::new(&alert, own, alert.issued_at, read_history);
-    Ok(rules.requests())
+    let subject = Subject::new(&alert, own, alert.issued_at, read_history);
+    Ok(requests::addressed_to_us(&subject))
 }
 
 pub(super) fn removal_topic(row: &ListRow) -> String {

@@ -311,14 +311,6 @@ impl History {
         siblings.any(|other| other.field.starts_with(&question) || other.field == request)
     }
 
-    /// Returns whether the entry that has `write` also records what its author knew afterwards.
-    pub(super) fn is_recorded(&self, write: &Write) -> bool {
-        let mut others = self.writes.iter();
-        others.any(|it| {
-            (it.log, it.seq) == (write.log, write.seq) && it.field.starts_with("cleared:read")
-        })
-    }
-
     /// Returns whether the change that made `write` has also added a comment.
     pub(super) fn has_comment(&self, write: &Write) -> bool {
         let mut siblings = self

@@ -11,7 +11,9 @@ use vatra_schema::response_elements::attribution;
 use vatra_sinks::{Closing, Outcome, PagedItem};
 
 use super::history::History;
-use super::rules::{ATTEMPT_PREFIX, PAUSE_PREFIX, Rules};
+use super::knowledge::{ATTEMPT_PREFIX, PAUSE_PREFIX};
+use super::subject::Subject;
+use super::{changes, rules};
 use crate::desk::Desk;
 use crate::desk::notes::ClearedTopics;
 use crate::read::VisibleRecords;
@@ -72,15 +74,15 @@ impl Desk {
         let row = records.row(id)?;
         let alert = records.alert(id).ok()??;
         let read_history = &|| History::read(records, &alert);
-        let rules = Rules::new(&alert, self.context.member, row.latest_at, read_history);
+        let subject = Subject::new(&alert, self.context.member, row.latest_at, read_history);
 
-        let correction = rules
+        let correction = subject
             .correction_of(item)
             .filter(|_| !row.summary.is_expired);
         let outcome = correction
             .map(|current| Outcome::Corrected(Box::new(current)))
-            .or_else(|| rules.reaction_to(item))
-            .or_else(|| rules.end_of_cause(item, row.summary.is_expired))?;
+            .or_else(|| subject.reaction_to(item))
+            .or_else(|| subject.end_of_cause(item, row.summary.is_expired))?;
         Some(Closing {
             alert: Some(id),
             outcome,
@@ -90,12 +92,14 @@ impl Desk {
     }
 }
 
-impl Rules<'_> {
+impl Subject<'_> {
     /// Returns the current state of an active alert, if the page of `item` has said something else, and neither a reaction
     /// nor another page puts that right. The result is urgent if the page was wrong about the orders.
     fn correction_of(&self, item: &PagedItem) -> Option<AttentionItem> {
         let told = item.told?;
-        if self.alert.status.is_terminal() || self.changes().iter().any(|it| it.urgent) {
+        if self.alert.status.is_terminal()
+            || rules::announcements(self, None).iter().any(|it| it.urgent)
+        {
             return None;
         }
 
@@ -134,7 +138,10 @@ impl Rules<'_> {
             return self.reaction_to_announcement(item);
         }
 
-        let is_cleared = |topic: &str| self.cleared(topic) == Some(&item.value);
+        let is_cleared = |topic: &str| {
+            self.knowledge
+                .is_cleared(&format!("{topic}={}", item.value))
+        };
         if !is_cleared(&item.topic) {
             let mut prefixes = [ATTEMPT_PREFIX, PAUSE_PREFIX].into_iter();
             let is_attempted =
@@ -174,7 +181,7 @@ impl Rules<'_> {
             return Some(Outcome::Cleared);
         }
 
-        let acknowledgement = self.response()?.acknowledged.as_ref()?;
+        let acknowledgement = self.knowledge.response?.acknowledged.as_ref()?;
         let by = attribution(&acknowledgement.by, acknowledgement.credential.as_deref());
         acknowledged.map(|_| Outcome::Acknowledged { by })
     }
@@ -204,7 +211,9 @@ impl Rules<'_> {
             (AttentionKind::Assistance, Some(member)) if !requests_assistance => {
                 Some(Outcome::RequestWithdrawn(member))
             }
-            (AttentionKind::Conflict, _) if self.conflict().is_none() => Some(Outcome::Settled),
+            (AttentionKind::Conflict, _) if changes::conflict(self).is_none() => {
+                Some(Outcome::Settled)
+            }
             _ if !alert.is_urgent() => Some(Outcome::Downgraded),
             _ => None,
         }

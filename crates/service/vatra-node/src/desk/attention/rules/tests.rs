@@ -1,8 +1,7 @@
 //! Tables of what LT's desk lists after a sequence of events. UA owns the alert, and PL may edit it too.
 
 use serde_json::{Value, json};
-use vatra_api_types::AttentionItem;
-use vatra_protocol::{MemberCode, WallMs};
+use vatra_protocol::MemberCode;
 use vatra_schema::brief::{Known, READ_TOPIC};
 use vatra_schema::draft::ResponseDraft;
 use vatra_schema::response_elements::Acknowledgement;
@@ -11,6 +10,7 @@ use vatra_schema::{Op, Value as OpValue};
 
 use self::Step::{Acknowledge, AcknowledgeWithoutState, Clear, Edit, Merge};
 use super::*;
+use crate::desk::attention::history::History;
 
 const NOON: &str = "2027-01-04T12:00:00.000000Z";
 
@@ -155,12 +155,10 @@ impl Story {
 
     fn items(&self) -> Vec<AttentionItem> {
         let read_history = &|| self.history.clone();
-        let rules = Rules::new(&self.alert, own(), self.alert.issued_at, read_history);
-        rules
-            .changes()
-            .into_iter()
-            .chain(rules.conflict())
-            .collect()
+        let subject = Subject::new(&self.alert, own(), self.alert.issued_at, read_history);
+        let mut items = announcements(&subject, None);
+        items.extend(changes::conflict(&subject));
+        items
     }
 
     /// Describes each item by its key and its headline, and marks an urgent one with `!`.
