@@ -21,6 +21,7 @@ mod knowledge;
 mod lifecycle;
 mod outcomes;
 mod requests;
+mod rescheduling;
 mod rules;
 mod site_items;
 mod subject;

@@ -140,6 +140,35 @@ fn only_new_orders_wake_the_desk_of_an_alert_that_was_urgent() {
 }
 
 #[test]
+fn changed_times_are_listed_without_a_page_unless_we_wrote_them() {
+    for audience in [Value::Null, json!(["UA", "LT"])] {
+        in_paused_time(async {
+            let desk = Desk::start(Federation::with_site_of(1).await).await;
+            let draft = json!({"audience": audience, "writers": ["LT", "UA"], "onset": in_minutes(600), "expires": in_minutes(900)});
+            let alert = desk.acknowledged(draft).await;
+
+            for (writer, fields, expected) in [
+                (1, json!({"expires": in_minutes(2_400)}), &["expires"][..]),
+                (1, json!({"onset": in_minutes(1_200)}), &["onset"]),
+                (1, json!({"expires": in_minutes(2_500)}), &[]),
+                (0, json!({"expires": in_minutes(4_000)}), &[]),
+            ] {
+                desk.edit_at(writer, alert, fields).await;
+                assert_eq!(desk.urgent_pages().await, [""; 0]);
+
+                let items = desk.items().await;
+                assert_eq!(
+                    Vec::from_iter(items.iter().flat_map(|it| &it.fields)),
+                    expected
+                );
+                desk.acknowledge().await;
+                assert_eq!(desk.items().await, []);
+            }
+        });
+    }
+}
+
+#[test]
 fn changes_are_listed_after_an_acknowledgement_by_an_older_node() {
     in_paused_time(async {
         let federation = Federation::with_nodes(&["UA", "LT", "PL"], 1, 3).await;

@@ -178,6 +178,8 @@ export function headline(item) {
         : t('attention.newButEnded', { member, status });
     case 'changed':
       return describeChanges(item);
+    case 'rescheduled':
+      return t('attention.rescheduled');
     case 'corrected':
       return t('attention.corrected');
     case 'conflict':

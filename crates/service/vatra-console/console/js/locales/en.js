@@ -789,6 +789,7 @@ export const MESSAGES = {
   'attention.earlierOnset': 'Starts earlier',
   'attention.severityLowered': 'Severity lowered',
   'attention.revised': 'Changed, and changed back',
+  'attention.rescheduled': 'Times changed',
   'attention.corrected': 'Minor correction',
   'attention.conflict': 'Conflicting edits: {fields}',
   'attention.contactConflict': 'Conflicting edits of this contact: {fields}',

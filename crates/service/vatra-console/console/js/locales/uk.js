@@ -869,6 +869,7 @@ export const MESSAGES = {
   'attention.earlierOnset': 'Почнеться раніше',
   'attention.severityLowered': 'Рівень знижено',
   'attention.revised': 'Змінено й повернуто назад',
+  'attention.rescheduled': 'Змінено час',
   'attention.corrected': 'Незначне виправлення',
   'attention.conflict': 'Суперечливі зміни: {fields}',
   'attention.contactConflict': 'Суперечливі зміни цього контакту: {fields}',

@@ -431,7 +431,7 @@ impl Evaluation<'_> {
             .is_some_and(|end| end.plus(ENDED_MS) <= self.records.expiry_time);
         let is_over = self.is_expired(row, derived) || row.summary.status.is_terminal();
         derived.items.retain(|item| match item.kind {
-            AttentionKind::New => !(is_old && is_over),
+            AttentionKind::New | AttentionKind::Rescheduled => !(is_old && is_over),
             AttentionKind::Removed => {
                 !is_old && !is_removal_cleared(item, derived.responded_at, cleared)
             }

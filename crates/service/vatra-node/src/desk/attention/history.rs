@@ -15,9 +15,10 @@ use crate::mesh::Heights;
 use crate::read::VisibleRecords;
 
 /// The fields that are read in addition to the material ones.
-const FIELDS: [&str; 10] = [
+const FIELDS: [&str; 11] = [
     "tlp",
     "onset",
+    "expires",
     "severity",
     "urgency",
     "revision",

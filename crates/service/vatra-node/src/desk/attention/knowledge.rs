@@ -1,7 +1,7 @@
 //! What the people of a member know about an alert. Only this module interprets what their response has stored about that.
 
 use vatra_protocol::MemberCode;
-use vatra_schema::brief::{Difference, Known};
+use vatra_schema::brief::{Difference, Known, Times};
 use vatra_schema::enums::{AlertStatus, Severity};
 use vatra_schema::response_elements::Answered;
 use vatra_schema::view::{AlertView, ResponseView};
@@ -17,6 +17,8 @@ pub(super) struct Knowledge<'a> {
     pub(super) version: Option<Answered>,
     /// The facts that it knows. An acknowledgement from before version 0.4.0 has not recorded them.
     pub(super) state: Option<Known>,
+    /// The times that it knows. They are recorded only for an alert that had any.
+    pub(super) times: Option<Times>,
     /// The status that it knows.
     pub(super) status: AlertStatus,
     pub(super) response: Option<&'a ResponseView>,
@@ -39,6 +41,7 @@ impl<'a> Knowledge<'a> {
                 .or(acknowledged)
                 .or(new.map(|it| it.version)),
             state: Known::recorded(alert, member),
+            times: Times::recorded(alert, member),
             status: status.unwrap_or(AlertStatus::Active),
             response,
         }

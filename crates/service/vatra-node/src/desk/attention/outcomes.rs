@@ -166,6 +166,11 @@ impl Subject<'_> {
         let cause = match item.kind {
             AttentionKind::New => None,
             AttentionKind::Changed => self.history.material_changes().pop(),
+            AttentionKind::Rescheduled => {
+                let writes =
+                    ["onset", "expires"].map(|field| self.history.changes(field, None).pop());
+                writes.into_iter().flatten().max_by_key(|write| write.order)
+            }
             _ => self.history.changes("status", None).pop(),
         };
         let order_of = |field: &str| {

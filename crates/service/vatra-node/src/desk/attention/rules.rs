@@ -10,7 +10,7 @@ use vatra_protocol::WallMs;
 
 use super::deadlines::Reader;
 use super::subject::Subject;
-use super::{changes, deadlines, lifecycle, requests};
+use super::{changes, deadlines, lifecycle, requests, rescheduling};
 
 /// Returns every item about the alert, apart from its [deliveries](super::deliveries).
 ///
@@ -46,7 +46,8 @@ pub(super) fn announcements(
     } else if is_received || alert.writers.len() > 1 {
         items.extend(lifecycle::ending_or_reopening(subject));
         if !alert.status.is_terminal() {
-            items.extend(changes::unread(subject).or_else(|| changes::correction(subject)));
+            let unread = rescheduling::with_times(subject, changes::unread(subject));
+            items.extend(unread.or_else(|| changes::correction(subject)));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use vatra_protocol::MemberCode;
-use vatra_schema::brief::{Known, READ_TOPIC};
+use vatra_schema::brief::{Known, READ_TOPIC, Times};
 use vatra_schema::draft::ResponseDraft;
 use vatra_schema::response_elements::Acknowledgement;
 use vatra_schema::view::{AlertView, MATERIAL_FIELDS};
@@ -380,4 +380,56 @@ fn acknowledgement_without_a_state_covers_the_content_until_it_is_outdated() {
             (&[status("cancelled")], "ended=cancelled Alert cancelled!"),
         ],
     );
+}
+
+#[test]
+fn changed_times_are_listed_quietly_and_leave_other_keys_alone() {
+    let until = |time: &str| Edit(json!({"expires": format!("2027-01-05T{time}:00Z")}));
+    let key = |expires: &str| {
+        let times = Times {
+            onset: WallMs::parse("2027-01-04T20:00:00Z"),
+            expires: WallMs::parse(&format!("2027-01-05T{expires}:00Z")),
+        };
+        format!("times={} Times changed", times.to_cleared().1)
+    };
+    let next_morning = Merge(json!({"modified_at": "2027-01-05T08:30:00.000000Z"}));
+    let before_expiry = Merge(json!({"modified_at": "2027-01-05T07:30:00.000000Z"}));
+
+    for reaction in [Acknowledge, Clear] {
+        check(
+            &[reaction],
+            &[
+                (&[until("13:59")], ""),
+                (&[until("11:00"), until("14:00")], &key("14:00")),
+                (&[until("14:00"), until("15:00")], &key("14:00")),
+                (&[until("14:00"), until("20:00")], &key("20:00")),
+                (&[until("02:00")], &key("02:00")),
+                (&[until("15:00"), Acknowledge, until("20:00")], ""),
+                (&[until("15:00"), Clear, until("20:00")], ""),
+                (&[before_expiry.clone(), until("10:00")], ""),
+                (&[next_morning.clone(), until("10:00")], &key("10:00")),
+                (
+                    &[
+                        next_morning.clone(),
+                        until("10:00"),
+                        Acknowledge,
+                        until("11:00"),
+                    ],
+                    "",
+                ),
+                (
+                    &[until("14:00"), order("Stay.")],
+                    "changed=severe.1.CONTENT.1 Changed instruction, expires!",
+                ),
+                (
+                    &[until("14:00"), status("resolved")],
+                    "ended=resolved Alert resolved",
+                ),
+            ],
+        );
+    }
+
+    let alarm = Merge(json!({"external_id": "alertmanager:1"}));
+    check(&[alarm, Acknowledge], &[(&[until("20:00")], "")]);
+    check(&[AcknowledgeWithoutState], &[(&[until("20:00")], "")]);
 }
