@@ -1,6 +1,7 @@
 //! Relay-only nodes: conversion, and their lack of authority in their site.
 
 use anyhow::Result;
+use chaos_tests::lab::elements;
 use chaos_tests::lab::receiver::Receiver;
 use serde_json::json;
 
@@ -97,4 +98,23 @@ fn converted_node_opens_no_earlier_backup() -> Result<()> {
         );
     }
     site.run(0, "fsck").map(drop)
+}
+
+#[test]
+fn alert_that_only_a_relay_has_is_not_delivered() -> Result<()> {
+    let mut site = SiteLab::start(2)?;
+    site.make_relay_only(1)?;
+    site.lab.node_mut(0).stop()?;
+
+    let sender = site.client(FOREIGN);
+    sender.publish(&alert("Sealed", "red"))?;
+    site.wait("the report of the relay", || {
+        let mesh = sender.read("/api/v1/mesh")?;
+        let mut nodes = elements(&mesh["nodes"]);
+        Ok(nodes.any(|it| it["member"] == "UA" && it["missing_entries"] == 0))
+    })?;
+
+    let duty = sender.read("/api/v1/duty")?;
+    assert_eq!(duty["incidents"][0]["missing"], json!(["UA"]), "{duty}");
+    Ok(())
 }

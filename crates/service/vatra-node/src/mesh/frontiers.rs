@@ -1,6 +1,6 @@
 //! The frontiers (version vectors) that other nodes have reported, and the topology of the mesh.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,6 +100,8 @@ impl KnownFrontiers {
 /// The frontiers of each member's nodes.
 pub(crate) struct MemberFrontiers {
     members: Vec<(MemberCode, Vec<Holdings>)>,
+    /// The members that are known to have only relays, which cannot open a sealed entry.
+    without_reader: BTreeSet<MemberCode>,
     own: MemberCode,
     /// Whether every other member has a node with all the entries that this node has.
     are_complete: bool,
@@ -190,11 +192,18 @@ impl MeshView {
         memory.complete(&mut known.holdings);
 
         let mut members = Vec::new();
+        let mut without_reader = BTreeSet::new();
         let mut are_complete = true;
         for member in &trust.charter().current().members {
-            let nodes: Vec<Holdings> = trust
-                .nodes()
-                .filter(|node| node.member == member.code)
+            // What only a relay has, the people at the member's reading nodes cannot see.
+            let certificates = || trust.nodes().filter(|node| node.member == member.code);
+            let has_reader = certificates().any(|node| !node.is_relay);
+            if !has_reader {
+                without_reader.insert(member.code);
+            }
+
+            let nodes: Vec<Holdings> = certificates()
+                .filter(|node| !(node.is_relay && has_reader))
                 .filter_map(|node| known.holdings.remove(&node.key))
                 .collect();
 
@@ -207,6 +216,7 @@ impl MeshView {
 
         MemberFrontiers {
             members,
+            without_reader,
             own,
             are_complete,
             as_of,
@@ -312,7 +322,7 @@ impl MemberFrontiers {
     pub(crate) fn has_entry(&self, member: MemberCode, entry: &RecordEntry) -> bool {
         self.nodes_of(member)
             .iter()
-            .any(|node| self.covers(node, entry))
+            .any(|node| self.covers(member, node, entry))
     }
 
     /// Returns the members that may store the entries of an alert, but cannot decrypt them.
@@ -356,7 +366,7 @@ impl MemberFrontiers {
             || self
                 .nodes_of(member)
                 .iter()
-                .any(|node| of_others().all(|entry| self.covers(node, entry)))
+                .any(|node| of_others().all(|entry| self.covers(member, node, entry)))
     }
 
     fn nodes_of(&self, member: MemberCode) -> &[Holdings] {
@@ -366,7 +376,11 @@ impl MemberFrontiers {
         }
     }
 
-    fn covers(&self, node: &Holdings, entry: &RecordEntry) -> bool {
+    fn covers(&self, member: MemberCode, node: &Holdings, entry: &RecordEntry) -> bool {
+        if entry.key.is_some() && self.without_reader.contains(&member) {
+            return false;
+        }
+
         // A node that has a sealed entry beyond a gap may lack the announcement of its key.
         let key = entry.key.and_then(|id| self.origins.keys.get(id));
         node.contains(entry.log, entry.seq)
