@@ -1,6 +1,5 @@
 //! The part of the runtime that every feature of the node may use.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,12 +11,14 @@ use vatra_core::StreamPoint;
 use vatra_core::local::{CallOptions, LocalOp, LocalResult};
 use vatra_projection::origins::Origins;
 use vatra_projection::suppression::Suppressions;
-use vatra_protocol::{LogId, MemberCode, NodeKey, Position};
+use vatra_protocol::{MemberCode, NodeKey, Position};
 use vatra_replica::{Now, Replica, ReplicaStatus, Trust};
 use vatra_runtime::audit::AuditWriter;
 use vatra_runtime::clock::{Clock, JudgedClock};
 use vatra_runtime::errors::{service_error, shutdown_error, store_read_error};
-use vatra_runtime::threads::driver::{CoreStatus, DriverHandle, DriverInput, ROUND_CHANGES_MAX};
+use vatra_runtime::threads::driver::{
+    CoreStatus, DriverHandle, DriverInput, EpochHeights, ROUND_CHANGES_MAX,
+};
 use vatra_runtime::threads::links::Links;
 use vatra_runtime::threads::mailbox::{Producer, Urgency, Weight};
 use vatra_runtime::threads::node_runtime::NodeRuntime;
@@ -86,8 +87,8 @@ impl Context {
         self.driver.trust.read().clone()
     }
 
-    /// Returns the heights of this node's logs when it adopted `epoch`, or when it started if it had that epoch then.
-    pub(crate) fn heights_at_epoch(&self, epoch: u64) -> Option<BTreeMap<LogId, u64>> {
+    /// Returns the heights of the logs when this node adopted `epoch`, or when it started if it had that epoch then.
+    pub(crate) fn heights_at_epoch(&self, epoch: u64) -> Option<EpochHeights> {
         let by_epoch = self.driver.heights_at_epochs.read();
         let (_, heights) = by_epoch.range(epoch..).next()?;
         Some(heights.clone())

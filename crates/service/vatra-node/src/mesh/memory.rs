@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use vatra_config::state_file::StateFile;
 use vatra_protocol::charter::Charter;
 use vatra_protocol::{MemberCode, NodeKey};
+use vatra_runtime::threads::driver::EpochHeights;
 
 use super::frontiers::{Heights, Holdings};
 
@@ -66,12 +67,12 @@ impl Memory {
         self.state.joins.clone()
     }
 
-    /// Records the admissions and promotions since the last call. `heights_at` returns this node's heights when it adopted an
+    /// Records the admissions and promotions since the last call. `heights_at` returns the heights when this node adopted an
     /// epoch.
     pub(super) fn follow(
         &mut self,
         charter: &Charter,
-        heights_at: impl Fn(u64) -> Option<Heights>,
+        heights_at: impl Fn(u64) -> Option<EpochHeights>,
     ) {
         let current = charter.current();
 
@@ -91,7 +92,7 @@ impl Memory {
                 continue;
             }
 
-            let heights = heights_at(next.epoch).unwrap_or_default();
+            let heights = self.preceding(heights_at(next.epoch).unwrap_or_default());
             for code in next.members.iter().map(|member| member.code) {
                 if previous.member(code).is_none() {
                     let join = self.state.joins.entry(code).or_default();
@@ -109,6 +110,26 @@ impl Memory {
             .retain(|code, _| current.member(*code).is_some());
         self.state.epoch = Some(current.epoch);
         self.revision += 1;
+    }
+
+    /// Returns the entries that certainly precede an epoch: those that one of its signers had too.
+    ///
+    /// A node that was cut off adopts an epoch late, and has gone on writing meanwhile.
+    fn preceding(&self, at_adoption: EpochHeights) -> Heights {
+        let EpochHeights { mut own, signers } = at_adoption;
+        if signers.is_empty() {
+            return own;
+        }
+
+        let remembered = signers
+            .keys()
+            .filter_map(|node| self.state.reports.get(node));
+        let reports = Vec::from_iter(signers.values().chain(remembered.map(|it| &it.heights)));
+        for (log, height) in &mut own {
+            let reported = reports.iter().filter_map(|heights| heights.get(log)).max();
+            *height = reported.map_or(0, |reported| *reported.min(height));
+        }
+        own
     }
 
     /// Gives each node in `current` that has reported nothing its remembered report.
@@ -178,6 +199,31 @@ mod tests {
         assert!(completed(&mut memory, Some(3)) == report(Some(3)));
         assert_eq!(memory.revision, 1);
         assert!(completed(&mut memory, None) == report(Some(3)));
+    }
+
+    #[test]
+    fn only_what_a_signer_had_precedes_its_epoch() {
+        let heights = |height| report(height).remove(&NODE).unwrap().heights;
+        for (mut memory, reported, expected) in [
+            (Memory::default(), Some(9), 9),
+            (Memory::default(), Some(12), 9),
+            (Memory::default(), Some(4), 4),
+            (Memory::default(), None, 0),
+            (restarted_with(7), None, 7),
+        ] {
+            let mut at_adoption = EpochHeights {
+                own: heights(Some(9)),
+                signers: BTreeMap::from([(NODE, heights(reported))]),
+            };
+            assert_eq!(
+                memory.preceding(at_adoption.clone()),
+                heights(Some(expected))
+            );
+
+            at_adoption.signers.clear();
+            memory.state.reports.clear();
+            assert_eq!(memory.preceding(at_adoption), heights(Some(9)));
+        }
     }
 
     #[test]

@@ -122,6 +122,15 @@ pub struct UnscopedRecords {
     pub clock: Arc<JudgedClock>,
 }
 
+/// The heights of the logs at the time at which this node adopted an epoch.
+#[derive(Clone, Default)]
+pub struct EpochHeights {
+    /// Those at this node.
+    pub own: BTreeMap<LogId, u64>,
+    /// Those that the nodes of the other members that have signed the epoch had reported.
+    pub signers: BTreeMap<NodeKey, BTreeMap<LogId, u64>>,
+}
+
 /// State that the driver shares with the other threads and with the API service.
 pub struct DriverHandle {
     /// The driver's queue of inputs.
@@ -133,8 +142,8 @@ pub struct DriverHandle {
     pub links: Arc<Links>,
     /// The current charter and the known certificates.
     pub trust: SharedTrust,
-    /// The heights of this node's logs when it started, and when it adopted each later epoch, by the number of that epoch.
-    pub heights_at_epochs: RwLock<BTreeMap<u64, BTreeMap<LogId, u64>>>,
+    /// What was stored when this node started, and when it adopted each later epoch, by the number of that epoch.
+    pub heights_at_epochs: RwLock<BTreeMap<u64, EpochHeights>>,
     /// The links that an operator has cut.
     pub drills: Arc<Drills>,
     /// Signalled when the current charter changes.

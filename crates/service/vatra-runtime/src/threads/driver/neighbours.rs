@@ -10,7 +10,7 @@ use vatra_replica::{Refusals, Trust};
 use vatra_store::Commit;
 use vatra_transport::{LinkId, UplinkRole};
 
-use super::{Driver, HOUSEKEEPING_INTERVAL};
+use super::{Driver, EpochHeights, HOUSEKEEPING_INTERVAL};
 use crate::threads::address_book::AddressBook;
 use crate::threads::peer_policy::{Bans, PeerPolicy};
 use crate::threads::site::host::are_siblings;
@@ -144,9 +144,35 @@ impl Driver {
     fn record_heights_at(&self, epoch: u64) {
         let mut by_epoch = self.shared.heights_at_epochs.write();
         by_epoch.entry(epoch).or_insert_with(|| {
-            let frontier = self.core.replica().frontier();
-            let heads = frontier.0.iter();
-            heads.map(|(log, head)| (*log, head.height)).collect()
+            let replica = self.core.replica();
+            let trust = replica.trust();
+            let roots = Vec::from_iter(
+                trust
+                    .charter()
+                    .epochs()
+                    .last()
+                    .into_iter()
+                    .flat_map(|it| it.signers()),
+            );
+            let own = trust.nodes().find(|node| node.key == self.mesh.node());
+            let has_signed = |code| {
+                let member = trust.charter().current().member(code);
+                member.is_some_and(|it| roots.contains(&&it.root))
+                    && own.is_none_or(|own| own.member != code)
+            };
+
+            let signers = trust.nodes().filter(|node| has_signed(node.member));
+            let frontier = replica.frontier();
+            EpochHeights {
+                own: frontier
+                    .0
+                    .iter()
+                    .map(|(log, head)| (*log, head.height))
+                    .collect(),
+                signers: signers
+                    .map(|node| (node.key, replica.heights_of(&node.key)))
+                    .collect(),
+            }
         });
 
         if by_epoch.len() > EPOCHS_WITH_HEIGHTS_MAX {
