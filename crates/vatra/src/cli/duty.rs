@@ -198,6 +198,7 @@ fn clear(
             .iter()
             .map(|item| item.key.clone())
             .collect(),
+        seen: None,
     };
     match id {
         Some(id) => api.call(ClearAttention { id, body })?,

@@ -10,7 +10,7 @@ use vatra_schema::enums::{AlertStatus, Handling, Severity, Tlp};
 use vatra_schema::fields::ELEMENTS_MAX;
 use vatra_schema::string_schemas::Line;
 
-use crate::limits::ACKNOWLEDGED_ITEMS_MAX;
+use crate::limits::{ACKNOWLEDGED_ITEMS_MAX, SEEN_ITEMS_MAX};
 
 /// The open attention items of this member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -254,6 +254,10 @@ pub struct ClearBody {
     /// The `key` of each item. An item that has changed since it was read stays in the list.
     #[schemars(length(min = 1, max = ELEMENTS_MAX), inner(length(max = 96), regex(pattern = "^[!-<>-~]+=[!-~]*$")))]
     pub keys: Vec<String>,
+    /// The `calls` of an `isolated` item that the client has shown. Only those stop paging. Defaults to all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = SEEN_ITEMS_MAX))]
+    pub seen: Option<Vec<SeenItem>>,
 }
 
 /// One version of an attention item, which a person has seen.

@@ -202,7 +202,7 @@ pub(crate) async fn clear_site(
     let written = call
         .node()
         .desk()
-        .clear_site_items(&call.caller, body.keys)
+        .clear_site_items(&call.caller, body)
         .await?;
     Ok(Reply::json(&written))
 }

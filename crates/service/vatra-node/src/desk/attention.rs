@@ -245,7 +245,9 @@ impl Desk {
         let now = wall();
         let mut items = self.site_items(&[], &BTreeMap::new(), now);
         items.extend(
-            self.isolated_since()
+            self.context
+                .health()
+                .isolated_since()
                 .map(|since| self.isolation_item(since)),
         );
         items

@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_api_types::{CallOutcome, DeskNote, IfMatch, NoteBody, ServiceError, WriteResult};
+use vatra_api_types::{
+    CallOutcome, ClearBody, DeskNote, IfMatch, NoteBody, ServiceError, WriteResult,
+};
 use vatra_core::local::LocalError;
 use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
@@ -158,11 +160,13 @@ impl Desk {
     pub async fn clear_site_items(
         &self,
         caller: &Caller,
-        keys: Vec<String>,
+        body: ClearBody,
     ) -> Result<WriteResult, ServiceError> {
+        let keys = body.keys;
+        let seen = Seen::new(body.seen)?;
         ResponseDraft::clearing(&keys)?;
         if keys.iter().any(|key| key.starts_with("isolated=")) {
-            self.silence_calls(caller).await?;
+            self.silence_calls(caller, &seen).await?;
         }
 
         self.store_clearing(caller, &keys).await

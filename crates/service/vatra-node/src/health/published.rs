@@ -130,6 +130,12 @@ impl NodeHealth {
             .any(|finding| finding.code == Code::Isolated)
     }
 
+    /// Returns the time since which this process has been isolated.
+    pub(crate) fn isolated_since(&self) -> Option<WallMs> {
+        let findings = self.findings.read();
+        findings.iter().find(|it| it.code == Code::Isolated)?.since
+    }
+
     /// Returns the time at which the last isolation ended, unless the node is isolated.
     pub(crate) fn reconnected_at(&self) -> Option<WallMs> {
         *self.reconnected_at.lock()

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
-use vatra_api_types::{MeshLink, MeshNode, MeshStatus, ServiceError};
+use vatra_api_types::{MeshLink, MeshNode, MeshStatus, Reachability, ServiceError};
 use vatra_config::layout::DESK_FILE;
 use vatra_config::state_file::StateFile;
 use vatra_projection::listing::ListRow;
 use vatra_projection::origins::Origins;
 use vatra_projection::views::{ListItem, RecordEntry};
-use vatra_protocol::{Audience, LogId, MemberCode, NodeKey, Position, Seq, SeqRange};
+use vatra_protocol::{Audience, LogId, MemberCode, NodeKey, Position, Seq, SeqRange, WallMs};
 use vatra_replica::{Cost, Replica, Trust};
 
 use super::memory::SavedState;
@@ -131,7 +131,7 @@ impl MeshView {
         self.memory.lock().revision
     }
 
-    /// Saves the reports of other nodes regularly, and the joins of members at once. Never returns.
+    /// Saves the reports of other nodes regularly, and a join or an isolation at once. Never returns.
     pub(crate) async fn keep_saved(self) {
         let mut saved = self.memory.lock().state.clone();
         let mut saved_epoch = self.memory.lock().epoch();
@@ -140,7 +140,8 @@ impl MeshView {
 
         loop {
             let epoch = Some(self.context.trust().charter().current().epoch);
-            if epoch != saved_epoch || Instant::now() >= due_at {
+            let has_isolation_changed = self.follow_isolation().await;
+            if epoch != saved_epoch || has_isolation_changed || Instant::now() >= due_at {
                 let result = self.save_if_changed(&mut saved).await;
                 if let Err(error) = &result
                     && !has_failed
@@ -154,6 +155,38 @@ impl MeshView {
             }
             sleep(EPOCH_CHECK_INTERVAL).await;
         }
+    }
+
+    /// Returns the start of the current isolation, if that is known. It survives a restart.
+    pub(crate) fn remembered_isolation(&self) -> Option<WallMs> {
+        self.memory.lock().state.isolated_since
+    }
+
+    /// Records the start or the end of an isolation, and returns whether there was one.
+    async fn follow_isolation(&self) -> bool {
+        let since = match (
+            self.remembered_isolation(),
+            self.context.health().isolated_since(),
+        ) {
+            (None, Some(since)) => Some(since),
+            // After a start, the finding is absent until the links have had their time.
+            (Some(_), None) if self.reaches_another_member().await => None,
+            _ => return false,
+        };
+
+        self.memory.lock().state.isolated_since = since;
+        true
+    }
+
+    async fn reaches_another_member(&self) -> bool {
+        let Ok((replica, _)) = self.context.replica_status().await else {
+            return false;
+        };
+
+        let mut members = self.members(&replica).into_iter();
+        members.any(|it| {
+            it.member != self.context.member && it.reachability != Reachability::Unreachable
+        })
     }
 
     /// Saves the reports of other nodes once more. If that fails, the desk only asks for more calls after the next start.

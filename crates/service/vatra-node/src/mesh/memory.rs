@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use vatra_config::state_file::StateFile;
 use vatra_protocol::charter::Charter;
-use vatra_protocol::{MemberCode, NodeKey};
+use vatra_protocol::{MemberCode, NodeKey, WallMs};
 use vatra_runtime::threads::driver::EpochHeights;
 
 use super::frontiers::{Heights, Holdings};
@@ -21,6 +21,9 @@ pub(super) struct SavedState {
     joins: BTreeMap<MemberCode, Join>,
     /// The last report of each node.
     reports: BTreeMap<NodeKey, Holdings>,
+    /// The start of the current isolation, which can precede the start of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) isolated_since: Option<WallMs>,
 }
 
 /// The entries that this node had before a member took part. The default has none.

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-use vatra_api_types::{AttentionItem, FindingCode, IfMatch, OnCall, Role};
+use vatra_api_types::{AttentionItem, ClearBody, FindingCode, IfMatch, OnCall, Role, SeenItem};
 use vatra_node::NodeHandle;
 use vatra_node::desk::Selection;
 use vatra_node::records::NewContact;
@@ -98,6 +98,12 @@ async fn offered_for_lt(node: &NodeHandle) -> Option<String> {
         .find(|it| it.member.unwrap().as_str() == "LT")
         .unwrap()
         .phone
+}
+
+async fn stop_paging(node: &NodeHandle, seen: Option<Vec<SeenItem>>) {
+    let keys = vec!["isolated=".to_owned()];
+    let body = ClearBody { keys, seen };
+    node.desk().clear_site_items(&admin(), body).await.unwrap();
 }
 
 /// Records that LT has not answered `caller`.
@@ -312,8 +318,7 @@ fn call_pauses_the_pages_until_each_member_is_reached_or_tried() {
                 .any(|it| it.paused_until.is_some())
         );
 
-        let keys = vec!["isolated=".to_owned()];
-        desk.desk().clear_site_items(&admin(), keys).await.unwrap();
+        stop_paging(&desk, None).await;
         assert!(
             open_calls(&desk)
                 .await
@@ -355,8 +360,7 @@ fn no_number_is_skipped_after_an_edit_a_new_contact_or_a_call_with_a_lower_clear
         assert_eq!(list.phones[list.next.unwrap()].number, "+3705550101");
 
         // In an isolation, one clearing also stops the overdue call.
-        let keys = vec!["isolated=".to_owned()];
-        desk.desk().clear_site_items(&admin(), keys).await.unwrap();
+        stop_paging(&desk, None).await;
         let attention = desk.desk().attention(&admin(), Selection::Overview).await;
         let items = attention.unwrap().items;
         assert!(
@@ -461,5 +465,49 @@ fn member_is_told_who_has_no_number_for_it() {
             let members = message.as_ref().and_then(|it| it.rsplit(": ").next());
             assert_eq!(members, expected, "{field}");
         }
+    });
+}
+
+#[test]
+fn stop_paging_covers_what_was_seen_and_outlasts_a_restart() {
+    in_paused_time(async {
+        let mut federation = Federation::with_nodes(&["UA", "LT", "PL"], 1, 2).await;
+        let urgent_items = async |federation: &Federation| {
+            let node = federation.node(0);
+            let attention = node.desk().attention(&admin(), Selection::Overview).await;
+            attention
+                .unwrap()
+                .items
+                .iter()
+                .filter(|it| it.urgent)
+                .count()
+        };
+
+        federation.stop(1).await;
+        let desk = federation.node(0);
+        publish(&desk, 1, json!({})).await;
+        advance(60).await;
+        let seen = Vec::from_iter(open_calls(&desk).await.iter().map(AttentionItem::as_seen));
+
+        let unseen = publish(&desk, 1, json!({"audience": ["UA", "LT"]})).await[0];
+        advance(1).await;
+        stop_paging(&desk, Some(seen)).await;
+        let paging = open_calls(&desk).await.into_iter().filter(|it| it.urgent);
+        assert_eq!(Vec::from_iter(paging.filter_map(|it| it.alert)), [unseen]);
+
+        stop_paging(&desk, None).await;
+        drop(desk);
+        federation.stop(0).await;
+        advance(5).await;
+        federation.start(0).await;
+        advance(120).await;
+        assert_eq!(urgent_items(&federation).await, 0);
+
+        // The next isolation is news again.
+        federation.start(1).await;
+        advance(60).await;
+        federation.stop(1).await;
+        advance(120).await;
+        assert_eq!(urgent_items(&federation).await, 1);
     });
 }

@@ -14,6 +14,7 @@ import { acknowledgement, respondIfUnchanged } from './dialogs.js';
 import { messageOf, request } from '../lib/api.js';
 import {
   alertsToReport,
+  asSeen,
   callBrief,
   callDetail,
   callsByMember,
@@ -49,7 +50,9 @@ export function clearItems(items) {
 
   return id && hasContent(items[0])
     ? request('POST', '/alerts/{id}/attention/clear', { id, body })
-    : request('POST', '/attention/clear', { body });
+    : request('POST', '/attention/clear', {
+        body: { ...body, seen: asSeen(items) },
+      });
 }
 
 const canRespond = () => !readOnlyReason() && !isObserver(ownMember());

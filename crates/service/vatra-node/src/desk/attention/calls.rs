@@ -78,7 +78,7 @@ impl Desk {
         let CallOutcome { member, reached } = concerned.call;
         let items = self.current_items(caller).await?;
         let isolation = items.iter().find(|it| it.kind == AttentionKind::Isolated);
-        let is_isolated = isolation.is_some() || self.isolated_since().is_some();
+        let is_isolated = isolation.is_some() || self.context.health().is_isolated();
 
         // Whoever is making calls knows of the isolation, and must not be paged about the other members meanwhile.
         let seen = isolation.filter(|it| concerned.seen.contains(it));
@@ -145,8 +145,12 @@ impl Desk {
             .await
     }
 
-    /// Stops the calls of an isolated node from paging. They stay listed, because nobody has made them.
-    pub(in crate::desk) async fn silence_calls(&self, caller: &Caller) -> Result<(), ServiceError> {
+    /// Stops the calls of an isolated node from paging, as far as the caller has `seen` them. They stay listed, because nobody has made them.
+    pub(in crate::desk) async fn silence_calls(
+        &self,
+        caller: &Caller,
+        seen: &Seen,
+    ) -> Result<(), ServiceError> {
         let items = self.current_items(caller).await?;
         if items
             .iter()
@@ -155,7 +159,8 @@ impl Desk {
             return Ok(());
         }
 
-        let paging = calls_in(&items).filter(|call| call.urgent || call.paused_until.is_some());
+        let paging = calls_in(&items)
+            .filter(|call| seen.contains(call) && (call.urgent || call.paused_until.is_some()));
         self.clear_in_alerts(caller, ATTEMPT_PREFIX, paging.collect())
             .await
     }

@@ -103,19 +103,21 @@ impl Desk {
         // The finding follows a few seconds later, in which each member would get a page of its own.
         let others = situation.frontiers.other_readers(None).count();
         let has_just_begun = others > 1 && situation.unreachable.len() == others;
-        let since = self.isolated_since().or(has_just_begun.then_some(now))?;
+        let since = self
+            .context
+            .health()
+            .isolated_since()
+            .or(has_just_begun.then_some(now))?;
 
         let mut item = self.isolation_item(since);
-        item.set_urgent(!is_cleared(&item, cleared, since, now));
-        Some(item)
-    }
 
-    pub(super) fn isolated_since(&self) -> Option<WallMs> {
-        let findings = self.context.health().findings();
-        findings
-            .iter()
-            .find(|finding| finding.code == FindingCode::Isolated)?
-            .since
+        // A restart does not begin another isolation.
+        let began = self
+            .mesh
+            .remembered_isolation()
+            .map_or(since, |it| it.min(since));
+        item.set_urgent(!is_cleared(&item, cleared, began, now));
+        Some(item)
     }
 
     pub(super) fn isolation_item(&self, since: WallMs) -> AttentionItem {
