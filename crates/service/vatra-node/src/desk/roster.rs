@@ -386,10 +386,14 @@ impl<'a> MemberRoster<'a> {
         contacts
     }
 
-    /// Returns the contacts that are valid at the time `at`, and have a number other than a fax.
+    /// Returns the contacts that are valid at the time `at`, and have a number other than a fax at which somebody takes alerts.
     fn callable(&self, at: WallMs) -> impl Iterator<Item = &'a ContactView> {
         let contacts = self.contacts.iter().copied();
-        contacts.filter(move |contact| contact.valid_at(at) && !contact.phones.iter().all(is_fax))
+        contacts.filter(move |contact| {
+            contact.valid_at(at)
+                && !contact.phones.iter().all(is_fax)
+                && (takes_alerts(contact) || !contact.shifts.is_empty())
+        })
     }
 
     /// Returns the shifts that overlap the period, except those of an unknown duty and those whose person is not an

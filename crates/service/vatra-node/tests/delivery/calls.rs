@@ -450,6 +450,7 @@ fn member_is_told_who_has_no_number_for_it() {
                 json!([{"number": "+3805550100", "usage": "fax"}]),
                 Some("LT, PL"),
             ),
+            ("role", json!("press"), Some("LT, PL")),
             ("valid_until", json!(soon), Some("LT, PL")),
             ("audience", json!(["UA", "LT"]), Some("PL")),
             ("party", json!("team"), None),
