@@ -7,6 +7,7 @@ use vatra_api_types::ServiceError;
 use vatra_formats::import::alertmanager::occurrences::{self, Name};
 use vatra_projection::follow_up::copies_of;
 use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
+use vatra_schema::brief::ALARM_LIFETIME_MS;
 use vatra_schema::enums::{AlertStatus, Tlp};
 use vatra_schema::foreign::alert_id;
 use vatra_schema::view::AlertView;
@@ -40,6 +41,8 @@ pub(crate) struct AlarmOccurrence {
     pub(crate) is_hold_gone: bool,
     /// The label that its alert had when it was erased, if the last notification before that still counts.
     pub(crate) erased_label: Option<Tlp>,
+    /// The time of that notification, rounded up to an hour.
+    pub(crate) heard_before_erasure: Option<WallMs>,
     /// The labels that those of its alerts which were relabelled had when they ended.
     labels_at_ending: BTreeMap<RecordId, Tlp>,
 }
@@ -53,6 +56,7 @@ impl AlarmOccurrence {
             hold: None,
             is_hold_gone: false,
             erased_label: None,
+            heard_before_erasure: None,
             labels_at_ending: BTreeMap::new(),
         }
     }
@@ -277,6 +281,8 @@ impl Lookup<'_, '_> {
             for until in occurrences::pending_expiries(self.now) {
                 if self.is_erased(&occurrences::erasure_mark(&occurrence.id, label, until))? {
                     occurrence.erased_label = Some(label);
+                    occurrence.heard_before_erasure =
+                        Some(WallMs(until.0.saturating_sub(ALARM_LIFETIME_MS)));
                 }
             }
         }

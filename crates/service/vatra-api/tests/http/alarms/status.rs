@@ -1,4 +1,4 @@
-//! The status of a notification decides what it does, whatever its start.
+//! The status of a notification decides what it does, unless its start is well after the last one.
 
 use std::cell::Cell;
 
@@ -19,6 +19,13 @@ impl Site {
         let response = self.notify(&[alarm]);
         assert_eq!(response.status, 200, "{}", response.text());
         self.active()
+    }
+
+    /// Returns a notification about an alarm that has been firing since `start`.
+    fn firing_since(&self, name: &str, start: WallMs) -> Value {
+        let mut alarm = self.firing(name, 0);
+        alarm["startsAt"] = json!(start);
+        alarm
     }
 
     fn end(&self, id: &str) {
@@ -132,11 +139,11 @@ fn check_events(site: &Site, name: &str, events: &[Event]) {
 }
 
 #[test]
-fn repeat_with_any_start_extends_the_alert_and_a_future_start_is_unknown() {
+fn repeat_with_an_earlier_or_future_start_extends_the_alert_and_a_future_start_is_unknown() {
     let site = Site::start();
     let id = site.fire_at("Disk", hours_ago(20));
-    for start in STARTS {
-        assert_eq!(site.apply(site.firing("Disk", start)), [id.as_str()]);
+    for start in [site.at(1500), hours_ago(30), hours_ago(20), site.at(120)] {
+        assert_eq!(site.apply(site.firing_since("Disk", start)), [id.as_str()]);
     }
 
     let expires: WallMs = serde_json::from_value(site.read(&id)["expires"].take()).unwrap();
@@ -171,8 +178,27 @@ fn ending_and_erasure_hold_until_the_source_is_silent_for_a_day() {
             let name = format!("Disk {hours} {index}");
             remove(&site, &site.fire_at(&name, hours_ago(hours)));
 
-            let active = site.apply(site.firing(&name, 10));
+            let active = site.apply(site.firing_since(&name, hours_ago(hours)));
             assert_eq!(active.len(), before + opened, "{hours}");
+        }
+    }
+}
+
+#[test]
+fn start_well_after_the_last_notification_opens_a_new_alert() {
+    let site = Site::start();
+    let keep = |_: &Site, _: &str| {};
+    for (index, remove) in [keep, Site::end, Site::erase].into_iter().enumerate() {
+        let name = format!("Disk {index}");
+        let old = site.fire_at(&name, hours_ago(8));
+        remove(&site, &old);
+
+        for _ in ["its return", "a repeat"] {
+            site.apply(site.firing(&name, 10));
+            wait_until("only the new alert is active", || {
+                let active = site.active();
+                active.len() == index + 1 && !active.contains(&old)
+            });
         }
     }
 }

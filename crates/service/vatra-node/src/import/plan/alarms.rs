@@ -1,7 +1,7 @@
-//! The alarms of Alertmanager. The status of a notification decides what it does, and not its start (ADR 0105).
+//! The alarms of Alertmanager. The status of a notification decides what it does (ADR 0105).
 //!
 //! An ended alert stays ended, so each occurrence of an alarm is a new alert. An occurrence lasts until its source
-//! resolves it or falls silent. If a person has ended, erased, readdressed or relabelled its alert, the notifications
+//! resolves it, falls silent, or reports a much later start. If a person has ended, erased, readdressed or relabelled its alert, the notifications
 //! are recorded in a *hold* instead: a note without content that only this member can read.
 
 use std::collections::BTreeSet;
@@ -20,6 +20,8 @@ use crate::read::{Alarm, AlarmOccurrence};
 
 /// The entry in the timeline of an alert that has fewer readers than its notification asked for.
 const NARROWED: &str = "Keeps the narrower audience of the expired alert about this alarm";
+/// Time after the last notification from which another start of an alarm is another occurrence: one hour.
+const NEW_START_MS: u64 = 3_600_000;
 
 impl Planner<'_> {
     /// Plans one alarm of a notification from Alertmanager.
@@ -54,6 +56,14 @@ impl Planner<'_> {
             let is_active = occurrence.active(self.now).next().is_some();
             let is_held = self.is_held(occurrence) && !has_lesser_ending(occurrence, draft.tlp);
             if !is_refused && !is_active && !is_held {
+                continue;
+            }
+
+            // An alarm that resolves during a silence is not reported as resolved. Only its next start shows that.
+            if !is_refused && has_begun_again(occurrence, &draft) {
+                for alert in occurrence.active(self.now) {
+                    plan.steps.extend(self.extension(alert, self.now));
+                }
                 continue;
             }
             is_repeat = true;
@@ -306,6 +316,18 @@ impl Planner<'_> {
     fn date_for(&self, alert: &AlertView) -> Option<WallMs> {
         (alert.source_modified() < Some(self.now)).then_some(self.now)
     }
+}
+
+/// Returns whether the start of the alarm in `firing` is well after the last notification about `occurrence`.
+///
+/// A repeat is recorded only once an hour, so an earlier start may be that of the same event.
+fn has_begun_again(occurrence: &AlarmOccurrence, firing: &AlertDraft) -> bool {
+    let records = occurrence.alerts.iter().chain(&occurrence.hold);
+    let recorded = records.filter_map(|alert| alert.source_modified());
+    let last_heard = recorded.chain(occurrence.heard_before_erasure).max();
+
+    let times = last_heard.zip(firing.onset);
+    times.is_some_and(|(heard, start)| start > heard.plus(NEW_START_MS))
 }
 
 /// Returns whether the source has resolved `occurrence`, or a person has removed its hold.
