@@ -5,6 +5,7 @@
 mod alarms;
 mod areas;
 mod indicators;
+mod languages;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -584,3 +584,36 @@ async fn respond(
         format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}");
     connection.write_all(response.as_bytes()).await
 }
+
+#[test]
+fn reissue_with_another_first_language_wakes_nobody() {
+    let info = |language: &str, [event, order, zone]: [&str; 3]| {
+        format!(
+            "<info><language>{language}</language><category>Met</category><event>{event}</event>\
+             <urgency>Immediate</urgency><severity>Extreme</severity><certainty>Likely</certainty>\
+             <description>{event}!</description><instruction>{order}</instruction><contact>112</contact>\
+             <area><areaDesc>{zone}</areaDesc><geocode><valueName>EMMA_ID</valueName><value>LT001</value></geocode></area></info>"
+        )
+    };
+    let lithuanian = info("lt", ["Audra", "Slėpkitės.", "Pajūris"]);
+    let english = info("en", ["Storm", "Take cover.", "Coast"]);
+    let new_order = info("lt", ["Audra", "Išvykite.", "Pajūris"]);
+
+    alone_in_paused_time(async {
+        let mut warnings = Warnings::start(&[], json!({})).await;
+        let mut chain = Vec::new();
+        for (infos, pages) in [
+            ([&lithuanian, &english], 1),
+            ([&english, &lithuanian], 1),
+            ([&lithuanian, &english], 1),
+            ([&english, &new_order], 2),
+        ] {
+            let infos = String::from_iter(infos.map(String::as_str));
+            warnings.extend(&mut chain, "a", References::Previous, "Update", &infos);
+            warnings.offer_at_once(&chain[chain.len() - 1..]).await;
+
+            assert_eq!(warnings.loud_pages().len(), pages, "{infos}");
+            assert_eq!(warnings.active().await.len(), 1);
+        }
+    });
+}

@@ -11,6 +11,7 @@ use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, AlertStatus, Handling, Severity};
 use vatra_schema::view::AlertView;
 
+use super::languages::keep_language;
 use super::{
     Doubt, Plan, Planner, Step, amendment, areas, erased_error, is_readdressed, was_absent,
 };
@@ -156,12 +157,18 @@ impl Planner<'_> {
         draft: &AlertDraft,
         message: &Lineage<'_>,
     ) -> Result<Plan, ServiceError> {
+        // This comes first, because the relatives are compared by the names of their event and their areas.
+        let mut draft = draft.clone();
+        for alert in self.own_holders() {
+            keep_language(&mut draft, alert);
+        }
+
         let mut relatives = Vec::new();
         for alert in self.own_holders() {
             let Some(lineage) = Lineage::of_alert(alert) else {
                 continue;
             };
-            let has_same_event = has_same_event(alert, draft);
+            let has_same_event = has_same_event(alert, &draft);
             let overlaps = areas::overlap(&alert.areas, &draft.areas);
             relatives.push(Relative {
                 alert,
@@ -185,13 +192,12 @@ impl Planner<'_> {
 
         if message.is_empty_update() {
             let has_link = links.iter().any(|it| it.has_applied(&message));
-            return Ok(self.plan_empty_update(draft, &message, &relatives, has_link));
+            return Ok(self.plan_empty_update(&draft, &message, &relatives, has_link));
         }
         if draft.source_status.is_some() {
-            return self.plan_ending(draft, &message, &relatives);
+            return self.plan_ending(&draft, &message, &relatives);
         }
 
-        let mut draft = draft.clone();
         for link in links.iter().filter(|it| it.follows(&message)) {
             record_empty_update(&mut draft, &link.lineage, &link.alert.handling);
         }
