@@ -339,6 +339,62 @@ fn row_updates_its_contact_and_never_adds_a_twin() -> Result<()> {
 }
 
 #[test]
+fn row_loses_no_number_and_brings_nobody_back() -> Result<()> {
+    let lab = Lab::first_running(&["UA", "LT"])?;
+    let import = |table: &str, options: &str, code| {
+        let file = lab.write("team.csv", table)?;
+        let output = run(
+            &lab,
+            &format!("contact import {file} --json{options}"),
+            code,
+        )?;
+        anyhow::Ok(output.json()?["items"][0].clone())
+    };
+    let numbers = |id: &str| {
+        let contact = lab.json(0, &format!("contact show {id}"))?;
+        anyhow::Ok(Vec::from_iter(
+            elements(&contact["phones"]).map(|it| text(it, "number")),
+        ))
+    };
+
+    // Another organisation has a duty officer too.
+    let desk = text(
+        &lab.json(0, "contact add --name Черговий --phone +380445550100")?,
+        "id",
+    );
+    import(
+        "Організація;Підрозділ;Телефон\nУкренерго;Черговий;+380445550101\n",
+        "",
+        3,
+    )?;
+    import("Name;Mobile\nЧерговий;+380505550102\n", "", 0)?;
+    assert_eq!(numbers(&desk)?, ["+380445550100", "+380505550102"]);
+
+    let lev = text(
+        &import(
+            "Name;Phone;Mobile\nLev;+380445550103;+380505550104\n",
+            "",
+            0,
+        )?,
+        "id",
+    );
+    import("Name;Phone;Mobile\nLev;+380445550103;3,80506E+11\n", "", 3)?;
+    assert_eq!(numbers(&lev)?, ["+380445550103", "+380505550104"]);
+
+    run(&lab, &format!("erase {lev} --reason personal"), 0)?;
+    let row = "Name;Phone;TLP\nLev;+380445550103;AMBER\n";
+    assert_eq!(import(row, " --to LT", 3)?["result"], "skipped");
+
+    let row = "Name;Phone;TLP\nLys;+380445550105;AMBER\nDub;+380445550106;GREEN\n";
+    import(row, " --to LT", 0)?;
+    assert_eq!(import(row, " --to UA", 3)?["result"], "refused");
+    let contacts = lab.json(0, "contact list")?;
+    let dub = elements(&contacts["items"]).find(|it| it["name"] == "Dub");
+    assert!(dub.unwrap()["audience"].is_null());
+    Ok(())
+}
+
+#[test]
 fn console_imports_tables_and_keeps_the_label_of_a_paste() -> Result<()> {
     let lab = Lab::first_running(&["UA", "LT"])?;
     match browser_command("files.py", &[], &[lab.client(0)]) {

@@ -208,9 +208,12 @@ impl ImportDefaults {
 }
 
 /// Returns the strictest TLP label that the name of a file mentions, as `contacts_TLP-AMBER.xlsx` does.
+///
+/// Another marking, such as "confidential", counts as TLP:AMBER.
 #[must_use]
 pub fn label_in_name(name: &str) -> Option<Tlp> {
-    label::Label::from_file_name(name).strictest()
+    let label = label::Label::from_file_name(name).strictest();
+    label.or(table::is_confidential(name).then_some(Tlp::Amber))
 }
 
 /// The result of importing one item of a file.

@@ -48,7 +48,8 @@ pub(crate) async fn extract(
     ExtractContacts { body }: ExtractContacts,
 ) -> Handled<ExtractedContacts> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let contacts = blocking(move || Ok(extract_contacts(body)?)).await?;
+    let roster = call.node().desk().read_contacts(&call.caller, None).await?;
+    let contacts = blocking(move || Ok(extract_contacts(body, &roster)?)).await?;
     Ok(Reply::json(&contacts))
 }
 

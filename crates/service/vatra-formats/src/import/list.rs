@@ -27,7 +27,7 @@ use crate::import::detect::refuse_json;
 use crate::import::label::{self, Label};
 use crate::import::lines::with_line_feeds;
 use crate::import::prose::name_as_prose;
-use crate::import::table::{Table, WARNINGS_MAX};
+use crate::import::table::{Table, WARNINGS_MAX, is_confidential, quoted};
 use crate::import::text::single_line;
 use crate::import::{
     Format, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause, file, handling,
@@ -92,6 +92,8 @@ struct Content {
     label: Label,
     /// The strictest label anywhere else, such as in a heading or beside a repeated value. It can only restrict.
     mentioned: Label,
+    /// A title or a comment such as "Confidential".
+    privacy_mark: Option<String>,
     /// The restrictions of all values.
     handling: BTreeSet<Handling>,
     /// Whether the file can rightly have no value, unlike a garbled download: it has only comments, or takes values back.
@@ -105,6 +107,38 @@ impl Content {
         if self.warnings.len() < WARNINGS_MAX {
             self.warnings.push(warning);
         }
+    }
+
+    /// Fails if the file or its `name` says that it is confidential without a label, or that it lists no threats.
+    fn check_marks(&self, name: &str) -> Result<(), ImportProblem> {
+        let is_labelled = self
+            .label
+            .effective()
+            .or(self.mentioned.effective())
+            .is_some();
+        let mark = self
+            .privacy_mark
+            .as_deref()
+            .or(is_confidential(name).then_some(name));
+        if let Some(mark) = mark.filter(|_| !is_labelled) {
+            let detail = format!(
+                "the file is marked {}, which is not a TLP label",
+                quoted(mark)
+            );
+            return Err(ImportProblem::new("", detail).with_remedy(
+                "ask its author for its TLP label, and add that to its title or its name",
+            ));
+        }
+
+        if verdict::is_harmless_caption(name) {
+            let detail = format!(
+                "the name {} says that the values are not threats",
+                quoted(name)
+            );
+            return Err(ImportProblem::new("", detail)
+                .with_remedy("rename the file if they are to be blocked"));
+        }
+        Ok(())
     }
 
     /// Decides the TLP label of the alert.
@@ -199,6 +233,9 @@ impl List<'_> {
         let rules = handling::find_in_text(&name_as_prose(name));
         let restrictions = rules.into_iter().filter(|it| !handling::is_permission(*it));
         content.handling.extend(restrictions);
+        if !self.defaults.is_polled {
+            content.check_marks(name)?;
+        }
 
         let decision = content.decide_label(self.defaults)?;
         let Content {

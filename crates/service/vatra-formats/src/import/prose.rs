@@ -85,6 +85,7 @@ pub(super) fn continues_name(after: &str) -> bool {
 
 /// Returns the words of a file's name as prose, so that `Report_TLPAmber.csv` mentions `tlp amber`.
 pub(super) fn name_as_prose(name: &str) -> String {
-    let words = fold(name).replace(|c: char| !c.is_alphanumeric(), " ");
-    words.replace("tlp", "tlp ")
+    let name = fold(name).replace("%20", " ").replace("%3a", " ");
+    let words = name.replace(|c: char| !c.is_alphanumeric(), " ");
+    words.replace("tlp", " tlp ")
 }

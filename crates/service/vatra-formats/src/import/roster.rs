@@ -5,11 +5,13 @@ pub(super) mod details;
 mod identity;
 mod shifts;
 
+use std::collections::BTreeSet;
+
 use vatra_protocol::{FieldError, WallMs};
 use vatra_schema::draft::ContactDraft;
 use vatra_schema::enums::Tlp;
 
-pub use self::identity::{contact_for_row, name_words, other_readers};
+pub use self::identity::{contact_for_row, name_words};
 use crate::encoding;
 use crate::import::icalendar::{self, Event, Names};
 use crate::import::label::Label;
@@ -41,6 +43,8 @@ pub struct Contacts {
     pub warnings: Vec<String>,
     /// The columns of a table that were not read.
     pub ignored_columns: Vec<String>,
+    /// The external IDs of the rows that have a number which could not be read.
+    pub incomplete: BTreeSet<String>,
 }
 
 impl Contacts {
@@ -180,7 +184,7 @@ fn outline<M: Meaning>(bytes: &[u8], options: &FileOptions) -> Result<Outline, I
         return Ok(outline);
     }
 
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for section in Table::<M>::read(bytes, options)?.sections {
         for (index, column) in section.columns.iter().enumerate() {
             if section.cells(index).next().is_some() && seen.insert(column.name(index)) {

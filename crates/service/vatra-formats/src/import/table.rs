@@ -252,11 +252,12 @@ impl<M: Meaning> Table<M> {
         label
     }
 
-    /// Returns the title that marks the table as confidential without a TLP label, if there is one.
+    /// Returns the title or the footer that marks the table as confidential without a TLP label, if there is one.
     pub(super) fn privacy_mark(&self) -> Option<&str> {
         let mark = self
             .captions
             .iter()
+            .chain(&self.asides)
             .find(|caption| is_confidential(caption))?;
         self.surrounding_label()
             .effective()

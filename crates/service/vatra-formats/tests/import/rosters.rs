@@ -307,3 +307,29 @@ fn rota_with_a_column_for_each_day_is_refused_by_name() {
         assert!(refusal.contains("a column for each day"), "{refusal}");
     }
 }
+
+#[test]
+fn title_names_the_zone_only_if_it_says_utc() {
+    for (title, start) in [
+        ("Times in UTC", "08:00"),
+        ("Times in GMT", "08:00"),
+        ("Kyiv time (UTC +2)", "06:00"),
+        ("Час київський, не UTC", "06:00"),
+    ] {
+        let events = events(format!(
+            "{title}\nDate;Hours;Person\n10.03.2027;08:00-20:00;Taras Melnyk\n"
+        ));
+        assert_eq!(events[0][6..11], *start, "{title}");
+    }
+}
+
+#[test]
+fn shift_whose_hours_are_not_in_its_row_is_refused() {
+    for rota in [
+        "Чергування з 08:00 до 08:00\nДата;Черговий\n10.03.2027;Олена Коваль\n",
+        "Дата;Зміна;Черговий\n10.03.2027;нічна;Олена Коваль\n",
+        "Data;Godziny;Osoba;Uwagi\n10.03.2027;08:00-20:00;Taras Melnyk;odwołany\n",
+    ] {
+        assert!(schedule(rota).is_err(), "{rota}");
+    }
+}

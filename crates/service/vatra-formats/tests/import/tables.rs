@@ -707,4 +707,64 @@ fn stray_label_costs_a_polled_list_only_its_line() {
     assert_has(&item.omissions.join("\n"), "skipped line 1");
 
     assert!(list("TLP:RED").result.is_err());
+
+    let titled = b"TLP AMBER, see https://cert.example.org/tlp\n203.0.113.2\n";
+    assert!(all(titled, Format::List, &polled())[0].result.is_err());
+}
+
+#[test]
+fn verdict_is_found_in_any_inflection_and_anywhere_in_a_status() {
+    for (heading, threat, harmless) in [
+        ("status", "Confirmed", "Closed - false positive"),
+        ("status", "Blocked", "Blocked by mistake"),
+        ("status", "Blocked", "Block removed"),
+        ("Статус", "Заблокована", "Розблокована"),
+        ("Status", "Zablokowana", "Usunięta"),
+        ("Būsena", "Užblokuotas", "Atblokuotas"),
+        ("Блокувати", "+", "-"),
+        (
+            "comment",
+            "Legitimate site, hacked",
+            "Наш домен, не блокувати",
+        ),
+    ] {
+        let table = format!("ip;{heading}\n203.0.113.1;{threat}\n203.0.113.2;{harmless}\n");
+        assert_has(&blocked(&table, &with_columns(&[])), "line 3");
+        assert_eq!(blocked(&table, &polled()), "203.0.113.1", "{harmless}");
+    }
+}
+
+#[test]
+fn mark_or_allowlist_in_a_title_or_a_name_stops_the_import() {
+    let outcome = |title: &str, name: &str| {
+        let defaults = ImportDefaults {
+            file_name: Some(name.to_owned()),
+            ..unlabelled_is_clear()
+        };
+        blocked(
+            format!("{title}\nvalue;comment\n203.0.113.1;C2\n"),
+            &defaults,
+        )
+    };
+
+    for (title, name, expected) in [
+        ("Індикатори за січень (ДСК)", "a.csv", "not a TLP label"),
+        (
+            "Для службового користування. Прим. № 1",
+            "a.csv",
+            "not a TLP label",
+        ),
+        (
+            "CONFIDENTIAL - internal use only",
+            "a.csv",
+            "not a TLP label",
+        ),
+        ("January", "iocs_ДСК.csv", "not a TLP label"),
+        ("Victim IPs", "a.csv", "not threats"),
+        ("January", "whitelist.csv", "not threats"),
+        ("Theft of confidential data", "a.csv", "203.0.113.1"),
+        ("Confidential, TLP:GREEN", "a.csv", "203.0.113.1"),
+    ] {
+        assert_has(&outcome(title, name), expected);
+    }
 }

@@ -134,7 +134,7 @@ impl Desk {
     }
 
     /// Returns the contacts of the member that owns the contact `holder`, or else those of this member.
-    async fn read_contacts(
+    pub async fn read_contacts(
         &self,
         caller: &Caller,
         holder: Option<RecordId>,

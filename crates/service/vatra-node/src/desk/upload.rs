@@ -1,11 +1,14 @@
 //! The file of contacts or shifts in a request.
 
+use std::sync::Arc;
+
 use vatra_api_types::{
     ExtractedContacts, OutlineBody, TableColumn, TableKind, TableOutline, UploadedFile, VcardBody,
 };
 use vatra_formats::import::{FileOptions, label_in_name, roster};
 use vatra_protocol::FieldError;
-use vatra_schema::enums::Tlp;
+use vatra_schema::enums::{ContactStatus, Tlp};
+use vatra_schema::view::ContactView;
 
 /// A file, which a request gives either as text or as bytes.
 pub(super) struct Upload {
@@ -46,7 +49,12 @@ impl Upload {
 }
 
 /// Reads the contacts in a vCard file or a table. Blocks while it parses.
-pub fn extract_contacts(body: VcardBody) -> Result<ExtractedContacts, FieldError> {
+///
+/// A row with an unreadable number keeps the numbers that its contact has in `roster`.
+pub fn extract_contacts(
+    body: VcardBody,
+    roster: &[Arc<ContactView>],
+) -> Result<ExtractedContacts, FieldError> {
     let Upload {
         bytes,
         options,
@@ -56,6 +64,20 @@ pub fn extract_contacts(body: VcardBody) -> Result<ExtractedContacts, FieldError
     let mut found = roster::contacts(&bytes, &options, field)?;
     for contact in &mut found.contacts {
         contact.tlp = contact.tlp.max(label);
+
+        let id = contact
+            .external_id
+            .as_ref()
+            .filter(|id| found.incomplete.contains(*id));
+        let is_stored = |it: &&Arc<ContactView>| {
+            it.external_id.as_ref() == id && it.status == ContactStatus::Active
+        };
+        if let Some(stored) = id.and_then(|_| roster.iter().find(is_stored)) {
+            let mut kept = stored.phones.clone();
+            kept.retain(|old| contact.phones.iter().all(|new| new.number != old.number));
+            contact.phones.extend(kept);
+            contact.tlp = contact.tlp.max(Some(stored.tlp));
+        }
     }
 
     Ok(ExtractedContacts {

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use vatra_api_types::{IfMatch, ServiceError, ServiceErrorKind, WriteResult};
 use vatra_core::local::LocalOp;
-use vatra_formats::import::roster::{CARD_PREFIX, ROW_PREFIX, contact_for_row, other_readers};
+use vatra_formats::import::roster::{CARD_PREFIX, ROW_PREFIX, contact_for_row};
 use vatra_protocol::{Audience, RecordId};
 use vatra_runtime::caller::Caller;
+use vatra_schema::contact_elements::Phone;
 use vatra_schema::draft::{ContactDraft, ContactPatch, Patched, SetPatch};
-use vatra_schema::enums::{ContactStatus, Tlp};
+use vatra_schema::enums::{ContactStatus, PhoneUsage, Tlp};
 use vatra_schema::view::{ContactView, View};
 
 use super::publication::CallCache;
@@ -45,11 +46,7 @@ impl Records {
         }
 
         if let Some(stored) = contact_for_row(&contact.draft, roster.iter().map(AsRef::as_ref))? {
-            if audience.is_some_and(|it| it.is_widened_by(stored.audience.as_ref())) {
-                return Err(other_readers(stored).into());
-            }
-
-            let patch = card_patch(contact.draft, stored);
+            let patch = card_patch(with_entered_details(contact.draft, stored), stored);
             return self
                 .update_contact(caller, stored.id, patch, IfMatch::default())
                 .await;
@@ -74,10 +71,11 @@ impl Records {
             return Ok(());
         }
 
-        for used in self.context.origins().keys.own_audiences() {
+        let sealed = self.context.origins().keys.own_audiences().into_iter();
+        for used in sealed.map(Some).chain([None]) {
             if self
                 .catalog
-                .has_own_tombstone(key.record(Some(&used)))
+                .has_own_tombstone(key.record(used.as_ref()))
                 .await?
             {
                 let error = ServiceError::new(ServiceErrorKind::Gone, "this contact was erased");
@@ -162,6 +160,29 @@ impl Records {
         };
         self.submit(caller, op, if_match).await
     }
+}
+
+/// Adds to `row` what a person has entered in `stored`, and a table would not have: its note, and numbers of other types.
+fn with_entered_details(mut row: ContactDraft, stored: &ContactView) -> ContactDraft {
+    let usage = |phone: &Phone| phone.usage.unwrap_or(PhoneUsage::Voice);
+    let digits =
+        |phone: &Phone| String::from_iter(phone.number.matches(|c: char| c.is_ascii_digit()));
+    let is_replaced = |old: &&Phone| {
+        row.phones
+            .iter()
+            .any(|new| usage(new) == usage(old) || digits(new) == digits(old))
+    };
+
+    let kept = Vec::from_iter(
+        stored
+            .phones
+            .iter()
+            .filter(|old| !is_replaced(old))
+            .cloned(),
+    );
+    row.phones.extend(kept);
+    row.note = stored.note.clone().or(row.note);
+    row
 }
 
 /// Returns the patch that gives a contact the name, numbers and addresses of its `card`, and the card's other values.

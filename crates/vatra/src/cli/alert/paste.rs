@@ -13,7 +13,7 @@ use vatra_api_types::routes::ExtractIndicators;
 use vatra_api_types::{ExtractBody, ExtractedIndicator, ExtractionResult};
 use vatra_formats::encoding::{self, Encoding};
 use vatra_formats::export::tlp_label;
-use vatra_formats::import::{handling, read_text};
+use vatra_formats::import::{handling, label_in_name, read_text};
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::enums::{Handling, Tlp};
 
@@ -76,7 +76,10 @@ impl PasteArgs {
         let body = ExtractBody {
             text: text.into_owned(),
         };
-        let extraction = target.connect()?.call(ExtractIndicators { body })?;
+        let mut extraction = target.connect()?.call(ExtractIndicators { body })?;
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        extraction.tlp = extraction.tlp.max(label_in_name(&name));
+
         if extraction.indicators.is_empty() && extraction.vulnerabilities.is_empty() {
             for line in rejections(&extraction) {
                 print::note(&line);

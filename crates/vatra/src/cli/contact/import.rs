@@ -72,7 +72,7 @@ pub(super) fn import(
     }
     print_ignored(&found.ignored_columns);
 
-    // One restricted row requires `--to`, which is then no request to restrict the open contacts of the other rows.
+    // One restricted row requires `--to`, which is then no request to restrict the open ones.
     let roster = Roster::read(&api)?;
     let is_restricted = |draft: &ContactDraft| draft.tlp.max(Some(args.tlp)) > Some(Tlp::Green);
     let is_mixed = found.contacts.iter().any(is_restricted);
@@ -80,7 +80,7 @@ pub(super) fn import(
     // Validate every card before adding any.
     let mut drafts = Vec::new();
     for draft in found.contacts {
-        let stays_open = is_mixed && !is_restricted(&draft) && roster.has_open_contact(&draft);
+        let stays_open = is_mixed && !is_restricted(&draft) && roster.is_open(&draft);
         let mut draft = prepare_card(draft, args)?;
         draft.audience.take_if(|_| stays_open);
         drafts.push(draft);
@@ -92,13 +92,15 @@ pub(super) fn import(
     for body in drafts {
         let name = body.name.clone();
         let phones = Vec::from_iter(body.phones.iter().map(|phone| phone.number.clone()));
-        let mut row_warnings = Vec::from_iter(roster.warning(&body));
+        let mut row_warnings = Vec::new();
+        let row = body.clone();
 
         let (result, written) = if args.dry_run {
             (roster.forecast(&body, &mut row_warnings), None)
         } else {
             import_card(&api, body, &mut row_warnings)?
         };
+        row_warnings.extend(roster.warning(&row, result));
         refused += usize::from(result == "refused");
 
         for warning in row_warnings {

@@ -292,6 +292,8 @@ mod tests {
             ("TLP_RED_2027-01-06.xlsx (Sheet 1)", Some(Tlp::Red)),
             ("report.tlp.amber+strict.txt", Some(Tlp::AmberStrict)),
             ("Звіт TLPAmber.csv", Some(Tlp::Amber)),
+            ("2027-01-06TLP-AMBER.csv", Some(Tlp::Amber)),
+            ("IoC%20TLP%3ARED.csv", Some(Tlp::Red)),
             ("tlp-green.csv", None),
             ("tlp-redirects.csv", None),
             ("red-team.csv", None),

@@ -6,12 +6,14 @@ use super::markings::Markings;
 use super::{Content, Row, is_value, too_many};
 use crate::import::label::Label;
 use crate::import::lines::{data_lines, is_comment};
+use crate::import::table::is_confidential;
 use crate::import::text::excerpt;
 use crate::import::{ImportDefaults, ImportProblem};
 use crate::indicators::{Extraction, extract};
 
 /// Maximum length of a line whose text is kept as the comment of its values.
 const COMMENTED_LINE_BYTES_MAX: usize = 4_096;
+const SEPARATORS: [char; 5] = [' ', '\t', ',', ';', '|'];
 
 /// Reads the indicators of a list. A label in a comment line applies to all of them.
 pub(super) fn read(
@@ -19,8 +21,7 @@ pub(super) fn read(
     rows_max: usize,
     defaults: &ImportDefaults,
 ) -> Result<Content, ImportProblem> {
-    let words =
-        data_lines(text).flat_map(|line| split_comment(line).0.split([' ', '\t', ',', ';', '|']));
+    let words = data_lines(text).flat_map(|line| split_comment(line).0.split(SEPARATORS));
     if words.filter(|word| is_value(word)).nth(rows_max).is_some() {
         return Err(too_many(rows_max));
     }
@@ -32,6 +33,10 @@ pub(super) fn read(
 
     let mut content = Content {
         label,
+        privacy_mark: text
+            .lines()
+            .find(|line| is_comment(line) && is_confidential(line))
+            .map(str::to_owned),
         is_blank: has_only_comments(text),
         ..Content::default()
     };
@@ -59,9 +64,9 @@ pub(super) fn read(
 fn without_stray_labels(text: &str, defaults: &ImportDefaults, content: &mut Content) -> String {
     let mut kept = String::with_capacity(text.len());
     for (number, line) in (1..).zip(text.lines()) {
-        let is_stray = Label::from_text(line).is_stray_in(line, defaults)
-            && !extract(split_comment(line).0).found.is_empty();
-        if is_stray {
+        // A title can have a link too, but does not start with it.
+        let first_word = split_comment(line).0.split(SEPARATORS).next();
+        if first_word.is_some_and(is_value) && Label::from_text(line).is_stray_in(line, defaults) {
             content.warn(format!("skipped line {number}, which may have a TLP label"));
         } else {
             kept.push_str(line);

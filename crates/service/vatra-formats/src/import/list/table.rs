@@ -42,6 +42,7 @@ pub(super) fn read(
     let mut content = Content {
         mentioned: table.surrounding_label(),
         is_blank: table.sections.is_empty() && !table.notes.is_empty(),
+        privacy_mark: table.privacy_mark().map(str::to_owned),
         warnings: std::mem::take(&mut table.warnings),
         ..Content::default()
     };
@@ -92,17 +93,8 @@ pub(super) fn unrecognised(section: &Section<Column>, alternative: &str) -> Impo
     ))
 }
 
-/// Fails if a title says that the values below it are not to be blocked or shared.
+/// Fails if a title says that the values below it are not to be blocked.
 fn check_captions(table: &Table<Column>) -> Result<(), ImportProblem> {
-    if let Some(mark) = table.privacy_mark() {
-        let detail = format!(
-            "the table is marked {}, which is not a TLP label",
-            quoted(mark)
-        );
-        return Err(ImportProblem::new("", detail)
-            .with_remedy("ask its author for its TLP label, and add that to its title"));
-    }
-
     // The heading of a single column is its title too.
     let single = table
         .sections
@@ -542,14 +534,16 @@ impl<'a> RowReader<'a> {
         match self.hints[index] {
             Hint::Colours if label::known_colour(text) > Some(Tlp::Green) => Some("tlp"),
             Hint::Removed if verdict::is_marked(text) => Some("removed"),
-            Hint::Block if flag(text) == Some(false) => Some("to_ids"),
+            Hint::Block if flag(text) == Some(false) || text == "-" => Some("to_ids"),
             Hint::Status | Hint::Verdicts if verdict::is_harmless_status(text) => Some("status"),
             _ if self.has_verdicts(index) && !verdict::is_threat_status(text) => Some("status"),
             _ if meaning == Some(&Column::Bystander) => None,
             _ if verdict::is_harmless(text, meaning.is_some() || self.defaults.is_polled) => {
                 Some("status")
             }
-            _ if meaning.is_none() && is_confidential(text) => Some("tlp"),
+            _ if meaning.is_none() && !Column::is_data(text) && is_confidential(text) => {
+                Some("tlp")
+            }
             _ if !is_read && handling_beside_values(text).into_iter().any(is_restriction) => {
                 Some("tags")
             }

@@ -6,20 +6,29 @@ use std::collections::BTreeSet;
 
 use crate::import::table::{flag, is_placeholder, key};
 
-/// Phrases that say "do not block" wherever they stand, in the form of their keys.
-const PHRASES: &[&str] = &[
-    "falsepositive",
+/// Instructions not to block, in the form of their keys. They count wherever they stand.
+const PROHIBITIONS: &[&str] = &[
     "donotblock",
     "dontblock",
-    "notmalicious",
     "неблокувати",
+    "nieblokować",
+    "neblokuoti",
+];
+/// Phrases that say the same at the start of a text, or anywhere in a status.
+const PHRASES: &[&str] = &[
+    "falsepositive",
+    "notmalicious",
+    "notblocked",
+    "bymistake",
     "хибнеспрацюв",
     "хибніспрацюв",
     "хибнопозитив",
     "білийсписок",
-    "nieblokować",
+    "незаблок",
     "fałszywyalarm",
-    "neblokuoti",
+    "białalista",
+    "niezablok",
+    "baltasissąrašas",
 ];
 /// Words that say the same at the start of a cell or a heading.
 const FIRST_WORDS: &[&str] = &[
@@ -38,54 +47,45 @@ const FIRST_WORDS: &[&str] = &[
     "unblocked",
     "revoked",
     "withdrawn",
-    "дозволено",
-    "дозволений",
-    "дозволити",
-    "видалено",
-    "вилучено",
-    "розблоковано",
-    "розблокувати",
-    "легітимний",
-    "dozwolony",
-    "dozwolone",
-    "usunięty",
-    "usunięte",
-    "usunięto",
-    "wykreślony",
     "datawykreslenia",
     "datawykreślenia",
-    "leidžiama",
-    "pašalinta",
+];
+/// The starts of such words in the languages that inflect them.
+const FIRST_STEMS: &[&str] = &[
+    "дозвол",
+    "видален",
+    "вилучен",
+    "розблок",
+    "легітимн",
+    "dozwolon",
+    "odblokow",
+    "usunię",
+    "wykreślon",
+    "leidžiam",
+    "pašalint",
+    "atblokuot",
 ];
 /// Words that say it only as a status. Elsewhere, they can be a password or the name of a product.
 const STATUS_WORDS: &[&str] = &[
     "allow", "permit", "pass", "remove", "ignore", "noaction", "clean", "safe", "fp", "expired",
 ];
-/// Statuses that ask for a block.
+/// The starts of the words with which a status asks for a block.
 const BLOCKED: &[&str] = &[
     "block",
-    "blocked",
-    "blockandremediate",
-    "alertandblock",
-    "blocklisted",
-    "blacklisted",
+    "blacklist",
     "deny",
     "denied",
-    "блокувати",
-    "заблокувати",
-    "заблоковано",
-    "заблокований",
+    "блокува",
+    "заблок",
     "blokuj",
-    "zablokowany",
-    "zablokowane",
-    "zablokowano",
-    "blokuoti",
-    "užblokuota",
+    "zablokow",
+    "blokuo",
+    "užblok",
 ];
-/// Other statuses of a value that is a threat.
+/// The starts of the other words in the status of a value that is a threat.
 const THREATS: &[&str] = &[
-    "active",
-    "inactive",
+    "activ",
+    "inactiv",
     "online",
     "offline",
     "new",
@@ -95,15 +95,15 @@ const THREATS: &[&str] = &[
     "alert",
     "drop",
     "reject",
-    "sinkhole",
-    "sinkholed",
-    "активний",
-    "активна",
-    "новий",
-    "шкідливий",
-    "підтверджено",
-    "aktywny",
-    "aktyvus",
+    "sinkhol",
+    "and",
+    "remediate",
+    "активн",
+    "нов",
+    "шкідлив",
+    "підтвердж",
+    "aktywn",
+    "aktyv",
 ];
 /// Maximum number of different cells in a column of statuses.
 const STATUSES_MAX: usize = 12;
@@ -143,6 +143,16 @@ const VICTIMS: &[&str] = &[
     "aukos",
 ];
 
+/// Returns the keys of the words of `text`, without its numbers.
+fn words(text: &str) -> impl Iterator<Item = String> {
+    let words = text.split(|c: char| !c.is_alphabetic());
+    words.map(key).filter(|word| !word.is_empty())
+}
+
+fn starts_with_any(text: &str, starts: &[&str]) -> bool {
+    starts.iter().any(|start| text.starts_with(start))
+}
+
 fn first_word(text: &str) -> String {
     key(text
         .split([' ', '_', ',', ':', '(', '/'])
@@ -164,26 +174,33 @@ pub(super) fn is_harmless(text: &str, is_whole: bool) -> bool {
     } else {
         first_word(text)
     };
-    [&whole, &word]
-        .iter()
-        .any(|it| FIRST_WORDS.contains(&it.as_str()))
-        || PHRASES.iter().any(|phrase| whole.starts_with(phrase))
+    let is_one_word = !is_whole || words(text).nth(1).is_none();
+    FIRST_WORDS.contains(&whole.as_str())
+        || (is_one_word && is_harmless_word(&word))
+        || starts_with_any(&whole, PHRASES)
+        || PROHIBITIONS.iter().any(|phrase| whole.contains(phrase))
+}
+
+fn is_harmless_word(word: &str) -> bool {
+    FIRST_WORDS.contains(&word) || starts_with_any(word, FIRST_STEMS)
 }
 
 /// Returns whether a status says that its value must not be blocked.
 pub(super) fn is_harmless_status(text: &str) -> bool {
-    let is_listed = |word: String| STATUS_WORDS.contains(&word.as_str());
-    is_harmless(text, false) || is_listed(key(text)) || is_listed(first_word(text))
+    let whole = key(text);
+    is_harmless(text, false)
+        || [&whole, &first_word(text)]
+            .iter()
+            .any(|it| STATUS_WORDS.contains(&it.as_str()))
+        || PHRASES.iter().any(|phrase| whole.contains(phrase))
+        || words(text).any(|word| is_harmless_word(&word))
 }
 
-/// Returns whether a status is known to leave its value blocked.
+/// Returns whether a status is known to leave its value blocked. Any unknown word could reverse its meaning.
 pub(super) fn is_threat_status(cell: &str) -> bool {
-    let is_listed =
-        |word: String| BLOCKED.contains(&word.as_str()) || THREATS.contains(&word.as_str());
-    is_listed(key(cell))
-        || is_listed(first_word(cell))
-        || is_placeholder(cell)
-        || flag(cell) == Some(true)
+    let is_known =
+        |word: String| starts_with_any(&word, BLOCKED) || starts_with_any(&word, THREATS);
+    words(cell).all(is_known) || is_placeholder(cell) || flag(cell) == Some(true)
 }
 
 /// Returns whether the `cells` of a column say for each row whether it is blocked.
@@ -196,9 +213,10 @@ pub(super) fn are_verdicts<'a>(cells: impl Iterator<Item = &'a str>) -> bool {
         }
     }
 
-    distinct
-        .iter()
-        .any(|cell| BLOCKED.contains(&key(cell).as_str()))
+    // The name of a list, such as "blocklist.de", is no verdict.
+    let is_blocked =
+        |cell: &str| starts_with_any(&first_word(cell), BLOCKED) && is_threat_status(cell);
+    distinct.into_iter().any(is_blocked)
 }
 
 /// Returns whether a status asks for detection without a block.
@@ -206,11 +224,12 @@ pub(super) fn is_watch_only(cell: &str) -> bool {
     WATCH.contains(&first_word(cell).as_str())
 }
 
-/// Returns whether a title, or the name of a sheet, says that the values below it are not threats.
+/// Returns whether a title, or the name of a file or sheet, says that the values below it are not threats.
 pub(super) fn is_harmless_caption(text: &str) -> bool {
-    let is_list =
-        ["allowed", "allowlist", "whitelist", "дозволені"].contains(&first_word(text).as_str());
-    is_list || is_harmless(text, true) || VICTIMS.contains(&key(text).as_str())
+    let first = words(text).next().unwrap_or_default();
+    ["allowed", "allowlist", "whitelist", "дозволені"].contains(&first.as_str())
+        || VICTIMS.contains(&first.as_str())
+        || is_harmless(text, true)
 }
 
 /// Returns whether `heading` is that of a status.

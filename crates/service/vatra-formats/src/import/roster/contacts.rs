@@ -206,6 +206,7 @@ pub(super) fn read(mut table: Table<Column>) -> Result<Contacts, ImportProblem> 
                     place,
                     draft: ContactDraft { tlp, ..contact },
                     detail: distinction(section, row),
+                    is_incomplete: has_unreadable_number(section, row),
                 });
             }
 
@@ -225,6 +226,7 @@ struct Listed {
     draft: ContactDraft,
     /// What tells it from its namesakes.
     detail: String,
+    is_incomplete: bool,
 }
 
 /// Adds the `listed` contacts with their external IDs. Rows that differ only in their numbers or addresses are one contact.
@@ -241,12 +243,16 @@ fn add_distinct(found: &mut Contacts, listed: Vec<Listed>) {
         place,
         mut draft,
         detail,
+        is_incomplete,
     } in listed
     {
         let has_namesakes = details[&draft.external_id].len() > 1;
         let identity =
             draft.external_id.unwrap_or_default() + if has_namesakes { &detail } else { "" };
         draft.external_id = Some(external_id(&identity));
+        found
+            .incomplete
+            .extend(draft.external_id.clone().filter(|_| is_incomplete));
 
         let Some(earlier) = found
             .contacts
@@ -343,6 +349,7 @@ fn label_of(section: &Section<Column>, row: &Row) -> Option<Tlp> {
     if section
         .texts(row, &Column::Private)
         .any(|cell| is_private(cell) || flag(cell) == Some(true))
+        || section.texts(row, &Column::Note).any(is_confidential)
     {
         label.merge(Label::from_tlp(Some(Tlp::Amber)));
     }
@@ -474,6 +481,17 @@ fn add_channels(
             _ => {}
         }
     }
+}
+
+fn has_unreadable_number(section: &Section<Column>, row: &Row) -> bool {
+    let is_number = |(index, cell): &(usize, &str)| {
+        matches!(section.columns[*index].meaning, Some(Column::Phone(_))) && !is_placeholder(cell)
+    };
+    let mut texts = row
+        .filled()
+        .filter(is_number)
+        .flat_map(|(_, cell)| numbers(cell));
+    texts.any(|text| international(&text, None).is_err())
 }
 
 fn items(cell: &str) -> impl Iterator<Item = &str> {

@@ -1,6 +1,6 @@
 //! Which contact a row of a table stands for.
 
-use vatra_protocol::{FieldError, Sha256};
+use vatra_protocol::{FieldError, MemberCode, Sha256};
 use vatra_schema::draft::ContactDraft;
 use vatra_schema::enums::ContactStatus;
 use vatra_schema::view::ContactView;
@@ -9,48 +9,51 @@ use super::ROW_PREFIX;
 use crate::export::tlp_label;
 use crate::import::table::key;
 
-/// Returns the active contact that the imported `row` updates, although it has another external ID or none: a namesake that was
-/// entered by hand, or comes from a vCard.
+/// Returns the active contact that the imported `row` updates, although it does not come from a table: the same person, who was
+/// entered by hand or from a vCard.
 ///
 /// # Errors
-/// Fails if there are several, or if the row is for chosen readers and its contact is for all members. A contact cannot change its
-/// readers. Shifts and pagers refer to it, so an import must not replace it either.
+/// Fails if there are several, if that contact was removed, or if the row has fewer readers than its contact. A contact cannot
+/// change its readers. Shifts and pagers refer to it, so an import must not replace it either.
 pub fn contact_for_row<'a>(
     row: &ContactDraft,
-    roster: impl Iterator<Item = &'a ContactView>,
+    roster: impl Iterator<Item = &'a ContactView> + Clone,
 ) -> Result<Option<&'a ContactView>, FieldError> {
     if !is_from_row(row.external_id.as_deref()) {
         return Ok(None);
     }
+    let is_active = |contact: &&ContactView| contact.status == ContactStatus::Active;
 
-    // Namesakes in one table have longer identities, and must not overwrite each other.
-    let is_only_one = row.external_id == Some(external_id(&plain_identity(row)));
-    let words = name_words(&row.name);
-
-    let mut found = Vec::new();
-    for contact in roster {
-        let is_same_row = contact.external_id == row.external_id;
-        if is_same_row && (contact.audience.is_some() || row.audience.is_none()) {
-            return Ok(None);
-        }
-
-        let is_same_person = || {
-            !is_from_row(contact.external_id.as_deref())
-                && name_words(&contact.name) == words
-                && !has_other_organisation(row, contact)
-                && (is_only_one || shares_a_channel(row, contact))
+    let mut own = roster
+        .clone()
+        .filter(|it| it.external_id == row.external_id);
+    if let Some(first) = own.clone().find(is_active) {
+        let fits = own.any(|it| is_active(&it) && !has_more_readers(it, row));
+        return if fits {
+            Ok(None)
+        } else {
+            Err(other_readers(first))
         };
-        if contact.status == ContactStatus::Active && (is_same_row || is_same_person()) {
-            found.push(contact);
-        }
     }
 
-    match found[..] {
-        [] => Ok(None),
-        [contact] if contact.audience.is_none() && row.audience.is_some() => {
-            Err(other_readers(contact))
-        }
-        [contact] => Ok(Some(contact)),
+    let others =
+        roster.filter(|it| !is_from_row(it.external_id.as_deref()) && is_same_person(row, it));
+    let (active, removed): (Vec<_>, Vec<_>) = others.partition(is_active);
+    match (
+        &active[..],
+        removed.iter().find(|it| !has_more_readers(it, row)),
+    ) {
+        ([], None) => Ok(None),
+        ([], Some(contact)) => Err(FieldError::new(
+            "name",
+            format!(
+                "is that of the contact {}, which was removed",
+                contact.id.code()
+            ),
+            "delete the row, or add the person again with `vatra contact add`",
+        )),
+        ([contact], _) if has_more_readers(contact, row) => Err(other_readers(contact)),
+        ([contact], _) => Ok(Some(contact)),
         _ => Err(FieldError::new(
             "name",
             "matches several contacts",
@@ -59,9 +62,46 @@ pub fn contact_for_row<'a>(
     }
 }
 
+fn is_same_person(row: &ContactDraft, contact: &ContactView) -> bool {
+    let words = name_words(&row.name);
+    let stored = name_words(&contact.name);
+    let organisation = row.agency.as_deref().map(key);
+    let stored_organisation = contact.agency.as_deref().map(key);
+
+    if shares_a_channel(row, contact) {
+        // A table often adds the patronymic.
+        let is_same_name =
+            stored == words || (stored.len() > 1 && stored.iter().all(|it| words.contains(it)));
+        return is_same_name
+            && organisation
+                .zip(stored_organisation)
+                .is_none_or(|(one, other)| one == other);
+    }
+
+    // Every organisation has a duty officer, and namesakes in one table have longer identities.
+    stored == words
+        && (organisation.is_none() || organisation == stored_organisation)
+        && row.external_id == Some(external_id(&plain_identity(row)))
+}
+
+/// Returns whether a member that `row` is not for can read `contact`. Only the node knows the members of a group.
+fn has_more_readers(contact: &ContactView, row: &ContactDraft) -> bool {
+    let Some(readers) = &row.audience else {
+        return false;
+    };
+    let Some(audience) = &contact.audience else {
+        return true;
+    };
+
+    let may_name = |name: &String, member: &MemberCode| {
+        name.starts_with('@') || name.eq_ignore_ascii_case(member.as_str())
+    };
+    let mut others = audience.members().iter().filter(|it| **it != contact.owner);
+    others.any(|member| !readers.iter().any(|name| may_name(name, member)))
+}
+
 /// Returns the refusal of a row whose `contact` has readers that the row must not have.
-#[must_use]
-pub fn other_readers(contact: &ContactView) -> FieldError {
+fn other_readers(contact: &ContactView) -> FieldError {
     let code = contact.id.code();
     FieldError::new(
         "audience",
@@ -91,11 +131,6 @@ pub(super) fn external_id(identity: &str) -> String {
 
 fn is_from_row(external_id: Option<&str>) -> bool {
     external_id.is_some_and(|id| id.starts_with(ROW_PREFIX))
-}
-
-fn has_other_organisation(row: &ContactDraft, contact: &ContactView) -> bool {
-    let both = row.agency.as_deref().zip(contact.agency.as_deref());
-    both.is_some_and(|(one, other)| key(one) != key(other))
 }
 
 fn shares_a_channel(row: &ContactDraft, contact: &ContactView) -> bool {

@@ -35,8 +35,6 @@ const PRIMARY: &[&str] = &[
     "oncall",
     "duty",
     "shift",
-    "day",
-    "night",
     "основний",
     "основна",
     "основне",
@@ -44,18 +42,28 @@ const PRIMARY: &[&str] = &[
     "чергова",
     "чергування",
     "зміна",
-    "денна",
-    "нічна",
-    "день",
-    "ніч",
     "główny",
     "podstawowy",
     "dyżur",
     "pagrindinis",
     "budėjimas",
 ];
-/// Starts of the duties that do not last a whole day.
-const PARTS_OF_DAY: &[&str] = &["day", "night", "ден", "ніч"];
+/// The duties that do not last a whole day.
+const PARTS_OF_DAY: &[&str] = &[
+    "day",
+    "night",
+    "денна",
+    "нічна",
+    "день",
+    "ніч",
+    "dzienna",
+    "nocna",
+    "dzień",
+    "noc",
+    "dieninė",
+    "naktinė",
+];
+const CANCELLATION: &[&str] = &["odwołany", "odwołana", "anulowany", "atšaukta"];
 const BACKUP: &[&str] = &[
     "reserve",
     "резервне",
@@ -72,6 +80,8 @@ const ABSENCE: &[&str] = &[
     "відсутній",
     "відсутня",
     "urlop",
+    "l4",
+    "zwolnienie",
 ];
 
 /// Meaning of a column.
@@ -190,7 +200,7 @@ impl Duty {
                 .any(|words| padded.contains(&format!(" {words} ")))
         };
 
-        if has_any(CANCELLATION_WORDS) {
+        if has_any(CANCELLATION_WORDS) || has_any(CANCELLATION) {
             Some(Duty::Cancelled)
         } else if has_any(ABSENCE_WORDS) || has_any(ABSENCE) {
             Some(Duty::Absence)
@@ -204,6 +214,8 @@ impl Duty {
         let lower = cell.to_lowercase();
         let lists = [
             PRIMARY,
+            PARTS_OF_DAY,
+            CANCELLATION,
             BACKUP,
             ABSENCE,
             BACKUP_WORDS,
@@ -243,11 +255,7 @@ pub(super) fn read(
     names: &Names,
     now: WallMs,
 ) -> Result<Schedule, ImportProblem> {
-    let is_utc = |text: &String| {
-        text.split(|c: char| c.is_whitespace() || "(),.".contains(c))
-            .any(|word| word == "UTC")
-    };
-    let zone = if table.captions.iter().any(is_utc) {
+    let zone = if table.captions.iter().any(|text| says_utc(text)) {
         Some("UTC")
     } else {
         zone
@@ -268,7 +276,7 @@ pub(super) fn read(
         section.require(&[Column::Date, Column::Start], "dates", "date")?;
         section.refuse_unread_labels()?;
         section.refuse_unread("duty", |cell| Duty::mentioned(cell).is_some())?;
-        let has_times = check_times(section)?;
+        let has_times = check_times(section, &table.captions)?;
 
         let dated = section.indexes(&[Column::Date, Column::Start, Column::End]);
         let order = section.date_order(&dated)?;
@@ -313,6 +321,21 @@ pub(super) fn read(
     Ok(schedule)
 }
 
+/// Returns whether a title says that the times are in UTC. `UTC +2` and "not UTC" say that they are not.
+fn says_utc(title: &str) -> bool {
+    let words = title.split(|c: char| c.is_whitespace() || "(),.".contains(c));
+    let words = Vec::from_iter(
+        [""].into_iter()
+            .chain(words.filter(|it| !it.is_empty()))
+            .chain([""]),
+    );
+    words.windows(3).any(|it| {
+        ["UTC", "GMT"].contains(&it[1])
+            && !["not", "не", "nie", "ne"].contains(&key(it[0]).as_str())
+            && !it[2].starts_with(['+', '-', '−'])
+    })
+}
+
 /// Fails if the table has a column for each day. Its cells have codes whose hours only the desk knows.
 fn refuse_grid(section: &Section<Column>) -> Result<(), ImportProblem> {
     let is_day = |cell: &str| {
@@ -339,9 +362,9 @@ fn refuse_grid(section: &Section<Column>) -> Result<(), ImportProblem> {
         .with_remedy("write one row for each shift, with its person, date, start and end"))
 }
 
-/// Returns whether the table has times of day. Fails if its only times, or its only ends, are in an unknown column, because
+/// Returns whether the table has times of day. Fails if its only times, or its only ends, are in a title or an unknown column, because
 /// each shift would otherwise last from midnight to midnight.
-fn check_times(section: &Section<Column>) -> Result<bool, ImportProblem> {
+fn check_times(section: &Section<Column>, titles: &[String]) -> Result<bool, ImportProblem> {
     let when = |cell: &str| dates::parse(cell, Some(Order::DayFirst)).unwrap_or_default();
     let is_range = |cell: &str| {
         let words = cell.split(|c: char| !c.is_ascii_digit() && !matches!(c, ':' | '.'));
@@ -361,12 +384,28 @@ fn check_times(section: &Section<Column>) -> Result<bool, ImportProblem> {
             is_range(cell) || split_hours(cell).is_some()
         })?;
         section.refuse_unread("start", |cell| when(cell).clock.is_some())?;
+        section.refuse_unread("duty", is_part_of_day)?;
+
+        let has_hours = |title: &&String| title.contains(':') && is_range(title);
+        if let Some(title) = titles.iter().find(has_hours) {
+            let detail = format!(
+                "the hours of the shifts are only in the title {}",
+                quoted(title)
+            );
+            return Err(ImportProblem::new("", detail)
+                .with_remedy("add a column \"Hours\" with values such as 08:00-20:00"));
+        }
     }
     if section.indexes(&[Column::End, Column::Hours]).is_empty() {
         section.refuse_unread("end", Column::is_data)?;
     }
 
     Ok(has_times)
+}
+
+fn is_part_of_day(cell: &str) -> bool {
+    let first = cell.split_whitespace().next().unwrap_or_default();
+    PARTS_OF_DAY.contains(&key(first).as_str())
 }
 
 /// Parses a time of day as people type it: `08:00`, `8.30` or `8`.
@@ -413,10 +452,7 @@ impl RowReader<'_> {
         }
 
         let duty = self.duty(row)?;
-        let is_part_of_day = self
-            .section
-            .texts(row, &Column::Duty)
-            .any(|cell| PARTS_OF_DAY.iter().any(|word| key(cell).starts_with(word)));
+        let is_part_of_day = self.section.texts(row, &Column::Duty).any(is_part_of_day);
         let is_shift = matches!(duty, Duty::Primary | Duty::Backup);
         if is_shift
             && start.clock.is_none()

@@ -23,8 +23,10 @@ const RATING_WORDS: [&str; 8] = [
     "threat",
 ];
 
-/// Markings other than those of TLP, and the Ukrainian names of amber, in the form of their keys.
-const CONFIDENTIAL: [&str; 9] = [
+/// Markings other than those of TLP, and the Ukrainian names of its colours, in the form of their keys.
+const CONFIDENTIAL: &[&str] = &[
+    "internaluseonly",
+    "червоний",
     "confidential",
     "дск",
     "дляслужбовогокористування",
@@ -36,9 +38,14 @@ const CONFIDENTIAL: [&str; 9] = [
     "konfidencialu",
 ];
 
-/// Returns whether `text` is a marking such as "Confidential".
+/// Returns whether `text`, or a part of it between punctuation marks, is a marking such as "Confidential".
+///
+/// Within a sentence, such a word is about something else, as in "theft of confidential data".
 pub(in crate::import) fn is_confidential(text: &str) -> bool {
-    CONFIDENTIAL.contains(&key(text).as_str())
+    let mut parts = text.split(|c: char| !c.is_alphanumeric() && c != ' ');
+    parts.any(|part| {
+        CONFIDENTIAL.contains(&key(part).as_str()) || part.split(' ').any(|word| word == "ДСК")
+    })
 }
 
 /// Returns whether `heading` is that of a rating.
