@@ -12,6 +12,7 @@ import tempfile
 
 from desk import Desk
 from driver import Lab, wait_until
+from selenium.webdriver.common.keys import Keys
 
 SHIFT = {"id": "s1", "from": "2020-01-01T00:00:00Z", "to": "2099-01-01T00:00:00Z"}
 
@@ -117,6 +118,43 @@ def conflict_of_a_translation_can_be_settled():
     desk.find(".history", "Leak B")
 
 
+def concurrent_corrections_of_an_indicator_are_a_conflict():
+    def correct(node, value):
+        officer = Desk(browser, node.url, node.token)
+        with officer.browser:
+            officer.sign_in()
+            officer.go(f"#/alert/{alert}")
+            officer.activate('[aria-label="Correct: typo[.]example"]:enabled')
+            field = officer.find("dialog textarea")
+            field.send_keys(Keys.CONTROL, "a", Keys.NULL, value)
+            officer.click("dialog button", "Save")
+            officer.gone("dialog[open]")
+
+    def values():
+        return [it["value"] for it in first.get(f"/alerts/{alert}")["indicators"]]
+
+    first.call("PATCH", f"/alerts/{alert}", {"indicators": [{"value": "typo.example"}]})
+    wait_until(
+        "the indicator", lambda: second.get(f"/alerts/{alert}").get("indicators")
+    )
+    second.stop()
+    correct(first, "one.example")
+    first.stop()
+    second.start()
+    correct(second, "two.example")
+    first.start()
+
+    desk.go(f"#/alert/{alert}")
+    desk.find(".conflict", "one[.]example")
+    desk.gone(".offline")
+    desk.check_accessibility("an indicator with a conflict")
+    assert values() == ["two.example"]
+
+    desk.click('.conflict button[aria-label*="two[.]example"]')
+    desk.gone(".conflicts")
+    assert values() == ["two.example"]
+
+
 def note_names_its_resolved_incident():
     first.call(
         "POST", "/duty/notes", {"text": "Valve closed\nCrew left", "alert": alert}
@@ -150,6 +188,7 @@ with contextlib.ExitStack() as stack:
         edit_apart()
         conflict_of_a_shift_is_listed_and_can_be_settled()
         conflict_of_a_translation_can_be_settled()
+        concurrent_corrections_of_an_indicator_are_a_conflict()
         note_names_its_resolved_incident()
         desk.check_log()
     finally:

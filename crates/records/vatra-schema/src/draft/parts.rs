@@ -23,7 +23,7 @@ use crate::enums::Tlp;
 use crate::fields::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX};
 use crate::part::{PartName, PartRef};
 use crate::urgent::assigned;
-use crate::view::{AlertView, PartView};
+use crate::view::{AlertView, Conflicts, PartView};
 
 /// Name of the indicator set, in both the core of an alert and its parts.
 const INDICATORS: &str = "indicators";
@@ -352,7 +352,7 @@ pub fn patch_indicators(
 
     // An indicator that moves is written again from its view, without the fields that this version cannot read.
     let stays_in_core = has_core_only || alert.newer_than_node;
-    let mut new = apply(&mut shards, patch, stays_in_core);
+    let mut new = apply(&mut shards, patch, &alert.conflicts, stays_in_core);
     for shard in &mut shards {
         let Some((part, stored)) = &shard.part else {
             continue;
@@ -538,6 +538,7 @@ fn check_missing(
 fn apply<'a>(
     shards: &mut [Shard<'a>],
     patch: &'a SetPatch<Indicator>,
+    conflicts: &Conflicts,
     stays_in_core: bool,
 ) -> Vec<&'a Indicator> {
     let added: BTreeSet<&str> = patch.added().iter().map(|item| item.iid.as_str()).collect();
@@ -561,6 +562,12 @@ fn apply<'a>(
         }
     }
 
+    // Adding the value that is shown chooses it over a concurrent one. A whole list repeats it without choosing.
+    let is_choice = |item: &Indicator| {
+        matches!(patch, SetPatch::Change { .. })
+            && conflicts.contains_key(&format!("{INDICATORS}/{}", item.iid))
+    };
+
     let mut new = Vec::new();
     for item in patch.added() {
         let mut is_present = false;
@@ -569,7 +576,7 @@ fn apply<'a>(
                 None => {}
                 // Concurrent writers may have added the indicator to different parts. Keep only one copy.
                 Some(_) if is_present => shard.remove(&item.iid),
-                Some(old) if *old == item => is_present = true,
+                Some(old) if *old == item && !is_choice(item) => is_present = true,
                 Some(_) if !shard.is_writable || (shard.part.is_none() && !stays_in_core) => {
                     shard.remove(&item.iid)
                 }

@@ -458,14 +458,12 @@ export function openAlert(main, { id = '', parameters }) {
     message = t('conflicts.resolved', { field: pathLabel(field) }),
   ) {
     try {
-      const { data } = await request('PATCH', '/alerts/{id}', {
+      await request('PATCH', '/alerts/{id}', {
         id,
         body: settlement(field, value),
         headers: { 'If-Match': etag },
       });
-
-      // The node skips an indicator that equals the one that it shows.
-      toast(data.changed ? message : t('conflicts.unchanged'));
+      toast(message);
     } catch (error) {
       toast(isStaleWrite(error) ? t('conflicts.stale') : messageOf(error));
     }

@@ -6,22 +6,41 @@ import { errorLine, openDialog } from '../lib/dialog.js';
 import { loadDraft } from '../lib/draft.js';
 import { InputError, bindForm } from '../lib/form.js';
 import { t } from '../lib/i18n.js';
-import { defangedValue, plainValue } from './indicators.js';
+import { defangedValue, plainValue, sightingTotals } from './indicators.js';
 import { toast } from '../lib/toast.js';
 
 /** Types that the node infers from a value, so that a correction can change them. */
 const INFERRED_TYPE = /^(ipv[46]-addr|domain|url|email|md5|sha1|sha256)$/;
 
+/** Maximum length of the ID of an indicator, without the suffix that counts its corrections. */
+const STEM_CHARS_MAX = 120;
+
 /**
- * Returns the change to an alert's indicators. A new value gets a new ID, so that it does not inherit sightings.
+ * Returns the ID for a correction of the indicator `iid`. It is new, so that the value inherits no sightings. It depends
+ * only on `iid`, so that concurrent corrections write the same element, which the node then reports as a conflict.
+ * @param {string} iid
+ * @param {Set<string | undefined>} taken
+ */
+function successorId(iid, taken) {
+  const [, stem = iid, count = 0] = iid.match(/^(.*)~(\d{1,6})$/) ?? [];
+  for (let number = Number(count) + 1; ; number += 1) {
+    const id = `${[...stem].slice(0, STEM_CHARS_MAX).join('')}~${number}`;
+    if (!taken.has(id)) return id;
+  }
+}
+
+/**
+ * Returns the change to an alert's indicators.
  * @param {ListedIndicator} indicator
  * @param {string} text The corrected value or pattern.
  * @param {boolean} isContext
+ * @param {string} newId The ID that a new value gets.
  */
 function correction(
   { listings, iid, type, value, pattern, ...details },
   text,
   isContext,
+  newId,
 ) {
   const common = { ...details, to_ids: !isContext };
   if (text === plainValue({ value, pattern }))
@@ -31,7 +50,7 @@ function correction(
     value === undefined
       ? { type, pattern: text }
       : { type: INFERRED_TYPE.test(type) ? undefined : type, value: text };
-  return { remove: [iid], add: [{ ...common, ...content }] };
+  return { remove: [iid], add: [{ ...common, ...content, iid: newId }] };
 }
 
 /**
@@ -126,7 +145,13 @@ export function openIndicatorDialog(alert, etag, indicator, all) {
           all.filter(other => other.iid !== indicator.iid),
         );
       }
-      await save(correction(indicator, text, values.isContext));
+
+      const taken = [
+        ...all.map(other => other.iid),
+        ...sightingTotals(alert).keys(),
+      ];
+      const newId = successorId(indicator.iid, new Set(taken));
+      await save(correction(indicator, text, values.isContext, newId));
     },
   });
 

@@ -362,8 +362,6 @@ export const MESSAGES = {
   'conflicts.useLabel': 'Use this value for {field}: {value}',
   'conflicts.current': 'Currently shown',
   'conflicts.resolved': 'Conflict resolved: {field}',
-  'conflicts.unchanged':
-    'The conflict remains, because the node already shows this value. To keep the value, edit it.',
   'conflicts.stale':
     'Another user has changed this alert. Review the changes and choose again.',
 

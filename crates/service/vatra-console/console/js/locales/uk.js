@@ -394,8 +394,6 @@ export const MESSAGES = {
   'conflicts.useLabel': 'Використати це значення для поля «{field}»: {value}',
   'conflicts.current': 'Показано зараз',
   'conflicts.resolved': 'Конфлікт розв’язано: {field}',
-  'conflicts.unchanged':
-    'Конфлікт залишився, бо вузол уже показує це значення. Щоб залишити його, відредагуйте його.',
   'conflicts.stale':
     'Інший користувач змінив це оповіщення. Перегляньте зміни та виберіть знову.',
 
