@@ -271,7 +271,8 @@ def error_is_at_its_field_in_the_language_of_the_user():
     ua.find("html[lang^=uk] nav")
     ua.go(f"#/alert/{joint}/update")
     ua.find("[name=countries]").send_keys("XX9", Keys.CONTROL, Keys.ENTER)
-    ua.find("[data-field=countries] .problem", "Недійсне значення")
+    error = ua.find("[data-field=countries] .problem", "Введіть дволітерні коди країн")
+    assert "country" not in error.text
     ua.check_accessibility("an invalid field")
 
 

@@ -546,6 +546,7 @@ class _ProblemRequired(TypedDict):
 
 
 class _ProblemOptional(TypedDict, total=False):
+    code: Union[str, None]
     current: View
     field: Union[str, None]
     limit: Union[int, None]

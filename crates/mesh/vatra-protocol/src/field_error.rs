@@ -2,6 +2,8 @@
 
 use thiserror::Error;
 
+use crate::ErrorCode;
+
 /// Validation error in a request or setting. Nothing was changed, and the user must correct the named field.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{field}: {problem}; {remedy}")]
@@ -12,6 +14,8 @@ pub struct FieldError {
     pub problem: String,
     /// Advice on how to fix the problem.
     pub remedy: String,
+    /// Machine-readable cause.
+    pub code: Option<ErrorCode>,
 }
 
 impl FieldError {
@@ -26,7 +30,15 @@ impl FieldError {
             field: field.into(),
             problem: problem.into(),
             remedy: remedy.into(),
+            code: None,
         }
+    }
+
+    /// Sets the machine-readable cause.
+    #[must_use]
+    pub fn with_code(mut self, code: ErrorCode) -> FieldError {
+        self.code = Some(code);
+        self
     }
 
     /// Prefixes the field path with the path of the enclosing value.

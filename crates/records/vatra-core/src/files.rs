@@ -2,7 +2,7 @@
 
 use vatra_projection::views::{DecodedEntry, has_position};
 use vatra_protocol::erasure::ErasedRange;
-use vatra_protocol::{FieldError, Seq};
+use vatra_protocol::{ErrorCode, FieldError, Seq};
 use vatra_record::Record;
 use vatra_schema::alert_elements::Attachment;
 use vatra_schema::change::{Create, Op, RecordKind, Value};
@@ -128,11 +128,10 @@ impl NodeCore {
                 let problem =
                     format!("would exceed the maximum of {FILES_MAX} uploads per member and alert");
                 let remedy = "attach the file to a related alert, or combine files in an archive";
-                return Err(LocalError::Invalid(FieldError::new(
-                    "attachments",
-                    problem,
-                    remedy,
-                )));
+                return Err(LocalError::Invalid(
+                    FieldError::new("attachments", problem, remedy)
+                        .with_code(ErrorCode::RecordFull),
+                ));
             }
 
             ops.push(Op::Add {

@@ -6,7 +6,7 @@ use thiserror::Error;
 use vatra_projection::ProjectionError;
 use vatra_protocol::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_protocol::{
-    Audience, Class, FieldError, LogId, MemberCode, Position, RecordId, Seq, WallMs,
+    Audience, Class, ErrorCode, FieldError, LogId, MemberCode, Position, RecordId, Seq, WallMs,
 };
 use vatra_record::{Editor, Record};
 use vatra_schema::change::{Create, Edit, Initiator, TLP, record_id};
@@ -539,14 +539,17 @@ pub(crate) fn encode_change(
         CHANGE_BYTES_MAX
     };
     if bytes.len() > limit {
-        return Err(LocalError::Invalid(FieldError::new(
-            "",
-            format!(
-                "is {} bytes when encoded, but the limit is {limit}",
-                bytes.len()
-            ),
-            "shorten the text or remove some elements",
-        )));
+        return Err(LocalError::Invalid(
+            FieldError::new(
+                "",
+                format!(
+                    "is {} bytes when encoded, but the limit is {limit}",
+                    bytes.len()
+                ),
+                "shorten the text or remove some elements",
+            )
+            .with_code(ErrorCode::TooLong),
+        ));
     }
 
     Ok(bytes)
@@ -570,7 +573,9 @@ fn check_label(view: &View, tlp: Option<&Tlp>) -> Result<(), LocalError> {
             };
 
             let problem = format!("cannot be lowered from {current} to {tlp} by an edit");
-            Err(LocalError::Forbidden(FieldError::new(TLP, problem, remedy)))
+            Err(LocalError::Forbidden(
+                FieldError::new(TLP, problem, remedy).with_code(ErrorCode::LabelLowered),
+            ))
         }
         Some(tlp) if *tlp > strictest_label(view.audience()) => Err(LocalError::NotSealed),
         _ => Ok(()),

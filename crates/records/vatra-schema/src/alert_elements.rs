@@ -8,7 +8,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value as Json;
 use vatra_protocol::time::WallMs;
-use vatra_protocol::{FieldError, Sha256};
+use vatra_protocol::{ErrorCode, FieldError, Sha256};
 
 use crate::alert_text::AlertText;
 use crate::change::{Op, Value};
@@ -507,7 +507,8 @@ pub(crate) fn check_time_order(
             field,
             format!("is {until}, which is before the start time {from}"),
             "correct the times",
-        )),
+        )
+        .with_code(ErrorCode::TimeOrder)),
         _ => Ok(()),
     }
 }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_protocol::FieldError;
 use vatra_protocol::text::{excerpt, truncate};
+use vatra_protocol::{ErrorCode, FieldError};
 
 pub use self::countries::countries_of;
 use crate::alert_elements::{Element, Keyed};
@@ -158,6 +158,7 @@ pub fn check_code(text: &str) -> CheckResult {
         "an ISO 3166-2 code",
         "use an upper-case code such as UA-63",
     )
+    .map_err(|error| error.with_code(ErrorCode::NotSubdivision))
 }
 
 /// Validates a polygon.

@@ -1,7 +1,7 @@
 //! Validators for strings, numbers and lists.
 
-use vatra_protocol::FieldError;
 use vatra_protocol::text::excerpt;
+use vatra_protocol::{ErrorCode, FieldError};
 
 use crate::fields::{
     ELEMENTS_MAX, ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, URL_BYTES_MAX,
@@ -23,7 +23,9 @@ fn has_control(text: &str, layout_allowed: bool) -> bool {
 /// Validates a single line: not blank, no control characters, and at most [`LINE_CHARS_MAX`] characters.
 pub fn line(field: &str, text: &str) -> CheckResult {
     if text.trim().is_empty() {
-        return Err(FieldError::new(field, "is empty", "provide a value"));
+        return Err(
+            FieldError::new(field, "is empty", "provide a value").with_code(ErrorCode::Empty)
+        );
     }
 
     // A character takes at least one byte, so short strings do not need to be counted.
@@ -34,7 +36,7 @@ pub fn line(field: &str, text: &str) -> CheckResult {
     };
     if chars > LINE_CHARS_MAX {
         let problem = format!("has {chars} characters, but the maximum is {LINE_CHARS_MAX}");
-        return Err(FieldError::new(field, problem, "shorten it"));
+        return Err(FieldError::new(field, problem, "shorten it").with_code(ErrorCode::TooLong));
     }
 
     if has_control(text, false) {
@@ -42,7 +44,8 @@ pub fn line(field: &str, text: &str) -> CheckResult {
             field,
             "contains a line break or control character",
             "remove it",
-        ));
+        )
+        .with_code(ErrorCode::ControlCharacter));
     }
     Ok(())
 }
@@ -51,19 +54,17 @@ pub fn line(field: &str, text: &str) -> CheckResult {
 pub fn text(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     if text.len() > bytes_max {
         let problem = format!("has {} bytes, but the maximum is {bytes_max}", text.len());
-        return Err(FieldError::new(
-            field,
-            problem,
-            "shorten it or attach it as a file",
-        ));
+        return Err(
+            FieldError::new(field, problem, "shorten it or attach it as a file")
+                .with_code(ErrorCode::TooLong),
+        );
     }
 
     if has_control(text, true) {
-        return Err(FieldError::new(
-            field,
-            "contains a control character",
-            "remove it",
-        ));
+        return Err(
+            FieldError::new(field, "contains a control character", "remove it")
+                .with_code(ErrorCode::ControlCharacter),
+        );
     }
     Ok(())
 }
@@ -73,7 +74,7 @@ pub fn id(field: &str, text: &str) -> CheckResult {
     let chars = text.chars().count();
     if !(1..=ID_CHARS_MAX).contains(&chars) {
         let problem = format!("has {chars} characters, but must have 1 to {ID_CHARS_MAX}");
-        return Err(FieldError::new(field, problem, "correct its length"));
+        return Err(length_error(field, text, problem));
     }
     no_spaces(field, text)
 }
@@ -96,7 +97,8 @@ pub fn url(field: &str, text: &str) -> CheckResult {
             field,
             problem,
             "use an absolute URL such as https://example.org/a",
-        ));
+        )
+        .with_code(ErrorCode::NotUrl));
     }
 
     Ok(())
@@ -106,18 +108,26 @@ pub fn url(field: &str, text: &str) -> CheckResult {
 pub fn token(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     if text.is_empty() || text.len() > bytes_max {
         let problem = format!("has {} bytes, but must have 1 to {bytes_max}", text.len());
-        return Err(FieldError::new(field, problem, "correct its length"));
+        return Err(length_error(field, text, problem));
     }
     no_spaces(field, text)
 }
 
+fn length_error(field: &str, text: &str, problem: String) -> FieldError {
+    let code = if text.is_empty() {
+        ErrorCode::Empty
+    } else {
+        ErrorCode::TooLong
+    };
+    FieldError::new(field, problem, "correct its length").with_code(code)
+}
+
 fn no_spaces(field: &str, text: &str) -> CheckResult {
     if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
-        return Err(FieldError::new(
-            field,
-            "contains a space or control character",
-            "remove it",
-        ));
+        return Err(
+            FieldError::new(field, "contains a space or control character", "remove it")
+                .with_code(ErrorCode::Space),
+        );
     }
     Ok(())
 }
@@ -137,11 +147,10 @@ pub fn language(field: &str, text: &str) -> CheckResult {
     }
 
     let problem = format!("is not a language tag: {:?}", excerpt(text));
-    Err(FieldError::new(
-        field,
-        problem,
-        "use a BCP 47 tag such as en or sr-Latn",
-    ))
+    Err(
+        FieldError::new(field, problem, "use a BCP 47 tag such as en or sr-Latn")
+            .with_code(ErrorCode::NotLanguage),
+    )
 }
 
 /// Validates the syntax of a country code: two letters A-Z (ISO 3166-1 alpha-2, or `EU`).
@@ -154,7 +163,8 @@ pub fn country(field: &str, text: &str) -> CheckResult {
         field,
         problem,
         "use an upper-case two-letter ISO 3166-1 code, or EU",
-    ))
+    )
+    .with_code(ErrorCode::NotCountry))
 }
 
 /// Validates a classification code such as `availability:outage` (RSIT and other taxonomies).
@@ -191,7 +201,7 @@ pub fn number<T: PartialOrd + std::fmt::Display>(
         return Ok(());
     }
     let problem = format!("is {number}, but must be between {min} and {max}");
-    Err(FieldError::new(field, problem, "correct the number"))
+    Err(FieldError::new(field, problem, "correct the number").with_code(ErrorCode::OutOfRange))
 }
 
 /// Checks that a list of `found` elements has at most `count_max`.
@@ -200,11 +210,10 @@ pub fn count(field: &str, found: usize, count_max: usize) -> CheckResult {
         return Ok(());
     }
     let problem = format!("has {found} elements, but the maximum is {count_max}");
-    Err(FieldError::new(
-        field,
-        problem,
-        "shorten the list or attach it as a file",
-    ))
+    Err(
+        FieldError::new(field, problem, "shorten the list or attach it as a file")
+            .with_code(ErrorCode::TooMany),
+    )
 }
 
 /// Validates each element of a list of at most [`ELEMENTS_MAX`] elements.

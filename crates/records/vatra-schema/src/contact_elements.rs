@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
-use vatra_protocol::FieldError;
 use vatra_protocol::time::WallMs;
+use vatra_protocol::{ErrorCode, FieldError};
 
 use crate::alert_elements::{Element, IsNewer, Keyed, check_time_order, read_element};
 use crate::check::{self, CheckResult};
@@ -49,7 +49,8 @@ impl Element for Phone {
                 "number",
                 problem,
                 "use a format such as +380 44 281 88 25",
-            ));
+            )
+            .with_code(ErrorCode::NotPhone));
         }
 
         check::optional(&self.tz, |text| check::id("tz", text))?;
@@ -97,7 +98,8 @@ impl Element for Email {
                 "address",
                 "is not an email address",
                 "use a format such as duty@cert.example",
-            )),
+            )
+            .with_code(ErrorCode::NotEmail)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Errors of the node's operations, which the server converts into problems.
 
 use thiserror::Error;
-use vatra_protocol::FieldError;
+use vatra_protocol::{ErrorCode, FieldError};
 
 /// Category of a [`ServiceError`]. Determines the HTTP status and problem type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +58,8 @@ pub struct ServiceError {
     pub limit: Option<u64>,
     /// Suggested fix.
     pub remedy: Option<String>,
+    /// Machine-readable cause.
+    pub code: Option<ErrorCode>,
 }
 
 impl ServiceError {
@@ -70,6 +72,7 @@ impl ServiceError {
             detail: detail.into(),
             limit: None,
             remedy: None,
+            code: None,
         }
     }
 
@@ -112,6 +115,13 @@ impl ServiceError {
         self
     }
 
+    /// Sets the machine-readable cause.
+    #[must_use]
+    pub fn with_code(mut self, code: ErrorCode) -> ServiceError {
+        self.code = Some(code);
+        self
+    }
+
     /// Sets the suggested fix.
     #[must_use]
     pub fn with_remedy(mut self, remedy: impl Into<String>) -> ServiceError {
@@ -123,8 +133,11 @@ impl ServiceError {
 impl From<FieldError> for ServiceError {
     fn from(error: FieldError) -> ServiceError {
         let detail = format!("{} {}", error.field, error.problem);
-        ServiceError::new(ServiceErrorKind::Invalid, detail.trim_start())
-            .with_field(error.field)
-            .with_remedy(error.remedy)
+        ServiceError {
+            field: Some(error.field),
+            remedy: Some(error.remedy),
+            code: error.code,
+            ..ServiceError::new(ServiceErrorKind::Invalid, detail.trim_start())
+        }
     }
 }

@@ -8,7 +8,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
-use vatra_protocol::FieldError;
+use vatra_protocol::{ErrorCode, FieldError};
 use vatra_schema::view::View;
 
 use crate::{ServiceError, ServiceErrorKind};
@@ -25,7 +25,10 @@ pub struct Problem(Box<ProblemDetails>);
 /// An error response (RFC 9457). Unless it states otherwise, the request had no effect.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Problem")]
-#[expect(missing_docs, reason = "`describe_kinds` documents `kind`")]
+#[expect(
+    missing_docs,
+    reason = "`describe_kinds` and `describe_codes` document two fields"
+)]
 pub struct ProblemDetails {
     #[serde(
         rename = "type",
@@ -45,6 +48,9 @@ pub struct ProblemDetails {
     /// Name of the field, parameter or header that caused the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = describe_codes)]
+    pub code: Option<Cow<'static, str>>,
     /// The limit that was exceeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
@@ -76,6 +82,7 @@ impl Problem {
             title: title.into(),
             detail: detail.into(),
             field: None,
+            code: None,
             limit: None,
             remedy: None,
             current: None,
@@ -346,6 +353,21 @@ fn describe_kinds(schema: &mut Schema) {
     );
 }
 
+/// Documents the `code` field. Like the types, the codes are examples.
+fn describe_codes(schema: &mut Schema) {
+    let mut lines = vec![
+        "Machine-readable cause, present for the errors that a person ordinarily meets in a form:"
+            .to_owned(),
+    ];
+    for (code, meaning) in ErrorCode::ALL {
+        lines.push(format!("- `{}`: {meaning}", code.as_str()));
+    }
+    schema.insert("description".to_owned(), lines.join("\n").into());
+
+    let codes = ErrorCode::ALL.iter().map(|(code, _)| code.as_str());
+    schema.insert("examples".to_owned(), codes.collect());
+}
+
 impl From<ServiceError> for Problem {
     fn from(error: ServiceError) -> Problem {
         let (status, slug, title) = match error.kind {
@@ -414,6 +436,7 @@ impl From<ServiceError> for Problem {
 
         let mut problem = Problem::new(status, slug, title, error.detail);
         problem.0.field = error.field;
+        problem.0.code = error.code.map(|code| code.as_str().into());
         problem.0.limit = error.limit;
         problem.0.remedy = error.remedy;
         if status == StatusCode::SERVICE_UNAVAILABLE {
@@ -427,11 +450,12 @@ impl From<ServiceError> for Problem {
 impl From<FieldError> for Problem {
     fn from(error: FieldError) -> Problem {
         // An error without a field is a JSON error in the body as a whole.
-        let problem = if error.field.is_empty() {
+        let mut problem = if error.field.is_empty() {
             Problem::bad_request(format!("the body {}", error.problem))
         } else {
             Problem::field(&error.field, format!("{} {}", error.field, error.problem))
         };
+        problem.0.code = error.code.map(|code| code.as_str().into());
         problem.with_remedy(error.remedy)
     }
 }

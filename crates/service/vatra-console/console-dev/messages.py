@@ -177,11 +177,13 @@ def check_source(name, source, catalogue, used):
     def location(match):
         return f"{name}:{source.count(chr(10), 0, match.start()) + 1}"
 
-    for call in re.finditer(r"(?<![\w.])(t|rich|label)\(\s*(?:'([^']*)')?", source):
+    for call in re.finditer(
+        r"(?<![\w.])(t|rich|label|findLabel)\(\s*(?:'([^']*)')?", source
+    ):
         function, key = call.groups()
         if key is None:
             yield f"{location(call)}: the first argument of {function}() must be a string literal"
-        elif function == "label":
+        elif function in ("label", "findLabel"):
             group = {other for other in catalogue if other.startswith(f"{key}.")}
             used |= group
             if not group:

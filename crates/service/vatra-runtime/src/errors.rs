@@ -2,7 +2,7 @@
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
-use vatra_protocol::FieldError;
+use vatra_protocol::{ErrorCode, FieldError};
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
 use vatra_stream::CursorError;
@@ -86,10 +86,12 @@ pub fn service_error(error: LocalError) -> ServiceError {
             rejection.with_remedy("install the key with `vatra node key add`, or publish on a node that has it")
         }
         LocalError::NotSealed => {
-            rejection.with_field("tlp").with_remedy(
+            rejection.with_field("tlp").with_code(ErrorCode::NotSealed).with_remedy(
                 "readdress an active alert to the members that may still read it, and remove this record with `vatra erase`",
             )
         }
+        LocalError::Ended(_) => rejection.with_code(ErrorCode::Ended),
+        LocalError::NoEffect => rejection.with_code(ErrorCode::RecordFull),
         LocalError::OtherSource(_) => rejection
             .with_field("external_id")
             .with_remedy("if this version should replace it, import it with --take-over"),

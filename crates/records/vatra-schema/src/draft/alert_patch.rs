@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_protocol::FieldError;
 use vatra_protocol::class::Class;
 use vatra_protocol::ids::{MemberCode, RecordId};
 use vatra_protocol::time::WallMs;
+use vatra_protocol::{ErrorCode, FieldError};
 
 use crate::alert_elements::{
     Attachment, Element, Indicator, IndicatorDraft, Reference, TimelineEntry, Translation,
@@ -309,14 +309,16 @@ impl AlertPatch {
                 "minor",
                 "can be set only by the owner of the alert",
                 "remove it",
-            ));
+            )
+            .with_code(ErrorCode::NotMinor));
         }
         if self.minor && changes_orders {
             return Err(FieldError::new(
                 "minor",
                 "cannot cover the instruction, the areas, the countries or a higher severity",
                 "remove it",
-            ));
+            )
+            .with_code(ErrorCode::NotMinor));
         }
 
         let mut ops = Ops::default();

@@ -2,7 +2,7 @@
 
 use vatra_protocol::charter::CharterEpoch;
 use vatra_protocol::limits::MEMBERS_MAX;
-use vatra_protocol::{Audience, FieldError, MemberCode};
+use vatra_protocol::{Audience, ErrorCode, FieldError, MemberCode};
 
 use crate::check::{self, CheckResult};
 use crate::enums::Tlp;
@@ -89,7 +89,8 @@ pub(crate) fn from_draft(
                 "writers",
                 problem,
                 format!("add {writer} to the audience, or remove it from writers"),
-            ))
+            )
+            .with_code(ErrorCode::NotReader))
         }
         None => Ok(Some(audience)),
     }

@@ -2,12 +2,12 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_protocol::FieldError;
 use vatra_protocol::class::Class;
 use vatra_protocol::ids::MemberCode;
 use vatra_protocol::limits::{CHANGE_OPS_MAX, EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
 use vatra_protocol::text::excerpt;
 use vatra_protocol::time::WallMs;
+use vatra_protocol::{ErrorCode, FieldError};
 
 use super::audience::{self, AUDIENCE_NAME_BYTES_MAX};
 use crate::alert_elements::{Element, write_element};
@@ -241,7 +241,8 @@ fn check_time_zone(name: &str) -> CheckResult {
         "tz",
         format!("is not a known time zone: {:?}", excerpt(name)),
         "use an IANA time zone name, such as Europe/Kyiv",
-    ))
+    )
+    .with_code(ErrorCode::NotTimeZone))
 }
 
 fn set_if_not_empty<T>(items: Vec<T>) -> SetPatch<T> {

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use vatra_protocol::FieldError;
 use vatra_protocol::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX};
 use vatra_protocol::time::WallMs;
+use vatra_protocol::{ErrorCode, FieldError};
 
 use crate::alert_elements::{Keyed, write_element};
 use crate::change::{Op, TLP, Value};
@@ -79,7 +79,8 @@ impl Ops {
                     field,
                     format!("is a duplicate of {set}[{first}]"),
                     "remove one of them",
-                ));
+                )
+                .with_code(ErrorCode::Duplicate));
             }
 
             self.0.push(Op::Add {
@@ -250,7 +251,8 @@ pub(super) fn check_fit(ops: &[Op]) -> CheckResult {
             "",
             problem,
             "shorten the content, attach a file, or add the rest in later patches",
-        ));
+        )
+        .with_code(ErrorCode::TooLong));
     }
 
     Ok(())

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use vatra_protocol::ids::MemberCode;
 use vatra_protocol::limits::SECTION_BYTES_MAX;
 use vatra_protocol::time::WallMs;
-use vatra_protocol::{FieldError, Sha256};
+use vatra_protocol::{ErrorCode, FieldError, Sha256};
 
 use crate::alert_elements::{Element, write_element};
 use crate::brief::{Known, READ_TOPIC, TIMES_TOPIC, Times, is_written_topic};
@@ -247,18 +247,18 @@ impl ResponseDraft {
                 "to",
                 format!("is {to}, which cannot read this alert"),
                 "address one of its readers",
-            ));
+            )
+            .with_code(ErrorCode::NotReader));
         }
 
         if is_full {
             let problem = format!(
                 "would exceed this member's limit of {COMMENTS_MAX} comments or 1 MiB on this alert"
             );
-            return Err(FieldError::new(
-                "text",
-                problem,
-                "continue in a related alert",
-            ));
+            return Err(
+                FieldError::new("text", problem, "continue in a related alert")
+                    .with_code(ErrorCode::RecordFull),
+            );
         }
 
         let thread = alert

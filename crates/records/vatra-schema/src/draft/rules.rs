@@ -5,7 +5,7 @@
 //! of two sectors, or each fill a set to its limit. A patch is therefore judged only by what it changes, so that such a
 //! record remains editable.
 
-use vatra_protocol::FieldError;
+use vatra_protocol::{ErrorCode, FieldError};
 
 use crate::check::{self, CheckResult};
 use crate::enums::AlertKind;
@@ -20,7 +20,8 @@ pub(super) fn readable_line(field: &str, text: &str) -> CheckResult {
             field,
             "has only invisible characters",
             "provide readable text",
-        ));
+        )
+        .with_code(ErrorCode::Empty));
     }
     Ok(())
 }
@@ -36,7 +37,8 @@ pub(super) fn real_title(title: &str) -> CheckResult {
             "title",
             problem,
             "change the title, or publish the alert in an exercise",
-        ));
+        )
+        .with_code(ErrorCode::ExerciseTitle));
     }
     Ok(())
 }
@@ -56,11 +58,10 @@ pub(super) fn indicators_for(kind: AlertKind, count: usize) -> CheckResult {
 /// Checks that `count` elements are a valid size for `set`.
 pub(super) fn set_size(set: &str, count: usize) -> CheckResult {
     if set == "sectors" && count == 0 {
-        return Err(FieldError::new(
-            set,
-            "is empty",
-            "specify at least one sector",
-        ));
+        return Err(
+            FieldError::new(set, "is empty", "specify at least one sector")
+                .with_code(ErrorCode::Empty),
+        );
     }
     check::count(set, count, ELEMENTS_MAX)
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use vatra_protocol::FieldError;
 use vatra_protocol::ids::digest16;
 use vatra_protocol::text::excerpt;
+use vatra_protocol::{ErrorCode, FieldError};
 
 use super::{HashAlgorithm, Observable, ValueType, host, refang};
 use crate::alert_elements::Indicator;
@@ -211,6 +211,7 @@ impl Indicator {
                     format!("is not {expected}: {:?}", excerpt(text)),
                     remedy,
                 )
+                .with_code(ErrorCode::NotIndicator)
             };
             let shape = match self.kind.as_str() {
                 "" => Some(Shape::detect(text).ok_or_else(|| {
@@ -282,7 +283,8 @@ pub(crate) fn normalize_all(indicators: &mut Vec<Indicator>, may_be_stored: bool
                     field(),
                     problem,
                     "remove one of them, or give each an iid",
-                ));
+                )
+                .with_code(ErrorCode::Duplicate));
             }
             duplicates.push(index);
         }

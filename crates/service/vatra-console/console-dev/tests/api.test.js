@@ -1,7 +1,9 @@
 import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import './globals.js';
 import {
+  ApiError,
   NetworkError,
   fetchAll,
   request,
@@ -71,4 +73,14 @@ test('a stream joins split lines and characters, and drops a truncated event', a
   }
 
   assert.deepEqual(events, ['ї', 'b']);
+});
+
+test('the catalogue explains every error code of the node', () => {
+  const path = new URL('../../../vatra-api/openapi.json', import.meta.url);
+  const { Problem } = JSON.parse(readFileSync(path, 'utf8')).components.schemas;
+  const response = { status: 422, headers: new Headers() };
+
+  for (const code of Problem.properties.code.examples) {
+    assert.ok(new ApiError(response, { code }).advice, code);
+  }
 });

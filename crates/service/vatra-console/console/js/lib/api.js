@@ -1,7 +1,7 @@
 // HTTP client for the node's API. The session secret is sent in a header and a cookie, never in a URL.
 
 import { required } from './dom.js';
-import { LOCALE, label, t } from './i18n.js';
+import { LOCALE, findLabel, t } from './i18n.js';
 import { setClock } from './time.js';
 
 const ROOT = '/api/v1';
@@ -11,8 +11,6 @@ const REQUEST_TIMEOUT_MS = 35000;
 const STREAM_TIMEOUT_MS = 12000;
 /** Enough for the largest attachment at 256 kbit/s. */
 const TRANSFER_TIMEOUT_MS = 15 * 60000;
-/** The statuses that the catalogue explains. */
-const EXPLAINED_STATUSES = [403, 404, 409, 413, 422, 429, 500, 503, 507];
 
 /**
  * The options of any request, after they have been checked against its operation.
@@ -99,21 +97,28 @@ export class ApiError extends Error {
     const detail =
       problem.detail ?? t('error.http', { status: response.status });
 
-    // The node writes only English, so other users first get the kind of error in their own language.
-    const isTranslated =
-      !LOCALE.startsWith('en') && EXPLAINED_STATUSES.includes(response.status);
-    const summary = isTranslated && label('refusal', String(response.status));
-    super(
-      [summary, detail, problem.remedy]
-        .flatMap(text => (text ? toSentence(text) : []))
-        .join(' '),
-    );
+    const advice = findLabel('cause', problem.code);
+    const field = problem.field?.match(/^\w+/)?.[0] ?? null;
+
+    // The node writes only English. Its text has the details, but other users get it only if nothing else says enough.
+    const isEnglish = LOCALE.startsWith('en');
+    const summary = !isEnglish && findLabel('refusal', String(response.status));
+    const original = [summary, detail, problem.remedy]
+      .flatMap(text => (text ? toSentence(text) : []))
+      .join(' ');
+    const translated = [findLabel('field', field), advice]
+      .filter(Boolean)
+      .join(': ');
+
+    super(advice && !isEnglish ? translated : original);
+    /** The cause and its remedy in the user's language, without the name of the field. */
+    this.advice = advice;
     this.status = response.status;
 
     /** The value that is invalid, such as `shifts[3].to`. */
     this.path = problem.field ?? null;
     /** The top-level field that is invalid: `countries` for `countries[0]`. */
-    this.field = problem.field?.match(/^\w+/)?.[0] ?? null;
+    this.field = field;
 
     /** For status 412: the current record and its ETag. */
     this.current = problem.current ?? null;

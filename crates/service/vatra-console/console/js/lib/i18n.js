@@ -110,6 +110,14 @@ export const formatAuthor = ({ by, credential }) =>
   credential ? t('author.stated', { credential, name: by }) : by;
 
 /**
+ * Returns the label of an enum value, if the catalogue has one.
+ * @param {string} group
+ * @param {string | null | undefined} value
+ */
+export const findLabel = (group, value) =>
+  /** @type {string | undefined} */ (catalogue[`${group}.${value}`]);
+
+/**
  * Returns the label of an enum value. A value from a newer node has no label and is shown as words.
  * @param {string} group
  * @param {string | null | undefined} value

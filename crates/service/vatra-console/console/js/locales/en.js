@@ -76,6 +76,38 @@ export const MESSAGES = {
     '{node} is read-only: {reason}. Use another node at your site until it recovers.',
   'error.streamTimeout': 'the event stream timed out',
   'error.observer': 'Your member is an observer. It cannot respond to alerts.',
+  'cause.empty': 'Enter a value.',
+  'cause.too-long': 'The text is too long. Shorten it.',
+  'cause.too-many': 'The list is too long. Remove some of its entries.',
+  'cause.control-character':
+    'Remove the line break or the invisible control character.',
+  'cause.space': 'Remove the spaces.',
+  'cause.out-of-range': 'The number is too small or too large.',
+  'cause.duplicate':
+    'This value is already in the list. Remove one of the two.',
+  'cause.time-order': 'The end is before the start. Correct the times.',
+  'cause.not-url': 'Enter a complete URL, such as https://example.org/a.',
+  'cause.not-language': 'Enter a language code, such as en or uk.',
+  'cause.not-country': 'Enter two-letter country codes, such as UA or EU.',
+  'cause.not-subdivision': 'Enter ISO 3166-2 codes, such as UA-63.',
+  'cause.not-time-zone':
+    'Choose a time zone from the list, such as Europe/Kyiv.',
+  'cause.not-phone': 'Enter one telephone number, such as +380 44 555 0100.',
+  'cause.not-email': 'Enter an email address, such as duty@cert.example.',
+  'cause.not-indicator':
+    'The value is not a valid address, domain name, URL or hash, or does not fit its type.',
+  'cause.exercise-title':
+    'Only the title of an exercise alert may begin with EXERCISE.',
+  'cause.not-minor':
+    'Only the publisher can mark a correction as minor, and not one that changes the instructions or the places, or raises the severity.',
+  'cause.not-reader':
+    'That member cannot read this alert. Choose one of its recipients.',
+  'cause.label-lowered': 'An edit cannot lower the label.',
+  'cause.not-sealed':
+    'All members can read this record, so its label cannot be stricter than TLP:GREEN.',
+  'cause.ended': 'The alert has ended. Only its label can still be raised.',
+  'cause.record-full':
+    'The record has no room for more of your content. Continue in a new one.',
   'refusal.403': 'You do not have permission to do this.',
   'refusal.404': 'The node has no such record.',
   'refusal.409': 'This conflicts with the current state of the record.',
