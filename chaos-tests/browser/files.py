@@ -1,4 +1,4 @@
-"""Tests that the console imports the roster from tables, and keeps the labels of a pasted text.
+"""Tests that the console imports the roster from tables, keeps the labels of a pasted text, and the names of files.
 
 Usage: files.py CHROMIUM CHROMEDRIVER URL TOKEN
 
@@ -79,6 +79,31 @@ def paste_cannot_lower_its_label():
     assert (added["value"], added["to_ids"]) == ("203.0.113.1", False), added
 
 
+def paste_says_what_will_not_be_blocked():
+    ua.go("#/publish")
+    ua.find("[name=pasted]").send_keys("bad.example")
+    ua.activate(".paste button", "Preview")
+    ua.activate(".review .primary")
+    ua.find(".paste td", "Detection")
+
+    ua.click(".checkboxes label", "PAP:AMBER")
+    ua.find(".paste td", "Not blocked: PAP:AMBER")
+    ua.click(".publish button", "Discard draft")
+
+
+def identical_file_does_not_rename_the_first(folder):
+    paths = [Path(folder, name) for name in ("first.txt", "second.txt")]
+    for path in paths:
+        path.write_text("The same content")
+
+    ua.go(f"#/alert/{alert}")
+    ua.find(".attachments .picker", "Attach files")
+    ua.find(".attachments [type=file]").send_keys("\n".join(map(str, paths)))
+    ua.find(".files .problem", "identical to that of first.txt")
+    (attachment,) = ua.get(f"/alerts/{alert}")["attachments"]
+    assert attachment["name"] == "first.txt"
+
+
 ua = Desk(sys.argv[1:3], *sys.argv[3:5])
 
 try:
@@ -90,6 +115,8 @@ try:
     contacts_come_from_a_sheet()
     with TemporaryDirectory() as scratch:
         rota_needs_its_encoding_and_a_column(scratch)
+        identical_file_does_not_rename_the_first(scratch)
     paste_cannot_lower_its_label()
+    paste_says_what_will_not_be_blocked()
 finally:
     ua.browser.quit()

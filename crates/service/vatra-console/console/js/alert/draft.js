@@ -167,6 +167,13 @@ export const changesOf = ({ base, values, indicators }) => ({
 });
 
 /**
+ * Returns the restrictions of a draft that keep its indicators off the blocklists.
+ * @param {Draft} draft
+ */
+export const blockingBans = ({ values }) =>
+  values.handling.filter(rule => NO_BLOCKING.includes(rule));
+
+/**
  * Returns the rows of a preview. A value with a warning starts as context. A value in `existing` is not added again,
  * because that would overwrite its comment and validity.
  * @param {Api<'ExtractedIndicator'>[]} extracted

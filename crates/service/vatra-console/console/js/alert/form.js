@@ -17,6 +17,7 @@ import { alertBrief, briefOf, coveredAlerts } from '../lib/brief.js';
 import { errorLine } from '../lib/dialog.js';
 import {
   alertOf,
+  blockingBans,
   changesOf,
   discardDraft,
   hasDraft,
@@ -33,7 +34,6 @@ import {
   CERTAINTIES,
   HANDLING,
   KINDS,
-  NO_BLOCKING,
   SECTORS,
   SEVERITIES,
   URGENCIES,
@@ -223,6 +223,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
     values,
     () => {
       saveDraft(draft);
+      indicators.refresh();
       preview();
     },
   );
@@ -348,7 +349,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       textArea('instruction', t('field.instruction'), 2),
       textArea('body', t('field.body'), 9),
       minorRow,
-      indicators,
+      indicators.element,
       !id && draftFilesField(draft),
       checkboxes('actions', t('field.actions'), ACTIONS, VALUE_LABELS.actions),
       h(
@@ -455,7 +456,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
   function renderWarnings() {
     const { result, error } = dryRun;
     const withoutKey = result?.without_key ?? [];
-    const rules = values.handling.filter(rule => NO_BLOCKING.includes(rule));
+    const rules = blockingBans(draft);
     const hasDetection = draft.indicators.some(item => item.to_ids);
 
     const messages = [

@@ -3,14 +3,14 @@
 import { h, patch, setChildren, srOnly } from '../lib/dom.js';
 import { fetchAll, messageOf, request } from '../lib/api.js';
 import { errorLine } from '../lib/dialog.js';
-import { confirmPaste, reviewRows } from './draft.js';
-import { label, t } from '../lib/i18n.js';
+import { blockingBans, confirmPaste, reviewRows } from './draft.js';
+import { formatList, label, t } from '../lib/i18n.js';
 import { tlpText } from '../lib/icons.js';
-import { defangedValue } from './indicators.js';
+import { defangedValue, reasonText } from './indicators.js';
 import { pagedTable } from '../lib/paged-table.js';
 
 /**
- * Creates the field, which edits `draft` and then calls `onChange`.
+ * Creates the field, which edits `draft` and then calls `onChange`. Call `refresh` when the restrictions change.
  * @param {Draft} draft
  * @param {() => void} onChange
  */
@@ -72,7 +72,7 @@ export function indicatorField(draft, onChange) {
       return [
         item.type,
         h('code', value),
-        label('usage', item.to_ids ? 'detection' : 'context'),
+        usageOf(item),
         h(
           'button',
           {
@@ -86,6 +86,16 @@ export function indicatorField(draft, onChange) {
       ];
     },
   );
+
+  /** @param {ConfirmedIndicator} item */
+  function usageOf(item) {
+    if (!item.to_ids) return label('usage', 'context');
+
+    const bans = blockingBans(draft).map(rule => label('handling', rule));
+    return bans.length
+      ? t('paste.notBlocked', { rules: formatList(bans) })
+      : label('usage', 'detection');
+  }
 
   function renderAdded() {
     added.setItems(draft.indicators);
@@ -211,7 +221,7 @@ export function indicatorField(draft, onChange) {
               h(
                 'small',
                 { class: 'warning' },
-                t('paste.warning', { warning: row.warning }),
+                t('paste.warning', { warning: reasonText(row.warning) }),
               ),
             row.isKnown && h('small', t('paste.known')),
           ],
@@ -231,7 +241,7 @@ export function indicatorField(draft, onChange) {
       /** @param {Api<'RejectedIndicator'>} item */
       ({ line, text, reason }) => [
         t('paste.line', { line, text }),
-        h('span', { class: 'warning' }, reason),
+        h('span', { class: 'warning' }, reasonText(reason)),
       ],
     );
 
@@ -283,7 +293,7 @@ export function indicatorField(draft, onChange) {
   previewButton.hidden = !draft.pasted.trim();
   renderAdded();
 
-  return h(
+  const element = h(
     'div',
     { class: 'line', 'data-field': 'indicators' },
     h('span', t('field.indicators')),
@@ -298,4 +308,6 @@ export function indicatorField(draft, onChange) {
       added.element,
     ),
   );
+
+  return { element, refresh: renderAdded };
 }

@@ -1,6 +1,6 @@
 // Indicators and sightings: defanging, listing, filtering and export formats. No DOM access.
 
-import { label, t } from '../lib/i18n.js';
+import { findLabel, t } from '../lib/i18n.js';
 import { tlpText } from '../lib/icons.js';
 
 const NETWORK_TYPE = /^(ip|domain|host|ur[il]|link|email)/;
@@ -60,12 +60,15 @@ export const isListed = ({ listings }) =>
   listings?.every(listing => !listing.reason) ?? false;
 
 /**
- * Translates the node's reason for not listing a value. The name of a warninglist follows a colon.
+ * Translates the node's reason for not listing, doubting or rejecting a value. The name of a warninglist follows a colon.
  * @param {string} reason
  */
 export function reasonText(reason) {
   const [kind, ...name] = reason.split(': ');
-  return [label('exclusion', kind.replaceAll(' ', '-')), ...name].join(': ');
+  return [
+    findLabel('exclusion', kind.replaceAll(' ', '-')) ?? kind,
+    ...name,
+  ].join(': ');
 }
 
 /** @param {Api<'ValueListing'>} listing */

@@ -1,6 +1,6 @@
 // The queue of files to attach. Uploads run one at a time, and continue when the user opens another view.
 
-import { messageOf, sendFile } from '../lib/api.js';
+import { messageOf, request, sendFile } from '../lib/api.js';
 import { formatBytes, t } from '../lib/i18n.js';
 import { toast } from '../lib/toast.js';
 
@@ -73,12 +73,26 @@ async function hashOf(content) {
   return Array.from(hash, byte => byte.toString(16).padStart(2, '0')).join('');
 }
 
+/**
+ * Throws if the alert has this content under another name. It lists a content once, so the upload would rename that file.
+ * @param {Upload} item
+ * @param {string | undefined} sha256
+ */
+async function checkDistinct({ alert: id, file }, sha256) {
+  const { data } = await request('GET', '/alerts/{id}/attachments', { id });
+  const twin = data.items.find(
+    it => it.sha256 === sha256 && it.uploaded_by && it.name !== file.name,
+  );
+  if (twin) throw new Error(t('files.identical', { name: twin.name }));
+}
+
 /** @param {Upload} item */
 async function send(item) {
   const { name, type } = item.file;
   try {
     const content = await item.file.arrayBuffer();
     const sha256 = await hashOf(content);
+    await checkDistinct(item, sha256);
 
     if (!uploads.has(item)) return;
 

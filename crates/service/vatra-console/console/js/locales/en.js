@@ -499,6 +499,7 @@ export const MESSAGES = {
   'paste.source': 'Written as',
   'paste.line': 'Line {line}: {text}',
   'paste.warning': 'Warning: {warning}',
+  'paste.notBlocked': 'Not blocked: {rules}',
   'paste.known': 'Already in this alert',
   'paste.rejected': 'Rejected',
   'paste.confirm': { one: 'Add {count} value', other: 'Add {count} values' },
@@ -913,6 +914,8 @@ export const MESSAGES = {
     '{name} is {size}, and the limit is {limit}. Compress or split it.',
   'files.tooMany':
     'The limit is {limit} files per alert. Combine the files in an archive.',
+  'files.identical':
+    'Its content is identical to that of {name}, which is already attached.',
   'files.failed': 'Could not attach {name}. {reason}',
   'files.lost':
     'A reload has removed these files from the draft. Attach them again: {names}.',
@@ -1373,6 +1376,24 @@ export const MESSAGES = {
   'exclusion.false-positive': 'False positive',
   'exclusion.over-budget': 'Over budget',
   'exclusion.only-a-part-is-reported': 'Only a part is reported',
+  'exclusion.looks-like-a-file-name': 'Looks like a file name',
+  'exclusion.not-defanged,-unlike-other-values':
+    'Not defanged, unlike other values',
+  'exclusion.in-a-remark-on-another-value': 'In a remark on another value',
+  'exclusion.part-of-a-longer-name': 'Part of a longer name',
+  'exclusion.its-table-does-not-list-it-as-a-threat':
+    'Its table does not list it as a threat',
+  'exclusion.not-a-valid-address-or-name': 'Not a valid address or name',
+  'exclusion.not-a-valid-URL': 'Not a valid URL',
+  'exclusion.not-a-valid-network': 'Not a valid network',
+  'exclusion.not-a-valid-IPv4-address': 'Not a valid IPv4 address',
+  'exclusion.not-a-valid-IPv6-address': 'Not a valid IPv6 address',
+  'exclusion.address-ranges-are-not-supported;-write-a-network':
+    'Address ranges are not supported; write a network',
+  'exclusion.no-supported-hash-has-this-length':
+    'No supported hash has this length',
+  'exclusion.marked-PAP:AMBER': 'Marked PAP:AMBER',
+  'exclusion.marked-PAP:RED': 'Marked PAP:RED',
   'exclusion.private-range': 'Private range',
   'exclusion.loopback-range': 'Loopback range',
   'exclusion.link-local-range': 'Link-local range',

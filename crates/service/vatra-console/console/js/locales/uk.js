@@ -539,6 +539,7 @@ export const MESSAGES = {
   'paste.source': 'У тексті',
   'paste.line': 'Рядок {line}: {text}',
   'paste.warning': 'Попередження: {warning}',
+  'paste.notBlocked': 'Не блокується: {rules}',
   'paste.known': 'Уже є в цьому оповіщенні',
   'paste.rejected': 'Відхилено',
   'paste.confirm': {
@@ -1001,6 +1002,7 @@ export const MESSAGES = {
     'Розмір {name} становить {size}, а дозволено {limit}. Стисніть або розділіть файл.',
   'files.tooMany':
     'Найбільша кількість файлів в оповіщенні: {limit}. Об’єднайте файли в архів.',
+  'files.identical': 'Його вміст такий самий, як у вже доданого файлу {name}.',
   'files.failed': 'Не вдалося додати {name}. {reason}',
   'files.lost':
     'Після перезавантаження ці файли зникли з чернетки. Долучіть їх знову: {names}.',
@@ -1489,6 +1491,24 @@ export const MESSAGES = {
   'exclusion.false-positive': 'Хибне спрацювання',
   'exclusion.over-budget': 'Понад ліміт',
   'exclusion.only-a-part-is-reported': 'Повідомлено лише про частину',
+  'exclusion.looks-like-a-file-name': 'Схоже на ім’я файлу',
+  'exclusion.not-defanged,-unlike-other-values':
+    'Не знешкоджено, на відміну від інших значень',
+  'exclusion.in-a-remark-on-another-value': 'У примітці до іншого значення',
+  'exclusion.part-of-a-longer-name': 'Частина довшого імені',
+  'exclusion.its-table-does-not-list-it-as-a-threat':
+    'У таблиці не вказано як загрозу',
+  'exclusion.not-a-valid-address-or-name': 'Недійсна адреса або ім’я',
+  'exclusion.not-a-valid-URL': 'Недійсна URL-адреса',
+  'exclusion.not-a-valid-network': 'Недійсна мережа',
+  'exclusion.not-a-valid-IPv4-address': 'Недійсна адреса IPv4',
+  'exclusion.not-a-valid-IPv6-address': 'Недійсна адреса IPv6',
+  'exclusion.address-ranges-are-not-supported;-write-a-network':
+    'Діапазони адрес не підтримуються; укажіть мережу',
+  'exclusion.no-supported-hash-has-this-length':
+    'Жоден підтримуваний геш не має такої довжини',
+  'exclusion.marked-PAP:AMBER': 'Позначено PAP:AMBER',
+  'exclusion.marked-PAP:RED': 'Позначено PAP:RED',
   'exclusion.private-range': 'Приватний діапазон',
   'exclusion.loopback-range': 'Діапазон loopback',
   'exclusion.link-local-range': 'Діапазон link-local',
