@@ -225,6 +225,7 @@ fn add_note(args: &NoteArgs, api: &Api, out: &mut Printer) -> anyhow::Result<()>
             member,
             reached: args.reached.is_some(),
         }),
+        number: None,
         seen: args.seen.resolve(api)?,
     };
     let may_close = body.call.is_some();
@@ -312,8 +313,16 @@ fn note_line(note: &DeskNote) -> String {
         Some(CallOutcome { member, .. }) => format!(", did not reach {member}"),
         None => String::new(),
     };
+    let called = match &note.called {
+        Some(called) => format!(" ({}, {})", called.name, called.phone.number),
+        None => String::new(),
+    };
     let text = Vec::from_iter(note.text.split_whitespace()).join(" ");
-    format!("{} UTC, {}{call}: {text}", short_minutes(note.at), note.by)
+    format!(
+        "{} UTC, {}{call}{called}: {text}",
+        short_minutes(note.at),
+        note.by
+    )
 }
 
 fn inbox_line(waiting: &WaitingDrafts) -> String {

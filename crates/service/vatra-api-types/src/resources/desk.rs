@@ -254,10 +254,14 @@ pub struct OnCall {
     pub gap: Option<Period>,
     /// Telephone numbers, in the order in which to try them. Faxes come last, and are never offered.
     pub phones: Vec<Phone>,
+    /// The order in which the numbers of a contact were entered, as indexes in its `phones`, by the ID of the contact.
+    /// Omits a contact whose `phones` are in that order.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub phone_order: BTreeMap<String, Vec<usize>>,
     /// Index in `phones` of the number to call next. Null if there is none.
     #[serde(default)]
     pub next: Option<usize>,
-    /// Number of calls about the open items that nobody has answered.
+    /// Number of calls about the open items that nobody has answered. Without such items, all recent calls count.
     #[serde(default)]
     pub unanswered: usize,
     /// The contact's local time, such as `04:12`, if it has a time zone.
@@ -351,6 +355,10 @@ pub struct NoteBody {
     pub alert: Option<RecordId>,
     /// The telephone call that it records. One that was answered closes the attention items that ask for it.
     pub call: Option<CallOutcome>,
+    /// The number that the call has dialled, as the member's call list spells it. Without it, an unanswered call counts
+    /// as an attempt at the number that the list offers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub number: Option<String>,
     /// The attention items that the caller saw, including those in their `calls`. The call then affects no others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = crate::limits::SEEN_ITEMS_MAX))]
@@ -384,6 +392,22 @@ pub struct DeskNote {
     pub alert: Option<RecordId>,
     /// The telephone call that it records.
     pub call: Option<CallOutcome>,
+    /// Who was called. Absent if that is not known, or if the token may not read the contact.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub called: Option<CalledNumber>,
+}
+
+/// The number that a recorded call has dialled.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CalledNumber {
+    /// Id of the contact that had the number.
+    pub contact: RecordId,
+    /// Name of that contact.
+    pub name: String,
+    /// The number as it was at the time of the call.
+    pub phone: Phone,
+    /// TLP label of the contact, which can be stricter than that of the note.
+    pub tlp: Tlp,
 }
 
 /// A rota to import: an iCalendar file (RFC 5545) or a table. Give either `text` or `file`.

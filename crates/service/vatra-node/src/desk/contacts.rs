@@ -14,6 +14,7 @@ use vatra_schema::enums::{ContactStatus, ShiftDuty};
 use vatra_schema::view::{ContactView, View};
 
 use super::Desk;
+use super::phones::PhoneWrites;
 use crate::read::VisibleRecords;
 use crate::records::NewContact;
 
@@ -150,7 +151,8 @@ impl Desk {
             .await
     }
 
-    /// Returns the contacts of `member` that the caller sees, newest first, including those who have left.
+    /// Returns the contacts of `member` that the caller sees, newest first, including those who have left. Unlike in
+    /// a view, the numbers of each are in their order of entry.
     pub(super) fn contacts(
         &self,
         records: &VisibleRecords<'_>,
@@ -164,8 +166,11 @@ impl Desk {
             if cell.get().is_none()
                 && let Some(row) = records.unchecked_row(created)
                 && records.shows(row.summary.tlp)
-                && let Some(contact) = load(records, row.record)?
+                && let Some(mut contact) = load(records, row.record)?
             {
+                if contact.phones.len() > 1 {
+                    PhoneWrites::read(records, &contact).sort(&mut contact.phones);
+                }
                 cell.get_or_init(|| Arc::new(contact));
             }
 

@@ -126,6 +126,8 @@ impl Desk {
         let mut disclosed = on_call.records;
         disclosed.extend(incidents.iter().map(|alert| (alert.id, alert.tlp)));
         disclosed.extend(notes.iter().map(|note| (note.id, note.tlp)));
+        let called = notes.iter().filter_map(|note| note.called.as_ref());
+        disclosed.extend(called.map(|called| (called.contact, called.tlp)));
         add_phones(&mut attention.items, &on_call.value);
         on_call
             .value

@@ -22,6 +22,7 @@ use vatra_schema::view::AlertView;
 
 use super::Desk;
 use super::attention::{CallLog, Concerned, RecordedCall, Seen};
+use super::dialled::Dialled;
 use crate::read::VisibleRecords;
 use crate::records::{NewAlert, OnExisting};
 
@@ -33,6 +34,8 @@ const NOT_REACHED: &str = "not-reached:";
 /// Start of the classification that names the line of an unanswered call. It sorts after the outcome, which older nodes
 /// expect first.
 const TRIED: &str = "tried:";
+/// Start of the classification that names the number of a call. It sorts after the outcome too.
+const VIA: &str = "via:";
 
 /// The index of this member's notes. It has no limit, so it keeps the text only of those that clear items.
 #[derive(Default)]
@@ -121,13 +124,16 @@ impl Desk {
         };
 
         // The first attempt has moved the list on, so a retry must not record the line that is offered now.
-        let line = match self.recorded_call(caller, &draft, nonce).await? {
-            Some(first) => first.line,
-            None => self.begin_call(caller, &concerned).await?,
+        let dialled = if let Some(first) = self.recorded_call(caller, &draft, nonce).await? {
+            first.dialled
+        } else {
+            let offered = self.begin_call(caller, &concerned).await?;
+            self.identify_number(caller, call, note.number, offered)
+                .await?
         };
-        draft
-            .classification
-            .extend(line.map(|line| format!("{TRIED}{line}")));
+        let line = dialled.line.map(|line| format!("{TRIED}{line}"));
+        let source = dialled.source.map(|source| format!("{VIA}{source}"));
+        draft.classification.extend(line.into_iter().chain(source));
 
         let written = self.store_note(caller, draft, nonce).await?;
         self.finish_call(caller, &concerned).await?;
@@ -343,13 +349,15 @@ fn note_of(records: &VisibleRecords<'_>, alert: AlertView) -> DeskNote {
         authors.extend(entry.token_name(index));
     }
 
+    let call = call_of(&alert);
     DeskNote {
         id: alert.id,
         at: alert.issued_at,
         by: Vec::from_iter(authors).join(", "),
         tlp: alert.tlp,
         alert: alert.noted_alert(),
-        call: call_of(&alert).map(|call| call.outcome),
+        called: call.as_ref().and_then(|call| call.dialled.resolve(records)),
+        call: call.map(|call| call.outcome),
         text: alert.body.unwrap_or_default(),
     }
 }
@@ -366,13 +374,18 @@ fn call_of(note: &AlertView) -> Option<RecordedCall> {
         reached: code.starts_with(REACHED),
     };
 
-    let line = note
-        .classification
-        .iter()
-        .find_map(|code| code.strip_prefix(TRIED));
+    let value_of = |prefix: &str| {
+        let mut codes = note.classification.iter();
+        codes
+            .find_map(|code| code.strip_prefix(prefix))
+            .map(str::to_owned)
+    };
     Some(RecordedCall {
         at: note.issued_at,
         outcome,
-        line: line.map(str::to_owned),
+        dialled: Dialled {
+            line: value_of(TRIED),
+            source: value_of(VIA),
+        },
     })
 }

@@ -1,6 +1,6 @@
 //! The members' rosters, and whom to call at each member.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use vatra_api_types::{AttentionItem, Fallback, OnCall, OnShift, Period, ServiceError};
 use vatra_formats::import::icalendar::ID_PREFIX;
@@ -15,6 +15,7 @@ use vatra_schema::view::ContactView;
 use super::Desk;
 use super::attention::{Selection, Situation};
 use super::contacts::load;
+use super::phones::position_in_view;
 use crate::health::RosterContact;
 use crate::read::{Disclosed, ListQuery, Page, ViewJson, VisibleRecords};
 
@@ -68,6 +69,7 @@ impl Desk {
 
             let progress = log.progress(member, items, &roster.lines(&call.value));
             calls.value.push(OnCall {
+                phone_order: roster.phone_order(),
                 next: progress.next,
                 unanswered: progress.unanswered,
                 unreachable: situation.unreachable.contains(&member),
@@ -279,6 +281,7 @@ impl<'a> MemberRoster<'a> {
             fallbacks,
             gap: self.first_gap(at),
             phones,
+            phone_order: BTreeMap::new(),
             next: None,
             unanswered: 0,
             local_time: desk.and_then(|contact| local_time(contact.tz.as_deref()?, at)),
@@ -291,7 +294,7 @@ impl<'a> MemberRoster<'a> {
         }
     }
 
-    /// Names each number of `list` that can be called, by the ID of its contact and its position there.
+    /// Names each number of `list` that can be called, by the ID of its contact and its position in the view of that.
     ///
     /// A note stores such a name. It must not have the number, because its label can be lower than the contact's, and it
     /// outlives an erasure.
@@ -299,13 +302,28 @@ impl<'a> MemberRoster<'a> {
         let mut lines = Vec::new();
         for phone in list.phones.iter().filter(|phone| !is_fax(phone)) {
             let place = |contact: &&ContactView| {
-                let index = contact.phones.iter().position(|own| own == phone)?;
+                let own = contact.phones.iter().find(|own| *own == phone)?;
+                let index = position_in_view(contact, own);
                 Some(format!("{}-{index}", hex::encode(&contact.id.0[..4])))
             };
             lines.extend(self.contacts.iter().filter_map(place).min());
         }
 
         lines
+    }
+
+    /// Returns the order of entry of the numbers of each active contact whose view has another order.
+    fn phone_order(&self) -> BTreeMap<String, Vec<usize>> {
+        let mut orders = BTreeMap::new();
+        for contact in &self.contacts {
+            let phones = contact.phones.iter();
+            let order = Vec::from_iter(phones.map(|phone| position_in_view(contact, phone)));
+            if contact.status == ContactStatus::Active && !order.is_sorted() {
+                orders.insert(contact.id.to_string(), order);
+            }
+        }
+
+        orders
     }
 
     /// Returns the shifts at the time `at`, one for each person and duty, and primaries first.
@@ -451,7 +469,7 @@ pub(super) fn gaps<'a>(shifts: impl Iterator<Item = &'a Shift>, now: WallMs) -> 
     gaps
 }
 
-/// Returns a contact's telephone numbers in the order in which to try them.
+/// Returns a contact's telephone numbers in the order in which to try them: by type, and then as they were entered.
 fn numbers(contact: &ContactView) -> Vec<Phone> {
     let mut phones = contact.phones.clone();
     phones.sort_by_key(|phone| match phone.usage {

@@ -20,7 +20,7 @@ use vatra_runtime::threads::search_index::SearchIndex;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::file::StoredFile;
-use vatra_schema::view::{AlertView, View};
+use vatra_schema::view::{AlertView, ContactView, View};
 use vatra_store::{ReadError, Snapshot};
 
 use super::query::ViewJson;
@@ -307,20 +307,29 @@ impl<'a> VisibleRecords<'a> {
     /// Returns the changes of `alert` that are in effect, each as an entry and an index in it. Returns none if
     /// they cannot be read.
     pub(crate) fn changes_of(&self, alert: &AlertView) -> Vec<(Arc<DecodedEntry>, u16)> {
+        self.changes_in_effect(alert.id)
+    }
+
+    /// Like [`Self::changes_of`], for a contact.
+    pub(crate) fn changes_of_contact(
+        &self,
+        contact: &ContactView,
+    ) -> Vec<(Arc<DecodedEntry>, u16)> {
+        self.changes_in_effect(contact.id)
+    }
+
+    fn changes_in_effect(&self, record: RecordId) -> Vec<(Arc<DecodedEntry>, u16)> {
         let Ok(snapshot) = self.snapshot() else {
             return Vec::new();
         };
 
-        // A pending change may have been written under a stricter label than the alert has here.
-        let Ok(pending) = pending::locations(&snapshot, alert.id) else {
+        // A pending change may have been written under a stricter label than the record has here.
+        let Ok(pending) = pending::locations(&snapshot, record) else {
             return Vec::new();
         };
         let pending = BTreeSet::from_iter(pending);
 
-        let mut changes = self
-            .views
-            .changes_of(&snapshot, alert.id)
-            .unwrap_or_default();
+        let mut changes = self.views.changes_of(&snapshot, record).unwrap_or_default();
         changes.retain(|(entry, index)| {
             let location = ChangeLocation {
                 log: entry.stored,

@@ -6,6 +6,8 @@ use vatra_api_types::{AttentionAction, AttentionItem, CallOutcome};
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_protocol::{MemberCode, WallMs};
 
+use crate::desk::dialled::Dialled;
+
 /// Number of unanswered calls after which an item stops paging, even if the member has more numbers.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -14,9 +16,7 @@ const ATTEMPTS_MAX: usize = 5;
 pub(in crate::desk) struct RecordedCall {
     pub(in crate::desk) at: WallMs,
     pub(in crate::desk) outcome: CallOutcome,
-    /// The [line](crate::desk::roster::MemberRoster::lines) that was offered. An older node records none, and always offers
-    /// the first.
-    pub(in crate::desk) line: Option<String>,
+    pub(in crate::desk) dialled: Dialled,
 }
 
 /// The recent calls, oldest first.
@@ -58,8 +58,9 @@ impl CallLog {
             calls.retain(pages);
         }
 
+        // An officer can also call about something that is not listed. Every call in the log counts then.
         let since = calls.into_iter().map(start_of).min();
-        let attempts = since.map_or(Vec::new(), |since| self.attempts(member, since, lines));
+        let attempts = self.attempts(member, since.unwrap_or(WallMs(0)), lines);
         let last_attempt = |index: &usize| attempts.iter().rposition(|it| *it == Some(*index));
         Progress {
             next: (0..lines.len()).min_by_key(last_attempt),
@@ -86,7 +87,7 @@ impl CallLog {
             .iter()
             .filter(|it| it.outcome.member == member && it.at >= since)
         {
-            match &call.line {
+            match &call.dialled.line {
                 _ if call.outcome.reached => attempts.clear(),
                 Some(line) => attempts.push(lines.iter().position(|other| other == line)),
                 None => attempts.push(Some(0)),
