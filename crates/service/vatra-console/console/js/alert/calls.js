@@ -22,20 +22,27 @@ export const referencesOf = calls =>
   formatList([...new Set(calls.map(call => call.code))]);
 
 /**
- * Records a call to one member about `calls`, which `item` has listed.
- * @param {AttentionItem} item
+ * Records a call to one member about `calls`, which `item` has listed. There may be none.
+ * @param {AttentionItem | undefined} item
  * @param {AttentionItem[]} calls
  * @param {Api<'CallOutcome'>} call
  * @param {string} text
+ * @param {Pick<AttentionItem, 'phone' | 'unanswered'>} offer The number that the user has seen.
  */
-export async function recordCall(item, calls, call, text) {
+export async function recordCall(
+  item,
+  calls,
+  call,
+  text,
+  { phone, unanswered } = calls[0],
+) {
   const alerts = [...new Set(calls.map(other => other.alert))];
   const alert = alerts.length === 1 ? alerts[0] : undefined;
 
-  const body = { text, alert, call, seen: asSeen([item]) };
+  const seen = asSeen(item ? [item] : []);
+  const body = { text, alert, call, number: phone ?? undefined, seen };
 
   // Once the list offers another number, the same outcome is another call.
-  const [{ phone, unanswered }] = calls;
   const attempted = unconfirmed.get(call.member) ?? {};
   unconfirmed.set(call.member, attempted);
   const key = keyFor(attempted, [text, alert, phone, unanswered]);

@@ -962,6 +962,8 @@ export const MESSAGES = {
   'handover.notReached': 'No answer from {member}',
   'handover.noAlert': 'General note',
   'handover.call': 'Outcome of a call',
+  'handover.number': 'Number that was called',
+  'handover.otherNumber': 'Another number',
   'handover.noCall': 'No call',
   'handover.addNote': 'Add note',
   'handover.notes': 'Notes',

@@ -1053,6 +1053,8 @@ export const MESSAGES = {
   'handover.notReached': '{member} не відповідає',
   'handover.noAlert': 'Загальна нотатка',
   'handover.call': 'Результат дзвінка',
+  'handover.number': 'Номер, на який телефонували',
+  'handover.otherNumber': 'Інший номер',
   'handover.noCall': 'Без дзвінка',
   'handover.addNote': 'Додати нотатку',
   'handover.notes': 'Нотатки',

@@ -31,8 +31,17 @@ const itemLine = item =>
     separated(' · ', h('b', headline(item)), itemDetail(item, true)),
   );
 
+/** @param {Api<'CalledNumber'>} called */
+const calledNumber = ({ name, phone, tlp }) =>
+  h(
+    'span',
+    { 'data-label': tlp },
+    restriction({ tlp }),
+    separated(', ', h('bdi', name), phone.number, phone.comment),
+  );
+
 /** @param {Api<'DeskNote'>} note */
-const noteLine = ({ at, by, call, text, tlp }) =>
+const noteLine = ({ at, by, call, called, text, tlp }) =>
   h(
     'p',
     { class: 'detail', 'data-label': tlp },
@@ -40,6 +49,7 @@ const noteLine = ({ at, by, call, text, tlp }) =>
       ' · ',
       h('small', formatTime(at), ' ', by),
       call && h('b', callLabel(call)),
+      called && calledNumber(called),
       // The text of a call without remarks only repeats its outcome.
       !(call && text === callLabel(call)) &&
         h('bdi', { class: 'note-text' }, text),

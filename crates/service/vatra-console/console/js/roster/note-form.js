@@ -1,6 +1,6 @@
 // The form for a desk note or the outcome of a call.
 
-import { currentUser, hasRole, otherMembers } from '../lib/state.js';
+import { currentUser, hasRole, onDuty, otherMembers } from '../lib/state.js';
 import { h, patch } from '../lib/dom.js';
 import { request } from '../lib/api.js';
 import { asSeen, reportedBriefs } from '../lib/attention.js';
@@ -11,6 +11,7 @@ import { TLP_LEVELS } from '../lib/enums.js';
 import { InputError, bindForm } from '../lib/form.js';
 import { rich, t } from '../lib/i18n.js';
 import { tlpBadge } from '../lib/icons.js';
+import { refreshOnCall } from '../lib/live-updates.js';
 import { callLabel } from '../alert/calls.js';
 
 /** Returns the label of a note about no alert: TLP:AMBER, or the clearance of its author if that is lower. */
@@ -22,7 +23,12 @@ const generalLabel = () =>
  * @param {() => void} onSaved
  */
 export function noteForm(onSaved) {
-  const draft = loadDraft('note', { text: '', alert: '', call: '' });
+  const draft = loadDraft('note', {
+    text: '',
+    alert: '',
+    call: '',
+    number: '',
+  });
   const outcomes = new Map(
     otherMembers().flatMap(member =>
       [true, false].map(reached => [
@@ -46,6 +52,12 @@ export function noteForm(onSaved) {
   let seen;
 
   const menu = h('select', { name: 'alert', 'aria-label': t('board.alert') });
+  const numbers = h('select', {
+    name: 'number',
+    'aria-label': t('handover.number'),
+  });
+  /** The member whose numbers the menu lists. */
+  let listedMember = outcomes.get(draft.values.call)?.member;
   const covered = h('div');
   const hint = h('p', { class: 'hint' });
   const problem = errorLine();
@@ -67,16 +79,47 @@ export function noteForm(onSaved) {
           h('option', { value }, callLabel(call)),
         ),
       ),
+      numbers,
       h('button', t('handover.addNote')),
     ),
     problem,
     hint,
   );
 
+  /**
+   * Lists the numbers of the member that was called. The one that its call list offers is selected at first.
+   * @param {string | undefined} member
+   */
+  function renderNumbers(member) {
+    const { phones, number: offered } = onDuty(member ?? '');
+    if (member !== listedMember) draft.values.number = offered ?? '';
+    listedMember = member;
+
+    const labels = new Map(
+      phones
+        .filter(phone => phone.usage !== 'fax')
+        .map(({ number, name }) => [number, `${number} · ${name}`]),
+    );
+    labels.set('', t('handover.otherNumber'));
+
+    // The selection must not change because the list has changed, or has not loaded yet.
+    const { number: selected } = draft.values;
+    if (!labels.has(selected)) labels.set(selected, selected);
+
+    patch(
+      numbers,
+      [...labels].map(([value, text]) => h('option', { value }, text)),
+    );
+    numbers.value = draft.values.number;
+    numbers.hidden = !member;
+  }
+
   /** Shows the label of the note, and the alerts whose calls it records. */
   function render() {
     const { alert } = draft.values;
     const member = outcomes.get(draft.values.call)?.member;
+    renderNumbers(member);
+
     const calls = (seen ?? [])
       .flatMap(item => item.calls ?? [item])
       .filter(
@@ -103,10 +146,12 @@ export function noteForm(onSaved) {
     if (!text) throw new InputError('text', t('handover.noteRequired'));
 
     const alert = values.alert || undefined;
+    const number = call && values.number;
     await request('POST', '/duty/notes', {
-      body: { text, alert, call, seen: asSeen(seen ?? []) },
+      body: { text, alert, call, number, seen: asSeen(seen ?? []) },
       headers: { 'Idempotency-Key': key },
     });
+    refreshOnCall();
     onSaved();
   }
 

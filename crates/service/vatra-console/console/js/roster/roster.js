@@ -19,6 +19,7 @@ import {
   matchesContact,
   verificationLabel,
 } from './contacts.js';
+import { callButtons } from './call-buttons.js';
 import { sheetShifts } from './shifts.js';
 import { strictestTlp } from '../lib/enums.js';
 import { label, rich, t } from '../lib/i18n.js';
@@ -313,7 +314,12 @@ function callout(code) {
       unanswered > 0 &&
         h('p', t('attention.unanswered', { count: unanswered })),
     ),
-    h('p', { class: 'big' }, number && phoneLink(number)),
+    h(
+      'div',
+      h('p', { class: 'big' }, number && phoneLink(number)),
+      h('p', h('bdi', next?.comment)),
+      callButtons(code),
+    ),
     h(
       'div',
       h(
