@@ -133,6 +133,28 @@ fn console_shows_and_settles_what_is_wrong_in_the_roster() -> anyhow::Result<()>
 }
 
 #[test]
+fn console_edits_a_contact_with_its_numbers_and_shifts() -> anyhow::Result<()> {
+    let lab = Lab::first_running(&["UA", "LT"])?;
+    if let Some(mut page) = browser_command("contacts.py", &[], &[lab.client(0)]) {
+        run(&mut page)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn calls_in_the_console_pause_and_end_the_pages() -> anyhow::Result<()> {
+    // The script configures the nodes, so it runs them itself.
+    let lab = Lab::empty(3, None)?;
+    let binary = lab.binary().display().to_string();
+    let base_port = lab.addresses(0).0.port().to_string();
+
+    if let Some(mut page) = browser_command("paging.py", &[&binary, &base_port], &[]) {
+        run(&mut page)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let Some(mut desks) = browser_command("incident.py", &[], &[lab.client(0), lab.client(1)])

@@ -35,6 +35,7 @@ ENUM_GROUPS = {
     "KINDS": "kind",
     "NO_BLOCKING": "handling",
     "OUTLOOKS": "outlook",
+    "PARTIES": "party",
     "PHONE_USAGES": "phoneUsage",
     "ROLES": "role",
     "SECTORS": "sector",
@@ -46,7 +47,7 @@ ENUM_GROUPS = {
     "URGENCIES": "urgency",
 }
 
-# Capitalised literals that are not translated: key names, HTTP headers, GeoJSON types and a browser API.
+# Capitalised literals that are not translated: key names, HTTP headers, GeoJSON types, time zones and a browser API.
 UNTRANSLATED = {
     "Ctrl Enter",
     "Enter",
@@ -60,6 +61,8 @@ UNTRANSLATED = {
     "Feature",
     "FeatureCollection",
     "MultiPolygon",
+    "Europe/Kiev",
+    "Europe/Kyiv",
     "Notification",
 }
 

@@ -250,6 +250,24 @@ declare global {
     values: Values;
   }
 
+  /** The rows of the contact dialog have an ID, which stays the same while the user edits them. */
+  type PhoneRow = Api<'Phone'> & { id: string; comment: string };
+  type EmailRow = Api<'Email'> & { id: string };
+
+  type ContactValues = {
+    name: string;
+    party: Api<'Party'> | '';
+    role: Api<'ContactRole'> | '';
+    team: string;
+    tz: string;
+    languages: string[];
+    tlp: Tlp;
+    audience: string[];
+    phones: PhoneRow[];
+    emails: EmailRow[];
+    shifts: Api<'Shift'>[];
+  };
+
   /** The draft of the publish form. */
   interface Draft extends FormDraft<FormValues> {
     /** The alert that is being edited, if any. */

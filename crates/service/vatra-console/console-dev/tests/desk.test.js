@@ -3,7 +3,7 @@ import { beforeEach, test } from 'node:test';
 import { NOW, addAlert, minutesAgo, signIn } from './fixtures.js';
 import { addedItems } from '../../console/js/lib/attention.js';
 import { recordCall } from '../../console/js/alert/calls.js';
-import { setChanges } from '../../console/js/roster/contact-dialogs.js';
+import { setChanges } from '../../console/js/roster/contact-draft.js';
 import {
   boardHash,
   boardQuery,

@@ -6,6 +6,8 @@ import {
   settlement,
   valueLabel,
 } from '../../console/js/lib/conflict-values.js';
+import { merge } from '../../console/js/lib/draft.js';
+import { isNational, splitExtension } from '../../console/js/lib/phones.js';
 import state from '../../console/js/lib/state.js';
 import { localTime } from '../../console/js/lib/time.js';
 import {
@@ -124,4 +126,49 @@ test('a structured value is shown as text', () => {
     ),
     'a[.]example\nDetection\ndomain',
   );
+});
+
+test('an extension is separated from its number', () => {
+  const number = '+380 44 555-0100';
+  for (const suffix of [
+    ' ext. 12',
+    'x12',
+    ';ext=12',
+    ', дод. 12',
+    ' (вн. 12)',
+  ]) {
+    assert.deepEqual(splitExtension(number + suffix), {
+      number,
+      extension: '12',
+    });
+  }
+  assert.equal(splitExtension('+380\u00a044 555\u20110100').number, number);
+  assert.deepEqual([number, '(044) 555 0100', '0038044', ''].map(isNational), [
+    false,
+    true,
+    true,
+    false,
+  ]);
+});
+
+test('rows merge by their ID, and clash only in the same field', () => {
+  const [a, b, c] = ['a', 'b', 'c'].map(id => ({ id, from: 1, to: 2 }));
+  const merged = (ours, theirs) => {
+    const draft = { base: { rows: [a, b] }, values: { rows: ours } };
+    const isClash = merge(draft, { rows: theirs }).some(it => it.isClash);
+    return [draft.values.rows, isClash];
+  };
+  const later = { ...a, to: 3 };
+
+  assert.deepEqual(merged([later, b], [{ ...a, from: 0 }, c]), [
+    [{ ...later, from: 0 }, c],
+    false,
+  ]);
+  assert.deepEqual(merged([later, b], [{ ...a, to: 4 }, b]), [
+    [later, b],
+    true,
+  ]);
+  assert.deepEqual(merged([b, a], [a, b, c]), [[b, a, c], false]);
+  assert.deepEqual(merged([later, b], [b]), [[b, later], true]);
+  assert.deepEqual(merged([b], [later, b]), [[b], true]);
 });

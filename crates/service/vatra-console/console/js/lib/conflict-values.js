@@ -59,8 +59,11 @@ export const shiftLabel = ({ person, from, to, duty = 'primary' }) =>
     label('shiftDuty', duty),
   ].join(' · ');
 
-/** @param {string} person */
-function personOf(person) {
+/**
+ * Returns the name of the person of a shift.
+ * @param {string} person
+ */
+export function personOf(person) {
   const name = state.contacts.get(person)?.name;
   if (name) return name;
 

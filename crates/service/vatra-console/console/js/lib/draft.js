@@ -69,12 +69,14 @@ export function keyFor(draft, content) {
 }
 
 /**
- * Merges the `latest` values of a record into a draft (a three-way merge). Lists merge by element.
+ * Merges the `latest` values of a record into a draft (a three-way merge). Lists merge by element, and a list of objects
+ * by their `id` and then by field.
  *
  * Returns what others have changed. A change clashes if the user has given the field another value, which is kept.
  * @template {object} Values
  * @param {FormDraft<Values>} draft
  * @param {Values} latest
+ * @returns {{ field: keyof Values & string, value: Values[keyof Values & string], isClash: boolean }[]}
  */
 export function merge(draft, latest) {
   const changes = [];
@@ -84,6 +86,19 @@ export function merge(draft, latest) {
     const ours = draft.values[field];
     const theirs = latest[field];
     if (isEquivalent(theirs, original) && !isSame(ours, original)) continue;
+
+    if ([original, ours, theirs].some(isRowList)) {
+      const { rows, clashes, isClash } = mergeRows(original, ours, theirs);
+      if (!isSame(theirs, ours)) {
+        changes.push({
+          field,
+          value: /** @type {typeof theirs} */ (isClash ? clashes : theirs),
+          isClash,
+        });
+      }
+      Object.assign(draft.values, { [field]: rows });
+      continue;
+    }
 
     const isList = Array.isArray(theirs);
     const isClash = !isList && !isSame(ours, original) && !isSame(ours, theirs);
@@ -111,6 +126,56 @@ function mergeLists(...versions) {
   const added = ours.filter(item => !original.includes(item));
 
   return [...new Set([...kept, ...added])];
+}
+
+/** @param {unknown} value */
+const isRowList = value => Array.isArray(value) && typeof value[0] === 'object';
+
+/**
+ * Merges lists of rows. `clashes` has their version of each row that both sides have changed differently. To change a
+ * row that the other side has removed is a clash too.
+ * @param {...unknown} versions The original list, ours and theirs.
+ */
+function mergeRows(...versions) {
+  const [original, ours, theirs] = /** @type {{ id: string }[][]} */ (
+    structuredClone(versions)
+  );
+  const [originalById, oursById, theirsById] = [original, ours, theirs].map(
+    rows => new Map(rows.map(row => [row.id, row])),
+  );
+
+  // The order is theirs, unless we have changed it.
+  const isReordered = ours.some(
+    (row, index) => index < original.length && row.id !== original[index].id,
+  );
+  const ordered = isReordered ? [...ours, ...theirs] : [...theirs, ...ours];
+
+  const rows = [];
+  const clashes = [];
+  let isClash = false;
+  for (const id of new Set(ordered.map(row => row.id))) {
+    const base = originalById.get(id);
+    const values = oursById.get(id);
+    const latest = theirsById.get(id);
+
+    let differs = false;
+    if (!base) {
+      rows.push(values ?? latest);
+    } else if (values && latest) {
+      differs = merge({ name: id, base, values }, latest).some(
+        it => it.isClash,
+      );
+      rows.push(values);
+    } else {
+      differs = !isSame(values ?? latest, base);
+      if (values && differs) rows.push(values);
+    }
+
+    isClash ||= differs;
+    if (differs && latest) clashes.push(latest);
+  }
+
+  return { rows, clashes, isClash };
 }
 
 /**

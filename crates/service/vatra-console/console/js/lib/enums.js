@@ -147,3 +147,6 @@ export const ROLES = ['subscriber', 'contributor', 'operator', 'admin'];
 
 /** The handling restrictions that keep a value off blocklists. */
 export const NO_BLOCKING = ['no-automated-action', 'pap:amber', 'pap:red'];
+
+/** @type {Api<'Party'>[]} */
+export const PARTIES = ['person', 'team', 'organisation'];

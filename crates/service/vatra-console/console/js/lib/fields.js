@@ -14,6 +14,8 @@ export const VALUE_LABELS = {
   class: value => label('class', value),
   handling: value => label('handling', value),
   kind: value => label('kind', value),
+  party: value => label('party', value),
+  role: value => label('contactRole', value),
   sectors: value => label('sector', value),
   severity: value => label('severity', value),
   status: value => label('alertStatus', value),
@@ -53,7 +55,7 @@ const fieldRow = (tag, field, caption, control) =>
 
 /**
  * Returns constructors for controls that show `values` and, when edited, update it and call `onChange`.
- * @template {Record<string, string | string[] | null>} Values
+ * @template {Record<string, string | string[] | object[] | null>} Values
  * @param {Values} values
  * @param {() => void} onChange
  */
@@ -137,7 +139,7 @@ export function controls(values, onChange) {
             rows,
             oninput: event => onInput(field, event.target.value),
           },
-          values[field],
+          String(values[field]),
         ),
       ),
 

@@ -315,7 +315,8 @@ const refreshExercises = throttled(
   { pauseMs: RETRY_MS, factor: 4 },
 );
 
-async function loadOnCall() {
+/** Loads who is on call. */
+export async function loadOnCall() {
   const { items } = (await request('GET', '/on-call')).data;
   if (JSON.stringify(items) === JSON.stringify(state.onCall)) return;
 

@@ -308,6 +308,20 @@ export const needsVerification = contact =>
   VERIFICATION_INTERVAL_MS;
 
 /**
+ * Returns the numbers of a contact in the order in which they were entered.
+ * @param {Contact} contact
+ */
+export function phonesOf({ id, owner, phones = [] }) {
+  const call = state.onCall.find(item => item.member === owner);
+  const order = call?.phone_order?.[id];
+
+  // The order is loaded separately, so it can briefly belong to another version.
+  return order?.length === phones.length
+    ? order.map(index => phones[index])
+    : phones;
+}
+
+/**
  * Returns whom to call at a member, with the contact and the owner of each number looked up.
  * @param {string} member
  */

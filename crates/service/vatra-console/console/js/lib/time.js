@@ -144,3 +144,20 @@ export function localTime(zone, at = now()) {
     return null;
   }
 }
+
+/**
+ * Returns by how much the clocks of `zone` are ahead of UTC at the time `at`, or 0 without a valid zone.
+ * @param {string} zone
+ * @param {number} at
+ */
+export function zoneOffsetMs(zone, at) {
+  const [, sign = '+', hours = 0, minutes = 0] =
+    localTime(zone, at)?.offset.match(/([+-])(\d+)(?::(\d+))?/) ?? [];
+  return Number(`${sign}1`) * (Number(hours) + Number(minutes) / 60) * HOUR_MS;
+}
+
+/**
+ * Returns the current IANA name of a time zone. Some browsers still report the former one.
+ * @param {string} zone
+ */
+export const zoneName = zone => (zone === 'Europe/Kiev' ? 'Europe/Kyiv' : zone);

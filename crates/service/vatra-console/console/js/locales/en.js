@@ -1017,6 +1017,9 @@ export const MESSAGES = {
   'contacts.removed': 'Contact removed: {name}',
   'contacts.stale':
     'Another user has changed this contact. Go back, review the changes and try again.',
+  'contacts.clash':
+    'Another user has changed this contact too. Review the differences, then save again.',
+  'contacts.gone': 'Another user has removed this contact from the roster.',
   'contacts.key': 'Key ({kind})',
   'contacts.hours': 'Hours',
   'contacts.validUntil': 'Valid until',
@@ -1028,12 +1031,25 @@ export const MESSAGES = {
   'contacts.phones': 'Phones',
   'contacts.number': 'Number',
   'contacts.phoneType': 'Type of phone',
+  'contacts.phoneComment': 'Extension or remark',
+  'contacts.moveUp': 'Move up',
+  'contacts.phoneOrder':
+    'Emergency numbers are called first, then phones, mobiles and satellite phones. Numbers of one type are called in this order.',
+  'contacts.nationalNumber':
+    'Members in other countries cannot dial this number. Start it with + and the country code.',
+  'contacts.samePhone':
+    'The contact already has this number. List its extensions in one row.',
   'contacts.addPhone': 'Add phone',
   'contacts.address': 'Address',
   'contacts.addEmail': 'Add email',
   'contacts.shiftList': 'Shifts',
   'contacts.addShift': 'Add shift',
   'contacts.person': 'Person',
+  'contacts.choosePerson': 'Choose…',
+  'contacts.thisContact': 'This contact',
+  'contacts.personHint': 'The person must be one of our contacts.',
+  'contacts.shiftUnstaffed':
+    'This shift puts nobody on call. Choose an active contact.',
   'contacts.from': 'From (UTC)',
   'contacts.to': 'Until (UTC)',
   'contacts.duty': 'Primary or backup',
@@ -1263,6 +1279,7 @@ export const MESSAGES = {
   'field.phones': 'Phones',
   'field.tz': 'Time zone',
   'field.team': 'Team',
+  'field.party': 'Type',
   'field.role': 'Role',
   'field.name': 'Name',
 
@@ -1435,6 +1452,9 @@ export const MESSAGES = {
     'Recipients may share this within their organisation only.',
   'tlpDescription.red': 'For the recipients only. No further sharing.',
 
+  'party.person': 'Individual',
+  'party.team': 'Team',
+  'party.organisation': 'Organisation',
   'phoneUsage.voice': 'Phone',
   'phoneUsage.emergency': 'Emergency',
   'phoneUsage.mobile': 'Mobile',

@@ -1122,6 +1122,9 @@ export const MESSAGES = {
   'contacts.removed': 'Контакт видалено: {name}',
   'contacts.stale':
     'Інший користувач змінив цей контакт. Поверніться, перегляньте зміни та спробуйте знову.',
+  'contacts.clash':
+    'Інший користувач також змінив цей контакт. Перегляньте відмінності й збережіть ще раз.',
+  'contacts.gone': 'Інший користувач вилучив цей контакт зі списку.',
   'contacts.key': 'Ключ ({kind})',
   'contacts.hours': 'Години роботи',
   'contacts.validUntil': 'Чинний до',
@@ -1133,12 +1136,25 @@ export const MESSAGES = {
   'contacts.phones': 'Телефони',
   'contacts.number': 'Номер',
   'contacts.phoneType': 'Тип телефону',
+  'contacts.phoneComment': 'Внутрішній номер або примітка',
+  'contacts.moveUp': 'Перемістити вище',
+  'contacts.phoneOrder':
+    'Спочатку телефонують на екстрені номери, далі на звичайні, мобільні й супутникові. На номери одного типу телефонують у цьому порядку.',
+  'contacts.nationalNumber':
+    'Учасники з інших країн не зможуть набрати цей номер. Почніть його з + і коду країни.',
+  'contacts.samePhone':
+    'Контакт уже має цей номер. Укажіть його внутрішні номери в одному рядку.',
   'contacts.addPhone': 'Додати телефон',
   'contacts.address': 'Адреса',
   'contacts.addEmail': 'Додати адресу',
   'contacts.shiftList': 'Чергування',
   'contacts.addShift': 'Додати чергування',
   'contacts.person': 'Особа',
+  'contacts.choosePerson': 'Виберіть…',
+  'contacts.thisContact': 'Цей контакт',
+  'contacts.personHint': 'Особа має бути серед наших контактів.',
+  'contacts.shiftUnstaffed':
+    'У цю зміну ніхто не чергує. Виберіть чинний контакт.',
   'contacts.from': 'З (UTC)',
   'contacts.to': 'До (UTC)',
   'contacts.duty': 'Основний чи резервний',
@@ -1378,6 +1394,7 @@ export const MESSAGES = {
   'field.phones': 'Телефони',
   'field.tz': 'Часовий пояс',
   'field.team': 'Команда',
+  'field.party': 'Тип',
   'field.role': 'Роль',
   'field.name': 'Ім’я або назва',
 
@@ -1550,6 +1567,9 @@ export const MESSAGES = {
     'Отримувачі можуть поширювати це лише у своїй організації.',
   'tlpDescription.red': 'Лише для отримувачів. Подальше поширення заборонено.',
 
+  'party.person': 'Окрема особа',
+  'party.team': 'Команда',
+  'party.organisation': 'Організація',
   'phoneUsage.voice': 'Телефон',
   'phoneUsage.emergency': 'Екстрений',
   'phoneUsage.mobile': 'Мобільний',

@@ -6,11 +6,12 @@ import state, {
   onDuty,
   ownContacts,
   ownMember,
+  phonesOf,
   readOnlyReason,
 } from '../lib/state.js';
 import { h, separated } from '../lib/dom.js';
 import { isStaleWrite, messageOf, request } from '../lib/api.js';
-import { openContactDialog } from './contact-dialogs.js';
+import { loadContact, openContactDialog } from './contact-dialog.js';
 import { openImportDialog } from './import-dialog.js';
 import { linkableShifts, shiftsLostWith, unstaffedShifts } from './shifts.js';
 import { pathLabel, settlement, shiftLabel } from '../lib/conflict-values.js';
@@ -257,10 +258,7 @@ function actions(contact) {
     update(contact, { last_verified: new Date(now()).toISOString() });
 
   const edit = () =>
-    request('GET', '/contacts/{id}', { id }).then(
-      ({ data, etag }) => openContactDialog(data, etag),
-      error => toast(messageOf(error)),
-    );
+    loadContact(id).then(openContactDialog, error => toast(messageOf(error)));
 
   const remove = async () => {
     const isConfirmed = await confirmAction(
@@ -371,7 +369,7 @@ function details({
  * @param {boolean} [isPrintable] Whether the row is on the page of its member, which shows everything and has a marking.
  */
 export function contactRow(contact, isPrintable = false) {
-  const { owner, name, role, team, phones = [], shifts = [] } = contact;
+  const { owner, name, role, team, shifts = [] } = contact;
   const count = shifts.filter(shift => Date.parse(shift.to) > now()).length;
   const isOwn = owner === ownMember();
   const isDue = needsVerification(contact);
@@ -398,7 +396,7 @@ export function contactRow(contact, isPrintable = false) {
     ),
     h(
       'p',
-      phones.map(({ number, usage, comment }) =>
+      phonesOf(contact).map(({ number, usage, comment }) =>
         h(
           'span',
           { class: 'channel' },
@@ -479,7 +477,7 @@ export function contactLists(query) {
         !readOnlyReason() && [
           h(
             'button',
-            { onclick: () => openContactDialog(null, null) },
+            { onclick: () => openContactDialog(null) },
             t('contacts.add'),
           ),
           h('button', { onclick: openImportDialog }, t('contacts.import')),

@@ -15,7 +15,6 @@ import {
   needsAudience,
 } from '../alert/recipients.js';
 import { toast } from '../lib/toast.js';
-import { formEnd } from './contact-dialogs.js';
 import { fileField, omissions } from './file-field.js';
 
 export function openImportDialog() {
@@ -173,7 +172,17 @@ export function openImportDialog() {
       radios('tlp', t('field.tlp'), allowedTlpLevels(null), tlpBadge),
       audience,
       h('p', { class: 'hint' }, t('contacts.importHint')),
-      formEnd(problem, button, () => dialog.close()),
+      problem,
+      h(
+        'p',
+        { class: 'buttons' },
+        button,
+        h(
+          'button',
+          { type: 'button', onclick: () => dialog.close() },
+          t('common.back'),
+        ),
+      ),
     ),
   );
 

@@ -9,6 +9,7 @@ import state, {
   onDuty,
   otherMembers,
   ownMember,
+  phonesOf,
   unreachableLabel,
 } from '../lib/state.js';
 import { h, kbd, patch, separated, setChildren } from '../lib/dom.js';
@@ -134,7 +135,8 @@ export function shiftSheet(listed) {
         `${formatDateTime(shift.from)} – ${formatDateTime(shift.to)}`,
         label('shiftDuty', shift.duty ?? 'primary'),
         officer ? h('b', h('bdi', officer.name)) : t('sheet.unstaffed'),
-        officer?.phones?.find(phone => phone.usage !== 'fax')?.number,
+        officer &&
+          phonesOf(officer).find(phone => phone.usage !== 'fax')?.number,
         isSwap && t('sheet.swap'),
       ),
     );
