@@ -9,8 +9,8 @@ use vatra_schema::enums::Tlp;
 use vatra_stream::Origin;
 
 use super::closing::{Closing, Outcome};
+use super::page::{Action, Notice};
 use super::recipients::Recipient;
-use super::schedule::{Action, Notice};
 use crate::SinkConfig;
 use crate::defang::defang;
 use crate::message::Envelope;

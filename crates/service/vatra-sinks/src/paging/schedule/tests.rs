@@ -1,0 +1,626 @@
+//! The events that a schedule yields, across floods, failures and failovers.
+
+use serde_json::json;
+use vatra_protocol::NodeKey;
+use vatra_schema::enums::{AlertStatus, Handling, Severity, ShiftDuty, Tlp};
+use vatra_stream::Origin;
+
+use super::*;
+use crate::paging::content::Composer;
+use crate::paging::{Outcome, PagerReport};
+
+const MINUTE: u64 = 60_000;
+
+fn item(number: u8, owner: &str, version: &str) -> AttentionItem {
+    AttentionItem {
+        alert: Some(RecordId([number; 16])),
+        code: owner.to_owned(),
+        urgent: true,
+        escalates: true,
+        ..AttentionItem::new(
+            AttentionKind::New,
+            format!("new={version}"),
+            owner.parse().unwrap(),
+            WallMs(0),
+        )
+    }
+}
+
+fn extreme(number: u8, version: &str) -> AttentionItem {
+    AttentionItem {
+        severity: Severity::Extreme,
+        code: format!("X{number}"),
+        ..item(number, "PL", version)
+    }
+}
+
+fn new_instruction(number: u8, version: &str) -> AttentionItem {
+    AttentionItem {
+        kind: AttentionKind::Changed,
+        key: format!("changed={version}"),
+        fields: vec!["instruction".to_owned()],
+        ..item(number, "PL", version)
+    }
+}
+
+#[test]
+fn jump_of_the_clock_neither_escalates_a_page_nor_delays_that() {
+    for jumped in [10 * MINUTE, 1_000 * MINUTE] {
+        let mut schedule = Schedule::new(10 * MINUTE, BTreeMap::new());
+        let items = [item(1, "PL", "1")];
+        let start = Instant::now();
+        let mut step = |wall_ms, minutes: u64| {
+            let now = WallMs(wall_ms);
+            schedule.follow_clock(now, start + std::time::Duration::from_secs(minutes * 60));
+            let notice = schedule.next(&items, now)?;
+            schedule.finish(&notice, true, now);
+            Some(notice.action)
+        };
+
+        assert_eq!(step(500 * MINUTE, 0), Some(Action::Opened));
+        assert_eq!(step(jumped, 9), None);
+        assert_eq!(step(jumped + MINUTE, 10), Some(Action::Escalated));
+    }
+}
+
+/// Returns the settings of a pager, and the only recipient that they list.
+fn pager_of_olena() -> (SinkConfig, Recipient) {
+    let contact = RecordId([1; 16]);
+    let contacts = BTreeMap::from([(contact, "Olena")]);
+    let config = json!({
+        "kind": "webhook", "url": "https://gateway.example", "tlp": "red",
+        "attention": {"escalate_seconds": 60, "recipients": {"Olena": "+15550101"}, "contacts": contacts},
+    });
+    let olena = Recipient {
+        officer: Officer {
+            contact: Some(contact),
+            duty: ShiftDuty::Primary,
+        },
+        person: None,
+        address: Some("+15550101".to_owned()),
+        is_default: false,
+    };
+
+    (serde_json::from_value(config).unwrap(), olena)
+}
+
+fn composer(config: SinkConfig) -> Composer {
+    Composer {
+        config,
+        origin: Origin {
+            member: "UA".parse().unwrap(),
+            node: NodeKey([1; 32]),
+        },
+        console_url: String::new(),
+    }
+}
+
+/// Returns the schedule of a sibling that takes over from `schedule`.
+fn after_failover(schedule: &Schedule) -> Schedule {
+    let report = PagerReport {
+        failing: None,
+        dropped: None,
+        is_dropped_by_rejection: true,
+        pages: schedule.saved(32),
+        informed: schedule.recently_informed(32),
+    };
+    let json = report.encode(usize::MAX);
+    assert!(!json.contains("Olena") && !json.contains("+1555"), "{json}");
+
+    let saved: PagerReport = serde_json::from_str(&json).unwrap();
+    let mut sibling = Schedule::new(schedule.interval_ms, saved.pages);
+    sibling.informed = saved.informed;
+    sibling
+}
+
+/// Sends all due events at `minute`, and returns the headlines of the closings.
+fn closings(schedule: &mut Schedule, items: &[AttentionItem], minute: u64) -> Vec<String> {
+    let (config, olena) = pager_of_olena();
+    let composer = composer(config);
+
+    let now = WallMs(minute * MINUTE);
+    let mut headlines = Vec::new();
+    while let Some(notice) = schedule.next(items, now) {
+        schedule.finish(&notice, true, now);
+        if notice.action == Action::Closed {
+            let event = composer.compose(&notice, &olena, now).event;
+            headlines.push(event["data"]["headline"].as_str().unwrap().to_owned());
+        }
+    }
+
+    headlines
+}
+
+/// Sends all due events at `minute`, and describes them.
+fn events(
+    schedule: &mut Schedule,
+    items: &[AttentionItem],
+    minute: u64,
+    is_delivered: bool,
+) -> Vec<String> {
+    let now = WallMs(minute * MINUTE);
+    let mut events = Vec::new();
+    while let Some(notice) = schedule.next(items, now) {
+        schedule.finish(&notice, is_delivered, now);
+        events.push(format!(
+            "{:?} {}+{} {:?}",
+            notice.action, notice.reference, notice.others, notice.duties
+        ));
+    }
+
+    events.sort();
+    events
+}
+
+#[test]
+fn page_that_may_have_arrived_is_closed_after_a_restart_with_or_without_the_job() {
+    for has_job in [true, false] {
+        let mut schedule = Schedule::new(10 * MINUTE, BTreeMap::new());
+        events(&mut schedule, &[item(1, "UA", "a")], 1, false);
+
+        let mut schedule = after_failover(&schedule);
+        schedule.may_open = has_job;
+        let closings = events(&mut schedule, &[], 2, true);
+        assert_eq!(closings.len(), 1, "{closings:?}");
+        assert!(!schedule.has_pages());
+    }
+}
+
+#[test]
+fn escalation_continues_across_restarts_until_the_item_is_closed() {
+    let mut saved = "{}".to_owned();
+    for (minute, version, expected) in [
+        (1, Some("a"), "Opened UA+0 [Primary]"),
+        (2, Some("a"), ""),
+        (3, Some("b"), "Opened UA+0 [Primary]"),
+        (6, Some("b"), "Escalated UA+0 [Backup]"),
+        (11, Some("b"), "Escalated UA+0 [Primary, Backup]"),
+        (12, None, "Closed UA+0 [Primary, Backup]"),
+        (20, None, ""),
+    ] {
+        let mut schedule = Schedule::new(5 * MINUTE, serde_json::from_str(&saved).unwrap());
+        let items = Vec::from_iter(version.map(|version| item(1, "UA", version)));
+        assert_eq!(
+            events(&mut schedule, &items, minute, true).concat(),
+            expected
+        );
+        saved = serde_json::to_string(&schedule.saved(32)).unwrap();
+    }
+}
+
+#[test]
+fn open_pages_contain_only_items_that_have_paged() {
+    let paged = Vec::from_iter((1..=5).map(|number| item(number, "UA", "a")));
+    let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+    events(&mut schedule, &paged, 1, true);
+
+    let open = schedule.open_pages();
+    assert!(paged.iter().all(|item| open.contains(item)));
+    assert!(
+        !open.contains(&item(6, "UA", "a")),
+        "not on the shared page"
+    );
+    assert!(open.contains(&AttentionItem {
+        status: AlertStatus::Cancelled,
+        urgent: false,
+        ..paged[0].clone()
+    }));
+
+    let mut inherited = after_failover(&schedule).open_pages();
+    assert!(paged.iter().all(|item| inherited.contains(item)));
+    assert!(!inherited.contains(&item(6, "PL", "a")));
+
+    inherited.remove_inherited();
+    assert!(!paged.iter().any(|item| inherited.contains(item)));
+}
+
+#[test]
+fn inherited_page_is_not_closed_during_catch_up() {
+    let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+    events(&mut schedule, &[item(1, "UA", "a")], 1, true);
+
+    let mut schedule = after_failover(&schedule);
+    schedule.may_close_inherited = false;
+    events(&mut schedule, &[item(2, "PL", "a")], 2, true);
+    assert_eq!(
+        events(&mut schedule, &[], 3, true),
+        ["Closed PL+0 [Primary]"]
+    );
+
+    schedule.may_close_inherited = true;
+    assert_eq!(
+        events(&mut schedule, &[], 4, true),
+        ["Closed UA+0 [Primary]"]
+    );
+}
+
+#[test]
+fn item_that_does_not_escalate_pages_once() {
+    let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+    let items = [AttentionItem {
+        escalates: false,
+        ..item(1, "UA", "a")
+    }];
+
+    assert_eq!(
+        events(&mut schedule, &items, 1, true),
+        ["Opened UA+0 [Primary]"]
+    );
+    assert_eq!(events(&mut schedule, &items, 60, true), [""; 0]);
+}
+
+#[test]
+fn displaced_pager_closes_only_the_pages_of_closed_items() {
+    let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+    events(
+        &mut schedule,
+        &[item(1, "UA", "a"), item(2, "LT", "a")],
+        1,
+        true,
+    );
+
+    schedule.may_open = false;
+    let items = [item(2, "LT", "b"), item(3, "PL", "a")];
+    assert_eq!(
+        events(&mut schedule, &items, 60, true),
+        ["Closed UA+0 [Primary]"]
+    );
+    assert_eq!(
+        events(&mut schedule, &items[1..], 61, true),
+        ["Closed LT+0 [Primary]"]
+    );
+    assert!(!schedule.has_pages());
+}
+
+#[test]
+fn displaced_pager_closes_a_page_whose_attempt_may_have_arrived() {
+    let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+    let mut item = item(1, "UA", "a");
+    events(&mut schedule, &[item.clone()], 1, false);
+    schedule.may_open = false;
+
+    // The successor keeps escalating until somebody has seen the cancellation.
+    item.status = AlertStatus::Cancelled;
+    item.urgent = false;
+    schedule.continue_after_cancellation(&mut item);
+    assert_eq!(events(&mut schedule, &[item], 30, true), [""; 0]);
+
+    assert_eq!(
+        events(&mut schedule, &[], 60, true),
+        ["Closed UA+0 [Primary]"]
+    );
+}
+
+#[test]
+fn shared_page_starts_anew_once_its_items_are_closed() {
+    let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+    let mut items = Vec::from_iter((0..4).map(|number| item(number, "PL", "a")));
+    events(&mut schedule, &items, 1, true);
+    events(&mut schedule, &items, 11, true);
+
+    items[3] = item(4, "PL", "a");
+    assert_eq!(
+        events(&mut schedule, &items, 12, true),
+        ["Opened PL+0 [Primary]"]
+    );
+}
+
+#[test]
+fn new_instruction_has_its_own_page_and_reaches_whoever_was_paged() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let (config, olena) = pager_of_olena();
+    let notice = schedule
+        .next(&[item(9, "PL", "a")], WallMs(MINUTE))
+        .unwrap();
+    schedule.page(&notice).paged.push(olena.clone());
+    schedule.finish(&notice, true, WallMs(MINUTE));
+
+    let mut items = Vec::from_iter((0..5).map(|number| item(number, "PL", "a")));
+    events(&mut schedule, &items, 2, true);
+    items.push(new_instruction(9, "b"));
+
+    let notice = schedule.next(&items, WallMs(3 * MINUTE)).unwrap();
+    assert_eq!(notice.item.as_ref(), items.last());
+    assert_eq!(schedule.earlier_recipients(&notice, &config), [olena]);
+}
+
+#[test]
+fn new_orders_reach_whoever_a_sibling_has_paged() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let (config, olena) = pager_of_olena();
+    let announcement = [item(9, "PL", "a")];
+    let notice = schedule.next(&announcement, WallMs(MINUTE)).unwrap();
+    schedule.page(&notice).paged.push(olena.clone());
+    schedule.finish(&notice, true, WallMs(MINUTE));
+    let paged = [olena];
+
+    // The alert is erased while its page is open.
+    let mut sibling = after_failover(&schedule);
+    events(&mut sibling, &announcement, 2, true);
+    let mut notice = sibling.next(&[], WallMs(3 * MINUTE)).unwrap();
+    notice.is_withdrawal = true;
+    assert_eq!(sibling.earlier_recipients(&notice, &config), paged);
+
+    // Its instruction changes after the acknowledgement.
+    events(&mut schedule, &[], 2, true);
+    let mut sibling = after_failover(&schedule);
+    let change = new_instruction(9, "b");
+    let notice = sibling.next(&[change], WallMs(3 * MINUTE)).unwrap();
+    assert_eq!(sibling.earlier_recipients(&notice, &config), paged);
+}
+
+#[test]
+fn flood_does_not_displace_who_was_paged_about_an_earlier_alert() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let (config, olena) = pager_of_olena();
+    let announcement = [item(99, "PL", "a")];
+    let notice = schedule.next(&announcement, WallMs(MINUTE)).unwrap();
+    schedule.page(&notice).paged.push(olena.clone());
+    schedule.finish(&notice, true, WallMs(MINUTE));
+    events(&mut schedule, &[], 2, true);
+
+    let flood = Vec::from_iter((0..40).map(|number| item(number, "PL", "a")));
+    events(&mut schedule, &flood, 3, true);
+    events(&mut schedule, &[], 4, true);
+
+    let mut sibling = after_failover(&schedule);
+    let change = new_instruction(99, "b");
+    let notice = sibling.next(&[change], WallMs(5 * MINUTE)).unwrap();
+    assert_eq!(sibling.earlier_recipients(&notice, &config), [olena]);
+}
+
+#[test]
+fn instruction_stays_on_the_shared_page_until_it_changes_again() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let (_, olena) = pager_of_olena();
+    let mut items = Vec::from_iter((0..3).map(|number| item(number, "PL", "a")));
+    events(&mut schedule, &items, 1, true);
+
+    // Nobody is known to have been paged about this alert, so it gets no page of its own.
+    items.push(new_instruction(9, "b"));
+    let shared = schedule.next(&items, WallMs(2 * MINUTE)).unwrap();
+    schedule.page(&shared).paged.push(olena);
+    schedule.finish(&shared, true, WallMs(2 * MINUTE));
+    assert_eq!(events(&mut schedule, &items, 3, true), [""; 0]);
+
+    items[3] = new_instruction(9, "c");
+    let own = schedule.next(&items, WallMs(4 * MINUTE)).unwrap();
+    assert_eq!(own.item.as_ref(), items.last());
+    assert_ne!(own.page, shared.page);
+}
+
+#[test]
+fn site_item_is_called_closed_while_an_unrelated_one_is_open() {
+    let items = ["p2", "p3"].map(|sink| AttentionItem {
+        alert: None,
+        kind: AttentionKind::PageFailed,
+        key: format!("page_failed:{sink}="),
+        code: "ua-1".to_owned(),
+        ..item(1, "UA", "a")
+    });
+
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    closings(&mut schedule, &items, 1);
+    assert_eq!(
+        closings(&mut schedule, &items[1..], 2),
+        ["TLP:GREEN CLOSED ua-1 No longer waits for a reaction"]
+    );
+}
+
+#[test]
+fn page_whose_calls_move_to_another_page_is_not_called_closed() {
+    let call = AttentionItem {
+        kind: AttentionKind::Undelivered,
+        key: "undelivered:LT=a".to_owned(),
+        code: "108M-SBXH".to_owned(),
+        member: Some("LT".parse().unwrap()),
+        ..item(1, "UA", "a")
+    };
+    let isolation = [AttentionItem {
+        alert: None,
+        kind: AttentionKind::Isolated,
+        key: "isolated=".to_owned(),
+        code: "ua-1".to_owned(),
+        calls: vec![call.clone()],
+        ..item(1, "UA", "a")
+    }];
+    let undelivered = [call];
+
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    closings(&mut schedule, &undelivered, 1);
+    let mut schedule = after_failover(&schedule);
+    assert_eq!(
+        closings(&mut schedule, &isolation, 2),
+        ["TLP:GREEN STILL OPEN 108M-SBXH Another page waits for a reaction"]
+    );
+    assert_eq!(
+        closings(&mut schedule, &undelivered, 3),
+        ["TLP:GREEN STILL OPEN ua-1 Another page waits for a reaction"]
+    );
+    assert_eq!(
+        closings(&mut schedule, &[item(2, "PL", "a")], 4),
+        ["TLP:GREEN CLOSED 108M-SBXH No longer waits for a reaction"]
+    );
+}
+
+#[test]
+fn failure_to_page_the_primary_does_not_delay_the_backup() {
+    let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+    let items = [item(1, "UA", "a")];
+    events(&mut schedule, &items, 1, false);
+    assert!(schedule.has_failures());
+    assert_eq!(
+        events(&mut schedule, &items, 6, true),
+        ["Opened UA+0 [Primary, Backup]"]
+    );
+}
+
+#[test]
+fn extreme_alert_has_its_own_page_in_a_storm() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let storm = Vec::from_iter((0..50).map(|number| item(number, "PL", "a")));
+    events(&mut schedule, &storm, 1, true);
+
+    // No time passes. One alert is new, one was on the shared page, and one had its own.
+    let mut items = storm.clone();
+    items.push(extreme(99, "a"));
+    items[20] = extreme(20, "b");
+    items[0] = extreme(0, "b");
+    assert_eq!(
+        events(&mut schedule, &items, 1, true),
+        [
+            "Opened X0+0 [Primary]",
+            "Opened X20+0 [Primary]",
+            "Opened X99+0 [Primary]"
+        ]
+    );
+
+    items[0] = extreme(0, "c");
+    assert_eq!(events(&mut schedule, &items, 1, true), [""; 0]);
+
+    // The storm does not keep the page of an extreme alert open.
+    items[20] = item(50, "PL", "a");
+    assert_eq!(
+        events(&mut schedule, &items, 1, true),
+        ["Closed X20+0 [Primary]"]
+    );
+}
+
+#[test]
+fn storm_of_extreme_alerts_is_bounded_and_sent_first() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let mut items = Vec::from_iter((0..50).map(|number| extreme(number, "a")));
+    items.push(item(200, "PL", "a"));
+
+    let now = WallMs(MINUTE);
+    let mut sent = Vec::new();
+    while let Some(notice) = schedule.next(&items, now) {
+        schedule.finish(&notice, true, now);
+        sent.push(notice.reference);
+    }
+    assert_eq!(sent.len(), EXTREME_PAGES_PER_ORIGIN_MAX + 2);
+    assert_eq!(sent.last().unwrap(), "PL");
+
+    // Newer ones push these out of the list, which neither closes their pages nor opens others.
+    items.splice(..50, (50..100).map(|number| extreme(number, "a")));
+    assert_eq!(
+        events(&mut schedule, &items, 2, true),
+        ["Opened X50+49 [Primary]"]
+    );
+}
+
+#[test]
+fn inherited_page_knows_its_alert_when_it_closes() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    events(&mut schedule, &[new_instruction(7, "a")], 1, true);
+
+    let mut sibling = after_failover(&schedule);
+    let notice = sibling.next(&[], WallMs(2 * MINUTE)).unwrap();
+    let items = sibling.last_items(&notice);
+    assert_eq!(items[0].alert, Some(RecordId([7; 16])));
+    assert_eq!(items[0].kind, AttentionKind::Changed);
+}
+
+#[test]
+fn closing_gives_its_reason_within_the_clearance() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    events(&mut schedule, &[item(1, "UA", "a")], 1, true);
+    let mut notice = schedule.next(&[], WallMs(2 * MINUTE)).unwrap();
+
+    let named = "TLP:AMBER CLOSED UA Acknowledged\n> by Olena";
+    let unnamed = "TLP:AMBER CLOSED UA Acknowledged";
+    let withheld = "TLP:GREEN CLOSED UA No longer waits for a reaction";
+    for (tlp, is_whole, may_name_people, expected) in [
+        (Tlp::Amber, true, true, named),
+        (Tlp::Amber, false, true, unnamed),
+        (Tlp::Amber, true, false, unnamed),
+        (Tlp::Red, true, true, withheld),
+    ] {
+        notice.may_name_people = may_name_people;
+        notice.closings = vec![Closing {
+            alert: Some(RecordId([1; 16])),
+            outcome: Outcome::Acknowledged {
+                by: "Olena".to_owned(),
+            },
+            tlp,
+            is_sealed: true,
+        }];
+
+        let (mut config, olena) = pager_of_olena();
+        config.tlp = Tlp::Amber;
+        config.whole = is_whole;
+        let composer = composer(config);
+
+        let event = composer.compose(&notice, &olena, WallMs(0)).event;
+        assert_eq!(event["data"]["message"], expected);
+        assert_eq!(event.to_string().contains("Olena"), expected == named);
+        assert_eq!(composer.disclosed(&notice).is_some(), expected != withheld);
+    }
+}
+
+#[test]
+fn page_has_the_restrictions_of_the_content_that_it_shows() {
+    for (tlp, sealed, whole, start) in [
+        (Tlp::Amber, false, false, "TLP:AMBER PAP:RED EXTREME X1"),
+        (Tlp::Amber, true, true, "TLP:AMBER PAP:RED EXTREME X1"),
+        (Tlp::Amber, true, false, "TLP:AMBER EXTREME X1"),
+        (Tlp::Red, false, true, "TLP:RED URGENT X1"),
+    ] {
+        let items = [AttentionItem {
+            tlp,
+            sealed,
+            handling: vec![Handling::PapRed],
+            ..extreme(1, "a")
+        }];
+        let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+        let notice = schedule.next(&items, WallMs(MINUTE)).unwrap();
+
+        let (mut config, olena) = pager_of_olena();
+        config.tlp = Tlp::Amber;
+        config.whole = whole;
+        let page = composer(config).compose(&notice, &olena, WallMs(0));
+
+        for text in [page.field("headline"), page.field("message")] {
+            assert!(text.unwrap().starts_with(start), "{text:?}");
+        }
+        let event = page.event.to_string().to_uppercase();
+        assert_eq!(event.contains("PAP:"), start.contains("PAP:"), "{event}");
+    }
+}
+
+#[test]
+fn flood_shares_a_page_and_does_not_absorb_another_origin() {
+    let mut schedule = Schedule::new(5 * MINUTE, BTreeMap::new());
+    let mut items = Vec::from_iter((0..50).map(|number| item(number, "PL", "a")));
+    let first = events(&mut schedule, &items, 1, true);
+    assert_eq!(first[PAGES_PER_ORIGIN_MAX..], ["Opened PL+46 [Primary]"]);
+
+    // Newer items push the first ones out of the list, which does not close their pages.
+    items = (50..100)
+        .map(|number| item(number, "PL", "a"))
+        .chain([item(200, "LT", "a")])
+        .collect();
+    assert_eq!(
+        events(&mut schedule, &items, 2, true),
+        ["Opened LT+0 [Primary]", "Opened PL+49 [Primary]"]
+    );
+    assert_eq!(events(&mut schedule, &items[1..], 3, true), [""; 0]);
+    assert_eq!(events(&mut schedule, &[], 4, true).len(), 5);
+}
+
+#[test]
+fn inherited_page_closes_in_the_realm_of_its_item() {
+    for exercise in [false, true] {
+        // An item about the site has the name of its node as its code.
+        let item = AttentionItem {
+            exercise,
+            code: "EXERCISE-1".to_owned(),
+            ..item(1, "UA", "a")
+        };
+        let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+        events(&mut schedule, &[item], 1, true);
+
+        let notice = after_failover(&schedule).next(&[], WallMs(2 * MINUTE));
+        assert_eq!(notice.unwrap().is_exercise, exercise);
+    }
+}
