@@ -202,6 +202,11 @@ impl Sink {
         result.map_err(|error| error.reason().to_owned())
     }
 
+    /// See [`Transport::keeps_incidents`].
+    pub(crate) fn keeps_incidents(&self) -> bool {
+        self.transport.keeps_incidents()
+    }
+
     pub(crate) fn reply(&self) -> Reply {
         self.transport.reply()
     }

@@ -6,10 +6,15 @@
 mod closing;
 mod content;
 mod identity;
+mod notice;
+mod notification;
 mod page;
 mod recipients;
 mod report;
 mod schedule;
+mod statement;
+
+use std::collections::BTreeSet;
 
 use vatra_api_types::{AttentionItem, AttentionKind, OnShift, TestPage};
 use vatra_protocol::WallMs;
@@ -18,20 +23,14 @@ use vatra_stream::clock::wall;
 
 pub use self::closing::{Closing, Outcome, PagedItem, Told};
 use self::content::Composer;
-use self::page::{Action, Notice};
+use self::notice::{Action, Notice};
 pub(crate) use self::recipients::check_policy;
-use self::recipients::{BOTH, Recipient, recipients};
+use self::recipients::{BOTH, Recipient, add_recipients, recipients};
 pub use self::report::PagerReport;
 pub use self::schedule::OpenPages;
 use self::schedule::Schedule;
 use crate::evidence::Subject;
 use crate::{Report, Sink, SinkConfig};
-
-/// Maximum number of pages in a report, which must fit into the site's state. The others are opened again after a
-/// restart.
-const SAVED_PAGES_MAX: usize = 32;
-/// Maximum number of alerts for which a report says who was paged.
-const SAVED_ALERTS_MAX: usize = 32;
 
 /// What a pager needs to know of the desk.
 #[derive(Clone, Debug, Default)]
@@ -74,17 +73,15 @@ impl Pager {
             .attention
             .as_ref()
             .map_or(1, |policy| policy.escalate_seconds);
-        let mut schedule = Schedule::new(u64::from(seconds) * 1000, saved.pages);
-        schedule.informed = saved.informed;
-
         if saved.failing.is_some() {
             sink.recorder.inherit_failure();
         }
 
         // A failure lasts until the page is delivered, whichever node tries.
+        let has_failures = saved.pages.values().any(|page| page.failures > 0);
         let errors = Report {
-            failing: saved.failing.filter(|_| schedule.has_failures()),
-            dropped: saved.dropped,
+            failing: saved.failing.clone().filter(|_| has_failures),
+            dropped: saved.dropped.clone(),
             is_dropped_by_rejection: saved.is_dropped_by_rejection,
             ..Report::default()
         };
@@ -95,13 +92,13 @@ impl Pager {
                 origin,
                 console_url,
             },
-            schedule,
+            schedule: Schedule::continuing(u64::from(seconds) * 1000, saved),
             errors,
             before_opening: Box::new(drop),
         }
     }
 
-    /// Sets a function that receives the state to save before the first attempt to send a page. A successor then closes
+    /// Sets a function that receives the state to save before the first attempt under a key. A successor then closes
     /// the page even if this process dies during the attempt.
     #[must_use]
     pub fn before_opening(self, save: impl Fn(PagerReport) + Send + Sync + 'static) -> Pager {
@@ -148,8 +145,8 @@ impl Pager {
             self.schedule.continue_after_cancellation(item);
             item.escalates &= !desk.is_observer;
         }
-        if !desk.is_partial {
-            self.schedule.review_endings(&desk.items, wall());
+        if !desk.is_partial && !desk.is_catching_up {
+            self.schedule.review_statements(&desk.items, wall());
         }
         desk.items.retain(|item| {
             item.urgent
@@ -174,7 +171,8 @@ impl Pager {
             notice.closings = closings;
             notice.may_name_people = desk.may_name_people;
 
-            if notice.item.is_none() && self.schedule.drop_if_closed(&notice) {
+            let is_correction = notice.item.is_some() || notice.is_withdrawal;
+            if !is_correction && self.schedule.drop_if_closed(&notice) {
                 return true;
             }
         }
@@ -186,50 +184,16 @@ impl Pager {
 
         let config = &self.composer.config;
         let mut recipients = recipients(config, &desk, notice.duties);
-        for earlier in self.schedule.earlier_recipients(&notice, config) {
-            if recipients.iter().all(|it| it.address != earlier.address) {
-                recipients.push(earlier);
-            }
-        }
-
-        if !self.schedule.page(&notice).was_attempted() {
-            let mut report = self.report();
-            if let Some(page) = report.pages.get_mut(&notice.page) {
-                page.count_failure();
-            }
-            (self.before_opening)(report);
-        }
+        let earlier = self.schedule.earlier_recipients(&notice, config);
+        add_recipients(&mut recipients, earlier);
 
         let page = self.schedule.page(&notice);
-        let mut is_delivered = true;
-        for recipient in recipients {
-            let event = self.composer.compose(&notice, &recipient, wall());
-            let id = event.attribute("id").to_owned();
-            if page.accepted.contains(&id) {
-                continue;
-            }
-
-            let subject = audit_subject(&id, &notice, &recipient);
-            let disclosed = self.composer.disclosed(&notice);
-            match self.sink.send_page(&event, subject, disclosed).await {
-                Ok(()) => {
-                    page.accepted.push(id);
-                    if page.paged.iter().all(|it| it.address != recipient.address) {
-                        page.paged.push(recipient);
-                    }
-                }
-                Err(reason) => {
-                    is_delivered = false;
-
-                    let reply = self.sink.reply();
-                    self.sink.recorder.start_failure(reply);
-                    if self.errors.record_failure(&reason) {
-                        tracing::error!(status = reply.status, "failed to deliver a page");
-                    }
-                }
-            }
+        let has_new_key = page.assign_key(&mut notice);
+        if !page.is_closed && (!page.was_attempted() || has_new_key) {
+            self.announce_attempt(&notice, &recipients);
         }
 
+        let is_delivered = self.deliver(&notice, recipients).await;
         self.sink.report_dropped_mail(&mut self.errors);
         self.schedule.finish(&notice, is_delivered, wall());
         if is_delivered && !self.schedule.has_failures() {
@@ -239,39 +203,102 @@ impl Pager {
         true
     }
 
-    /// Sends one test page to the primary and one to the backup.
+    /// Has the state saved as if `notice` had failed, but may have reached the `recipients`.
+    fn announce_attempt(&self, notice: &Notice, recipients: &[Recipient]) {
+        let mut report = self.report();
+        if let Some(page) = report.pages.get_mut(&notice.page) {
+            page.count_failure();
+            page.paged.extend(recipients.iter().map(|it| it.officer));
+        }
+        (self.before_opening)(report);
+    }
+
+    /// Sends `notice`, and then ends the keys that it replaces. Returns whether the receiver has accepted everything.
+    async fn deliver(&mut self, notice: &Notice, mut recipients: Vec<Recipient>) -> bool {
+        let mut failed_addresses = Vec::new();
+        for recipient in &recipients {
+            if !self.send(notice, recipient).await {
+                failed_addresses.push(recipient.address.clone());
+            }
+        }
+
+        let mut is_delivered = failed_addresses.is_empty();
+        if !self.sink.keeps_incidents() {
+            return is_delivered;
+        }
+
+        let config = &self.composer.config;
+        let page = self.schedule.page(notice);
+        let replaced = page.keys.all_except(&notice.page, &notice.notification);
+        let paged = page.paged.iter().map(|it| Recipient::unnamed(config, *it));
+        add_recipients(&mut recipients, paged);
+
+        // An old incident is better than none, so it stays open for whoever lacks the new one.
+        recipients.retain(|it| !failed_addresses.contains(&it.address));
+        for key in replaced {
+            let ending = notice.replacing(key);
+            for recipient in &recipients {
+                is_delivered &= self.send(&ending, recipient).await;
+            }
+        }
+        is_delivered
+    }
+
+    /// Makes one attempt to tell `recipient` of `notice`, unless an earlier one has succeeded. Returns whether any has.
+    async fn send(&mut self, notice: &Notice, recipient: &Recipient) -> bool {
+        let event = self.composer.compose(notice, recipient, wall());
+        let id = event.attribute("id").to_owned();
+        let page = self.schedule.page(notice);
+        if page.accepted.contains(&id) {
+            return true;
+        }
+
+        let subject = audit_subject(&id, notice, recipient);
+        let disclosed = self.composer.disclosed(notice);
+        let result = self.sink.send_page(&event, subject, disclosed).await;
+
+        // A request without a reply may have arrived.
+        let reply = self.sink.reply();
+        if result.is_ok() || reply.status.is_none() {
+            page.paged.insert(recipient.officer);
+        }
+
+        let Err(reason) = result else {
+            page.accepted.push(id);
+            return true;
+        };
+        self.sink.recorder.start_failure(reply);
+        if self.errors.record_failure(&reason) {
+            tracing::error!(status = reply.status, "failed to deliver a page");
+        }
+        false
+    }
+
+    /// Sends one test page to the primary and one to the backup. A later step resolves the incidents that they open.
     pub async fn test(&mut self, desk: &DeskState) -> Vec<TestPage> {
         let WallMs(at) = wall();
-        let notice = Notice {
-            page: format!("test-{at}"),
-            action: Action::Test,
-            item: None,
-            alerts: Vec::new(),
-            is_announcement: false,
-            is_withdrawal: false,
-            is_continued: false,
-            closings: Vec::new(),
-            may_name_people: false,
-            others: 0,
-            level: 0,
-            version: 0,
-            opened_at: at,
-            duties: BOTH,
-            reference: String::new(),
-            is_exercise: false,
-        };
+        let notice = Notice::new(&format!("test-{at}"), Action::Test, at);
 
+        let mut paged = BTreeSet::new();
         let mut results = Vec::new();
         for recipient in recipients(&self.composer.config, desk, BOTH) {
             let event = self.composer.compose(&notice, &recipient, wall());
             let subject = audit_subject(event.attribute("id"), &notice, &recipient);
             let error = self.sink.send_page(&event, subject, None).await.err();
+            if error.is_none() {
+                paged.insert(recipient.officer);
+            }
+
             results.push(TestPage {
                 duty: recipient.officer.duty,
                 person: recipient.person,
                 default_address: recipient.is_default,
                 error,
             });
+        }
+
+        if self.sink.keeps_incidents() && !paged.is_empty() {
+            self.schedule.add_test(&notice, paged);
         }
 
         self.sink.report_dropped_mail(&mut self.errors);
@@ -288,8 +315,7 @@ impl Pager {
             failing: self.errors.failing.clone(),
             dropped: self.errors.dropped.clone(),
             is_dropped_by_rejection: self.errors.is_dropped_by_rejection,
-            pages: self.schedule.saved(SAVED_PAGES_MAX),
-            informed: self.schedule.recently_informed(SAVED_ALERTS_MAX),
+            ..self.schedule.report()
         }
     }
 
@@ -304,7 +330,7 @@ fn audit_subject(id: &str, notice: &Notice, recipient: &Recipient) -> Subject {
     let action = match notice.action {
         Action::Opened => "openPage",
         Action::Escalated => "escalatePage",
-        Action::Closed => "closePage",
+        Action::Closed | Action::Replaced => "closePage",
         Action::Test => "testPage",
     };
 
@@ -314,6 +340,9 @@ fn audit_subject(id: &str, notice: &Notice, recipient: &Recipient) -> Subject {
     }
     if recipient.is_default {
         details.push("address=default".to_owned());
+    }
+    if notice.action == Action::Replaced {
+        details.push("notification=replaced".to_owned());
     }
 
     Subject {

@@ -43,11 +43,11 @@ const NTFY: &str = r#"{
     "priority": {{ 5 if data.urgent else 2 if data.action == "closed" else 3 }}
 }"#;
 
-/// An event for the PagerDuty Events API v2.
+/// An event for the PagerDuty Events API v2. Only a trigger with a new key notifies anybody, so an urgent closing is one.
 const PAGERDUTY: &str = r#"{
     "routing_key": {{ data.address }},
-    "dedup_key": {{ event.subject }},
-    "event_action": {{ "resolve" if data.action == "closed" else "trigger" }},
+    "dedup_key": {{ data.notification }},
+    "event_action": {{ "resolve" if data.action == "closed" and not data.urgent else "trigger" }},
     "links": [{"href": {{ data.link }}, "text": "Open in Vatra"}],
     "payload": {
         "summary": {{ data.message }},
@@ -59,6 +59,8 @@ const PAGERDUTY: &str = r#"{
 pub(crate) struct Template {
     environment: Environment<'static>,
     node: String,
+    /// Whether it reads `data.notification`, and so needs an event that ends each key.
+    pub(crate) reads_notification: bool,
 }
 
 /// A buffer that refuses to grow beyond [`BODY_BYTES_MAX`].
@@ -113,8 +115,12 @@ impl Template {
             .add_template_owned(NAME, source.to_owned())
             .map_err(|error| invalid(format!("is invalid: {error}")))?;
 
+        let reads_notification = environment
+            .get_template(NAME)
+            .is_ok_and(|it| it.undeclared_variables(true).contains("data.notification"));
         let template = Template {
             environment,
+            reads_notification,
             node: node.to_owned(),
         };
 

@@ -59,6 +59,13 @@ impl Transport {
         matches!(self, Transport::Syslog { .. })
     }
 
+    /// Returns whether the receiver keeps an incident open for each `data.notification` of a page, until that is closed.
+    ///
+    /// Any other receiver would take such a closing for the end of the page.
+    pub(crate) fn keeps_incidents(&self) -> bool {
+        matches!(self, Transport::Webhook(webhook) if webhook.keeps_incidents())
+    }
+
     /// Returns limits that leave room for the envelope within the size that Standard Webhooks recommends, and within the
     /// defaults of rsyslog and NATS.
     pub(crate) fn size_limits(&self) -> SizeLimits {

@@ -43,7 +43,7 @@ struct Numbers {
     restricted: BTreeSet<String>,
 }
 
-async fn add_contact(node: &NodeHandle, fields: &Value) -> RecordId {
+pub(crate) async fn add_contact(node: &NodeHandle, fields: &Value) -> RecordId {
     let draft = ContactDraft::from_json(fields.to_string().as_bytes()).unwrap();
     let contact = NewContact { draft, nonce: None };
     node.desk()

@@ -47,7 +47,7 @@ pub(crate) fn check_complete(receiver: &Receiver, alerts: &Alerts) -> Result<()>
             let is_refused = match kind {
                 Kind::Webhook | Kind::Chat => alert.view["body"] == FILTERED,
                 Kind::Mail => *mailbox == ABSENT,
-                Kind::Syslog => false,
+                Kind::Syslog | Kind::Gateway => false,
             };
             if is_refused && state.behaviour.is_selective {
                 continue;

@@ -28,6 +28,8 @@ pub(crate) enum Kind {
     Chat,
     Mail,
     Syslog,
+    /// A webhook that accepts any JSON, for a preset or a template.
+    Gateway,
 }
 
 /// How a webhook responds to a request.
@@ -71,7 +73,7 @@ pub(crate) struct Message {
     pub(crate) id: Option<String>,
     /// The first line of a post, the subject of a mail, or the type of an event.
     pub(crate) headline: String,
-    /// The record in an event.
+    /// The record in an event, or the whole body that a gateway has received.
     pub(crate) data: Value,
     /// The whole text of a post or a mail.
     pub(crate) text: String,
@@ -144,6 +146,7 @@ impl Kind {
             Kind::Chat => "chat",
             Kind::Mail => "mail",
             Kind::Syslog => "syslog",
+            Kind::Gateway => "gateway",
         }
     }
 
@@ -194,7 +197,7 @@ impl Receiver {
     pub(crate) fn config(&self) -> Value {
         let url = |scheme| format!("{scheme}://{}", self.address);
         let mut config = match self.kind {
-            Kind::Webhook | Kind::Chat => {
+            Kind::Webhook | Kind::Chat | Kind::Gateway => {
                 json!({"kind": "webhook", "url": url("http"), "allow_private": true})
             }
             Kind::Mail => {
@@ -216,7 +219,7 @@ impl Receiver {
 
         let connection = BufReader::new(stream);
         match self.kind {
-            Kind::Webhook | Kind::Chat => self.serve_http(connection).await,
+            Kind::Webhook | Kind::Chat | Kind::Gateway => self.serve_http(connection).await,
             Kind::Mail => self.serve_smtp(connection).await,
             Kind::Syslog => self.serve_syslog(connection).await,
         }
@@ -240,6 +243,10 @@ impl Receiver {
             if answer == Answer::OK {
                 self.accept(match self.kind {
                     Kind::Chat => Message::from_post(&body),
+                    Kind::Gateway => Message {
+                        data: serde_json::from_str(&body).unwrap(),
+                        ..Message::new("", "")
+                    },
                     _ => Message::from_event(&body),
                 });
             } else if let Some(series) = self.state().refusals.last_mut() {

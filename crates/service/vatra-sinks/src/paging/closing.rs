@@ -106,6 +106,11 @@ impl PagedItem {
 }
 
 impl Closing {
+    /// Returns whether it says that the alert has ended.
+    pub(super) fn is_ending(&self) -> bool {
+        matches!(self.outcome, Outcome::Status(status) if status.is_terminal())
+    }
+
     /// Returns the item that corrects what the page has said.
     pub(super) fn correction(&self) -> Option<&AttentionItem> {
         match &self.outcome {

@@ -9,7 +9,7 @@ use vatra_schema::enums::Tlp;
 use vatra_stream::Origin;
 
 use super::closing::{Closing, Outcome};
-use super::page::{Action, Notice};
+use super::notice::{Action, Notice};
 use super::recipients::Recipient;
 use crate::SinkConfig;
 use crate::defang::defang;
@@ -56,9 +56,14 @@ impl Composer {
         let name = recipient.person.as_deref();
         let person = name.map(|name| json!({"name": name}));
 
+        // One event can replace several keys.
+        let subject = match notice.action {
+            Action::Replaced => format!("replaced {}", notice.notification),
+            _ => page.clone(),
+        };
         let id = Sha256::digest(
             json!([
-                page,
+                subject,
                 opened_at,
                 action,
                 level,
@@ -69,9 +74,6 @@ impl Composer {
             .to_string(),
         );
         let realm = if notice.is_exercise { "exercise." } else { "" };
-        let is_urgent = notice.action == Action::Test
-            || notice.is_withdrawal
-            || notice.item.as_ref().is_some_and(|item| item.urgent);
         let label = item
             .as_ref()
             .map_or(self.closing_label(notice), |item| item.tlp);
@@ -91,7 +93,8 @@ impl Composer {
                 "headline": headline,
                 "message": message,
                 "link": self.link(item.as_ref()),
-                "urgent": is_urgent,
+                "urgent": notice.is_urgent(),
+                "notification": notice.notification,
                 "level": level,
                 "others": notice.others,
                 "item": item,
@@ -199,6 +202,9 @@ impl Composer {
         let mut headline = match &notice.item {
             None if notice.action == Action::Test => {
                 return "TLP:GREEN TEST Test page from Vatra. No action is needed.".to_owned();
+            }
+            None if notice.action == Action::Replaced => {
+                return format!("TLP:GREEN REPLACED {reference} A newer notification applies");
             }
             None => return self.closing_headline(notice),
             Some(item) if item.alert.is_none() => format!(
@@ -354,24 +360,7 @@ mod tests {
     }
 
     fn test_notice() -> Notice {
-        Notice {
-            page: "page".to_owned(),
-            action: Action::Test,
-            item: None,
-            alerts: Vec::new(),
-            is_announcement: false,
-            is_withdrawal: false,
-            is_continued: false,
-            closings: Vec::new(),
-            may_name_people: false,
-            others: 0,
-            level: 0,
-            version: 0,
-            opened_at: 0,
-            duties: PRIMARY,
-            reference: String::new(),
-            is_exercise: false,
-        }
+        Notice::new("page", Action::Test, 0)
     }
 
     fn plain_item() -> AttentionItem {

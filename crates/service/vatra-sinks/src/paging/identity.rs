@@ -64,7 +64,19 @@ pub(super) fn item_id(item: &AttentionItem) -> String {
     }
 }
 
-pub(super) fn alert_item_id(alert: RecordId, topic: &str, is_urgent: bool) -> String {
+/// Returns the kind and the topic of the urgent item about `alert` whose own page has the ID `page`, if it is one that
+/// announces the alert, a change or its end.
+pub(super) fn item_of_page(page: &str, alert: RecordId) -> Option<(AttentionKind, &'static str)> {
+    let mut candidates = [
+        (AttentionKind::New, "new"),
+        (AttentionKind::Changed, "changed"),
+        (AttentionKind::Ended, "ended"),
+    ]
+    .into_iter();
+    candidates.find(|(_, topic)| alert_item_id(alert, topic, true) == page)
+}
+
+fn alert_item_id(alert: RecordId, topic: &str, is_urgent: bool) -> String {
     hash(&format!("{alert} {topic} {is_urgent}"))
 }
 
@@ -78,6 +90,6 @@ pub(super) fn version_of(item: &AttentionItem) -> u16 {
     u16::from_be_bytes([digest[0], digest[1]])
 }
 
-fn hash(text: &str) -> String {
+pub(super) fn hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..8])
 }

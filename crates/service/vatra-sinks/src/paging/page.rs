@@ -3,69 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::brief::Brief;
-use vatra_schema::enums::ShiftDuty;
 
-use super::closing::{Closing, PagedItem};
+use super::closing::PagedItem;
 use super::identity::{item_id, reference_of, shared_page_id, subjects_of, version_of};
-use super::recipients::{BACKUP, BOTH, PRIMARY, Recipient};
+use super::notice::{Action, Notice};
+use super::notification::NotificationKeys;
+use super::recipients::{BACKUP, BOTH, Officer, PRIMARY};
+use super::statement::Statement;
 
 /// Minimum time between two events about changes to one page, and the period over which closed pages still count.
 pub(super) const UPDATE_INTERVAL_MS: u64 = 30_000;
 /// Number of failures after which the delay before a retry, which starts at two seconds, stops doubling.
 const BACKOFF_STEPS_MAX: u32 = 5;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    Opened,
-    Escalated,
-    Closed,
-    Test,
-}
-
-impl Action {
-    pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Action::Opened => "opened",
-            Action::Escalated => "escalated",
-            Action::Closed => "closed",
-            Action::Test => "test",
-        }
-    }
-}
-
-/// An event that is due.
-#[derive(Clone, Debug)]
-pub(super) struct Notice {
-    /// The ID of the page, which is the same on every node.
-    pub(super) page: String,
-    pub(super) action: Action,
-    /// The most important item of the page. A closing has one only if it corrects the page.
-    pub(super) item: Option<AttentionItem>,
-    /// The alerts of all its items. For a closing, they are those that it had last.
-    pub(super) alerts: Vec<RecordId>,
-    /// Whether the page announced an urgent alert.
-    pub(super) is_announcement: bool,
-    /// Whether the page is closed because its alert is gone.
-    pub(super) is_withdrawal: bool,
-    /// Whether the page is closed although another urgent item is open about one of its subjects.
-    pub(super) is_continued: bool,
-    /// For a closing, what has become of the items. The sink may not be cleared for it.
-    pub(super) closings: Vec<Closing>,
-    /// For a closing, whether the sink may receive the names of this member's people.
-    pub(super) may_name_people: bool,
-    /// The number of its other items.
-    pub(super) others: usize,
-    /// The number of escalation intervals that have passed.
-    pub(super) level: u64,
-    pub(super) version: u16,
-    pub(super) opened_at: u64,
-    pub(super) duties: &'static [ShiftDuty],
-    pub(super) reference: String,
-    pub(super) is_exercise: bool,
-}
+/// Time after which the incident of a test is resolved. It must ring first.
+const TEST_MS: u64 = 60_000;
 
 /// An open page. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,16 +33,24 @@ pub(super) struct Page {
     reference: String,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_exercise: bool,
+    /// Whether it is a test, which has no item.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_test: bool,
     pub(super) opened_at: u64,
     /// The level and the version of the last delivered event. A version is too short to confirm a guessed text.
     pub(super) sent: Option<(u64, u16)>,
-    /// The [`Told::orders_tag`] of the last event.
+    /// The version of urgent news that has its key, and has not been delivered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pending: Option<u16>,
+    #[serde(default, skip_serializing_if = "NotificationKeys::is_first")]
+    pub(super) keys: NotificationKeys,
+    /// The [`Statement::orders_tag`] of the last event, from which a successor restores that statement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) orders_tag: Option<u16>,
-    /// The alert that this tag describes, and the time of the first event that had it.
+    /// What its events have said, by the ID of the item. A shared page shows one item at a time.
     #[serde(skip)]
-    pub(super) told: Option<(RecordId, u64)>,
-    /// Whether its closing has been delivered, so that only a correction remains to be sent.
+    pub(super) shown: BTreeMap<String, Statement>,
+    /// Whether it only [reviews](Page::for_review) a statement, so that nothing but a correction is sent.
     #[serde(skip)]
     pub(super) is_closed: bool,
     #[serde(skip)]
@@ -96,7 +59,7 @@ pub(super) struct Page {
     pub(super) is_extreme: bool,
     /// Whether an event has been delivered while it was extreme.
     #[serde(skip)]
-    pub(super) has_announced_extreme: bool,
+    has_announced_extreme: bool,
     #[serde(skip)]
     escalates: bool,
     #[serde(skip)]
@@ -105,7 +68,7 @@ pub(super) struct Page {
     pub(super) failures: u32,
     /// The versions of the items of a shared page when it was last delivered, and now.
     #[serde(skip)]
-    pub(super) announced: BTreeMap<String, u16>,
+    announced: BTreeMap<String, u16>,
     #[serde(skip)]
     pub(super) items: BTreeMap<String, u16>,
     #[serde(skip)]
@@ -121,9 +84,9 @@ pub(super) struct Page {
     /// The IDs of the events that a retry need not repeat.
     #[serde(skip)]
     pub(super) accepted: Vec<String>,
-    /// Everyone who must learn that the page is closed.
+    /// Everyone who must learn that the page is closed. The report saves them in a table.
     #[serde(skip)]
-    pub(super) paged: Vec<Recipient>,
+    pub(super) paged: BTreeSet<Officer>,
 }
 
 impl Page {
@@ -136,24 +99,156 @@ impl Page {
         }
     }
 
+    /// Creates the page of a test that the `paged` officers have received.
+    pub(super) fn for_test(paged: BTreeSet<Officer>, now: u64) -> Page {
+        Page {
+            reference: "TEST".to_owned(),
+            is_test: true,
+            sent: Some((0, 0)),
+            paged,
+            ..Page::new(String::new(), now)
+        }
+    }
+
+    /// Creates a page that closes at once, and so has the desk check the `statement` about the item `id`.
+    ///
+    /// It is opened `now`, because a receiver would take an event with the time of the first opening for a duplicate.
+    pub(super) fn for_review(id: &str, statement: Statement, now: u64) -> Page {
+        Page {
+            reference: statement.reference.clone(),
+            is_exercise: statement.is_exercise,
+            is_closed: true,
+            is_announcement: statement.is_announcement(),
+            alerts: vec![statement.alert],
+            last_items: vec![statement.item()],
+            subjects: BTreeSet::from([statement.reference.clone()]),
+            shown: BTreeMap::from([(id.to_owned(), statement)]),
+            ..Page::new(String::new(), now)
+        }
+    }
+
+    /// Returns whether the page must be closed when it has no item.
+    ///
+    /// A failed attempt may have arrived, and after a split the successor does not know of it. The closing also shows when
+    /// the gateway works again.
+    pub(super) fn needs_closing(&self) -> bool {
+        self.was_attempted() || !self.paged.is_empty() || self.is_closed
+    }
+
     pub(super) fn was_attempted(&self) -> bool {
         self.sent.is_some() || self.failures > 0
+    }
+
+    /// Returns the priority for a place in the report. Pages that have been delivered come first, because they would
+    /// otherwise stay open, while a successor opens the others again.
+    pub(super) fn rank(&self) -> impl Ord + use<> {
+        let importance = (self.is_urgent, self.is_extreme, self.opened_at);
+        (self.sent.is_some(), importance)
     }
 
     pub(super) fn count_failure(&mut self) {
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// Records what an event about `item` says, if it is urgent.
-    pub(super) fn note_orders(&mut self, item: Option<&AttentionItem>, now: u64) {
-        let item = item.filter(|item| item.urgent);
-        let alert = item.and_then(|item| item.alert);
-        let orders_tag = item.and_then(|item| Some(item.brief.as_ref()?.orders_tag));
-
-        if (orders_tag, alert) != (self.orders_tag, self.told.map(|(alert, _)| alert)) {
-            self.orders_tag = orders_tag;
-            self.told = alert.map(|alert| (alert, now));
+    /// Gives `notice` its key before an attempt. Returns whether the page has changed its own.
+    pub(super) fn assign_key(&mut self, notice: &mut Notice) -> bool {
+        if notice.action == Action::Closed && notice.is_urgent() {
+            notice.notification = self.keys.for_closing(&notice.page, self.opened_at);
+            return false;
         }
+
+        let is_news = notice.has_news && notice.is_urgent();
+        let is_first = self.sent.is_none() && self.pending.is_none();
+        let is_retry = self.pending == Some(notice.version);
+        let needs_key = is_news && !is_first && !is_retry;
+        if needs_key {
+            self.keys.renew(notice.version);
+        }
+        if is_news {
+            self.pending = Some(notice.version);
+        }
+
+        notice.notification = self.keys.current(&notice.page);
+        needs_key
+    }
+
+    /// Records the result of an attempt to send `notice`.
+    pub(super) fn finish(&mut self, notice: &Notice, is_delivered: bool, now: u64) {
+        self.attempted_at = now;
+        self.count_failure();
+
+        // A first attempt that has failed may have arrived.
+        if notice.action != Action::Closed
+            && (is_delivered || self.sent.is_none())
+            && let Some(item) = &notice.item
+        {
+            self.note_statement(item, now);
+        }
+
+        if is_delivered {
+            self.failures = 0;
+            self.sent = Some((notice.level, notice.version));
+            self.pending = None;
+            self.keys.forget_replaced();
+            self.announced = self.items.clone();
+            self.has_announced_extreme |= self.is_extreme;
+            self.accepted.clear();
+        }
+    }
+
+    /// Records what an event about `item` says.
+    fn note_statement(&mut self, item: &AttentionItem, now: u64) {
+        let id = item_id(item);
+        let earlier = self.shown.remove(&id);
+        let statement = Statement::of(item, now);
+        self.orders_tag = statement.as_ref().map(|it| it.orders_tag);
+        let Some(mut statement) = statement else {
+            return;
+        };
+
+        if let Some(earlier) = earlier
+            && (earlier.alert, earlier.orders_tag) == (statement.alert, statement.orders_tag)
+        {
+            statement.since = earlier.since;
+        }
+
+        // Only a flood that never ends keeps the statements of a page from being reviewed.
+        if self.shown.len() >= ATTENTION_KIND_ITEMS_MAX {
+            self.shown.pop_first();
+        }
+        self.shown.insert(id, statement);
+    }
+
+    /// Restores what the inherited page `id` has said last, if that was about `item`.
+    fn restore_statement(&mut self, id: &str, item: &AttentionItem) {
+        if let Some(orders_tag) = self.orders_tag
+            && let Some(mut statement) = Statement::of(item, self.opened_at)
+            && (item_id(item) == id || statement.orders_tag == orders_tag)
+        {
+            statement.orders_tag = orders_tag;
+            self.shown.insert(item_id(item), statement);
+        }
+    }
+
+    /// Removes the statements of a shared page that neither its `items` nor its closing will put right. Returns those whose
+    /// items are not `listed` at all; the others have moved to another page.
+    pub(super) fn take_past_statements(
+        &mut self,
+        items: &[&AttentionItem],
+        listed: &BTreeSet<String>,
+    ) -> BTreeMap<String, Statement> {
+        let mut held = BTreeSet::from_iter(items.iter().map(|item| item_id(item)));
+
+        // A closing can correct one alert.
+        if let ([], [last]) = (items, &self.alerts[..]) {
+            let about_last = self.shown.iter().filter(|(_, it)| it.alert == *last);
+            held.extend(about_last.map(|(id, _)| id.clone()));
+        }
+
+        let mut past = self.shown.clone();
+        past.retain(|id, _| !held.contains(id) && !listed.contains(id));
+        self.shown.retain(|id, _| held.contains(id));
+        past
     }
 
     /// Returns whether the page comes from a saved report, and has had no item since.
@@ -170,7 +265,8 @@ impl Page {
         }
     }
 
-    pub(super) fn update(&mut self, items: &[&AttentionItem], is_full: bool, now: u64) {
+    /// Gives the page `id` its current `items`. If `is_full`, it may have others that are not listed.
+    pub(super) fn update(&mut self, id: &str, items: &[&AttentionItem], is_full: bool, now: u64) {
         // The clock of this node, or of the one that opened the page, may have been ahead.
         self.opened_at = self.opened_at.min(now);
         self.items = items
@@ -185,6 +281,20 @@ impl Page {
             self.sent = self.sent.map(|(level, _)| (level, self.version()));
         }
 
+        if self.is_inherited()
+            && let Some(first) = items.first()
+        {
+            self.restore_statement(id, first);
+        }
+
+        // A successor has only `sent` to compare with, and must not take a reaction to one item for news.
+        if !items.is_empty() && !self.has_news() {
+            self.sent = self.sent.map(|(level, _)| (level, self.version()));
+            if self.announced.is_empty() {
+                self.announced = self.items.clone();
+            }
+        }
+
         self.is_urgent = items.iter().any(|item| item.urgent);
         self.is_extreme = items.iter().any(|item| item.is_extreme());
         self.escalates = items.iter().any(|item| item.escalates);
@@ -194,12 +304,16 @@ impl Page {
             && self.announced.keys().all(|id| !self.items.contains_key(id));
         if is_answered && !items.is_empty() && !is_full {
             self.opened_at = now;
+            self.pending = self.pending.or(self.sent.map(|(_, version)| version));
             self.sent = None;
             self.announced.clear();
         }
 
         if let Some(first) = items.first() {
-            self.is_closed = false;
+            if self.is_closed {
+                self.is_closed = false;
+                self.origin = shared_page_id(first);
+            }
             self.alerts = items.iter().filter_map(|item| item.alert).collect();
             self.is_announcement = first.kind == AttentionKind::New && first.urgent;
             self.reference = reference_of(first);
@@ -233,6 +347,10 @@ impl Page {
 
     /// Returns whether the page has something that was not delivered.
     pub(super) fn has_news(&self) -> bool {
+        // News that has failed may have arrived, so even a return to the delivered version is news.
+        if self.pending.is_some() {
+            return true;
+        }
         if self.announced.is_empty() {
             return self.sent.is_none_or(|(_, sent)| sent != self.version());
         }
@@ -255,6 +373,10 @@ impl Page {
             return None;
         }
 
+        if self.is_test && now.abs_diff(self.opened_at) < TEST_MS {
+            return None;
+        }
+
         let sent_level = self.sent.map(|(level, _)| level);
         let level = if self.escalates {
             (now - self.opened_at) / interval_ms
@@ -271,6 +393,7 @@ impl Page {
 
         let paged = if level == 0 { PRIMARY } else { BOTH };
         let (action, duties) = match sent_level {
+            _ if self.is_test => (Action::Closed, &[][..]),
             _ if items.is_empty() => (Action::Closed, paged),
             None => (Action::Opened, paged),
             Some(0) if level == 1 && !has_news => (Action::Escalated, BACKUP),
@@ -280,22 +403,17 @@ impl Page {
         };
 
         Some(Notice {
-            page: id.to_owned(),
-            action,
+            has_news,
             item: items.first().copied().cloned(),
             alerts: self.alerts.clone(),
             is_announcement: self.is_announcement,
-            is_withdrawal: false,
-            is_continued: false,
-            closings: Vec::new(),
-            may_name_people: false,
             others: items.len().saturating_sub(1),
             level,
             version,
-            opened_at: self.opened_at,
             duties,
             reference: self.reference.clone(),
             is_exercise: self.is_exercise,
+            ..Notice::new(id, action, self.opened_at)
         })
     }
 }

@@ -84,13 +84,23 @@ pub(super) fn recipients(
                 new.person = listed_name(config, officer).cloned();
             }
 
-            if recipients.iter().all(|it| it.address != new.address) {
-                recipients.push(new);
-            }
+            add_recipients(&mut recipients, [new]);
         }
     }
 
     recipients
+}
+
+/// Adds those of `others` whose address is not among the `recipients`.
+pub(super) fn add_recipients(
+    recipients: &mut Vec<Recipient>,
+    others: impl IntoIterator<Item = Recipient>,
+) {
+    for other in others {
+        if recipients.iter().all(|it| it.address != other.address) {
+            recipients.push(other);
+        }
+    }
 }
 
 fn listed_name(config: &SinkConfig, officer: Officer) -> Option<&String> {

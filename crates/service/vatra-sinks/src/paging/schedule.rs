@@ -9,12 +9,15 @@ use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{RecordId, WallMs};
 
-use super::closing::{Closing, Outcome, PagedItem, Told};
+use super::closing::{PagedItem, Told};
 use super::identity::{
-    alert_item_id, before_cancellation, item_id, shared_page_id, subjects_of, version_of,
+    before_cancellation, item_id, item_of_page, shared_page_id, subjects_of, version_of,
 };
-use super::page::{Action, Notice, Page, UPDATE_INTERVAL_MS};
+use super::notice::{Action, Notice};
+use super::page::{Page, UPDATE_INTERVAL_MS};
 use super::recipients::{Officer, Recipient};
+use super::report::PagerReport;
+use super::statement::Statement;
 use crate::SinkConfig;
 
 /// Number of an origin's items that get a page of their own at a time. The others share one.
@@ -27,6 +30,11 @@ const CLOCK_JUMP_MS_MIN: u64 = 10_000;
 const CLOSE_ATTEMPTS_MAX: u32 = 100;
 /// Time for which someone who was paged about an alert may still be acting on it: a shift of 12 hours.
 const ACTING_MS: u64 = 12 * 3_600_000;
+/// Maximum number of pages in a report, which must fit into the site's state. The others are opened again after a
+/// restart.
+const SAVED_PAGES_MAX: usize = 32;
+/// Maximum number of alerts for which a report says who was paged.
+const SAVED_ALERTS_MAX: usize = 32;
 
 /// A snapshot of the open pages of one pager.
 #[derive(Clone, Debug, Default)]
@@ -68,10 +76,11 @@ pub(super) struct Schedule {
     /// The IDs of the open pages of the node that has taken over.
     pub(super) open_at_successor: BTreeSet<String>,
     pages: BTreeMap<String, Page>,
-    /// The pages whose closing has said that their alert has ended. The rate of pages bounds their number.
-    ended: BTreeMap<String, Page>,
+    /// The statements that no page holds, by the ID of their item: the closings that have reported an ending, and what a
+    /// shared page has shown of items that have left it. The rate of pages bounds their number.
+    unreviewed: BTreeMap<String, Statement>,
     /// Who has been paged about each alert, and when. The rate of pages bounds its size.
-    pub(super) informed: BTreeMap<RecordId, Informed>,
+    informed: BTreeMap<RecordId, Informed>,
     /// The origin and the opening time of recently closed pages.
     closed: Vec<(String, u64)>,
     /// The IDs of the urgent pages whose news has not been delivered.
@@ -99,7 +108,7 @@ impl Informed {
 }
 
 impl Schedule {
-    pub(super) fn new(interval_ms: u64, pages: BTreeMap<String, Page>) -> Schedule {
+    fn new(interval_ms: u64, pages: BTreeMap<String, Page>) -> Schedule {
         Schedule {
             interval_ms,
             may_close: true,
@@ -107,11 +116,45 @@ impl Schedule {
             may_open: true,
             open_at_successor: BTreeSet::new(),
             pages,
-            ended: BTreeMap::new(),
+            unreviewed: BTreeMap::new(),
             informed: BTreeMap::new(),
             closed: Vec::new(),
             unsent: BTreeSet::new(),
             clocks: None,
+        }
+    }
+
+    /// Continues the pages of a sibling or an earlier process.
+    pub(super) fn continuing(interval_ms: u64, saved: PagerReport) -> Schedule {
+        let mut schedule = Schedule::new(interval_ms, saved.pages);
+        schedule.informed = saved.informed;
+        schedule.unreviewed = saved.unreviewed;
+
+        // The reports of version 0.4.0 say only who was paged about each alert.
+        for (id, page) in &mut schedule.pages {
+            let mut alerts = schedule.informed.iter();
+            if page.paged.is_empty()
+                && let Some((_, informed)) = alerts.find(|(it, _)| item_of_page(id, **it).is_some())
+            {
+                page.paged.clone_from(&informed.officers);
+            }
+        }
+
+        schedule
+    }
+
+    /// Returns the state that [`Schedule::continuing`] needs, without any failure.
+    pub(super) fn report(&self) -> PagerReport {
+        let mut unreviewed = self.unreviewed.clone();
+        for page in self.pages.values().filter(|page| page.is_closed) {
+            unreviewed.extend(page.shown.clone());
+        }
+
+        PagerReport {
+            pages: self.saved(SAVED_PAGES_MAX),
+            informed: self.recently_informed(SAVED_ALERTS_MAX),
+            unreviewed,
+            ..PagerReport::default()
         }
     }
 
@@ -151,18 +194,15 @@ impl Schedule {
                 .map(|(id, _)| id),
         );
 
-        // A failed attempt may have arrived, and after a split the successor does not know of it. The closing also shows
-        // when the gateway works again.
-        self.pages.retain(|id, page| {
-            (self.may_open && by_page.contains_key(id))
-                || page.was_attempted()
-                || !page.paged.is_empty()
-        });
+        self.pages
+            .retain(|id, page| (self.may_open && by_page.contains_key(id)) || page.needs_closing());
 
         let waiting = items
             .iter()
             .filter(|item| item.urgent && item.is_due(WallMs(now)));
         let waiting = subjects_of(waiting);
+
+        let listed = BTreeSet::from_iter(items.iter().map(item_id));
 
         self.unsent.clear();
         let mut due = Vec::new();
@@ -177,7 +217,12 @@ impl Schedule {
                 continue;
             }
 
-            page.update(items, is_full(items), now);
+            if page.origin == *id && may_close && !is_flooded {
+                self.unreviewed
+                    .extend(page.take_past_statements(items, &listed));
+            }
+
+            page.update(id, items, is_full(items), now);
             if self.may_open && page.is_urgent && page.has_news() {
                 self.unsent.insert(id.clone());
             }
@@ -211,31 +256,38 @@ impl Schedule {
         }
     }
 
-    /// Closes a page once more if it has reported an ending that the open `items` no longer show.
+    /// Has each statement that no page holds checked, unless the open `items` show that its alert has ended.
     ///
-    /// Either somebody has acknowledged the ending, or it has been retracted. In that case, the desk knows the alert as it
-    /// is, and lists nothing, but whoever was paged believes that it is over.
-    pub(super) fn review_endings(&mut self, items: &[AttentionItem], WallMs(now): WallMs) {
-        for (id, mut page) in std::mem::take(&mut self.ended) {
-            let Some((alert, since)) = page.told else {
+    /// An ending leaves the list when somebody has acknowledged it, or when it is retracted. In that case, the desk knows
+    /// the alert as it is, and lists nothing, but whoever was paged believes something else.
+    pub(super) fn review_statements(&mut self, items: &[AttentionItem], WallMs(now): WallMs) {
+        for (id, statement) in std::mem::take(&mut self.unreviewed) {
+            if now.abs_diff(statement.since) >= ACTING_MS || self.pages.contains_key(&id) {
                 continue;
-            };
-
-            let mut about_alert = items.iter().filter(|item| item.alert == Some(alert));
-            if now.abs_diff(since) >= ACTING_MS || self.pages.contains_key(&id) {
-                continue;
-            } else if about_alert.any(|item| item.status.is_terminal()) {
-                self.ended.insert(id, page);
-            } else {
-                // A receiver would take an event with the time of the first opening for a duplicate.
-                page.opened_at = now;
-                page.sent = None;
-                self.pages.insert(id, page);
             }
+
+            let alert = statement.alert;
+            let mut about_alert = items.iter().filter(|item| item.alert == Some(alert));
+            if about_alert.any(|item| item.status.is_terminal()) {
+                self.unreviewed.insert(id, statement);
+                continue;
+            }
+
+            let mut page = Page::for_review(&id, statement, now);
+            if let Some(informed) = self.informed.get(&alert) {
+                page.paged.clone_from(&informed.officers);
+            }
+            self.pages.insert(id, page);
         }
     }
 
-    /// Forgets the page of `notice` if its closing has been delivered before, and returns whether it has.
+    /// Keeps the page of the test `notice` open for the `paged` officers, until it is time to resolve their incidents.
+    pub(super) fn add_test(&mut self, notice: &Notice, paged: BTreeSet<Officer>) {
+        let page = Page::for_test(paged, notice.opened_at);
+        self.pages.insert(notice.page.clone(), page);
+    }
+
+    /// Forgets the page of `notice` if it was only opened for a review, and returns whether it was.
     pub(super) fn drop_if_closed(&mut self, notice: &Notice) -> bool {
         let is_closed = self.page(notice).is_closed;
         if is_closed {
@@ -250,13 +302,15 @@ impl Schedule {
         notice: &Notice,
         config: &SinkConfig,
     ) -> Vec<Recipient> {
-        let mut recipients = Vec::new();
+        let mut officers = BTreeSet::new();
         if notice.action == Action::Closed {
-            recipients.clone_from(&self.page(notice).paged);
+            officers.clone_from(&self.page(notice).paged);
         }
 
         let informed = match (&notice.item, notice.alerts.first()) {
-            (Some(item), _) if notice.action == Action::Opened => self.acting_on(item),
+            (Some(item), _) if notice.action != Action::Closed && notice.has_news => {
+                self.acting_on(item)
+            }
             (Some(item), _) if notice.action == Action::Closed && item.urgent => {
                 item.alert.and_then(|alert| self.informed.get(&alert))
             }
@@ -264,12 +318,11 @@ impl Schedule {
             _ => None,
         };
 
-        // Whether the sink may know a name is decided only for the people who are on shift now.
-        for &officer in informed.iter().flat_map(|it| &it.officers) {
-            recipients.push(Recipient::unnamed(config, officer));
-        }
+        officers.extend(informed.iter().flat_map(|it| &it.officers));
 
-        recipients
+        // Whether the sink may know a name is decided only for the people who are on shift now.
+        let unnamed = |officer| Recipient::unnamed(config, officer);
+        officers.into_iter().map(unnamed).collect()
     }
 
     /// Returns those who may be following the earlier orders that `item` replaces, if there are any.
@@ -285,46 +338,38 @@ impl Schedule {
     }
 
     /// Returns the items that the page of `notice` had last.
-    pub(super) fn last_items(&mut self, notice: &Notice) -> Vec<PagedItem> {
-        let page = self.page(notice);
-        let told = |since| {
-            let orders_tag = page.orders_tag?;
-            Some(Told {
-                orders_tag,
-                since: WallMs(since),
-            })
+    pub(super) fn last_items(&self, notice: &Notice) -> Vec<PagedItem> {
+        let Some(page) = self.pages.get(&notice.page) else {
+            return Vec::new();
         };
 
         if !page.is_inherited() {
             let mut items = page.last_items.clone();
-            if let Some((alert, since)) = page.told
-                && let Some(item) = items.iter_mut().find(|item| item.alert == Some(alert))
-            {
-                item.told = told(since);
+            for statement in page.shown.values() {
+                if let Some(item) = items
+                    .iter_mut()
+                    .find(|it| it.alert == Some(statement.alert))
+                {
+                    item.told = Some(statement.told());
+                }
             }
             return items;
         }
-        let told = told(notice.opened_at);
 
         // A report has no items, but it lists the alerts, and the ID of a page is a hash of its alert and topic.
+        let since = WallMs(notice.opened_at);
         for &alert in self.informed.keys() {
-            for (kind, topic) in [
-                (AttentionKind::New, "new"),
-                (AttentionKind::Changed, "changed"),
-                (AttentionKind::Ended, "ended"),
-            ] {
-                if alert_item_id(alert, topic, true) == notice.page {
-                    return vec![PagedItem {
-                        alert: Some(alert),
-                        kind,
-                        topic: topic.to_owned(),
-                        value: String::new(),
-                        member: None,
-                        tlp: None,
-                        open_at: WallMs(notice.opened_at),
-                        told,
-                    }];
-                }
+            if let Some((kind, topic)) = item_of_page(&notice.page, alert) {
+                return vec![PagedItem {
+                    alert: Some(alert),
+                    kind,
+                    topic: topic.to_owned(),
+                    value: String::new(),
+                    member: None,
+                    tlp: None,
+                    open_at: since,
+                    told: page.orders_tag.map(|orders_tag| Told { orders_tag, since }),
+                }];
             }
         }
 
@@ -342,28 +387,14 @@ impl Schedule {
         }
 
         let page = self.page(notice);
-        page.attempted_at = now;
-        page.count_failure();
+        page.finish(notice, is_delivered, now);
 
-        // A first attempt that has failed may have arrived.
-        if notice.action != Action::Closed && (is_delivered || page.sent.is_none()) {
-            page.note_orders(notice.item.as_ref(), now);
-        }
-        if is_delivered {
-            page.failures = 0;
-            page.sent = Some((notice.level, notice.version));
-            page.announced = page.items.clone();
-            page.has_announced_extreme |= page.is_extreme;
-            page.accepted.clear();
-        }
-
-        let paged = Vec::from_iter(page.paged.iter().map(|it| it.officer));
+        let paged = page.paged.clone();
         let is_shared = page.origin == notice.page;
         let is_over = notice.action == Action::Closed
             && (is_delivered || page.failures >= CLOSE_ATTEMPTS_MAX);
-        if is_over && let Some(page) = self.pages.remove(&notice.page) {
-            self.closed.push((page.origin.clone(), page.opened_at));
-            self.keep_if_ended(notice, page, now);
+        if is_over {
+            self.close(notice, now);
         }
 
         for alert in &notice.alerts {
@@ -377,18 +408,33 @@ impl Schedule {
         }
     }
 
-    /// Keeps a `page` whose closing `notice` has said that its alert has ended, for [`Schedule::review_endings`].
-    fn keep_if_ended(&mut self, notice: &Notice, mut page: Page, now: u64) {
-        let is_ending = |closing: &&Closing| matches!(closing.outcome, Outcome::Status(status) if status.is_terminal());
-        let ending = notice.closings.iter().find(is_ending);
+    /// Removes the page of the closing `notice`. Keeps what that has said about the end of an alert, for a review.
+    fn close(&mut self, notice: &Notice, now: u64) {
+        let last_items = self.last_items(notice);
+        let Some(page) = self.pages.remove(&notice.page) else {
+            return;
+        };
+        self.closed.push((page.origin.clone(), page.opened_at));
 
-        if let Some(alert) = ending.and_then(|closing| closing.alert)
-            && page.orders_tag.is_some()
-        {
-            page.orders_tag = Some(0);
-            page.told = Some((alert, now));
-            page.is_closed = true;
-            self.ended.insert(notice.page.clone(), page);
+        let is_inherited = page.is_inherited();
+        let mut statements = page.shown;
+        if is_inherited && let Some(item) = last_items.first() {
+            let statement = Statement::inherited(item, &notice.reference, notice.is_exercise);
+            statements.extend(statement.map(|it| (notice.page.clone(), it)));
+        }
+
+        let has_ended = |alert| {
+            let mut closings = notice.closings.iter();
+            closings.any(|closing| closing.alert == Some(alert) && closing.is_ending())
+        };
+        statements.retain(|_, statement| has_ended(statement.alert));
+        self.unreviewed.extend(statements);
+
+        // A shared page has passed its statements on before its closing.
+        for statement in self.unreviewed.values_mut() {
+            if has_ended(statement.alert) {
+                statement.end(now);
+            }
         }
     }
 
@@ -412,20 +458,16 @@ impl Schedule {
         self.pages.values().any(|page| page.failures > 0)
     }
 
-    /// Returns up to `count_max` pages, preferring urgent ones. Those that have been delivered come first, because
-    /// they would otherwise stay open, while a successor opens the others again.
-    pub(super) fn saved(&self, count_max: usize) -> BTreeMap<String, Page> {
+    /// Returns the `count_max` open pages of highest rank.
+    fn saved(&self, count_max: usize) -> BTreeMap<String, Page> {
         let mut pages = Vec::from_iter(self.pages.clone());
         pages.retain(|(_, page)| !page.is_closed);
-        pages.sort_by_key(|(_, page)| {
-            let importance = (page.is_urgent, page.is_extreme, page.opened_at);
-            Reverse((page.sent.is_some(), importance))
-        });
+        pages.sort_by_key(|(_, page)| Reverse(page.rank()));
         pages.into_iter().take(count_max).collect()
     }
 
     /// Returns who has been paged about the `count_max` alerts of highest rank.
-    pub(super) fn recently_informed(&self, count_max: usize) -> BTreeMap<RecordId, Informed> {
+    fn recently_informed(&self, count_max: usize) -> BTreeMap<RecordId, Informed> {
         let mut alerts = Vec::from_iter(&self.informed);
         alerts.sort_by_key(|(_, informed)| Reverse(informed.rank()));
 

@@ -177,6 +177,12 @@ impl Webhook {
         })
     }
 
+    /// See [`Transport::keeps_incidents`](super::Transport::keeps_incidents).
+    pub(crate) fn keeps_incidents(&self) -> bool {
+        let template = self.template.as_ref();
+        template.is_some_and(|it| it.reads_notification)
+    }
+
     pub(crate) async fn send(&mut self, message: &Envelope) -> Result<(), SendError> {
         self.reply = Reply::default();
         let (body, media_type) = self.body(message)?;

@@ -7,7 +7,7 @@ use vatra_stream::Origin;
 
 use super::*;
 use crate::paging::content::Composer;
-use crate::paging::{Outcome, PagerReport};
+use crate::paging::{Closing, Outcome};
 
 const MINUTE: u64 = 60_000;
 
@@ -97,20 +97,11 @@ fn composer(config: SinkConfig) -> Composer {
 
 /// Returns the schedule of a sibling that takes over from `schedule`.
 fn after_failover(schedule: &Schedule) -> Schedule {
-    let report = PagerReport {
-        failing: None,
-        dropped: None,
-        is_dropped_by_rejection: true,
-        pages: schedule.saved(32),
-        informed: schedule.recently_informed(32),
-    };
-    let json = report.encode(usize::MAX);
+    let json = schedule.report().encode(usize::MAX);
     assert!(!json.contains("Olena") && !json.contains("+1555"), "{json}");
 
-    let saved: PagerReport = serde_json::from_str(&json).unwrap();
-    let mut sibling = Schedule::new(schedule.interval_ms, saved.pages);
-    sibling.informed = saved.informed;
-    sibling
+    let saved = serde_json::from_str(&json).unwrap();
+    Schedule::continuing(schedule.interval_ms, saved)
 }
 
 /// Sends all due events at `minute`, and returns the headlines of the closings.
@@ -312,7 +303,7 @@ fn new_instruction_has_its_own_page_and_reaches_whoever_was_paged() {
     let notice = schedule
         .next(&[item(9, "PL", "a")], WallMs(MINUTE))
         .unwrap();
-    schedule.page(&notice).paged.push(olena.clone());
+    schedule.page(&notice).paged.insert(olena.officer);
     schedule.finish(&notice, true, WallMs(MINUTE));
 
     let mut items = Vec::from_iter((0..5).map(|number| item(number, "PL", "a")));
@@ -330,7 +321,7 @@ fn new_orders_reach_whoever_a_sibling_has_paged() {
     let (config, olena) = pager_of_olena();
     let announcement = [item(9, "PL", "a")];
     let notice = schedule.next(&announcement, WallMs(MINUTE)).unwrap();
-    schedule.page(&notice).paged.push(olena.clone());
+    schedule.page(&notice).paged.insert(olena.officer);
     schedule.finish(&notice, true, WallMs(MINUTE));
     let paged = [olena];
 
@@ -355,7 +346,7 @@ fn flood_does_not_displace_who_was_paged_about_an_earlier_alert() {
     let (config, olena) = pager_of_olena();
     let announcement = [item(99, "PL", "a")];
     let notice = schedule.next(&announcement, WallMs(MINUTE)).unwrap();
-    schedule.page(&notice).paged.push(olena.clone());
+    schedule.page(&notice).paged.insert(olena.officer);
     schedule.finish(&notice, true, WallMs(MINUTE));
     events(&mut schedule, &[], 2, true);
 
@@ -379,7 +370,7 @@ fn instruction_stays_on_the_shared_page_until_it_changes_again() {
     // Nobody is known to have been paged about this alert, so it gets no page of its own.
     items.push(new_instruction(9, "b"));
     let shared = schedule.next(&items, WallMs(2 * MINUTE)).unwrap();
-    schedule.page(&shared).paged.push(olena);
+    schedule.page(&shared).paged.insert(olena.officer);
     schedule.finish(&shared, true, WallMs(2 * MINUTE));
     assert_eq!(events(&mut schedule, &items, 3, true), [""; 0]);
 
@@ -623,4 +614,94 @@ fn inherited_page_closes_in_the_realm_of_its_item() {
         let notice = after_failover(&schedule).next(&[], WallMs(2 * MINUTE));
         assert_eq!(notice.unwrap().is_exercise, exercise);
     }
+}
+
+/// Sends the next event at `minute`, and returns its key.
+fn next_key(schedule: &mut Schedule, items: &[AttentionItem], minute: u64) -> Option<String> {
+    let now = WallMs(minute * MINUTE);
+    let mut notice = schedule.next(items, now)?;
+    schedule.page(&notice).assign_key(&mut notice);
+    schedule.finish(&notice, true, now);
+    Some(notice.notification)
+}
+
+#[test]
+fn page_of_version_0_4_0_keeps_its_key_and_is_closed_for_whoever_was_paged() {
+    let (config, olena) = pager_of_olena();
+    let items = [item(1, "UA", "a")];
+    let id = "296169d15c9c9dc5";
+    let report = json!({
+        "failing": null,
+        "pages": {id: {"origin": "shared", "reference": "UA", "opened_at": MINUTE, "sent": [0, 23_934], "failures": 0}},
+        "informed": {"01".repeat(16): {"at": MINUTE, "officers": [olena.officer]}},
+    });
+    let mut schedule = Schedule::continuing(5 * MINUTE, serde_json::from_value(report).unwrap());
+
+    assert_eq!(next_key(&mut schedule, &items, 2), None);
+    assert_eq!(next_key(&mut schedule, &items, 6).unwrap(), id);
+
+    let closing = schedule.next(&[], WallMs(7 * MINUTE)).unwrap();
+    assert_eq!(schedule.earlier_recipients(&closing, &config), [olena]);
+}
+
+#[test]
+fn sibling_gives_the_same_news_the_same_key() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let first = next_key(&mut schedule, &[item(1, "UA", "a")], 1);
+    let mut sibling = after_failover(&schedule);
+
+    let news = [item(1, "UA", "b")];
+    let second = next_key(&mut schedule, &news, 2);
+    assert_ne!(second, first);
+    assert_eq!(next_key(&mut sibling, &news, 3), second);
+    assert_eq!(next_key(&mut after_failover(&schedule), &news, 61), second);
+}
+
+#[test]
+fn shared_page_gets_a_new_key_for_each_new_item_and_none_for_a_reaction() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let mut items = Vec::from_iter((0..6).map(|number| item(number, "PL", "a")));
+    events(&mut schedule, &items, 1, true);
+
+    items.pop();
+    assert_eq!(next_key(&mut schedule, &items, 2), None);
+    let mut schedule = after_failover(&schedule);
+    assert_eq!(next_key(&mut schedule, &items, 3), None);
+    items.pop();
+    assert_eq!(next_key(&mut schedule, &items, 4), None);
+
+    // The second of these takes the place of all that the page had.
+    let mut keys = BTreeSet::from([shared_page_id(&items[0])]);
+    for (minute, length) in [(5, 4), (6, 3)] {
+        items.truncate(length);
+        items.push(item(10 + minute, "PL", "a"));
+        assert!(keys.insert(next_key(&mut schedule, &items, minute.into()).unwrap()));
+    }
+}
+
+#[test]
+fn report_has_room_for_every_saved_page_with_its_key_and_officers() {
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let officers = [ShiftDuty::Primary, ShiftDuty::Backup].map(|duty| Officer {
+        contact: Some(RecordId([duty as u8; 16])),
+        duty,
+    });
+    for number in 0..SAVED_PAGES_MAX {
+        let mut page = Page::new("0".repeat(16), 1_800_000_000_000);
+        page.sent = Some((1, u16::MAX));
+        page.orders_tag = Some(u16::MAX);
+        page.paged.extend(officers);
+        page.keys.renew(u16::MAX);
+        page.keys.forget_replaced();
+        schedule.pages.insert(format!("{number:016x}"), page);
+    }
+
+    let decode = |json: String| serde_json::from_str::<PagerReport>(&json).unwrap();
+    assert_eq!(
+        decode(schedule.report().encode(6 * 1024)),
+        schedule.report()
+    );
+
+    let json = schedule.report().encode(1024);
+    assert!(json.len() <= 1024 && decode(json).has_pages());
 }
