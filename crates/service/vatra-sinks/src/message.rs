@@ -122,6 +122,7 @@ impl Message {
                 event,
                 delivered_type: Some(delivered_type),
                 source: (!is_withheld).then(|| encoded.clone()),
+                mailboxes_on_call: Vec::new(),
             },
             expired_at,
             was_retracted: false,
@@ -257,6 +258,8 @@ pub(crate) struct Envelope {
     delivered_type: Option<DeliveredType>,
     /// The event with the whole record, if the receiver may know that. A large record loses fields in `event`.
     source: Option<Arc<EncodedEvent>>,
+    /// For a page, the e-mail addresses of the people on shift. They are not sent, and select no recipient.
+    pub(crate) mailboxes_on_call: Vec<String>,
 }
 
 impl Envelope {
@@ -266,6 +269,7 @@ impl Envelope {
             event,
             delivered_type: None,
             source: None,
+            mailboxes_on_call: Vec::new(),
         }
     }
 

@@ -30,6 +30,7 @@ pub use self::report::PagerReport;
 pub use self::schedule::OpenPages;
 use self::schedule::Schedule;
 use crate::evidence::Subject;
+use crate::message::Envelope;
 use crate::{Report, Sink, SinkConfig};
 
 /// What a pager needs to know of the desk.
@@ -193,7 +194,7 @@ impl Pager {
             self.announce_attempt(&notice, &recipients);
         }
 
-        let is_delivered = self.deliver(&notice, recipients).await;
+        let is_delivered = self.deliver(&notice, recipients, &desk).await;
         self.sink.report_dropped_mail(&mut self.errors);
         self.schedule.finish(&notice, is_delivered, wall());
         if is_delivered && !self.schedule.has_failures() {
@@ -214,10 +215,15 @@ impl Pager {
     }
 
     /// Sends `notice`, and then ends the keys that it replaces. Returns whether the receiver has accepted everything.
-    async fn deliver(&mut self, notice: &Notice, mut recipients: Vec<Recipient>) -> bool {
+    async fn deliver(
+        &mut self,
+        notice: &Notice,
+        mut recipients: Vec<Recipient>,
+        desk: &DeskState,
+    ) -> bool {
         let mut failed_addresses = Vec::new();
         for recipient in &recipients {
-            if !self.send(notice, recipient).await {
+            if !self.send(notice, recipient, desk).await {
                 failed_addresses.push(recipient.address.clone());
             }
         }
@@ -238,15 +244,15 @@ impl Pager {
         for key in replaced {
             let ending = notice.replacing(key);
             for recipient in &recipients {
-                is_delivered &= self.send(&ending, recipient).await;
+                is_delivered &= self.send(&ending, recipient, desk).await;
             }
         }
         is_delivered
     }
 
     /// Makes one attempt to tell `recipient` of `notice`, unless an earlier one has succeeded. Returns whether any has.
-    async fn send(&mut self, notice: &Notice, recipient: &Recipient) -> bool {
-        let event = self.composer.compose(notice, recipient, wall());
+    async fn send(&mut self, notice: &Notice, recipient: &Recipient, desk: &DeskState) -> bool {
+        let event = self.event(notice, recipient, desk);
         let id = event.attribute("id").to_owned();
         let page = self.schedule.page(notice);
         if page.accepted.contains(&id) {
@@ -274,6 +280,13 @@ impl Pager {
         false
     }
 
+    fn event(&self, notice: &Notice, recipient: &Recipient, desk: &DeskState) -> Envelope {
+        let mut event = self.composer.compose(notice, recipient, wall());
+        let mailboxes = desk.people.iter().flat_map(|person| &person.emails);
+        event.mailboxes_on_call = mailboxes.cloned().collect();
+        event
+    }
+
     /// Sends one test page to the primary and one to the backup. A later step resolves the incidents that they open.
     pub async fn test(&mut self, desk: &DeskState) -> Vec<TestPage> {
         let WallMs(at) = wall();
@@ -282,7 +295,7 @@ impl Pager {
         let mut paged = BTreeSet::new();
         let mut results = Vec::new();
         for recipient in recipients(&self.composer.config, desk, BOTH) {
-            let event = self.composer.compose(&notice, &recipient, wall());
+            let event = self.event(&notice, &recipient, desk);
             let subject = audit_subject(event.attribute("id"), &notice, &recipient);
             let error = self.sink.send_page(&event, subject, None).await.err();
             if error.is_none() {

@@ -30,7 +30,8 @@ pub struct Report {
     /// A mailbox whose last mail was given up, while the other recipients got theirs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dropped: Option<Failure>,
-    /// Whether the relay has rejected each of those mailboxes. Otherwise, it has deferred one or timed out.
+    /// Whether the relay has rejected each of those mailboxes. Otherwise, it has deferred one or timed out, or one
+    /// belongs to an officer on call.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_dropped_by_rejection: bool,
     /// A portable cursor for the changes that are delivered, and that no node of the site can overwrite with an older

@@ -180,7 +180,7 @@ impl Connectors {
             ..
         } = Bookmark::of(sink).report();
 
-        // The mailbox of a page that was deferred exists, and its officer may be the one on call.
+        // Such a mailbox is that of an officer on call, or it was only deferred and may be.
         let lost_page = dropped.take_if(|_| summary.pager && !is_dropped_by_rejection);
         let failing = if summary.audit {
             self.context.audit().sink_failures().get(name).cloned()

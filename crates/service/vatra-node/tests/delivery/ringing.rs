@@ -1,7 +1,7 @@
 //! Each piece of urgent news rings once at the receiver, and leaves no outdated incident there.
 
 use serde_json::{Value, json};
-use vatra_api_types::{AcknowledgeItemsBody, AttentionItem};
+use vatra_api_types::{AcknowledgeItemsBody, AttentionItem, FindingCode};
 use vatra_node::desk::Selection;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
@@ -9,7 +9,7 @@ use vatra_runtime::clock::wall;
 use crate::calls::add_contact;
 use crate::federation::{Federation, admin, edit};
 use crate::gateways::{Gateway, Notification, Service};
-use crate::receivers::{ABSENT, DESK, Kind};
+use crate::receivers::{ABSENT, Behaviour, DESK, Kind, Receiver};
 use crate::{advance, in_paused_time};
 
 /// Time in which a changed page is sent again.
@@ -368,6 +368,33 @@ fn incident_of_a_test_is_resolved_after_a_minute() {
             advance(30).await;
             assert!(desk.gateway.take_notifications().is_empty());
             assert_eq!(desk.gateway.open_incidents(), NONE);
+        });
+    }
+}
+
+#[test]
+fn page_to_all_mailboxes_fails_if_that_of_the_officer_on_call_rejects_it() {
+    for (on_call, is_failure) in [(DESK, false), ("Absent@cert.example", true)] {
+        in_paused_time(async {
+            let federation = Federation::with_site_of(1).await;
+            let end = wall().plus(3_600_000);
+            add_officer(&federation, "Olena", on_call, wall(), end).await;
+
+            let mail = Receiver::start(Kind::Mail, Behaviour::PROMPT).await;
+            mail.state().unknown_mailboxes = vec![ABSENT];
+            let mut sink = mail.config();
+            sink["attention"] = json!({"escalate_seconds": 600});
+            federation.subscribe("pager", json!({"sink": sink})).await;
+            advance(15).await;
+
+            // The page is retried at first, and then given up.
+            federation.publish(1, json!({})).await;
+            for seconds in [10, 100] {
+                advance(seconds).await;
+                let finding = federation.finding(FindingCode::PagerStopped).await;
+                assert_eq!(finding.is_some(), is_failure, "{finding:?}");
+                assert_eq!(mail.state().messages.len(), 1);
+            }
         });
     }
 }

@@ -44,6 +44,15 @@ pub(crate) struct Email {
     unfinished_pages: BTreeMap<String, (Instant, BTreeSet<String>)>,
 }
 
+/// Whom one mail is for.
+#[derive(Clone, Copy, Default)]
+struct Addressees<'a> {
+    /// The only mailbox that gets it, if not all do.
+    only: Option<&'a str>,
+    /// The mailboxes whose rejection is a failure, even if others accept the mail.
+    on_call: &'a [String],
+}
+
 /// A mail that was given up for one mailbox.
 struct Dropped {
     failure: Failure,
@@ -123,7 +132,7 @@ impl Email {
     ) -> Result<(), SendError> {
         let thread = message.attribute("subject");
         let mail = self.format(&people::mail_id(message), thread, &compose(message))?;
-        self.send_copies(&mail, None, &mut message.served, on_served)
+        self.send_copies(&mail, Addressees::default(), &mut message.served, on_served)
             .await
     }
 
@@ -143,9 +152,12 @@ impl Email {
 
         let (since, served) = self.unfinished_pages.remove(id).unzip();
         let mut served = served.unwrap_or_default();
-        let addressee = page.field("address");
+        let addressees = Addressees {
+            only: page.field("address"),
+            on_call: &page.mailboxes_on_call,
+        };
         let result = self
-            .send_copies(&mail, addressee, &mut served, &|_| Ok(()))
+            .send_copies(&mail, addressees, &mut served, &|_| Ok(()))
             .await;
         if let Err(error) = &result
             && !served.is_empty()
@@ -201,7 +213,7 @@ impl Email {
     async fn send_copies(
         &mut self,
         mail: &[u8],
-        only: Option<&str>,
+        addressees: Addressees<'_>,
         served: &mut BTreeSet<String>,
         on_served: OnServed<'_>,
     ) -> Result<(), SendError> {
@@ -217,7 +229,9 @@ impl Email {
         for index in (self.first_recipient..self.to.len()).chain(0..self.first_recipient) {
             let to = &self.to[index];
             let mailbox = to.email.to_string();
-            if served.contains(&mailbox) || only.is_some_and(|address| address != mailbox) {
+            if served.contains(&mailbox)
+                || addressees.only.is_some_and(|address| address != mailbox)
+            {
                 continue;
             }
 
@@ -248,7 +262,13 @@ impl Email {
         // Only an acceptance shows that a rejection concerns the mailbox. A relay that is over its quota rejects everybody.
         let is_served = !served.is_empty();
         let mut result = Ok(());
-        for (to, error) in failures {
+        for (to, mut error) in failures {
+            // The copies of the others do not make up for that of the person who must react.
+            let mut on_call = addressees.on_call.iter();
+            if is_served && on_call.any(|it| it.eq_ignore_ascii_case(&to)) {
+                error = SendError::Failed(error.reason().to_owned());
+            }
+
             let is_rejected = matches!(error, SendError::Rejected(_));
             if is_served && (is_rejected || self.deferrals.abandoned.contains(&to)) {
                 self.give_up(&to, &error);
