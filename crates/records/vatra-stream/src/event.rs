@@ -392,26 +392,19 @@ impl EncodedEvent {
         self.delivered_type.is_some_and(|it| it.change.is_none())
     }
 
-    /// Returns whether the change escalated the alert, or changed its status, a dispute or who may read it.
+    /// Returns whether the record is gone, or its change [is significant](is_significant_change).
     pub fn is_significant(&self) -> bool {
         let Some(now) = &self.summary else {
             return true;
         };
-        let is_escalated = |then: &Summary| {
-            then.severity < now.severity
-                || then.content_hash != now.content_hash
-                || then.attention < now.attention
-                || then.class > now.class
-        };
-        let has_other_readers =
-            |then: &Summary| then.tlp != now.tlp || now.sectors & !then.sectors != 0;
-        let has_other_status = |then: &Summary| {
-            then.status != now.status
-                || then.is_expired != now.is_expired
-                || then.cancel_disputed != now.cancel_disputed
-        };
-        self.earlier()
-            .any(|then| is_escalated(then) || has_other_readers(then) || has_other_status(then))
+        self.earlier().any(|then| is_significant_change(then, now))
+    }
+
+    /// Returns whether the record is an [item of a feed](Summary::is_feed_item), and was one before the event.
+    #[must_use]
+    pub fn is_about_feed_item(&self) -> bool {
+        let mut summaries = self.earlier().chain(&self.summary).peekable();
+        summaries.peek().is_some() && summaries.all(Summary::is_feed_item)
     }
 
     /// See [`StoredEvent::is_notice`].
@@ -524,6 +517,21 @@ impl EncodedEvent {
             self.frame.len()
         }
     }
+}
+
+/// Returns whether a change from `then` to `now` escalates an alert, or changes its status, a dispute or who may read it.
+#[must_use]
+pub fn is_significant_change(then: &Summary, now: &Summary) -> bool {
+    let is_escalated = then.severity < now.severity
+        || then.content_hash != now.content_hash
+        || then.attention < now.attention
+        || then.class > now.class;
+    let has_other_readers = then.tlp != now.tlp || now.sectors & !then.sectors != 0;
+    let has_other_status = then.status != now.status
+        || then.is_expired != now.is_expired
+        || then.cancel_disputed != now.cancel_disputed;
+
+    is_escalated || has_other_readers || has_other_status
 }
 
 /// Returns the part of an event's ID that follows the change ID.

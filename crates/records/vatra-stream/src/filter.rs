@@ -19,7 +19,7 @@ use vatra_schema::change::RecordKind;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 pub use vatra_schema::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
 use vatra_schema::keyword::{Keyword, KeywordCondition};
-use vatra_schema::view::Summary;
+use vatra_schema::view::{AttentionLevel, Summary};
 
 use crate::Doubt;
 
@@ -104,6 +104,8 @@ enum Condition {
     Place(Vec<Keyword>),
     /// See [`Filter::for_constituent`]. No client can name this condition.
     Constituent,
+    /// See [`Filter::default_for_mail`]. No client can name this condition.
+    DefaultForMail,
 }
 
 impl Condition {
@@ -152,6 +154,7 @@ impl Condition {
             Condition::Sector(_) => fields.has(Doubt::SECTORS),
             Condition::Status(_) => fields.has(Doubt::STATUS),
             Condition::Class(_) => fields.has(Doubt::CLASS),
+            Condition::DefaultForMail => fields.has(Doubt::SEVERITY) || fields.has(Doubt::CLASS),
             Condition::Tlp(_) => fields.has(Doubt::LABEL),
             Condition::Place(_) | Condition::Text(_) => fields.has(Doubt::TEXT),
             Condition::Awaiting(_) => fields.has(Doubt::AWAITING) || fields.has(Doubt::STATUS),
@@ -182,6 +185,7 @@ impl Condition {
             Condition::Realm(_) => "realm",
             Condition::Exercise(_) => "exercise",
             Condition::Constituent => "constituent",
+            Condition::DefaultForMail => "mail",
         }
     }
 }
@@ -246,6 +250,15 @@ impl Filter {
     pub fn for_constituent(mut self) -> Filter {
         self.conditions.push(Condition::Constituent);
         self
+    }
+
+    /// Returns the filter of an e-mail sink that has none of its own: flash alerts, and the severe and extreme ones that
+    /// demand attention.
+    #[must_use]
+    pub fn default_for_mail() -> Filter {
+        Filter {
+            conditions: vec![Condition::DefaultForMail],
+        }
     }
 
     /// Returns the name of a condition that would let a constituent test for acknowledgements or comments.
@@ -356,7 +369,10 @@ impl Filter {
         let is_fixed = |condition: &Condition| {
             let needs_alert = matches!(
                 condition,
-                Condition::Severity(_) | Condition::Class(_) | Condition::Awaiting(_)
+                Condition::Severity(_)
+                    | Condition::Class(_)
+                    | Condition::Awaiting(_)
+                    | Condition::DefaultForMail
             );
             !condition.depends_on(Doubt::ALL)
                 || (needs_alert && summary.record_kind != RecordKind::Alert)
@@ -398,6 +414,11 @@ impl Filter {
             Condition::Realm(accepted) => accepted & bit(summary.is_exercise.into()) != 0,
             Condition::Exercise(_) => summary.is_exercise,
             Condition::Constituent => summary.is_open_alert(),
+            Condition::DefaultForMail => {
+                let is_announced = summary.attention != AttentionLevel::None;
+                summary.class == Some(Class::Flash)
+                    || (is_announced && summary.severity >= Severity::Severe)
+            }
             Condition::Sector(accepted) => accepted & summary.sectors != 0,
             Condition::Owner(members) => members.contains(&summary.owner),
             Condition::Kind(accepted) => summary

@@ -74,6 +74,7 @@ pub use cursor::{
 pub use doubt::Doubt;
 pub use event::{
     EncodedEvent, EventType, LocalEvent, NodeChange, NodeChangeCounts, Origin, StoredEvent,
+    is_significant_change,
 };
 pub use filter::{FILTER_CONDITIONS_MAX, FILTER_KEYS, FILTER_VALUE_BYTES_MAX, Filter, FilterError};
 pub use hub::{Hub, HubConfig, HubStats, SubscribeError};

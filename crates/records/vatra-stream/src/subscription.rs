@@ -417,6 +417,12 @@ impl Subscription {
         self.passed.prefix_end()
     }
 
+    /// Returns the filter that selects the events.
+    #[must_use]
+    pub fn filter(&self) -> &crate::Filter {
+        &self.interest.filter
+    }
+
     /// Returns the last position of the stream when the subscription was opened.
     #[must_use]
     pub fn opened_at(&self) -> Position {
