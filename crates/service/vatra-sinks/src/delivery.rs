@@ -7,6 +7,7 @@ mod repair;
 mod run;
 
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -21,7 +22,7 @@ use crate::config::SinkConfig;
 use crate::evidence::{Evidence, FailedMessages, Recorder, Reply, Subject};
 use crate::keys::MessageKeys;
 use crate::message::{Envelope, Message};
-use crate::people;
+use crate::people::{self, AlertVersion};
 use crate::report::Report;
 use crate::transport::Transport;
 
@@ -69,6 +70,9 @@ pub struct Attempt {
     pub is_success: bool,
 }
 
+/// The result of [`SinkHost::alert_versions`].
+pub type VersionsFuture<'a> = Pin<Box<dyn Future<Output = Option<Vec<AlertVersion>>> + Send + 'a>>;
+
 /// What a sink needs from the node that runs it. No method has a default, so that none can be forgotten, and none may block.
 pub trait SinkHost: Send + Sync {
     /// Returns whether the sink may make its next attempt. If not, it stops with [`SinkStopReason::Closed`].
@@ -95,6 +99,10 @@ pub trait SinkHost: Send + Sync {
     /// Returns the time at which the site last released a quarantine. To people, a message about an older change is no
     /// repetition of one that was sent before that time.
     fn last_release(&self) -> Option<WallMs>;
+
+    /// Reads the versions of `alert` that are in effect, in the order of this node's stream. There are none if the sink may
+    /// not see the alert. Yields `None` if they cannot be read.
+    fn alert_versions(&self, alert: RecordId) -> VersionsFuture<'_>;
 }
 
 /// What has become of the earlier messages of a sink. Clones share their state, so it can outlast a [`Sink`].
@@ -111,7 +119,7 @@ pub struct MessageHistory {
 pub struct Sink {
     transport: Transport,
     whole: bool,
-    /// Whether people read the messages, so that minor edits and imports are left out.
+    /// Whether people read the messages, so that minor edits and the items of feeds are left out.
     is_for_people: bool,
     accepted: MessageKeys,
     set_aside: MessageKeys,

@@ -59,6 +59,8 @@ pub(crate) struct Message {
     pub(crate) position: Option<Position>,
     /// Whether a person should be notified, because the record is new, has changed materially, or has ended.
     pub(crate) is_notable: bool,
+    /// The key of the changed times that make it news, although it is not notable.
+    pub(crate) times_key: Option<Key>,
     /// The time at which the record has expired, if it has.
     pub(crate) expired_at: Option<String>,
     /// Whether a change of the record was ever retracted, so that an event with a known ID may be news.
@@ -124,6 +126,7 @@ impl Message {
                 source: (!is_withheld).then(|| encoded.clone()),
                 mailboxes_on_call: Vec::new(),
             },
+            times_key: None,
             expired_at,
             was_retracted: false,
             repaired_at: None,

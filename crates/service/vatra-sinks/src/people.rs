@@ -1,11 +1,21 @@
-//! What people are told. E-mail and chat leave out minor edits and imports, and avoid repetitions, which machines tolerate.
+//! What people are told. E-mail and chat leave out minor edits and the items of feeds, and avoid repetitions, which
+//! machines tolerate.
+
+mod filter;
+mod history;
 
 use vatra_api_types::SinkPreset;
 use vatra_protocol::{Class, WallMs};
+use vatra_schema::brief::Times;
+use vatra_schema::enums::Urgency;
+use vatra_schema::view::AlertView;
 use vatra_stream::clock::wall;
-use vatra_stream::{EncodedEvent, EventType, StreamError, Subscription};
+use vatra_stream::{EncodedEvent, EventType, Filter, StreamError, Subscription};
 
+pub use self::filter::{DEFAULT_MAIL_CONDITION, sink_filter};
+pub use self::history::AlertVersion;
 use crate::config::{SinkConfig, SinkKind};
+use crate::delivery::SinkHost;
 use crate::keys::{Key, MessageKeys};
 use crate::message::Message;
 
@@ -26,18 +36,18 @@ pub fn is_for_people(config: &SinkConfig) -> bool {
     config.kind == SinkKind::Email || config.preset == Some(SinkPreset::Slack)
 }
 
-/// Returns whether a person should be notified. Bulk alerts are left out, because one import can create thousands.
+/// Returns whether a person should be notified.
 pub(crate) async fn is_news(
     message: &mut Message,
     occasion: Occasion,
     subscription: &Subscription,
     accepted: &MessageKeys,
+    host: &dyn SinkHost,
 ) -> Result<bool, StreamError> {
-    let event = &message.encoded;
-    if event.class() == Some(Class::Bulk) {
+    if is_left_out(message, subscription.filter(), host).await {
         return Ok(false);
     }
-    if event.is_precaution() {
+    if message.encoded.is_precaution() {
         // A record can be restored in a state that the filter excludes. Its retraction must not be the last word.
         let is_restored =
             accepted.is_retracted(message.record) && !subscription.is_removed(message.record);
@@ -64,7 +74,80 @@ pub(crate) async fn is_news(
     let is_notable = message.is_notable && (!is_expiry || message.is_expired());
 
     // Of a restoration, a successor gets only the notice, which changes nothing in the record.
-    Ok(is_notable || accepted.is_retracted(message.record))
+    if is_notable || accepted.is_retracted(message.record) {
+        return Ok(true);
+    }
+
+    message.times_key = key_of_new_times(message, accepted, host).await;
+    Ok(message.times_key.is_some_and(|key| !accepted.contains(key)))
+}
+
+/// Returns whether the alert has never been one that people are told of, although `filter` matches it.
+///
+/// One import can create thousands of feed items. The default for mail also omits reports about the past, which a filter
+/// cannot tell from warnings for the future.
+async fn is_left_out(message: &Message, filter: &Filter, host: &dyn SinkHost) -> bool {
+    let event = &message.encoded;
+    let is_feed_item = event.is_about_feed_item();
+    let is_past = *filter == Filter::default_for_mail()
+        && event.class() != Some(Class::Flash)
+        && alert_of(message).is_some_and(|alert| alert.urgency == Some(Urgency::Past));
+    if !is_feed_item && !is_past {
+        return false;
+    }
+
+    // Most feed items never change, and need no read.
+    if is_feed_item && message.change() == Some(EventType::AlertCreated) {
+        return true;
+    }
+
+    // Whoever was told of an earlier version must learn what becomes of the alert.
+    let versions = host.alert_versions(message.record).await;
+    let mut earlier = versions.iter().flatten();
+    earlier.all(|it| it.is_feed_item || (is_past && it.is_past))
+}
+
+/// Returns a key for the last change of the alert's times that is news by itself, if `message` would report one.
+///
+/// That need not be the change of the event, because a backlog omits the edits that a later one supersedes.
+async fn key_of_new_times(
+    message: &Message,
+    accepted: &MessageKeys,
+    host: &dyn SinkHost,
+) -> Option<Key> {
+    if message.change() != Some(EventType::AlertUpdated) || message.is_expired() {
+        return None;
+    }
+    if !Times::matter_for(&alert_of(message)?) {
+        return None;
+    }
+
+    // If the history cannot be read, a needless message is the safer error.
+    let Some(versions) = host.alert_versions(message.record).await else {
+        return Some(Key::of(&format!("{} times", message.change_id())));
+    };
+
+    // The event may have older times than the history, and the event of the last change follows anyway.
+    let (_, earlier) = versions.split_last()?;
+    let own_change = message.change_key();
+    if earlier
+        .iter()
+        .any(|it| Some(Key::of_change(it.change)) == own_change)
+    {
+        return None;
+    }
+
+    let change = history::last_change_of_times(&versions)?;
+
+    // A change that was retracted and restored is news again.
+    let reversal_count = accepted.reversal_count(message.record);
+    let identity = format!("{change} times {reversal_count}");
+    Some(Key::of(&with_release(identity, message)))
+}
+
+/// Returns the alert of `message`, including what the receiver may not know.
+fn alert_of(message: &Message) -> Option<AlertView> {
+    serde_json::from_slice(message.encoded.view()).ok()
 }
 
 /// Sets [`Message::was_retracted`].

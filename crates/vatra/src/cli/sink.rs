@@ -25,7 +25,8 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 pub(crate) enum SinkCommand {
     /// Add a sink. The site stores its settings in encrypted form, and one of the site's nodes delivers the events.
     Add(Box<AddArgs>),
-    /// Send a test page to the people on shift, from the node that delivers the sink.
+    /// Send a test page to the people on shift, from the node that delivers the sink. An incident in PagerDuty is resolved
+    /// after a minute.
     Test {
         /// Name of the sink.
         name: String,
@@ -84,7 +85,7 @@ pub(crate) struct AddArgs {
     /// Webhook: file with a MiniJinja template for the JSON body.
     #[arg(long, value_name = "FILE")]
     template_file: Option<PathBuf>,
-    /// Webhook: built-in body template. With --template-file, `slack` only leaves out minor edits and imports.
+    /// Webhook: built-in body template. With --template-file, `slack` only leaves out minor edits and the items of feeds.
     #[arg(long, value_parser = preset_parser())]
     preset: Option<SinkPreset>,
     /// NATS: subject prefix (default: vatra).

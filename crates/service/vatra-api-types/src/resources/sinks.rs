@@ -37,7 +37,7 @@ impl SinkKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum SinkPreset {
-    /// A short message for an incoming webhook of Slack or Mattermost. Like e-mail, it omits minor edits and imports.
+    /// A short message for an incoming webhook of Slack or Mattermost. Like e-mail, it omits minor edits and the items of feeds.
     Slack,
     /// The whole event, for Splunk's HTTP Event Collector.
     SplunkHec,

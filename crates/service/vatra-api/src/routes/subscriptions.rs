@@ -12,7 +12,7 @@ use vatra_node::delivery::SubscriptionAction;
 use vatra_protocol::RecordId;
 use vatra_runtime::caller::Caller;
 use vatra_schema::enums::Tlp;
-use vatra_sinks::Sink;
+use vatra_sinks::{DEFAULT_MAIL_CONDITION, Sink};
 use vatra_stream::{Cursor, Filter};
 
 use crate::context::Call;
@@ -72,7 +72,7 @@ pub(crate) async fn put(
 
         Sink::validate(sink)?;
         if sink.kind == SinkKind::Email && sink.attention.is_none() && request.filter.is_empty() {
-            request.filter.push("class=flash".to_owned());
+            request.filter.push(DEFAULT_MAIL_CONDITION.to_owned());
         }
     }
 

@@ -16,6 +16,7 @@ use vatra_projection::lineage::Lineage;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
+use vatra_sinks::sink_filter;
 use vatra_site::{Deliverer, Subscription};
 use vatra_stream::{
     Backlog, Consumption, CursorPart, Filter, Interest, Receipts, ResumePoint, WaitingEvent,
@@ -26,7 +27,7 @@ use super::{Connectors, ProgressStore};
 use crate::context::Context;
 use crate::health::DeliveryDelay;
 use crate::read::{Catalog, StoredLogs};
-use crate::sink_trust::{Kind, Settings};
+use crate::sink_trust::{ConnectorKind, Kind, Settings};
 
 /// Minimum interval between measurements. Each request for the status runs a health check.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -297,8 +298,15 @@ impl Lateness {
             None => token.map_or(UNKNOWN_CLEARANCE, |token| token.tlp),
         };
 
+        let parsed = match settings.sink.as_ref().map(|sink| (sink.kind, sink.pager)) {
+            Some((ConnectorKind::Sink(kind), is_pager)) => {
+                sink_filter(kind, is_pager, &settings.filter)
+            }
+            _ => Filter::default().with(&settings.filter),
+        };
+
         // Nothing is delivered with a filter that this version cannot parse, so everything waits.
-        let mut filter = Filter::default().with(&settings.filter).unwrap_or_default();
+        let mut filter = parsed.unwrap_or_default();
         if self.connectors.is_constituent(settings.token.as_deref()) {
             filter = filter.for_constituent();
         }

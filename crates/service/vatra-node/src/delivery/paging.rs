@@ -12,6 +12,7 @@ use vatra_runtime::clock::wall;
 use vatra_schema::enums::Tlp;
 use vatra_sinks::{
     Attempt, DeskState, Evidence, MessageHistory, Pager, PagerReport, Sink, SinkHost,
+    VersionsFuture,
 };
 use vatra_site::{SinkTest, Standby};
 use vatra_stream::Filter;
@@ -281,5 +282,9 @@ impl SinkHost for PagerTask {
 
     fn last_release(&self) -> Option<WallMs> {
         None
+    }
+
+    fn alert_versions(&self, _: RecordId) -> VersionsFuture<'_> {
+        Box::pin(std::future::ready(None))
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::ServiceError;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::enums::Tlp;
-use vatra_sinks::{Attempt, Evidence, Progress, Sink, SinkHost, SinkStopReason};
+use vatra_sinks::{Attempt, Evidence, Progress, Sink, SinkHost, SinkStopReason, VersionsFuture};
 use vatra_site::{SiteState, Standby};
 use vatra_stream::{Filter, Receipts, Start, Subscription};
 
@@ -295,5 +295,13 @@ impl SinkHost for Host {
 
     fn last_release(&self) -> Option<WallMs> {
         self.sink.context.site().read(SiteState::last_release)
+    }
+
+    fn alert_versions(&self, alert: RecordId) -> VersionsFuture<'_> {
+        // The versions only decide whether an event is sent, and that is audited.
+        let read = self
+            .reader
+            .read_unaudited(move |records| records.alert_versions(alert));
+        Box::pin(async { read.await.ok() })
     }
 }

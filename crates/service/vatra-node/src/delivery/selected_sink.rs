@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
-use vatra_sinks::SinkConfig;
+use vatra_sinks::{SinkConfig, sink_filter};
 use vatra_site::Subscription;
 use vatra_stream::{Filter, Origin};
 
@@ -73,7 +73,9 @@ impl SelectedSink {
     }
 
     pub(super) fn filter(&self) -> anyhow::Result<Filter> {
-        Ok(Filter::default().with(&self.inspection.settings.filter)?)
+        let is_pager = self.config.attention.is_some();
+        let conditions = &self.inspection.settings.filter;
+        Ok(sink_filter(self.config.kind, is_pager, conditions)?)
     }
 
     /// Returns the source of the events that this node creates.

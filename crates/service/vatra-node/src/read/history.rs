@@ -1,5 +1,7 @@
 //! The change history of a record.
 
+mod versions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context;

@@ -189,10 +189,15 @@ impl Federation {
 
     /// Lets `days` pass while all nodes are stopped, which costs no real time.
     pub(crate) async fn skip_days(&mut self, days: u64) {
+        self.skip_hours(24 * days).await;
+    }
+
+    /// Like [`Federation::skip_days`].
+    pub(crate) async fn skip_hours(&mut self, hours: u64) {
         for index in 0..self.machines.len() {
             self.stop(index).await;
         }
-        tokio::time::advance(Duration::from_secs(days * 86_400)).await;
+        tokio::time::advance(Duration::from_secs(hours * 3_600)).await;
 
         self.heal().await;
         advance(5).await;

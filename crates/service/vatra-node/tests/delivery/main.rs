@@ -14,6 +14,7 @@ mod exports;
 mod federation;
 mod gateways;
 mod links;
+mod news;
 mod pages;
 mod rebuilds;
 mod receivers;

@@ -345,7 +345,6 @@ impl Warnings {
                 sink["attention"] = json!({"escalate_seconds": 3600});
             }
 
-            // Without a filter, people get only flash alerts.
             let filter = [filter, &["kind=incident"]].concat();
             let request = json!({"sink": sink, "filter": filter});
             federation.subscribe(kind.name(), request).await;

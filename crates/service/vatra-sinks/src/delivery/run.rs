@@ -191,7 +191,15 @@ impl<'a> Run<'a> {
             return Ok(true);
         }
 
-        people::is_news(message, occasion, &self.subscription, &self.sink.accepted).await
+        let Sink { accepted, host, .. } = &self.sink;
+        people::is_news(
+            message,
+            occasion,
+            &self.subscription,
+            accepted,
+            host.as_ref(),
+        )
+        .await
     }
 
     /// Sets [`Message::was_retracted`], unless nothing depends on it.
@@ -514,6 +522,9 @@ impl<'a> Run<'a> {
             None => {}
         }
 
+        if is_accepted && let Some(key) = message.times_key {
+            accepted.insert(key);
+        }
         if is_accepted && !message.is_retraction() {
             accepted.set_retracted(message.record, false);
         }

@@ -186,6 +186,10 @@ impl SinkHost for TestHost {
     fn last_release(&self) -> Option<WallMs> {
         None
     }
+
+    fn alert_versions(&self, _: RecordId) -> VersionsFuture<'_> {
+        Box::pin(std::future::ready(None))
+    }
 }
 
 fn sink_with(config: Value, host: Arc<TestHost>) -> Sink {
