@@ -16,6 +16,7 @@ use vatra_protocol::{RecordId, WallMs};
 use vatra_runtime::clock::wall;
 
 use crate::federation::{Federation, admin, edit, publish, view};
+use crate::gateways::{Gateway, Service};
 use crate::receivers::{Behaviour, DESK, Kind, Receiver};
 use crate::{advance, in_paused_time, seeds};
 
@@ -25,11 +26,12 @@ const OWNER_SIBLING: usize = 3;
 const CO_WRITER: usize = 4;
 const PARTITIONS: [&[usize]; 5] = [&[2], &[3], &[2, 3], &[4], &[2, 4]];
 
-/// The items of a flood share a page, so each alert has its own sector, and a pager for it.
+/// The items of a flood share a page, so each alert has its own sector, and pagers for it.
 const SECTORS: [&str; 6] = ["energy", "transport", "health", "banking", "water", "food"];
 const SEVERITIES: [&str; 3] = ["moderate", "severe", "extreme"];
 const ENDINGS: [&str; 4] = ["cancelled", "resolved", "retracted", "withdrawn"];
 const SETTLEMENTS: [&str; 2] = ["active", "cancelled"];
+const SERVICES: [Service; 2] = [Service::Ntfy, Service::PagerDuty];
 const HOUR_MS: u64 = 3_600_000;
 /// Time in which a changed page is sent again.
 const PAGE_UPDATE_SECONDS: u64 = 33;
@@ -40,8 +42,8 @@ enum Channel {
     List(usize),
     /// The duty report alone, because the next shift remembers nothing.
     Handover,
-    /// The pages, and the items that the reader has acknowledged.
-    Page,
+    /// What the phone has shown, and the items that the reader has acknowledged.
+    Page(Service),
     Mail,
     Chat,
 }
@@ -51,6 +53,8 @@ enum Channel {
 struct Belief {
     is_active: Option<bool>,
     is_disputed: bool,
+    /// The line with the onset and the expiry.
+    period: Option<String>,
     words: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
@@ -60,7 +64,11 @@ struct Thread {
     is_sealed: bool,
     is_paged: bool,
     is_acknowledged: bool,
+    /// Whether a correction has left the orders as they were, and so has woken nobody.
+    has_quiet_correction: bool,
     told: BTreeMap<Channel, Vec<String>>,
+    /// How often each service has made a phone ring.
+    ring_counts: BTreeMap<Service, usize>,
     /// The edits of each desk.
     written: BTreeMap<usize, String>,
 }
@@ -69,8 +77,10 @@ struct History {
     federation: Federation,
     random: StdRng,
     receivers: Vec<(Channel, Receiver)>,
+    gateways: Vec<Gateway>,
     threads: Vec<Thread>,
     word_count: usize,
+    time_count: u64,
 }
 
 impl Belief {
@@ -107,6 +117,9 @@ impl Belief {
         }
         if stated.contains_key("instruction") {
             self.is_disputed = message.contains("disput");
+        }
+        if let Some(end) = message.find(" utc") {
+            self.period = message[..end].rsplit("from ").next().map(str::to_owned);
         }
         if words.contains(&"active") {
             self.is_active = Some(true);
@@ -159,6 +172,12 @@ fn view_text(alert: &Value) -> String {
     }
 
     text + if is_disputed { " disputed" } else { "" }
+}
+
+/// Returns the times of `alert` as a [`Belief`] has them.
+fn period_text(alert: &Value) -> String {
+    let minutes = |field| alert[field].as_str().unwrap()[..16].replace('T', " ");
+    format!("{} until {}", minutes("onset"), minutes("expires"))
 }
 
 /// Returns all that the API says about the current state in an item or an incident.
@@ -239,7 +258,11 @@ impl Thread {
             errors = belief.errors(&truth);
         }
 
-        if channel == Channel::Page {
+        let is_for_readers = matches!(channel, Channel::Mail | Channel::Chat);
+        if is_for_readers && is_active && belief.period != Some(period_text(alert)) {
+            errors.push("times");
+        }
+        if matches!(channel, Channel::Page(_)) {
             let is_urgent = is_active && alert["severity"] != "moderate";
             let is_cancelled = alert["status"] == "cancelled" && self.is_acknowledged;
             errors.retain(|fact| match *fact {
@@ -248,6 +271,11 @@ impl Thread {
                 "status" => is_urgent || (is_cancelled && self.is_paged),
                 _ => is_urgent,
             });
+        }
+
+        // PagerDuty cannot show a text without ringing.
+        if channel == Channel::Page(Service::PagerDuty) && self.has_quiet_correction {
+            errors.retain(|fact| ["status", "instruction", "dispute"].contains(fact));
         }
 
         let code = self.id.code();
@@ -264,18 +292,27 @@ impl History {
             federation: Federation::with_nodes(&["UA", "LT", "PL"], 2, 5).await,
             random: StdRng::seed_from_u64(seed),
             receivers: Vec::new(),
+            gateways: Vec::new(),
             threads: Vec::new(),
             word_count: 0,
+            time_count: 0,
         };
 
-        let all = "min_severity=moderate";
-        history.add_sink(Channel::Mail, Kind::Mail, all).await;
-        history.add_sink(Channel::Chat, Kind::Chat, all).await;
+        for (channel, kind) in [(Channel::Mail, Kind::Mail), (Channel::Chat, Kind::Chat)] {
+            let receiver = Receiver::start(kind, Behaviour::PROMPT).await;
+            let sink = receiver.config();
+            history.add_sink(sink, "min_severity=moderate").await;
+            history.receivers.push((channel, receiver));
+        }
+
+        // These pagers do not escalate, which would repair a missing update.
         for sector in SECTORS {
-            let filter = format!("sector={sector}");
-            history
-                .add_sink(Channel::Page, Kind::Webhook, &filter)
-                .await;
+            for service in SERVICES {
+                let gateway = Gateway::start(service).await;
+                let filter = format!("sector={sector}");
+                history.add_sink(gateway.config(), &filter).await;
+                history.gateways.push(gateway);
+            }
         }
         advance(10).await;
 
@@ -285,21 +322,13 @@ impl History {
         history
     }
 
-    async fn add_sink(&mut self, channel: Channel, kind: Kind, filter: &str) {
-        let receiver = Receiver::start(kind, Behaviour::PROMPT).await;
-        let mut sink = receiver.config();
+    async fn add_sink(&self, mut sink: Value, filter: &str) {
         sink["tlp"] = "amber".into();
         sink["whole"] = true.into();
 
-        // An escalation would repair a missing update.
-        if channel == Channel::Page {
-            sink["attention"] = json!({"escalate_seconds": 86_400});
-        }
-
-        let name = format!("sink-{}", self.receivers.len());
+        let name = format!("sink-{}", self.receivers.len() + self.gateways.len());
         let request = json!({"sink": sink, "filter": [filter]});
         self.federation.subscribe(&name, request).await;
-        self.receivers.push((channel, receiver));
     }
 
     fn word(&mut self, stem: &str) -> String {
@@ -307,11 +336,20 @@ impl History {
         format!("{stem}{}", self.word_count)
     }
 
+    /// Returns a time that is more than `days` ahead, and far enough from every earlier result to be news.
+    fn later_time(&mut self, days: u64) -> WallMs {
+        self.time_count += 1;
+        wall().plus((24 * days + 7 * self.time_count) * HOUR_MS)
+    }
+
     async fn publish(&mut self, sector: &str) {
         let mut draft = json!({
             "title": self.word("heading"), "instruction": self.word("order"), "areas": [{"description": self.word("zone")}],
             "severity": SEVERITIES.choose(&mut self.random), "sectors": [sector], "writers": ["LT", "PL"],
         });
+        draft["onset"] = json!(self.later_time(1));
+        draft["expires"] = json!(self.later_time(1_000));
+
         let is_sealed = self.random.random_bool(0.3);
         if is_sealed {
             draft["audience"] = json!(["UA", "LT", "PL"]);
@@ -324,7 +362,9 @@ impl History {
             is_sealed,
             is_paged: false,
             is_acknowledged: false,
+            has_quiet_correction: false,
             told: BTreeMap::new(),
+            ring_counts: BTreeMap::new(),
             written: BTreeMap::new(),
         };
         let text = view_text(&view(&owner, id).await.unwrap());
@@ -378,6 +418,29 @@ impl History {
         }
     }
 
+    /// Postpones or extends the active alerts at one of their writers, in turns.
+    async fn move_times(&mut self) {
+        for index in 0..self.threads.len() {
+            let id = self.threads[index].id;
+            let turn = index + self.word_count;
+            let node = self
+                .federation
+                .node([OWNER, OWNER_SIBLING, CO_WRITER][turn % 3]);
+            let patch = match turn % 4 {
+                0 => json!({"onset": self.later_time(1)}),
+                1 => json!({"expires": self.later_time(1_000)}),
+                _ => continue,
+            };
+
+            let alert = view(&node, id).await;
+            if alert.is_some_and(|it| it["status"] == "active")
+                && edit(&node, id, patch.clone()).await
+            {
+                println!("{} gets {patch}", id.code());
+            }
+        }
+    }
+
     /// Lets each desk acknowledge some of what it is shown.
     async fn react(&mut self) {
         for desk in [READER, OWNER, CO_WRITER] {
@@ -392,7 +455,9 @@ impl History {
                 let text = String::from_iter(items.iter().map(|it| api_text(json!(it))));
                 if desk == READER {
                     thread.is_acknowledged = true;
-                    thread.tell(Channel::Page, text.clone());
+                    for service in SERVICES {
+                        thread.tell(Channel::Page(service), text.clone());
+                    }
                 }
                 thread.tell(Channel::List(desk), text);
 
@@ -411,15 +476,30 @@ impl History {
         for (channel, receiver) in &self.receivers {
             let messages = std::mem::take(&mut receiver.state().messages);
             for message in messages.iter().filter(|it| it.mailbox == DESK) {
-                let text = message.data["message"].as_str().unwrap_or(&message.text);
+                let text = message.text.as_str();
                 let mut threads = self.threads.iter_mut();
                 let Some(thread) = threads.find(|it| text.contains(&it.id.code())) else {
                     continue;
                 };
 
-                thread.is_paged |= *channel == Channel::Page;
                 let body = text.split_once("\r\n\r\n").map_or(text, |(_, body)| body);
                 thread.tell(*channel, body.to_owned());
+            }
+        }
+
+        for gateway in &mut self.gateways {
+            for notification in gateway.take_notifications() {
+                let text = notification.text;
+                let mut threads = self.threads.iter_mut();
+                let Some(thread) = threads.find(|it| text.contains(&it.id.code())) else {
+                    continue;
+                };
+
+                thread.is_paged = true;
+                thread.has_quiet_correction |= !notification.rings && text.contains("CORRECTED");
+                let ring_count = thread.ring_counts.entry(gateway.service).or_default();
+                *ring_count += usize::from(notification.rings);
+                thread.tell(Channel::Page(gateway.service), text);
             }
         }
     }
@@ -444,9 +524,16 @@ impl History {
                 let handover = Vec::from_iter(incidents.map(|it| api_text(json!(it))));
                 thread.check(Channel::Handover, &handover, &alert);
                 thread.check(Channel::List(desk), &[open], &alert);
-                for channel in [Channel::Page, Channel::Mail, Channel::Chat] {
+                for channel in [Channel::Mail, Channel::Chat] {
                     thread.check(channel, &[], &alert);
                 }
+                for service in SERVICES {
+                    thread.check(Channel::Page(service), &[], &alert);
+                }
+
+                // No page escalates here, so each urgent event is news.
+                let [ntfy, pagerduty] = SERVICES.map(|it| thread.ring_counts.get(&it));
+                assert_eq!(pagerduty, ntfy, "rings about {}", thread.id.code());
             }
         }
     }
@@ -481,6 +568,7 @@ impl History {
             self.wait(3).await;
             self.react().await;
             self.edit().await;
+            self.move_times().await;
             self.wait(3).await;
 
             println!("heal");
