@@ -2,6 +2,7 @@
 
 mod attention;
 mod board;
+mod call_log;
 mod claims;
 mod contacts;
 mod dialled;
@@ -9,7 +10,9 @@ mod duty;
 mod federation;
 mod index;
 mod notes;
+mod on_call;
 mod phones;
+mod queues;
 mod roster;
 mod rota;
 mod threads;

@@ -3,98 +3,58 @@
 //! The items of an alert are derived from replicated state, so all nodes of a member agree on them and they survive a
 //! restore. They are cached until the alert changes. Conditions on the clock or the mesh are applied per request.
 //!
-//! Start with [`rules`], which says why an item about an alert appears.
+//! This file gathers the inputs and assembles the list. [`rules`] says why an item about an alert appears.
 
 mod acknowledgements;
-mod budgets;
-mod call_log;
+pub(super) mod budgets;
 mod calls;
 mod changes;
 mod clock;
 mod deadlines;
 mod deliveries;
+pub(super) mod derived;
 mod diff;
 mod evaluation;
 mod history;
 mod hold;
+mod inputs;
 mod knowledge;
 mod lifecycle;
 mod outcomes;
+mod recording;
+mod replies;
 mod requests;
 mod rescheduling;
 mod rules;
+mod seen;
 mod site_items;
 mod subject;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use vatra_api_types::limits::SEEN_ITEMS_MAX;
-use vatra_api_types::{
-    Attention, AttentionAction, AttentionItem, IfMatch, SeenItem, ServiceError, WriteResult,
-};
+use vatra_api_types::{Attention, AttentionItem, AttentionKind, ServiceError};
+use vatra_protocol::WallMs;
 use vatra_protocol::charter::MemberRole;
-use vatra_protocol::{MemberCode, RecordId};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::clock::wall;
-use vatra_schema::check;
-use vatra_schema::draft::ResponseDraft;
 use vatra_schema::view::ContactView;
 use vatra_sinks::{DeskState, OpenPages, SinkConfig};
 use vatra_stream::Filter;
 
-pub(super) use self::budgets::BudgetItems;
-pub(super) use self::call_log::{CallLog, RecordedCall};
-pub(super) use self::calls::{Concerned, add_phones};
-pub(super) use self::evaluation::Derived;
-use self::evaluation::{Evaluated, Evaluation, SinkScope};
-use self::hold::CatchUp;
+pub(super) use self::calls::add_phones;
+use self::evaluation::{Evaluated, Evaluation};
 pub(super) use self::hold::Hold;
+pub use self::inputs::Selection;
+use self::inputs::SinkScope;
+pub(super) use self::inputs::Situation;
 use super::Desk;
+use super::index::DeskIndex;
 use super::roster::MemberRoster;
-use crate::mesh::MemberFrontiers;
 use crate::read::{Disclosed, VisibleRecords};
 
-/// The state of the mesh that the list depends on.
-pub(super) struct Situation {
-    pub(super) frontiers: MemberFrontiers,
-    pub(super) unreachable: Vec<MemberCode>,
-    /// Whether the node knows what other members have. It does not while its driver waits for the disk.
-    pub(super) is_known: bool,
-    /// Present while the node holds its pages about what happened before it started.
-    catch_up: Option<CatchUp>,
-}
-
-/// Which of the open items are listed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Selection {
-    /// The most important ones of each kind and member.
-    Overview,
-    /// Those that an acknowledgement closes, as many as one request can acknowledge.
-    Unacknowledged,
-}
-
-impl Selection {
-    fn includes(self, item: &AttentionItem) -> bool {
-        self == Selection::Overview || item.action == AttentionAction::Acknowledge
-    }
-}
-
-/// The items that a reply or a call may close: those that its author has named, or else all.
-pub(super) struct Seen(Option<BTreeSet<SeenItem>>);
-
-impl Seen {
-    pub(super) fn new(named: Option<Vec<SeenItem>>) -> Result<Seen, ServiceError> {
-        check::count("seen", named.as_ref().map_or(0, Vec::len), SEEN_ITEMS_MAX)?;
-        Ok(Seen(named.map(BTreeSet::from_iter)))
-    }
-
-    fn contains(&self, item: &AttentionItem) -> bool {
-        self.0
-            .as_ref()
-            .is_none_or(|named| named.contains(&item.as_seen()))
-    }
-}
+/// Time after an isolation in which the other members are expected to confirm what they have missed.
+const RECONNECTION_GRACE_MS: u64 = 10_000;
 
 impl Desk {
     /// Returns this member's open attention items that the caller sees.
@@ -110,7 +70,8 @@ impl Desk {
             .read("readAttention", move |records| {
                 let mut attention = desk.open_items(records, &situation, None, selection)?;
                 let members = calls::members_to_call(&attention.items);
-                let on_call = desk.on_call_at(records, &situation, members, &attention.items)?;
+                let on_call =
+                    desk.on_call_at(records, &situation.unreachable, members, &attention.items)?;
                 add_phones(&mut attention.items, &on_call.value);
 
                 let shown = attention.items.iter().flat_map(AttentionItem::parts);
@@ -121,36 +82,6 @@ impl Desk {
                     records: labels.into_iter().collect(),
                 })
             })
-            .await
-    }
-
-    /// Adds the comment of `draft` to an alert. If it is addressed to a member, the same write closes that member's open
-    /// questions and its request for assistance, as far as the author has `seen` them.
-    pub async fn add_comment(
-        &self,
-        caller: &Caller,
-        id: RecordId,
-        mut draft: ResponseDraft,
-        seen: Option<Vec<SeenItem>>,
-    ) -> Result<WriteResult, ServiceError> {
-        let seen = Seen::new(seen)?;
-        if let Some(to) = draft.comment.as_ref().and_then(|comment| comment.to) {
-            let own = self.context.member;
-            let mut items = self
-                .catalog
-                .reader(caller)
-                .read_unaudited(move |records| evaluation::open_requests(records, id, own))
-                .await?;
-
-            items.retain(|item| item.member == Some(to) && seen.contains(item));
-            let keys = items.iter().filter_map(|item| item.key.split_once('='));
-            draft.cleared = keys
-                .map(|(topic, value)| (topic.to_owned(), value.to_owned()))
-                .collect();
-        }
-
-        self.records
-            .respond(caller, id, draft, IfMatch::default())
             .await
     }
 
@@ -233,6 +164,20 @@ impl Desk {
             .await
     }
 
+    /// Returns whether `item` asks for a call only about changes that predate the recent end of an isolation.
+    ///
+    /// The first link ends an isolation before anything has arrived, which must not open a page for each member.
+    fn may_be_in_transit(&self, item: &AttentionItem, now: WallMs) -> bool {
+        let Some(reconnected_at) = self.context.health().reconnected_at() else {
+            return false;
+        };
+
+        let grace_period = reconnected_at..reconnected_at.plus(RECONNECTION_GRACE_MS);
+        item.kind == AttentionKind::Undelivered
+            && grace_period.contains(&now)
+            && item.calls.iter().all(|call| call.at < reconnected_at)
+    }
+
     /// Returns whether this member cannot write, so that nothing that its officers do would end an escalation.
     fn is_observer(&self, situation: &Situation) -> bool {
         let epoch = situation.frontiers.trust.charter().current();
@@ -313,10 +258,13 @@ impl Desk {
 
         let cleared = index.notes.cleared_topics(records);
         let last_call_at = self.call_log(records, &mut index).last_call_at(now);
+        let DeskIndex {
+            unsettled, derived, ..
+        } = &mut *index;
         let Evaluated {
             mut attention,
             held,
-        } = evaluation.run(&mut index, &cleared, last_call_at)?;
+        } = evaluation.run(unsettled, derived, &cleared, last_call_at)?;
         attention.truncated |= !situation.is_known;
 
         for excess in &excess {
@@ -326,8 +274,9 @@ impl Desk {
         drop(index);
 
         let contacts = self.contacts(records, self.context.member)?;
+        let open_pages = sink.and_then(|sink| sink.open_pages.as_ref());
         let mut site_items = self.site_items(&contacts, &cleared, now);
-        site_items.extend(self.hold_item(situation, sink, held, &cleared));
+        site_items.extend(self.hold_item(situation.catch_up.is_some(), open_pages, held, &cleared));
         site_items.retain(|item| records.shows(item.tlp));
         attention.items.extend(site_items);
 
@@ -343,7 +292,7 @@ impl Desk {
         }
 
         // Only new pages wait. Omitting the item of an open page would close that page.
-        if let Some(open_pages) = sink.and_then(|sink| sink.open_pages.as_ref()) {
+        if let Some(open_pages) = open_pages {
             attention
                 .items
                 .retain(|item| !self.may_be_in_transit(item, now) || open_pages.contains(item));
@@ -358,9 +307,4 @@ impl Desk {
             .sort_by_key(|item| Reverse((item.urgent, item.alert.is_none(), item.severity)));
         Ok(attention)
     }
-}
-
-/// Returns the number in the key of `item`, which [identifies its cause](super::notes::ClearedTopic::causes).
-fn cause_of(item: &AttentionItem) -> Option<u64> {
-    item.key.split_once('=')?.1.parse().ok()
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
-use vatra_api_types::{AttentionItem, DutyAlert, DutyReport, ServiceError};
+use vatra_api_types::{AttentionItem, DutyAlert, DutyReport, OnCall, ServiceError};
 use vatra_projection::listing::ListRow;
 use vatra_protocol::WallMs;
 use vatra_runtime::caller::Caller;
@@ -15,8 +15,9 @@ use vatra_schema::view::Summary;
 
 use super::Desk;
 use super::attention::{Selection, Situation, add_phones};
-use super::index::{Next, is_open_incident};
+use super::index::is_open_incident;
 use super::notes::load_notes;
+use super::queues::Next;
 use crate::read::{Disclosed, VisibleRecords};
 
 /// Default length of a shift: 12 hours.
@@ -25,6 +26,20 @@ const SHIFT_MS: u64 = 12 * 3_600_000;
 const UNREADABLE_TITLE: &str = "(unreadable on this node; ask its owner, and run `vatra doctor`)";
 
 impl Desk {
+    /// Returns who is on call at each member, according to the contacts that the caller sees.
+    pub async fn on_call(&self, caller: &Caller) -> Result<Vec<OnCall>, ServiceError> {
+        let situation = self.situation().await?;
+        let desk = self.clone();
+        self.catalog
+            .reader(caller)
+            .read("readOnCall", move |records| {
+                let attention = desk.open_items(records, &situation, None, Selection::Overview)?;
+                let members = situation.frontiers.readers(None);
+                desk.on_call_at(records, &situation.unreachable, members, &attention.items)
+            })
+            .await
+    }
+
     /// Builds the report for the shift that began at `since`, which defaults to 12 hours ago.
     pub async fn duty_report(
         &self,
@@ -100,7 +115,8 @@ impl Desk {
 
         let notes = load_notes(records, notes);
         let members = situation.frontiers.readers(None);
-        let mut on_call = self.on_call_at(records, situation, members, &attention.items)?;
+        let mut on_call =
+            self.on_call_at(records, &situation.unreachable, members, &attention.items)?;
 
         rows.sort_by_key(|row| {
             Reverse((

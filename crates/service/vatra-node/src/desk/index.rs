@@ -1,22 +1,24 @@
 //! The incremental index behind the attention list and the duty report (ADR 0113).
 //!
 //! A changed alert enters a queue. It leaves when a request finds that nothing about it is open, so a request costs what
-//! is open and not what is stored. Each owner has its own queues, so that its flood cannot displace another's alerts.
+//! is open and not what is stored.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use parking_lot::MutexGuard;
 use vatra_config::AttentionConfig;
 use vatra_projection::listing::{JournalMark, ListRow};
 use vatra_protocol::{MemberCode, Position};
 use vatra_schema::RecordKind;
-use vatra_schema::enums::{AlertKind, Severity, Tlp};
+use vatra_schema::enums::AlertKind;
 use vatra_schema::view::AttentionLevel;
 
 use super::Desk;
-use super::attention::{BudgetItems, Derived};
+use super::attention::budgets::BudgetItems;
+use super::attention::derived::Derived;
 use super::contacts::CachedContact;
 use super::notes::Notes;
+use super::queues::{Queue, Queues};
 use crate::read::VisibleRecords;
 
 /// All callers share the index. Records are identified by the position of their creation.
@@ -116,18 +118,10 @@ impl DeskIndex {
                 let has_history =
                     (row.latest != row.created || row.is_hidden) && !summary.is_feed_item();
                 if queue.has_activity || summary.attention > AttentionLevel::None || has_history {
-                    self.unsettled
-                        .0
-                        .entry(queue)
-                        .or_default()
-                        .insert(row.created);
+                    self.unsettled.insert(queue, row.created);
                 }
                 if is_open_incident(row) {
-                    self.incidents
-                        .0
-                        .entry(queue)
-                        .or_default()
-                        .insert(row.created);
+                    self.incidents.insert(queue, row.created);
                 }
             }
         }
@@ -139,81 +133,4 @@ pub(super) fn is_open_incident(row: &ListRow) -> bool {
     let summary = &row.summary;
     let is_active = !row.is_hidden && !summary.status.is_terminal() && !summary.is_expired;
     is_active && !summary.is_exercise && (!summary.is_feed_item() || summary.contents.has_responses)
-}
-
-/// What the alerts of one queue have in common. A greater queue is more important.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Queue {
-    is_active: bool,
-    level: AttentionLevel,
-    severity: Severity,
-    /// Whether they have responses or conflicts, and so can have items that their owner has not caused alone.
-    pub(super) has_activity: bool,
-    pub(super) owner: MemberCode,
-    tlp: Tlp,
-    is_exercise: bool,
-}
-
-impl Queue {
-    pub(super) fn of(row: &ListRow) -> Queue {
-        let summary = &row.summary;
-        Queue {
-            is_active: !summary.status.is_terminal() && !summary.is_expired,
-            level: summary.attention,
-            severity: summary.severity,
-            has_activity: summary.contents.has_responses
-                || summary.has_conflicts
-                || summary.cancel_disputed,
-            owner: summary.owner,
-            tlp: summary.tlp,
-            is_exercise: summary.is_exercise,
-        }
-    }
-}
-
-/// What a walk does after it has visited an alert.
-pub(super) enum Next {
-    Continue,
-    /// The alert leaves the queue until it changes.
-    Settle,
-    /// The rest of the queue is not visited.
-    SkipQueue,
-}
-
-#[derive(Default)]
-pub(super) struct Queues(BTreeMap<Queue, BTreeSet<Position>>);
-
-impl Queues {
-    /// Visits the rows within the caller's clearance, including hidden ones: queue by queue, and newest first.
-    pub(super) fn walk(
-        &mut self,
-        records: &VisibleRecords<'_>,
-        with_exercises: bool,
-        mut visit: impl FnMut(Queue, &ListRow) -> anyhow::Result<Next>,
-    ) -> anyhow::Result<()> {
-        for (queue, alerts) in self.0.iter_mut().rev() {
-            if !records.shows(queue.tlp) || (queue.is_exercise && !with_exercises) {
-                continue;
-            }
-
-            let mut settled = Vec::new();
-            for &created in alerts.iter().rev() {
-                // A change that moves an alert to another queue leaves its old entry behind.
-                let next = match records.unchecked_row(created) {
-                    Some(row) if Queue::of(&row) == *queue => visit(*queue, &row)?,
-                    _ => Next::Settle,
-                };
-                match next {
-                    Next::Continue => {}
-                    Next::Settle => settled.push(created),
-                    Next::SkipQueue => break,
-                }
-            }
-            for created in settled {
-                alerts.remove(&created);
-            }
-        }
-
-        Ok(())
-    }
 }

@@ -5,23 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_api_types::{
-    CallOutcome, ClearBody, DeskNote, IfMatch, NoteBody, ServiceError, WriteResult,
-};
-use vatra_core::local::LocalError;
+use vatra_api_types::{AttentionItem, CallOutcome, DeskNote, IfMatch, ServiceError, WriteResult};
 use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
-use vatra_runtime::errors::service_error;
-use vatra_schema::check;
-use vatra_schema::draft::{AlertDraft, ResponseDraft};
+use vatra_schema::draft::AlertDraft;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
-use vatra_schema::exercise::TITLE_PREFIX;
-use vatra_schema::fields::NOTE_BYTES_MAX;
-use vatra_schema::record_id;
 use vatra_schema::view::AlertView;
 
 use super::Desk;
-use super::attention::{CallLog, Concerned, RecordedCall, Seen};
+use super::call_log::{CallLog, RecordedCall};
 use super::dialled::Dialled;
 use crate::read::VisibleRecords;
 use crate::records::{NewAlert, OnExisting};
@@ -76,108 +68,6 @@ struct Clearing {
 }
 
 impl Desk {
-    /// Stores a note, and closes the items that ask for the call that it records.
-    ///
-    /// A retry with the same `nonce` stores no second note. Fails with `NotFound` if the caller does not see the alert
-    /// that it is about.
-    pub async fn add_note(
-        &self,
-        caller: &Caller,
-        note: NoteBody,
-        nonce: Option<[u8; 16]>,
-    ) -> Result<WriteResult, ServiceError> {
-        check::text("text", &note.text, NOTE_BYTES_MAX)?;
-        let seen = Seen::new(note.seen)?;
-
-        let mut text = note.text;
-        let mut tlp = caller.clearance().min(Tlp::Amber);
-        if let Some(id) = note.alert {
-            let summary = self
-                .catalog
-                .unchecked_summary(id)
-                .filter(|summary| caller.is_cleared_for(summary.tlp))
-                .ok_or_else(|| service_error(LocalError::NotFound(id)))?;
-
-            tlp = summary.tlp;
-            if summary.is_exercise {
-                text.insert_str(0, TITLE_PREFIX);
-            }
-        }
-
-        let mut draft = self.note_draft(text, tlp);
-        draft.related.extend(note.alert);
-        let Some(call) = note.call else {
-            return self.store_note(caller, draft, nonce).await;
-        };
-
-        let outcome = if call.reached { REACHED } else { NOT_REACHED };
-        draft
-            .classification
-            .push(format!("{outcome}{}", call.member));
-        draft.check()?;
-
-        // The calls about an item count from its first pause, so that must precede the note.
-        let concerned = Concerned {
-            call,
-            alert: note.alert,
-            seen: &seen,
-        };
-
-        // The first attempt has moved the list on, so a retry must not record the line that is offered now.
-        let dialled = if let Some(first) = self.recorded_call(caller, &draft, nonce).await? {
-            first.dialled
-        } else {
-            let offered = self.begin_call(caller, &concerned).await?;
-            self.identify_number(caller, call, note.number, offered)
-                .await?
-        };
-        let line = dialled.line.map(|line| format!("{TRIED}{line}"));
-        let source = dialled.source.map(|source| format!("{VIA}{source}"));
-        draft.classification.extend(line.into_iter().chain(source));
-
-        let written = self.store_note(caller, draft, nonce).await?;
-        self.finish_call(caller, &concerned).await?;
-        Ok(written)
-    }
-
-    /// Returns the call that an earlier attempt to store `draft` with this `nonce` has recorded.
-    async fn recorded_call(
-        &self,
-        caller: &Caller,
-        draft: &AlertDraft,
-        nonce: Option<[u8; 16]>,
-    ) -> Result<Option<RecordedCall>, ServiceError> {
-        let Some(nonce) = nonce else {
-            return Ok(None);
-        };
-
-        let member = self.context.member;
-        let creates = draft.clone().into_creates(member, nonce)?;
-        let id = record_id(member, &creates.alert);
-
-        let reader = self.catalog.reader(caller);
-        let note = reader
-            .read_unaudited(move |records| Ok(records.alert(id)?))
-            .await?;
-        Ok(note.and_then(|note| call_of(&note)))
-    }
-
-    /// Clears attention items that have no alert in which to record that.
-    pub async fn clear_site_items(
-        &self,
-        caller: &Caller,
-        body: ClearBody,
-    ) -> Result<WriteResult, ServiceError> {
-        let keys = body.keys;
-        let seen = Seen::new(body.seen)?;
-        ResponseDraft::clearing(&keys)?;
-        if keys.iter().any(|key| key.starts_with("isolated=")) {
-            self.silence_calls(caller, &seen).await?;
-        }
-
-        self.store_clearing(caller, &keys).await
-    }
-
     /// Stores the note that clears the items with these `keys`.
     pub(super) async fn store_clearing(
         &self,
@@ -189,7 +79,7 @@ impl Desk {
         self.store_note(caller, draft, None).await
     }
 
-    fn note_draft(&self, text: String, tlp: Tlp) -> AlertDraft {
+    pub(super) fn note_draft(&self, text: String, tlp: Tlp) -> AlertDraft {
         AlertDraft {
             body: Some(text),
             audience: Some(vec![self.context.member.to_string()]),
@@ -204,7 +94,7 @@ impl Desk {
         }
     }
 
-    async fn store_note(
+    pub(super) async fn store_note(
         &self,
         caller: &Caller,
         draft: AlertDraft,
@@ -362,8 +252,21 @@ fn note_of(records: &VisibleRecords<'_>, alert: AlertView) -> DeskNote {
     }
 }
 
+/// Returns the first classification of a note about `call`.
+pub(super) fn outcome_code(call: CallOutcome) -> String {
+    let outcome = if call.reached { REACHED } else { NOT_REACHED };
+    format!("{outcome}{}", call.member)
+}
+
+/// Returns the classifications that follow it.
+pub(super) fn dialled_codes(dialled: Dialled) -> impl Iterator<Item = String> {
+    let line = dialled.line.map(|line| format!("{TRIED}{line}"));
+    let source = dialled.source.map(|source| format!("{VIA}{source}"));
+    line.into_iter().chain(source)
+}
+
 /// Returns the telephone call that `note` records.
-fn call_of(note: &AlertView) -> Option<RecordedCall> {
+pub(super) fn call_of(note: &AlertView) -> Option<RecordedCall> {
     let code = note.classification.first()?;
     let member = code
         .strip_prefix(REACHED)
@@ -388,4 +291,9 @@ fn call_of(note: &AlertView) -> Option<RecordedCall> {
             source: value_of(VIA),
         },
     })
+}
+
+/// Returns the number in the key of `item`, which [identifies its cause](ClearedTopic::causes).
+pub(super) fn cause_of(item: &AttentionItem) -> Option<u64> {
+    item.key.split_once('=')?.1.parse().ok()
 }

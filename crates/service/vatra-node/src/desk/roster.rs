@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use vatra_api_types::{AttentionItem, Fallback, OnCall, OnShift, Period, ServiceError};
+use vatra_api_types::{Fallback, OnCall, OnShift, Period, ServiceError};
 use vatra_formats::import::icalendar::ID_PREFIX;
 use vatra_protocol::{MemberCode, RecordId, WallMs};
 use vatra_runtime::caller::Caller;
@@ -13,7 +13,6 @@ use vatra_schema::enums::{ContactRole, ContactStatus, Party, PhoneUsage, ShiftDu
 use vatra_schema::view::ContactView;
 
 use super::Desk;
-use super::attention::{Selection, Situation};
 use super::contacts::load;
 use super::phones::position_in_view;
 use crate::health::RosterContact;
@@ -34,53 +33,6 @@ pub struct Roster {
 }
 
 impl Desk {
-    /// Returns who is on call at each member, according to the contacts that the caller sees.
-    pub async fn on_call(&self, caller: &Caller) -> Result<Vec<OnCall>, ServiceError> {
-        let situation = self.situation().await?;
-        let desk = self.clone();
-        self.catalog
-            .reader(caller)
-            .read("readOnCall", move |records| {
-                let attention = desk.open_items(records, &situation, None, Selection::Overview)?;
-                let members = situation.frontiers.readers(None);
-                desk.on_call_at(records, &situation, members, &attention.items)
-            })
-            .await
-    }
-
-    /// Returns who is on call at each of `members`, and whom to try next about the open `items`.
-    pub(super) fn on_call_at(
-        &self,
-        records: &VisibleRecords<'_>,
-        situation: &Situation,
-        members: impl IntoIterator<Item = MemberCode>,
-        items: &[AttentionItem],
-    ) -> anyhow::Result<Disclosed<Vec<OnCall>>> {
-        let log = self.call_log(records, &mut self.current_index(records));
-        let mut calls = Disclosed {
-            value: Vec::new(),
-            records: Vec::new(),
-        };
-        for member in members {
-            let contacts = self.contacts(records, member)?;
-            let now = self.context.judged_clock().trusted_time();
-            let roster = MemberRoster::new(member, contacts.iter().map(AsRef::as_ref));
-            let call = roster.on_call(now);
-
-            let progress = log.progress(member, items, &roster.lines(&call.value));
-            calls.value.push(OnCall {
-                phone_order: roster.phone_order(),
-                next: progress.next,
-                unanswered: progress.unanswered,
-                unreachable: situation.unreachable.contains(&member),
-                ..call.value
-            });
-            calls.records.extend(call.records);
-        }
-
-        Ok(calls)
-    }
-
     /// Lists a member's contacts. `query` must already filter by owner. Fails with `NotFound` for an unknown member.
     pub async fn roster(
         &self,
@@ -313,7 +265,7 @@ impl<'a> MemberRoster<'a> {
     }
 
     /// Returns the order of entry of the numbers of each active contact whose view has another order.
-    fn phone_order(&self) -> BTreeMap<String, Vec<usize>> {
+    pub(super) fn phone_order(&self) -> BTreeMap<String, Vec<usize>> {
         let mut orders = BTreeMap::new();
         for contact in &self.contacts {
             let phones = contact.phones.iter();

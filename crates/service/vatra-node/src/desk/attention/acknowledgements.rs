@@ -13,7 +13,7 @@ use vatra_schema::brief::{Known, READ_TOPIC};
 use vatra_schema::check;
 use vatra_schema::draft::ResponseDraft;
 
-use super::evaluation::removal_topic;
+use super::derived::removal_topic;
 use super::history::History;
 use super::subject::Subject;
 use super::{changes, rules};

@@ -1,28 +1,24 @@
 //! One evaluation of the items of alerts, for one caller.
 
 use std::collections::{BTreeMap, HashMap};
-use std::ops::Range;
 
 use vatra_api_types::limits::{ACKNOWLEDGED_ITEMS_MAX, ATTENTION_KIND_ITEMS_MAX};
-use vatra_api_types::{Attention, AttentionItem, AttentionKind, ExerciseStatus};
+use vatra_api_types::{Attention, AttentionItem, AttentionKind};
 use vatra_config::AttentionConfig;
 use vatra_formats::export::blocklist::Excess;
 use vatra_projection::listing::ListRow;
-use vatra_protocol::{MemberCode, Position, RecordId, WallMs};
-use vatra_schema::enums::{Severity, Tlp};
+use vatra_protocol::{MemberCode, Position, WallMs};
+use vatra_schema::enums::Severity;
 use vatra_schema::view::{AttentionLevel, Summary};
-use vatra_sinks::OpenPages;
-use vatra_stream::Filter;
 
 use super::budgets::{BudgetItems, Unreadable};
-use super::clock::missed_validity;
-use super::deadlines::{self, Reader};
-use super::deliveries::{self, Delivery};
+use super::derived::{Derived, derive};
 use super::history::History;
+use super::inputs::{Selection, SinkScope, Situation};
+use super::requests;
 use super::subject::Subject;
-use super::{Selection, Situation, cause_of, requests, rules};
-use crate::desk::index::{DeskIndex, Next};
-use crate::desk::notes::ClearedTopics;
+use crate::desk::notes::{ClearedTopics, cause_of};
+use crate::desk::queues::{Next, Queues};
 use crate::read::VisibleRecords;
 use crate::records::announced_exercises;
 
@@ -34,65 +30,6 @@ const QUEUE_ALERTS_MAX: usize = 2_000;
 const ENDED_MS: u64 = 7 * 24 * 3_600_000;
 /// Time after which a change counts as undelivered even to a member that is reachable.
 const DELIVERY_MS: u64 = 120_000;
-
-/// What the rules have derived from one alert.
-#[derive(Default)]
-pub(in crate::desk) struct Derived {
-    items: Vec<AttentionItem>,
-    /// What other members are not known to have yet.
-    deliveries: Vec<Delivery>,
-    /// The time at which the alert ended or expires.
-    ends_at: Option<WallMs>,
-    /// The time since which its content has been known, by the clock of its author.
-    known_since: WallMs,
-    /// If it has been removed, the time of our last response.
-    responded_at: Option<WallMs>,
-    /// The period in which it is valid by the clock of another member, its author, if it arrived as expired.
-    missed_validity: Option<Range<WallMs>>,
-    /// The period in which its announcement is urgent although the alert is not, because its onset is near.
-    warning_period: Option<Range<WallMs>>,
-    /// The times at which the desk paused the pages of its calls, by their keys.
-    pauses: BTreeMap<String, WallMs>,
-    /// The name of its exercise.
-    exercise: Option<String>,
-}
-
-impl Derived {
-    /// Returns whether `item` announces a warning, or a change of one, whose onset is near at the time `now`.
-    fn is_imminent(&self, item: &AttentionItem, now: WallMs) -> bool {
-        let mut changed = item.brief.iter().flat_map(|brief| &brief.changed);
-        let is_announcement = match item.kind {
-            AttentionKind::New => true,
-            AttentionKind::Changed => changed.any(|difference| difference.wakes()),
-            _ => false,
-        };
-
-        let period = self.warning_period.as_ref();
-        is_announcement && period.is_some_and(|period| period.contains(&now))
-    }
-
-    /// Keeps only what an acknowledgement closes, and only while the exercise runs. The items of an exercise are not
-    /// listed, so nobody could clear the others.
-    fn limit_to_exercise(&mut self, exercises: &[ExerciseStatus]) {
-        let has_ended = exercises
-            .iter()
-            .any(|it| Some(&it.name) == self.exercise.as_ref() && !it.running);
-
-        self.deliveries.clear();
-        self.items.retain(|item| {
-            !has_ended && matches!(item.kind, AttentionKind::New | AttentionKind::Changed)
-        });
-    }
-}
-
-/// The alerts whose items a sink receives.
-pub(in crate::desk) struct SinkScope {
-    pub(super) filter: Filter,
-    pub(super) clearance: Tlp,
-    pub(super) is_urgent_only: bool,
-    /// The pages that continue while others are held. Without these, as for a test page, nothing is held.
-    pub(super) open_pages: Option<OpenPages>,
-}
 
 /// The result of an [`Evaluation`].
 pub(super) struct Evaluated {
@@ -125,15 +62,11 @@ impl Evaluation<'_> {
     /// desk's last telephone call.
     pub(super) fn run(
         &self,
-        index: &mut DeskIndex,
+        unsettled: &mut Queues,
+        cache: &mut HashMap<Position, Derived>,
         cleared: &ClearedTopics,
         last_call_at: Option<WallMs>,
     ) -> anyhow::Result<Evaluated> {
-        let DeskIndex {
-            unsettled,
-            derived: cache,
-            ..
-        } = index;
         let with_exercises = self
             .sink
             .is_some_and(|sink| sink.filter.has("realm") || sink.filter.has("exercise"));
@@ -286,7 +219,14 @@ impl Evaluation<'_> {
         cleared: &ClearedTopics,
     ) -> anyhow::Result<Option<&'c mut Derived>> {
         if !cache.contains_key(&row.created) {
-            match self.derive(row, cleared) {
+            match derive(
+                self.records,
+                row,
+                self.own,
+                &self.situation.frontiers,
+                self.config,
+                cleared,
+            ) {
                 Ok(derived) => cache.extend(derived.map(|derived| (row.created, derived))),
                 Err(error) if error.is_io() => return Err(error.into()),
                 // Corruption is reported in the node's status. It must not hide the other items.
@@ -295,118 +235,6 @@ impl Evaluation<'_> {
         }
 
         Ok(cache.get_mut(&row.created))
-    }
-
-    fn derive(
-        &self,
-        row: &ListRow,
-        cleared: &ClearedTopics,
-    ) -> vatra_projection::Result<Option<Derived>> {
-        if row.is_hidden {
-            return Ok(Some(self.removal(row)));
-        }
-        let Some(alert) = self.records.alert(row.record)? else {
-            return Ok(None);
-        };
-
-        let read_history = &|| History::read(self.records, &alert);
-        let subject = Subject::new(
-            &alert,
-            self.own,
-            self.records.received_at(row)?,
-            read_history,
-        );
-
-        let frontiers = &self.situation.frontiers;
-        let readers = frontiers.other_readers(alert.audience.as_ref());
-        let readers = Vec::from_iter(readers.map(|member| Reader {
-            member,
-            join: frontiers.join_of(member),
-        }));
-        let mut responders = readers.clone();
-        responders.retain(|it| {
-            frontiers
-                .trust
-                .charter()
-                .current()
-                .is_full_member(it.member)
-        });
-
-        let removal_cleared_at = cleared.get(&removal_topic(row)).map(|it| it.at);
-        let items = rules::items(&subject, removal_cleared_at, &responders, self.config);
-
-        let ends_at = if alert.status.is_terminal() {
-            Some(alert.modified_at.to_ms())
-        } else {
-            alert.expires
-        };
-
-        // The repeat of an alarm creates its alert again at a restored node.
-        let modified_at = alert.modified_at.to_ms();
-        let known_since = match alert.onset {
-            Some(onset) if alert.owner == self.own && alert.external_id.is_some() => {
-                onset.min(modified_at)
-            }
-            _ => modified_at,
-        };
-
-        let deliveries = deliveries::awaited(&subject, &readers);
-        let mut pauses = BTreeMap::new();
-        for item in items.iter().chain(deliveries.iter().map(|it| &it.item)) {
-            pauses.extend(deliveries::paused_at(&subject, item).map(|at| (item.key.clone(), at)));
-        }
-
-        Ok(Some(Derived {
-            items,
-            deliveries,
-            pauses,
-            ends_at,
-            known_since,
-            responded_at: None,
-            missed_validity: missed_validity(&alert, subject.received_at)
-                .filter(|_| alert.owner != self.own),
-            warning_period: deadlines::warning_period(&subject),
-            exercise: alert.exercise.as_ref().map(|it| it.name.clone()),
-        }))
-    }
-
-    /// Derives the item for an alert that has been erased or retracted, if it is another member's and we responded.
-    fn removal(&self, row: &ListRow) -> Derived {
-        let summary = &row.summary;
-        let has_responded = || {
-            let has_changed = self.records.has_changed(row.record, self.own);
-            has_changed.unwrap_or(summary.contents.has_responses)
-        };
-        if summary.owner == self.own || !has_responded() {
-            return Derived::default();
-        }
-
-        let cause = self.records.removed_at(row).map(|at| at.0.to_string());
-        let key = format!("{}={}", removal_topic(row), cause.unwrap_or_default());
-        let mut item = AttentionItem {
-            alert: Some(row.record),
-            code: row.record.code(),
-            exercise: summary.is_exercise,
-            severity: summary.severity,
-            tlp: summary.tlp,
-            sealed: summary.is_sealed,
-            ..AttentionItem::new(AttentionKind::Removed, key, summary.owner, row.latest_at)
-        };
-        item.set_urgent(
-            summary.attention == AttentionLevel::Urgent && !summary.status.is_terminal(),
-        );
-
-        Derived {
-            items: vec![item],
-            deliveries: Vec::new(),
-            pauses: BTreeMap::new(),
-            ends_at: Some(row.latest_at),
-            known_since: row.latest_at,
-            responded_at: self.records.last_changed_by(row.record, self.own),
-            missed_validity: None,
-            warning_period: None,
-            exercise: None,
-        }
     }
 
     /// Returns whether the alert of `row` has expired for the desk.
@@ -529,25 +357,6 @@ impl Evaluation<'_> {
             Err(_) => Ok(true),
         }
     }
-}
-
-/// Returns the open questions, answers and requests for assistance of the alert `id`.
-pub(super) fn open_requests(
-    records: &VisibleRecords<'_>,
-    id: RecordId,
-    own: MemberCode,
-) -> anyhow::Result<Vec<AttentionItem>> {
-    let Some(alert) = records.alert(id)? else {
-        return Ok(Vec::new());
-    };
-
-    let read_history = &|| History::read(records, &alert);
-    let subject = Subject::new(&alert, own, alert.issued_at, read_history);
-    Ok(requests::addressed_to_us(&subject))
-}
-
-pub(super) fn removal_topic(row: &ListRow) -> String {
-    format!("removed:{}", row.record)
 }
 
 /// Returns whether the desk has cleared the removal that `item` reports.

@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{MemberCode, MonoMs, WallMs};
 use vatra_replica::Now;
+use vatra_sinks::OpenPages;
 
-use super::Situation;
-use super::evaluation::SinkScope;
 use crate::desk::Desk;
 use crate::desk::notes::ClearedTopics;
 
@@ -62,20 +61,17 @@ impl Desk {
     }
 
     /// Returns the item that reports the hold, unless it has been `cleared`. `held` counts the urgent items that were
-    /// withheld from `sink`.
+    /// withheld from the pager that has the `open_pages`.
     ///
     /// Only a pager raises the item. The attention list then has it too, so that somebody can clear it, but without the
     /// number, which may include alerts above the reader's clearance.
     pub(super) fn hold_item(
         &self,
-        situation: &Situation,
-        sink: Option<&SinkScope>,
+        is_catching_up: bool,
+        open_pages: Option<&OpenPages>,
         held: usize,
         cleared: &ClearedTopics,
     ) -> Option<AttentionItem> {
-        let open_pages = sink.and_then(|sink| sink.open_pages.as_ref());
-        let is_catching_up = situation.catch_up.is_some();
-
         let mut hold = self.hold.lock();
         if open_pages.is_some() {
             hold.update(is_catching_up, held, self.context.clock.now());

@@ -11,9 +11,9 @@ use vatra_schema::enums::ContactStatus;
 use vatra_schema::view::ContactView;
 
 use super::diff::truncated;
-use super::{Situation, cause_of};
+use super::inputs::Situation;
 use crate::desk::Desk;
-use crate::desk::notes::ClearedTopics;
+use crate::desk::notes::{ClearedTopics, cause_of};
 use crate::desk::roster::{COVERAGE_MS, MemberRoster};
 use crate::health::{ISOLATED_AFTER_MS, prevents_storing};
 use crate::sink_trust::{SinkSummary, source_key};

@@ -6,31 +6,31 @@ use vatra_api_types::{AttentionAction, AttentionItem, CallOutcome};
 use vatra_protocol::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_protocol::{MemberCode, WallMs};
 
-use crate::desk::dialled::Dialled;
+use super::dialled::Dialled;
 
 /// Number of unanswered calls after which an item stops paging, even if the member has more numbers.
 const ATTEMPTS_MAX: usize = 5;
 
 /// A call that a note records.
 #[derive(Clone)]
-pub(in crate::desk) struct RecordedCall {
-    pub(in crate::desk) at: WallMs,
-    pub(in crate::desk) outcome: CallOutcome,
-    pub(in crate::desk) dialled: Dialled,
+pub(super) struct RecordedCall {
+    pub(super) at: WallMs,
+    pub(super) outcome: CallOutcome,
+    pub(super) dialled: Dialled,
 }
 
 /// The recent calls, oldest first.
-pub(in crate::desk) struct CallLog(Vec<RecordedCall>);
+pub(super) struct CallLog(Vec<RecordedCall>);
 
 /// How far the desk has got with the list of one member.
-pub(in crate::desk) struct Progress {
+pub(super) struct Progress {
     /// The index of the number to call next.
-    pub(in crate::desk) next: Option<usize>,
-    pub(in crate::desk) unanswered: usize,
+    pub(super) next: Option<usize>,
+    pub(super) unanswered: usize,
 }
 
 impl CallLog {
-    pub(in crate::desk) fn new(mut calls: Vec<RecordedCall>) -> CallLog {
+    pub(super) fn new(mut calls: Vec<RecordedCall>) -> CallLog {
         calls.sort_by_key(|call| call.at);
         CallLog(calls)
     }
@@ -43,7 +43,7 @@ impl CallLog {
 
     /// Returns which of the `lines` of `member` to try about the open `items`: the first that has not been tried, or else the
     /// one that was tried longest ago.
-    pub(in crate::desk) fn progress(
+    pub(super) fn progress(
         &self,
         member: MemberCode,
         items: &[AttentionItem],
