@@ -2,8 +2,6 @@
 
 use thiserror::Error;
 
-use crate::ErrorCode;
-
 /// Validation error in a request or setting. Nothing was changed, and the user must correct the named field.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{field}: {problem}; {remedy}")]
@@ -15,7 +13,7 @@ pub struct FieldError {
     /// Advice on how to fix the problem.
     pub remedy: String,
     /// Machine-readable cause.
-    pub code: Option<ErrorCode>,
+    pub code: Option<&'static str>,
 }
 
 impl FieldError {
@@ -36,8 +34,8 @@ impl FieldError {
 
     /// Sets the machine-readable cause.
     #[must_use]
-    pub fn with_code(mut self, code: ErrorCode) -> FieldError {
-        self.code = Some(code);
+    pub fn with_code(mut self, code: impl Into<&'static str>) -> FieldError {
+        self.code = Some(code.into());
         self
     }
 

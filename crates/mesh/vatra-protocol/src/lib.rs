@@ -39,7 +39,6 @@ pub mod entry;
 pub mod limits;
 
 pub mod erasure;
-mod error_code;
 pub mod exercise;
 mod field_error;
 pub mod fork;
@@ -56,7 +55,6 @@ pub use audience::Audience;
 pub use cbor::ChangeError;
 pub use class::Class;
 pub use entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot};
-pub use error_code::ErrorCode;
 pub use field_error::FieldError;
 pub use fork::{ForkProof, SignedHeader};
 pub use frontier::{Frontier, Head};

@@ -2,8 +2,9 @@
 
 use vatra_projection::views::{DecodedEntry, has_position};
 use vatra_protocol::erasure::ErasedRange;
-use vatra_protocol::{ErrorCode, FieldError, Seq};
+use vatra_protocol::{FieldError, Seq};
 use vatra_record::Record;
+use vatra_schema::ErrorCode;
 use vatra_schema::alert_elements::Attachment;
 use vatra_schema::change::{Create, Op, RecordKind, Value};
 use vatra_schema::draft::{AlertPatch, SetPatch};

@@ -6,9 +6,10 @@ use thiserror::Error;
 use vatra_projection::ProjectionError;
 use vatra_protocol::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_protocol::{
-    Audience, Class, ErrorCode, FieldError, LogId, MemberCode, Position, RecordId, Seq, WallMs,
+    Audience, Class, FieldError, LogId, MemberCode, Position, RecordId, Seq, WallMs,
 };
 use vatra_record::{Editor, Record};
+use vatra_schema::ErrorCode;
 use vatra_schema::change::{Create, Edit, Initiator, TLP, record_id};
 use vatra_schema::draft::audience::check_addressable;
 use vatra_schema::draft::{AlertPatch, ContactPatch, ResponseDraft, StoredPart};

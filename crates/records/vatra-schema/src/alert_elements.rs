@@ -8,8 +8,9 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value as Json;
 use vatra_protocol::time::WallMs;
-use vatra_protocol::{ErrorCode, FieldError, Sha256};
+use vatra_protocol::{FieldError, Sha256};
 
+use crate::ErrorCode;
 use crate::alert_text::AlertText;
 use crate::change::{Op, Value};
 use crate::check::{self, CheckResult};

@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use vatra_protocol::FieldError;
 use vatra_protocol::text::{excerpt, truncate};
-use vatra_protocol::{ErrorCode, FieldError};
 
 pub use self::countries::countries_of;
+use crate::ErrorCode;
 use crate::alert_elements::{Element, Keyed};
 use crate::check::{self, CheckResult};
 use crate::fields::ELEMENTS_MAX;

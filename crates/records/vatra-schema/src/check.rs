@@ -1,8 +1,9 @@
 //! Validators for strings, numbers and lists.
 
+use vatra_protocol::FieldError;
 use vatra_protocol::text::excerpt;
-use vatra_protocol::{ErrorCode, FieldError};
 
+use crate::ErrorCode;
 use crate::fields::{
     ELEMENTS_MAX, ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, URL_BYTES_MAX,
 };

@@ -3,9 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
+use vatra_protocol::FieldError;
 use vatra_protocol::time::WallMs;
-use vatra_protocol::{ErrorCode, FieldError};
 
+use crate::ErrorCode;
 use crate::alert_elements::{Element, IsNewer, Keyed, check_time_order, read_element};
 use crate::check::{self, CheckResult};
 use crate::enums::{ChatService, Day, EmailUsage, KeyKind, PhoneUsage, ShiftDuty};

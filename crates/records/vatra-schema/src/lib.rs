@@ -51,6 +51,7 @@ pub mod area;
 pub mod check;
 pub mod contact_elements;
 pub mod enums;
+mod error_code;
 pub mod exercise;
 pub mod fields;
 mod fingerprint;
@@ -72,6 +73,7 @@ pub mod urgent;
 pub mod view;
 
 pub use change::{Change, Create, Edit, IdSeed, Op, RecordKind, SectionId, Value, record_id};
+pub use error_code::ErrorCode;
 #[cfg(debug_assertions)]
 pub use fingerprint::omit_for_test;
 pub use fingerprint::{fingerprint, fingerprint_of};

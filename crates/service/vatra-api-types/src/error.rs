@@ -1,7 +1,8 @@
 //! Errors of the node's operations, which the server converts into problems.
 
 use thiserror::Error;
-use vatra_protocol::{ErrorCode, FieldError};
+use vatra_protocol::FieldError;
+use vatra_schema::ErrorCode;
 
 /// Category of a [`ServiceError`]. Determines the HTTP status and problem type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +60,7 @@ pub struct ServiceError {
     /// Suggested fix.
     pub remedy: Option<String>,
     /// Machine-readable cause.
-    pub code: Option<ErrorCode>,
+    pub code: Option<&'static str>,
 }
 
 impl ServiceError {
@@ -118,7 +119,7 @@ impl ServiceError {
     /// Sets the machine-readable cause.
     #[must_use]
     pub fn with_code(mut self, code: ErrorCode) -> ServiceError {
-        self.code = Some(code);
+        self.code = Some(code.as_str());
         self
     }
 

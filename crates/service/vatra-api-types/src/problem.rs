@@ -8,7 +8,8 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
-use vatra_protocol::{ErrorCode, FieldError};
+use vatra_protocol::FieldError;
+use vatra_schema::ErrorCode;
 use vatra_schema::view::View;
 
 use crate::{ServiceError, ServiceErrorKind};
@@ -436,7 +437,7 @@ impl From<ServiceError> for Problem {
 
         let mut problem = Problem::new(status, slug, title, error.detail);
         problem.0.field = error.field;
-        problem.0.code = error.code.map(|code| code.as_str().into());
+        problem.0.code = error.code.map(Cow::Borrowed);
         problem.0.limit = error.limit;
         problem.0.remedy = error.remedy;
         if status == StatusCode::SERVICE_UNAVAILABLE {
@@ -455,7 +456,7 @@ impl From<FieldError> for Problem {
         } else {
             Problem::field(&error.field, format!("{} {}", error.field, error.problem))
         };
-        problem.0.code = error.code.map(|code| code.as_str().into());
+        problem.0.code = error.code.map(Cow::Borrowed);
         problem.with_remedy(error.remedy)
     }
 }

@@ -2,7 +2,8 @@
 
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_core::local::LocalError;
-use vatra_protocol::{ErrorCode, FieldError};
+use vatra_protocol::FieldError;
+use vatra_schema::ErrorCode;
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
 use vatra_stream::CursorError;

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use vatra_protocol::FieldError;
 use vatra_protocol::class::Class;
 use vatra_protocol::ids::{MemberCode, RecordId};
 use vatra_protocol::time::WallMs;
-use vatra_protocol::{ErrorCode, FieldError};
 
+use crate::ErrorCode;
 use crate::alert_elements::{
     Attachment, Element, Indicator, IndicatorDraft, Reference, TimelineEntry, Translation,
 };

@@ -2,8 +2,9 @@
 
 use vatra_protocol::charter::CharterEpoch;
 use vatra_protocol::limits::MEMBERS_MAX;
-use vatra_protocol::{Audience, ErrorCode, FieldError, MemberCode};
+use vatra_protocol::{Audience, FieldError, MemberCode};
 
+use crate::ErrorCode;
 use crate::check::{self, CheckResult};
 use crate::enums::Tlp;
 

@@ -2,14 +2,15 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use vatra_protocol::FieldError;
 use vatra_protocol::class::Class;
 use vatra_protocol::ids::MemberCode;
 use vatra_protocol::limits::{CHANGE_OPS_MAX, EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
 use vatra_protocol::text::excerpt;
 use vatra_protocol::time::WallMs;
-use vatra_protocol::{ErrorCode, FieldError};
 
 use super::audience::{self, AUDIENCE_NAME_BYTES_MAX};
+use crate::ErrorCode;
 use crate::alert_elements::{Element, write_element};
 use crate::change::{Create, IdSeed, Op, RecordKind, Value};
 use crate::check::{self, CheckResult};

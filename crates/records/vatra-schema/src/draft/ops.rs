@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use vatra_protocol::FieldError;
 use vatra_protocol::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX};
 use vatra_protocol::time::WallMs;
-use vatra_protocol::{ErrorCode, FieldError};
 
+use crate::ErrorCode;
 use crate::alert_elements::{Keyed, write_element};
 use crate::change::{Op, TLP, Value};
 use crate::check::CheckResult;

@@ -5,8 +5,9 @@ use serde::{Deserialize, Serialize};
 use vatra_protocol::ids::MemberCode;
 use vatra_protocol::limits::SECTION_BYTES_MAX;
 use vatra_protocol::time::WallMs;
-use vatra_protocol::{ErrorCode, FieldError, Sha256};
+use vatra_protocol::{FieldError, Sha256};
 
+use crate::ErrorCode;
 use crate::alert_elements::{Element, write_element};
 use crate::brief::{Known, READ_TOPIC, TIMES_TOPIC, Times, is_written_topic};
 use crate::change::{Op, Value};

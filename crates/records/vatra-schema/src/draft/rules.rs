@@ -5,8 +5,9 @@
 //! of two sectors, or each fill a set to its limit. A patch is therefore judged only by what it changes, so that such a
 //! record remains editable.
 
-use vatra_protocol::{ErrorCode, FieldError};
+use vatra_protocol::FieldError;
 
+use crate::ErrorCode;
 use crate::check::{self, CheckResult};
 use crate::enums::AlertKind;
 use crate::exercise::TITLE_PREFIX;

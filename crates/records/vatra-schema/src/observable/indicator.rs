@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use vatra_protocol::FieldError;
 use vatra_protocol::ids::digest16;
 use vatra_protocol::text::excerpt;
-use vatra_protocol::{ErrorCode, FieldError};
 
 use super::{HashAlgorithm, Observable, ValueType, host, refang};
+use crate::ErrorCode;
 use crate::alert_elements::Indicator;
 use crate::check::{self, CheckResult};
 use crate::fields::{INDICATORS_TOTAL_MAX, PATTERN_BYTES_MAX};

@@ -23,6 +23,12 @@ macro_rules! error_codes {
     };
 }
 
+impl From<ErrorCode> for &'static str {
+    fn from(code: ErrorCode) -> &'static str {
+        code.as_str()
+    }
+}
+
 error_codes! {
     Empty = "empty": "The value is empty or invisible.",
     TooLong = "too-long": "The text is too long.",
