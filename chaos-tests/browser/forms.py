@@ -83,6 +83,16 @@ def translation_survives_other_changes():
     stored = ua.get(f"/alerts/{joint}")
     assert stored["attachments"] and not stored["translations"]["uk"].get("outdated")
 
+    # A colleague corrects two fields, of which we have edited one.
+    translate(" 2")
+    edit_as_lt(joint, translations={"uk": {"title": "Інший", "body": "Виправлено"}})
+    save()
+    ua.find("dialog .clashes", "Інший")
+    save()
+    ua.gone("dialog[open]")
+    merged = ua.get(f"/alerts/{joint}")["translations"]["uk"]
+    assert merged["body"] == "Виправлено" and "2" in merged["title"]
+
     ua.click("[name=translation] [value=uk]")
     ua.find("h1", "інцидент")
     ua.check_accessibility("a chosen translation")

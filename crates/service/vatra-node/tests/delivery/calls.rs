@@ -512,3 +512,36 @@ fn stop_paging_covers_what_was_seen_and_outlasts_a_restart() {
         assert_eq!(urgent_items(&federation).await, 1);
     });
 }
+
+#[test]
+fn shift_of_a_restricted_officer_is_no_gap_for_a_lower_clearance() {
+    in_paused_time(async {
+        let federation = Federation::with_site_of(1).await;
+        let node = federation.node(0);
+        add_contact(
+            &node,
+            &json!({"name": "Olena", "tlp": "amber", "audience": ["UA"]}),
+        )
+        .await;
+
+        let shift =
+            json!({"id": "day", "person": "Olena", "from": wall(), "to": wall().plus(HOUR_MS)});
+        add_contact(
+            &node,
+            &json!({"name": "Desk", "tlp": "green", "shifts": [shift]}),
+        )
+        .await;
+
+        for (caller, gaps) in [
+            (admin(), 1),
+            (Caller::new("desk", Role::Operator, Tlp::Green), 0),
+        ] {
+            let attention = node.desk().attention(&caller, Selection::Overview).await;
+            let items = attention.unwrap().items;
+            assert_eq!(
+                items.iter().filter(|it| it.key == "uncovered=").count(),
+                gaps
+            );
+        }
+    });
+}

@@ -401,7 +401,10 @@ export function openEndDialog(alert, etag, action) {
     } catch (error) {
       shown = newerVersion(error) ?? shown;
       patch(covered, alertBrief(briefOf(shown.alert)));
-      throw error;
+
+      // After a lost response, the newer version is the user's own.
+      const wanted = action === 'resolve' ? 'resolved' : 'cancelled';
+      if (shown.alert.status !== wanted) throw error;
     }
 
     toast(text.done);

@@ -163,7 +163,9 @@ export function openForm(main, { id, parameters }) {
     try {
       if (id) view = await request('GET', '/alerts/{id}', { id });
     } catch (error) {
-      if (!hasDraft(id)) return showError(messageOf(error));
+      // The draft has the text of the alert, which may have been erased.
+      const isGone = error instanceof ApiError && error.status < 500;
+      if (isGone || !hasDraft(id)) return showError(messageOf(error));
     }
 
     if (isClosed) return;

@@ -3,11 +3,12 @@
 import { h } from '../lib/dom.js';
 import { request } from '../lib/api.js';
 import { errorLine, openDialog } from '../lib/dialog.js';
-import { loadDraft } from '../lib/draft.js';
+import { isSame, loadDraft } from '../lib/draft.js';
 import { InputError, bindForm } from '../lib/form.js';
 import { t } from '../lib/i18n.js';
 import { defangedValue, plainValue, sightingTotals } from './indicators.js';
 import { toast } from '../lib/toast.js';
+import { essenceOf, writeVersion } from './versions.js';
 
 /** Types that the node infers from a value, so that a correction can change them. */
 const INFERRED_TYPE = /^(ipv[46]-addr|domain|url|email|md5|sha1|sha256)$/;
@@ -83,13 +84,20 @@ export function openIndicatorDialog(alert, etag, indicator, all) {
     isContext: indicator.to_ids === false,
   });
 
+  /** @param {Alert} current */
+  const hasSameIndicators = current =>
+    essenceOf(current) === essenceOf(alert) &&
+    isSame(current.indicators, alert.indicators);
+
   /** @param {Api<'AlertPatch'>['indicators']} indicators */
   async function save(indicators) {
-    await request('PATCH', '/alerts/{id}', {
-      id: alert.id,
-      body: { indicators },
-      headers: { 'If-Match': etag },
-    });
+    await writeVersion(etag, hasSameIndicators, headers =>
+      request('PATCH', '/alerts/{id}', {
+        id: alert.id,
+        body: { indicators },
+        headers,
+      }),
+    );
     toast(t('indicators.corrected'));
   }
 
@@ -136,7 +144,7 @@ export function openIndicatorDialog(alert, etag, indicator, all) {
   const { fill, send } = bindForm(form, {
     draft,
     problem,
-    staleMessage: t('selection.stale'),
+    staleMessage: t('indicators.stale'),
     write: async values => {
       const text = values.indicators.trim();
       if (text !== plainValue(indicator)) {

@@ -5,7 +5,7 @@ import { request } from '../lib/api.js';
 import { errorLine, openDialog } from '../lib/dialog.js';
 import { editedFields, isSame, loadDraft, merge } from '../lib/draft.js';
 import { bindForm } from '../lib/form.js';
-import { t } from '../lib/i18n.js';
+import { label, t } from '../lib/i18n.js';
 import { languageName } from '../lib/language.js';
 import { markdown } from '../lib/markdown.js';
 import { toast } from '../lib/toast.js';
@@ -84,6 +84,7 @@ export function openTranslationDialog(alert, etag) {
     tags.find(tag => translationOf(alert, tag)?.outdated) ?? tags.at(0) ?? '';
   const draft = loadDraft(`translation.${alert.id}`, valuesOf(alert, initial));
   const { values } = draft;
+  let clashes = mergeStored();
 
   const languageProps = {
     required: true,
@@ -100,6 +101,7 @@ export function openTranslationDialog(alert, etag) {
     h('textarea', { name: 'instruction', rows: 3 }),
   );
   const status = h('p', { class: 'stale', role: 'status' });
+  const others = h('div', { class: 'clashes' });
   const problem = errorLine();
   const remove = h(
     'button',
@@ -139,6 +141,7 @@ export function openTranslationDialog(alert, etag) {
     line(t('field.body'), h('textarea', { name: 'body', rows: 7 })),
     instruction,
     status,
+    others,
     problem,
     h(
       'p',
@@ -169,6 +172,22 @@ export function openTranslationDialog(alert, etag) {
     instruction.hidden = !source.instruction;
     remove.hidden = !stored;
     patch(status, stored?.outdated && t('translation.review'));
+    patch(
+      others,
+      clashes.map(({ field, value }) =>
+        h(
+          'p',
+          { class: 'stale' },
+          t('translation.clash', { field: label('field', field), value }),
+        ),
+      ),
+    );
+  }
+
+  /** Takes over what others have changed in the translation, and returns their changes to fields that we have edited. */
+  function mergeStored() {
+    const changes = merge(draft, valuesOf(shown.alert, values.language));
+    return changes.filter(change => change.isClash);
   }
 
   /** Loads the translation of the chosen language, but keeps what the user has written. */
@@ -202,8 +221,12 @@ export function openTranslationDialog(alert, etag) {
         request('PATCH', '/alerts/{id}', { id: alert.id, body, headers }),
       );
     } catch (error) {
-      shown = newerVersion(error) ?? shown;
-      render();
+      const newer = newerVersion(error);
+      if (newer) {
+        shown = newer;
+        clashes = mergeStored();
+        fill();
+      }
       throw error;
     }
 

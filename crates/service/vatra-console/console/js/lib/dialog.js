@@ -86,3 +86,17 @@ export const confirmAction = (question, action, details) =>
 export async function submit(dialog, problem, write, staleMessage) {
   if (await sendForm(dialog, problem, write, staleMessage)) dialog.close();
 }
+
+/**
+ * Closes the dialogs that show the alert `id`, and returns whether there were any.
+ * @param {string} id
+ */
+export function closeDialogsAbout(id) {
+  const brief = `.brief[data-key="${CSS.escape(id)}"]`;
+  const dialogs = [...document.querySelectorAll('dialog')].filter(dialog =>
+    dialog.querySelector(brief),
+  );
+
+  for (const dialog of dialogs) dialog.close();
+  return dialogs.length > 0;
+}

@@ -1,5 +1,7 @@
 // Keeps the client state in sync with the node: follows the event stream, and polls the status and the attention list.
 
+import { closeDialogsAbout } from './dialog.js';
+import { toast } from './toast.js';
 import state, { emit, remember, updated, withDefaults } from './state.js';
 import {
   ApiError,
@@ -395,6 +397,7 @@ function applyAlert(id, type, data, receivedAt) {
 
   if (!alert) {
     state.alerts.delete(id);
+    if (closeDialogsAbout(id)) toast(t('alert.notFound'));
   } else if (before || alert.class !== 'bulk') {
     remember(alert);
   }

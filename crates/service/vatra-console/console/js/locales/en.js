@@ -444,6 +444,8 @@ export const MESSAGES = {
   'indicators.blocklists': 'Blocklists',
   'indicators.listed': 'Listed',
   'indicators.correct': 'Correct',
+  'indicators.stale':
+    'Not saved: the alert has changed. Go back, review it and open this dialog again. Your text is kept.',
   'indicators.corrected': 'The indicators were updated.',
   'indicators.duplicate':
     'Another row already has this value. Remove this row instead.',
@@ -942,6 +944,8 @@ export const MESSAGES = {
   'translation.outdatedTitle': '{title} (translation out of date)',
   'translation.review':
     'The original has changed since this was translated. Correct the translation, or save it to confirm it.',
+  'translation.clash':
+    '{field}: another user has written “{value}”. Saving replaces that.',
   'translation.stale':
     'Not saved: the alert or this translation has changed. Check your text against the current original above, then save again.',
 
@@ -1004,6 +1008,11 @@ export const MESSAGES = {
     'The contact becomes a team with the role of duty officer. Other members call it after the primary on shift. If another contact holds the shifts, that one remains the desk.',
   'contacts.desk': 'Listed as the desk',
   'contacts.unknownPerson': 'A removed or restricted contact',
+  'contacts.shiftsHidden':
+    'Shifts in contacts above your clearance are not listed.',
+  'contacts.restrictedHint':
+    'The person was removed, or is above your clearance and still on call. Ask a colleague with a higher clearance before you change the shift.',
+  'contacts.shiftSealed': 'Only {members} can see that this person is on call.',
   'contacts.unstaffedHint': 'Add a contact for the person, or edit the shift.',
   'contacts.linkShifts': {
     one: 'Link {count} shift to the contact of that name',

@@ -5,9 +5,9 @@ import { h, patch, setChildren } from '../lib/dom.js';
 import { personOf } from '../lib/conflict-values.js';
 import { NEW_CONTACT, newRowId, nextShift } from './contact-draft.js';
 import { PHONE_USAGES, SHIFT_DUTIES } from '../lib/enums.js';
-import { label, t } from '../lib/i18n.js';
+import { formatList, label, t } from '../lib/i18n.js';
 import { isNational } from '../lib/phones.js';
-import { officerOf } from './shifts.js';
+import { mayBeRestricted, officerOf } from './shifts.js';
 import { localTime, now } from '../lib/time.js';
 
 /**
@@ -300,6 +300,18 @@ const isUnstaffed = shift =>
   !officerOf(ownMember(), shift);
 
 /**
+ * Says which members see the person of `shift` on call, unless all do.
+ * @param {Api<'Shift'>} shift
+ */
+function sealedRemark(shift) {
+  const audience = officerOf(ownMember(), shift)?.audience;
+  return (
+    audience &&
+    h('small', t('contacts.shiftSealed', { members: formatList(audience) }))
+  );
+}
+
+/**
  * Creates the rows of the shifts. Their times are entered in UTC, and repeated in the contact's time zone as a check.
  * @param {ContactValues} values
  * @param {boolean} isNewContact
@@ -339,7 +351,13 @@ export function shiftRows(values, isNewContact, onChange) {
       remarks: shift => [
         localPeriod(shift, values.tz),
         !shift.person && h('small', t('contacts.personHint')),
-        isUnstaffed(shift) && warning(t('contacts.shiftUnstaffed')),
+        isUnstaffed(shift) &&
+          warning(
+            mayBeRestricted(shift)
+              ? t('contacts.restrictedHint')
+              : t('contacts.shiftUnstaffed'),
+          ),
+        sealedRemark(shift),
       ],
     },
     onChange,

@@ -13,7 +13,13 @@ import { h, separated } from '../lib/dom.js';
 import { isStaleWrite, messageOf, request } from '../lib/api.js';
 import { loadContact, openContactDialog } from './contact-dialog.js';
 import { openImportDialog } from './import-dialog.js';
-import { linkableShifts, shiftsLostWith, unstaffedShifts } from './shifts.js';
+import {
+  linkableShifts,
+  mayBeRestricted,
+  mayHideContacts,
+  shiftsLostWith,
+  unstaffedShifts,
+} from './shifts.js';
 import { pathLabel, settlement, shiftLabel } from '../lib/conflict-values.js';
 import { conflictsSection, mergedNotice } from '../alert/conflicts.js';
 import { confirmAction } from '../lib/dialog.js';
@@ -137,10 +143,10 @@ const shiftNotice = (warning, shifts, remedy) =>
 /** @param {Contact} contact */
 function removalWarning(contact) {
   const shifts = shiftsLostWith(contact);
-  return shiftNotice(
-    t('contacts.shiftsLost', { count: shifts.length }),
-    shifts,
-  );
+  return [
+    shiftNotice(t('contacts.shiftsLost', { count: shifts.length }), shifts),
+    mayHideContacts() && h('p', { class: 'hint' }, t('contacts.shiftsHidden')),
+  ];
 }
 
 /**
@@ -176,7 +182,12 @@ function unstaffedNotice(contact) {
           { 'data-version': contact.version.join(), onclick: link },
           t('contacts.linkShifts', { count: add.length }),
         )
-      : h('p', t('contacts.unstaffedHint'));
+      : h(
+          'p',
+          shifts.some(mayBeRestricted)
+            ? t('contacts.restrictedHint')
+            : t('contacts.unstaffedHint'),
+        );
   return shiftNotice(
     t('contacts.unstaffed', { count: shifts.length }),
     shifts,

@@ -183,6 +183,14 @@ export function noteForm(onSaved) {
       seen = report.attention.items.filter(item => item.action === 'call');
     }
 
+    // An incident that is no longer listed may have been erased. It can stay chosen, but without its title.
+    for (const id of incidents.keys()) {
+      if (id === draft.values.alert) {
+        incidents.set(id, null);
+      } else {
+        incidents.delete(id);
+      }
+    }
     for (const alert of report.incidents) {
       incidents.set(alert.id, alert);
     }

@@ -1,6 +1,6 @@
 // The current and coming shifts in the roster, and those that put nobody on call.
 
-import state from '../lib/state.js';
+import state, { currentUser } from '../lib/state.js';
 import { DAY_MS, now } from '../lib/time.js';
 
 /** The period whose shifts the printed sheet lists. */
@@ -32,6 +32,18 @@ export function officerOf(member, { person, from }) {
   const hasNotJoined = Date.parse(officer.valid_from ?? '') > start;
   return hasLeft || hasNotJoined ? undefined : officer;
 }
+
+/** Returns whether the roster can have contacts that the user may not read. */
+export const mayHideContacts = () => currentUser().clearance !== 'red';
+
+/**
+ * Returns whether the person of `shift` may be a contact above the user's clearance.
+ * @param {Api<'Shift'>} shift
+ */
+export const mayBeRestricted = ({ person }) =>
+  /^[\da-f]{32}$/.test(person) &&
+  !state.contacts.has(person) &&
+  mayHideContacts();
 
 /**
  * Returns the shifts of `contact` that name no active contact.

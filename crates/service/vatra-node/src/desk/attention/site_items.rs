@@ -51,7 +51,10 @@ impl Desk {
         }
 
         let roster = MemberRoster::new(self.context.member, contacts.iter().map(AsRef::as_ref));
-        let gap = roster.first_gap(now).map(|gap| {
+        let gap = roster
+            .first_gap(now)
+            .filter(|_| !self.has_hidden_officer(contacts, now));
+        let gap = gap.map(|gap| {
             self.site_item(
                 AttentionKind::Uncovered,
                 "uncovered",
@@ -69,6 +72,21 @@ impl Desk {
         let open_conflicts = conflicts.filter(|item| is_open(item, item.at));
         items.extend(open_conflicts.take(CONTACT_CONFLICTS_MAX));
         items
+    }
+
+    /// Returns whether a shift in the next three days names somebody who exists, but is not among the `contacts` that the
+    /// caller sees. The caller would take that shift for a gap, and its clearing would hide a real one.
+    fn has_hidden_officer(&self, contacts: &[Arc<ContactView>], now: WallMs) -> bool {
+        let active = contacts
+            .iter()
+            .filter(|it| it.status == ContactStatus::Active);
+        let shifts = active.flat_map(|contact| &contact.shifts);
+        let coming = shifts.filter(|shift| now < shift.to && shift.from < now.plus(COVERAGE_MS));
+
+        let mut people = coming.filter_map(|shift| shift.person.parse().ok());
+        people.any(|id| {
+            contacts.iter().all(|it| it.id != id) && self.catalog.unchecked_summary(id).is_some()
+        })
     }
 
     /// Returns the item about the conflicts of one of our contacts, if it has any that a person must settle.
