@@ -495,6 +495,7 @@ impl Schedule {
 
                 let shared_version = self.pages.get(&origin).and_then(|page| page.items.get(&id));
                 let is_excess = shared_version.is_some()
+                    || self.was_on_inherited_page(item, &origin)
                     || self.recent_pages(&origin, item.urgent, now) >= own_pages_max(item);
 
                 // A shared page shows only its first item. One action can acknowledge a flood, so this has a limit too.
@@ -516,6 +517,14 @@ impl Schedule {
         }
 
         by_page
+    }
+
+    /// Returns whether the announcement `item` is on the shared page `origin`, whose items an earlier process has not saved.
+    fn was_on_inherited_page(&self, item: &AttentionItem, origin: &str) -> bool {
+        let informed = item.alert.and_then(|alert| self.informed.get(&alert));
+        item.kind == AttentionKind::New
+            && informed.is_some_and(|it| it.is_shared)
+            && self.pages.get(origin).is_some_and(Page::is_inherited)
     }
 
     /// Counts the pages of `origin` that still cause events, or have just done so.

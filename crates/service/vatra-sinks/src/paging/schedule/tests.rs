@@ -705,3 +705,15 @@ fn report_has_room_for_every_saved_page_with_its_key_and_officers() {
     let json = schedule.report().encode(1024);
     assert!(json.len() <= 1024 && decode(json).has_pages());
 }
+
+#[test]
+fn items_of_a_shared_page_do_not_page_again_after_a_restart() {
+    let items = [1, 2, 3, 4, 5].map(|number| item(number, "PL", "1"));
+    let mut schedule = Schedule::new(10 * MINUTE, BTreeMap::new());
+    events(&mut schedule, &items, 1, true);
+
+    // The items that had pages of their own are closed, so there would be room for the others.
+    events(&mut schedule, &items[3..], 2, true);
+    let mut schedule = after_failover(&schedule);
+    assert_eq!(events(&mut schedule, &items[3..], 3, true), [""; 0]);
+}
