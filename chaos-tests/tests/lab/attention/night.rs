@@ -75,6 +75,11 @@ fn night_with_13_members_pages_as_the_table_says() -> Result<()> {
         )?;
     }
 
+    // Together, they have extended it by two days, which is one quiet item.
+    lab.wait_converged(&[DESK, SENDER], SECONDS_MAX)?;
+    assert_eq!(wait_for(&lab, desk, &["rescheduled"])?[0]["urgent"], false);
+    lab.json(DESK, &format!("alert ack {storm}"))?;
+
     // A question pages until the reply. The end of the incident closes its request, and wakes nobody.
     let wiper = sender.publish(&alert("Wiper", "green"))?.id;
     gateway.wait_for(&lab, "opened", "Wiper")?;

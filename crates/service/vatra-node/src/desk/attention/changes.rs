@@ -293,6 +293,12 @@ fn earlier_text<'a>(
     known: Option<&Known>,
     order: usize,
 ) -> Option<&'a str> {
+    // The clearing of an outdated key records no state, but its author has read a later text than the known one.
+    let last_read = subject
+        .history
+        .last_by(subject.own, &["cleared:changed", "cleared:read"]);
+    let known = known.filter(|_| last_read.is_none_or(|write| write.field == "cleared:read"));
+
     let Some(known) = known.filter(|known| !known.has_text(field, current)) else {
         let before = subject.history.text_before(field, order, Some(current));
         return Some(before.unwrap_or_default());
