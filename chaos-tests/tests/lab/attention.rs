@@ -41,6 +41,17 @@ fn wait_for(lab: &Lab, client: &Client, kinds: &[&str]) -> Result<Vec<Value>> {
     Ok(found)
 }
 
+/// Waits until the attention list of `client` has an item of this `kind`, among any others.
+fn wait_for_kind(lab: &Lab, client: &Client, kind: &str) -> Result<Value> {
+    let mut found = None;
+    lab.wait_until(SECONDS_MAX, kind, || {
+        let mut listed = items(client, "attention")?.into_iter();
+        found = listed.find(|item| item["kind"] == kind);
+        Ok(found.is_some())
+    })?;
+    Ok(found.unwrap_or_default())
+}
+
 fn clear(client: &Client, item: &Value) -> Result<Value> {
     let path = format!("/api/v1/alerts/{}/attention/clear", text(item, "alert"));
     client
@@ -656,6 +667,53 @@ fn own_later_edit_does_not_hide_a_concurrent_instruction() -> Result<()> {
 
     acknowledge(lt, &id)?;
     wait_for(&lab, lt, &[])?;
+    Ok(())
+}
+
+#[test]
+fn editor_in_a_split_site_is_told_what_the_other_part_has_acknowledged() -> Result<()> {
+    let SiteLab { lab, size, .. } = SiteLab::start(2)?;
+    let [connected, isolated, lt] = [0, 1, size].map(|node| lab.client(node));
+    let draft = with(alert("Grid", "green"), json!({"writers": ["UA", "LT"]}));
+    let id = connected.publish(&draft)?.id;
+    lab.wait_converged(&[0, 1, size], SECONDS_MAX)?;
+
+    // The second edit finds the state that the first has stored.
+    for (instruction, title) in [("Open it.", "Grid at risk"), ("Close it.", "Grid down")] {
+        isolated.update(&id, &json!({"body": title}))?;
+        lab.wait_converged(&[0, 1, size], SECONDS_MAX)?;
+        isolated.cut(json!("all"), 600, "test")?;
+        lab.wait_until(SECONDS_MAX, "the cut", || {
+            Ok(isolated.links_up()?.is_empty())
+        })?;
+
+        lt.update(&id, &json!({"instruction": instruction}))?;
+        clear(connected, &wait_for_kind(&lab, connected, "changed")?)?;
+        isolated.update(&id, &json!({"title": title}))?;
+        isolated.heal()?;
+        lab.wait_converged(&[0, 1, size], SECONDS_MAX)?;
+
+        let item = wait_for_kind(&lab, isolated, "changed")?;
+        assert_eq!(item["fields"], json!(["instruction"]));
+        clear(isolated, &item)?;
+        wait_for(&lab, connected, &[])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn removal_of_an_alert_that_was_urgent_is_urgent() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let lt = lab.client(LT);
+    let id = lab.client(UA).publish(&alert("Grid", "green"))?.id;
+    assert_eq!(wait_for(&lab, lt, &["new"])?[0]["urgent"], true);
+    acknowledge(lt, &id)?;
+
+    lab.client(UA).update(&id, &json!({"severity": "minor"}))?;
+    assert_eq!(wait_for(&lab, lt, &["changed"])?[0]["urgent"], false);
+
+    lab.json(LT, "quarantine add UA --since 1h")?;
+    assert_eq!(wait_for(&lab, lt, &["removed"])?[0]["urgent"], true);
     Ok(())
 }
 

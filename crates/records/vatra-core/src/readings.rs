@@ -76,6 +76,8 @@ impl NodeCore {
             cleared.push(known.to_cleared(alert.acknowledged_version(member)));
         }
 
+        cleared.push(known.to_cleared_by_editor(alert));
+
         let told = Times::recorded(alert, member);
         cleared.extend(told.map(|told| told.after_edit(&after, &fields).to_cleared()));
 

@@ -1,7 +1,8 @@
 //! The state of an alert that the people of a member know, and its form in their response.
 //!
 //! An acknowledgement stores every fact under the topic `read` of `cleared`. An edit stores each fact that it writes
-//! under a topic of its own, so that the concurrent edits of two nodes of the member do not overwrite each other.
+//! under a topic of its own, so that the concurrent edits of two nodes of the member do not overwrite each other. It
+//! also restates the other facts that its author knew, because a concurrent acknowledgement has not told that author.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +18,8 @@ use crate::view::AlertView;
 pub const READ_TOPIC: &str = "read";
 /// Start of the topics of the facts that the member has written since.
 const WRITTEN_PREFIX: &str = "read:";
+/// The topic of the state that the last editor knew. It has the same prefix, so an acknowledgement removes it too.
+const EDITOR_TOPIC: &str = "read:editor";
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -71,20 +74,51 @@ impl Known {
     #[must_use]
     pub fn recorded(alert: &AlertView, member: MemberCode) -> Option<Known> {
         let cleared = &alert.responses.get(&member)?.cleared;
-        let parse = |text: &str| u32::from_str_radix(text, 16).ok();
+        let stored = |topic: &str| Known::parse(cleared.get(topic)?);
 
-        let mut parts = cleared.get(READ_TOPIC)?.split('.');
-        if parse(parts.next()?)? != acknowledgement_tag(alert.acknowledged_version(member)) {
-            return None;
-        }
+        let acknowledgement = acknowledgement_tag(alert.acknowledged_version(member));
+        let read = stored(READ_TOPIC).filter(|(tag, _)| *tag == acknowledgement);
+        let mut known = match (read, stored(EDITOR_TOPIC)) {
+            (Some((_, read)), Some((_, edited))) => read.shared_with(&edited, alert),
+            (read, edited) => read.or(edited)?.1,
+        };
 
-        let mut known = Known([0; FACTS.len()]);
         for (index, value) in known.0.iter_mut().enumerate() {
-            let read = parts.next()?;
-            let written = cleared.get(&format!("{WRITTEN_PREFIX}{index}"));
-            *value = parse(written.map_or(read, String::as_str))?;
+            if let Some(written) = cleared.get(&format!("{WRITTEN_PREFIX}{index}")) {
+                *value = u32::from_str_radix(written, 16).ok()?;
+            }
         }
         Some(known)
+    }
+
+    /// Parses the stored form into its tag and the state.
+    fn parse(text: &str) -> Option<(u32, Known)> {
+        let mut numbers = text.split('.').map(|it| u32::from_str_radix(it, 16).ok());
+        let tag = numbers.next()??;
+
+        let mut known = Known([0; FACTS.len()]);
+        for value in &mut known.0 {
+            *value = numbers.next()??;
+        }
+        Some((tag, known))
+    }
+
+    fn format(&self, tag: u32) -> String {
+        let mut value = format!("{tag:x}");
+        for fact in self.0 {
+            value += &format!(".{fact:x}");
+        }
+        value
+    }
+
+    /// Returns the state in which a fact of `alert` is current only if it is so both here and in `other`.
+    fn shared_with(mut self, other: &Known, alert: &AlertView) -> Known {
+        for (fact, _) in FACTS {
+            if self.get(fact) != other.get(fact) && self.get(fact) == value_of(fact, alert) {
+                self.0[fact as usize] = other.get(fact);
+            }
+        }
+        self
     }
 
     /// Returns the topic and the value that record this state, for a response whose acknowledgement covers `answered`.
@@ -92,12 +126,16 @@ impl Known {
     /// The value has at most 80 bytes.
     #[must_use]
     pub fn to_cleared(&self, answered: Option<&Answered>) -> (String, String) {
-        let mut value = format!("{:x}", acknowledgement_tag(answered));
-        for fact in self.0 {
-            value += &format!(".{fact:x}");
-        }
-
+        let value = self.format(acknowledgement_tag(answered));
         (READ_TOPIC.to_owned(), value)
+    }
+
+    /// Returns the topic and the value that record this state as that of a person who edits `alert`.
+    #[must_use]
+    pub fn to_cleared_by_editor(&self, alert: &AlertView) -> (String, String) {
+        // An unchanged value would not be written again, and a concurrent acknowledgement would remove it.
+        let value = self.format(hash_of(&alert.version_tag()));
+        (EDITOR_TOPIC.to_owned(), value)
     }
 
     /// Returns the topics and values that record what a person knows after an edit of `fields`, which has turned `before`

@@ -20,7 +20,7 @@ use vatra_runtime::threads::search_index::SearchIndex;
 use vatra_schema::RecordKind;
 use vatra_schema::enums::Tlp;
 use vatra_schema::file::StoredFile;
-use vatra_schema::view::{AlertView, ContactView, View};
+use vatra_schema::view::{AlertView, AttentionLevel, ContactView, View};
 use vatra_store::{ReadError, Snapshot};
 
 use super::query::ViewJson;
@@ -275,6 +275,14 @@ impl<'a> VisibleRecords<'a> {
 
         let origins = &self.views.origins;
         origins.removed_at(row.record, row.summary.owner, &first)
+    }
+
+    /// Returns whether the alert of `row` is urgent, or was in an earlier revision. It need not be visible any more.
+    pub(crate) fn was_urgent(&self, row: &ListRow) -> bool {
+        let listing = self.current_listing();
+        let revisions = listing.revisions(row).unwrap_or_default();
+        let mut summaries = revisions.iter().map(|it| &it.summary).chain([&row.summary]);
+        summaries.any(|summary| summary.attention == AttentionLevel::Urgent)
     }
 
     /// Returns the time of the last change that `member` has made to `record`, by the clock of its author.

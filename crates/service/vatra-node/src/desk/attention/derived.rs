@@ -7,7 +7,6 @@ use vatra_api_types::{AttentionItem, AttentionKind, ExerciseStatus};
 use vatra_config::AttentionConfig;
 use vatra_projection::listing::ListRow;
 use vatra_protocol::{MemberCode, WallMs};
-use vatra_schema::view::AttentionLevel;
 
 use super::clock::missed_validity;
 use super::deadlines::{self, Reader};
@@ -160,7 +159,9 @@ fn removal(records: &VisibleRecords<'_>, row: &ListRow, own: MemberCode) -> Deri
         sealed: summary.is_sealed,
         ..AttentionItem::new(AttentionKind::Removed, key, summary.owner, row.latest_at)
     };
-    item.set_urgent(summary.attention == AttentionLevel::Urgent && !summary.status.is_terminal());
+
+    // A lower severity wakes nobody, so the last word on a pager can still be the urgent alert.
+    item.set_urgent(records.was_urgent(row) && !summary.status.is_terminal());
 
     Derived {
         items: vec![item],
