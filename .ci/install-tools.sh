@@ -37,7 +37,7 @@ install_browser() {
 install_clients() {
   local directory=$tools/clients
   local requirements=chaos-tests/clients/requirements.txt
-  local npm_packages=(cloudevents@10.0.0 eventsource@5.1.9 @secvisogram/csaf-validator-lib@2.0.10 oidc-provider@9.16.1)
+  local npm_packages=(cloudevents@10.0.0 eventsource@5.1.9 @secvisogram/csaf-validator-lib@2.0.10 oidc-provider@9.17.0)
   local pins
   pins=$(cat "$requirements" && echo "${npm_packages[*]}")
   if cmp -s - "$directory/installed" <<<"$pins"; then

@@ -21,7 +21,7 @@ jobs:
   build:
     name: Build the package and the image
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     # The version contains the commit, and Git refuses to read a checkout that another user owns.
     env:
       GIT_CONFIG_COUNT: "1"

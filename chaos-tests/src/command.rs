@@ -190,7 +190,6 @@ pub struct Explain {
 }
 
 /// Executes a `vatra-chaos sim` subcommand and returns its exit code.
-#[must_use]
 pub fn execute(command: SimCommand) -> ExitCode {
     let result = match command {
         SimCommand::Seeds(args) => seeds::seeds(&args),
@@ -204,7 +203,6 @@ pub fn execute(command: SimCommand) -> ExitCode {
 }
 
 /// Executes a subcommand that supports both backends and returns its exit code.
-#[must_use]
 pub fn execute_chaos(command: ChaosCommand) -> ExitCode {
     let result = match command {
         ChaosCommand::Run(args) => run::run(&args),

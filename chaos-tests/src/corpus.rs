@@ -10,7 +10,6 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use vatra_formats::samples;
-use vatra_protocol::text::floor_char_boundary;
 
 /// Approximate JSON size of a generated alert, in bytes.
 pub const ALERT_BYTES: usize = 700;
@@ -150,7 +149,7 @@ fn truncate_at_word(text: &str, bytes_max: usize) -> &str {
         return text;
     }
 
-    let end = floor_char_boundary(text, bytes_max);
+    let end = text.floor_char_boundary(bytes_max);
     text[..end].rfind(' ').map_or("", |space| &text[..space])
 }
 

@@ -107,7 +107,7 @@ pub(super) fn run(runs: u32) -> anyhow::Result<()> {
     });
 
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table.set_header([
         "Link",
         "Measurement",

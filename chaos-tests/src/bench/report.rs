@@ -13,7 +13,7 @@ use super::{Options, Samples};
 /// Prints a table of all figures.
 pub(super) fn print(values: &Samples) {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_BORDERS_ONLY);
+    table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header(["scenario", "figure", "median", "unit", "range"]);
 
     for (figure, runs) in values {
@@ -39,7 +39,7 @@ pub(super) fn print(values: &Samples) {
 /// Prints the figures that both this build and the baseline called `name` have, with the ratio of this build to it.
 pub(super) fn print_comparison(name: &str, baseline: &Samples, values: &Samples) {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_BORDERS_ONLY);
+    table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header([
         "scenario",
         "figure",

@@ -151,7 +151,7 @@ impl LoneNode {
 fn damage(path: &Path, rng: &mut SimRng) -> Result<()> {
     let mut content = fs::read(path)?;
     let mut below = |bound: usize| rng.next_u64() as usize % bound;
-    let pages = content.chunks_exact(PAGE_BYTES).enumerate();
+    let pages = content.as_chunks::<PAGE_BYTES>().0.iter().enumerate();
     let used = Vec::from_iter(
         pages
             .filter(|(_, page)| **page != [0; PAGE_BYTES])

@@ -5,7 +5,6 @@ mod logging;
 mod repair;
 mod server;
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -201,7 +200,7 @@ async fn serve(
     stop_reason
 }
 
-async fn reload_on_hangup(node: &Node, mut hangup: Signal) -> Infallible {
+async fn reload_on_hangup(node: &Node, mut hangup: Signal) -> ! {
     while hangup.recv().await.is_some() {
         // The node logs the result.
         let _ = node.handle().admin().reload().await;
@@ -213,9 +212,9 @@ async fn reload_on_hangup(node: &Node, mut hangup: Signal) -> Infallible {
 /// Sends systemd watchdog notifications while the driver is running rounds or is blocked on the disk.
 ///
 /// A restart would not help with a stalled disk, and this process can still serve reads.
-async fn feed_watchdog(node: &Node) -> Infallible {
+async fn feed_watchdog(node: &Node) -> ! {
     let Some(timeout) = sd_notify::watchdog_enabled() else {
-        return pending().await;
+        pending::<!>().await;
     };
 
     let mut ticks = tokio::time::interval(timeout / 3);

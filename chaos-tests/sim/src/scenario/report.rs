@@ -104,7 +104,7 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
         out,
         "{FAINT}{}; history {}{FAINT:#}{}",
         duration_summary(outcome),
-        &outcome
+        outcome
             .history_hash
             .get(..16)
             .unwrap_or(&outcome.history_hash),

@@ -1,7 +1,6 @@
 //! Bit rot: injection of corrupt rows, their detection, and their repair or loss.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 
 use vatra_core::Request;
 use vatra_core::error_chain;
@@ -181,7 +180,7 @@ impl World {
         while let Some(request) = rest {
             let result = serve(&views, &mut self.packer, request, |_, frame| {
                 frames.push(frame);
-                Ok::<_, Infallible>(true)
+                Ok::<_, !>(true)
             });
             rest = result.unwrap_or_else(|error| {
                 self.violation(format!(

@@ -54,7 +54,7 @@ impl Server {
         let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
         std::fs::write(certificate_path, identity.cert.pem())?;
 
-        let key = PrivatePkcs8KeyDer::from(identity.key_pair.serialize_der());
+        let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
         let provider = Arc::new(aws_lc_rs::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?

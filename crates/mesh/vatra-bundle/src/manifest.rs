@@ -126,7 +126,7 @@ impl Manifest {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(512 + self.logs.len() * 80);
         let mut e = Encoder::new(&mut bytes);
-        let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
+        let written: Result<_, minicbor::encode::Error<!>> = (|| {
             e.array(8)?
                 .u64(KIND_MANIFEST)?
                 .bytes(&self.founding)?

@@ -86,7 +86,7 @@ impl Receipt {
 
         let mut bytes = Vec::with_capacity(512 + heads.len() * 72);
         let mut e = Encoder::new(&mut bytes);
-        let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
+        let written: Result<_, minicbor::encode::Error<!>> = (|| {
             e.array(5)?
                 .bytes(&self.founding)?
                 .bytes(&self.certificate)?

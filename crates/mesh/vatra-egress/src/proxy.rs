@@ -46,7 +46,7 @@ impl ProxyConfig {
 
         // A matcher reveals its proxy only for a target that is not exempt.
         let any_target = Uri::from_static("https://any.invalid");
-        let without_exemptions = Matcher::builder().all(url).build();
+        let without_exemptions = Matcher::builder().all(url).build_lossy();
         let server = without_exemptions
             .intercept(&any_target)
             .ok_or(ParseProxyError)?;
@@ -58,7 +58,7 @@ impl ProxyConfig {
             uri: server.uri().clone(),
             authorization: server.basic_auth().cloned(),
             exemptions: exemptions.to_owned(),
-            matcher: Arc::new(Matcher::builder().all(url).no(exemptions).build()),
+            matcher: Arc::new(Matcher::builder().all(url).no(exemptions).build_lossy()),
         })
     }
 

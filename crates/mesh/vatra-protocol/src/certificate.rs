@@ -139,7 +139,7 @@ impl NodeCertificate {
     fn encode_body(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(128);
         let mut e = Encoder::new(&mut bytes);
-        let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
+        let written: Result<_, minicbor::encode::Error<!>> = (|| {
             e.array(6 + u64::from(self.is_relay))?
                 .str(self.member.as_str())?
                 .str(&self.site)?

@@ -504,9 +504,7 @@ fn merged_by_scope(revocations: impl Iterator<Item = Revocation>) -> Vec<Revocat
 }
 
 fn encoded(
-    write: impl FnOnce(
-        &mut Encoder<&mut Vec<u8>>,
-    ) -> Result<(), minicbor::encode::Error<std::convert::Infallible>>,
+    write: impl FnOnce(&mut Encoder<&mut Vec<u8>>) -> Result<(), minicbor::encode::Error<!>>,
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
     write(&mut Encoder::new(&mut bytes)).expect("writing to a Vec cannot fail");

@@ -25,7 +25,7 @@ const KEY_HEAD: u64 = 14;
 const KEY_PREDECESSORS: u64 = 20;
 
 /// The result of encoding a change into memory, which cannot fail.
-pub type EncodeResult = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
+pub type EncodeResult = Result<(), minicbor::encode::Error<!>>;
 /// The encoder of a change.
 pub type Writer<'a> = Encoder<&'a mut Vec<u8>>;
 

@@ -143,36 +143,52 @@ macro_rules! byte_id {
 
 byte_id!(
     /// Ed25519 public key of a node. It identifies the node on links and in TLS, and verifies its logs.
-    NodeKey, 32, "a node key"
+    NodeKey,
+    32,
+    "a node key"
 );
 byte_id!(
     /// Ed25519 public key of a member's offline root key pair.
-    RootKey, 32, "a root key"
+    RootKey,
+    32,
+    "a root key"
 );
 byte_id!(
     /// Identifier of a log, derived from its member, origin, incarnation and audience. See [`LogId::derive`].
-    LogId, 16, "a log id"
+    LogId,
+    16,
+    "a log id"
 );
 byte_id!(
     /// Identifier of a record. The record layer derives it from the change that creates the record.
-    RecordId, 16, "a record id"
+    RecordId,
+    16,
+    "a record id"
 );
 byte_id!(
     /// Identifier of a change, derived from its entry and its index in that entry. See [`ChangeId::derive`].
-    ChangeId, 16, "a change id"
+    ChangeId,
+    16,
+    "a change id"
 );
 byte_id!(
     /// SHA-256 hash of an encoded entry header.
-    EntryHash, 32, "an entry hash"
+    EntryHash,
+    32,
+    "an entry hash"
 );
 byte_id!(
     /// Identifier of a content key. It commits to the key, its readers, its realm and the location of its announcement.
-    KeyId, 16, "a key id"
+    KeyId,
+    16,
+    "a key id"
 );
 byte_id!(
     /// Normal operations (`ops`) or one exercise. The realm is signed, so an exercise entry can never verify as a real
     /// one.
-    Realm, 8, "a realm"
+    Realm,
+    8,
+    "a realm"
 );
 
 impl EntryHash {

@@ -20,19 +20,6 @@ pub fn excerpt(text: &str) -> String {
     truncate(text, EXCERPT_CHARS_MAX)
 }
 
-/// Returns the last character boundary of `text` at or before the byte offset `index`.
-///
-/// This is `str::floor_char_boundary`, which needs Rust 1.91.
-#[must_use]
-pub fn floor_char_boundary(text: &str, index: usize) -> usize {
-    let mut boundary = index.min(text.len());
-    while !text.is_char_boundary(boundary) {
-        boundary -= 1;
-    }
-
-    boundary
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

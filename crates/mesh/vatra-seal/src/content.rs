@@ -110,7 +110,7 @@ impl ContentKey {
         };
         let context = context(header.realm, header.log, header.seq);
         let info = wrap_info(&context);
-        let open = |wrap: &[u8]| {
+        let open = |wrap: &[u8; WRAP_BYTES]| {
             let (enc, sealed) = wrap.split_at(ENC_BYTES);
             let key = Zeroizing::new(
                 keys.receivers(enc, &info)
@@ -119,8 +119,9 @@ impl ContentKey {
             Some(Zeroizing::new(<[u8; 32]>::try_from(&key[..]).ok()?))
         };
 
-        let secret = wraps
-            .chunks_exact(WRAP_BYTES)
+        let (whole_wraps, _) = wraps.as_chunks();
+        let secret = whole_wraps
+            .iter()
             .take(MEMBERS_MAX)
             .find_map(open)
             .ok_or(UnwrapError::NoMatchingKey)?;
@@ -128,7 +129,7 @@ impl ContentKey {
             Err(OpenError::Newer) => return Err(UnwrapError::Newer),
             head => head.ok(),
         };
-        let readers = head.and_then(|head| Readers::decode_head(&head, wraps.len() / WRAP_BYTES));
+        let readers = head.and_then(|head| Readers::decode_head(&head, whole_wraps.len()));
         let mut key = ContentKey::new(
             secret,
             header.log,

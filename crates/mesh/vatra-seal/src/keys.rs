@@ -3,7 +3,6 @@
 //! X-Wing (draft-connolly-cfrg-xwing-kem) combines ML-KEM-768 (FIPS 203) with X25519. A wrap remains secret as long as
 //! either of them is unbroken.
 
-use std::convert::Infallible;
 use std::fmt;
 
 use hpke::aead::{AeadCtxR, AeadCtxS, ChaCha20Poly1305};
@@ -190,17 +189,17 @@ pub(crate) fn sender(
 pub(crate) struct Ikm<'a>(pub(crate) &'a [u8]);
 
 impl TryRng for Ikm<'_> {
-    type Error = Infallible;
+    type Error = !;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, !> {
         unreachable!("hpke requests only bytes")
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, !> {
         unreachable!("hpke requests only bytes")
     }
 
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
         bytes.copy_from_slice(std::mem::take(&mut self.0));
         Ok(())
     }

@@ -132,7 +132,7 @@ impl Readers {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Readers> {
-        let reader = |bytes: &[u8]| {
+        let reader = |bytes: &[u8; READER_BYTES]| {
             let (code, key) = bytes.split_last_chunk::<32>()?;
             Some((
                 std::str::from_utf8(code)
@@ -145,11 +145,12 @@ impl Readers {
         };
 
         // An exercise name follows the readers, and is shorter than one reader record.
-        let readers = bytes.chunks_exact(READER_BYTES);
-        let exercise = std::str::from_utf8(readers.remainder())
+        let (readers, name) = bytes.as_chunks();
+        let exercise = std::str::from_utf8(name)
             .ok()
             .and_then(|name| Exercise::from_name(name).ok());
-        let (members, keys): (Vec<_>, Vec<_>) = readers.map(reader).collect::<Option<_>>()?;
+        let (members, keys): (Vec<_>, Vec<_>) =
+            readers.iter().map(reader).collect::<Option<_>>()?;
 
         // Accept only the canonical encoding: sorted, with no leftover bytes.
         let audience = Audience::try_from(members).ok()?.with_exercise(exercise);

@@ -49,7 +49,8 @@ impl Recorded {
     }
 
     fn decode(bytes: &[u8]) -> Option<Recorded> {
-        let mut slots = bytes.chunks_exact(SLOT_BYTES).map(decode_slot);
+        let (slots, _) = bytes.as_chunks::<SLOT_BYTES>();
+        let mut slots = slots.iter().map(|slot| decode_slot(slot));
         let (boot, count) = slots.next()??;
 
         let mut heights = Heights::new();

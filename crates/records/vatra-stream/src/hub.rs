@@ -203,7 +203,7 @@ impl Hub {
         let admitted =
             self.shared
                 .subscribers
-                .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
+                .try_update(Ordering::AcqRel, Ordering::Acquire, |count| {
                     (count < max).then_some(count + 1)
                 });
         if admitted.is_err() {

@@ -1,6 +1,7 @@
 //! The types of path parameters, query parameters and request headers.
 
 use std::fmt;
+use std::str::FromStr;
 
 use http::header::IF_MATCH;
 use http::{HeaderName, HeaderValue};
@@ -106,10 +107,16 @@ macro_rules! parsed_scalars {
             }
 
             fn parse(name: &str, text: &str) -> Result<$name, Problem> {
-                text.parse::<$name>().map_err(|error| Problem::parameter(name, error.to_string()))
+                parse_scalar(name, text)
             }
         }
     )+};
+}
+
+/// Parses the `text` of the parameter `name`.
+fn parse_scalar<T: FromStr<Err: fmt::Display>>(name: &str, text: &str) -> Result<T, Problem> {
+    text.parse()
+        .map_err(|error: T::Err| Problem::parameter(name, error.to_string()))
 }
 
 parsed_scalars! {

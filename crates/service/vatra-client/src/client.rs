@@ -328,7 +328,7 @@ impl Client {
             |index: usize| (self.nodes[index] == failed).then_some((index + 1) % self.nodes.len());
         let _ = self
             .current
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     /// Makes another node than the one at `current` the current one, if it passes `probe` and accepts the token. Returns

@@ -1,7 +1,6 @@
 //! A local copy of the alerts that match a filter, kept current through restarts and failovers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -100,10 +99,7 @@ impl Mirror {
     ///
     /// # Errors
     /// Fails if the file cannot be written, or if a node rejects the token or the filter.
-    pub async fn run(
-        &mut self,
-        mut on_change: impl FnMut(MirrorChange<'_>),
-    ) -> Result<Infallible, Error> {
+    pub async fn run(&mut self, mut on_change: impl FnMut(MirrorChange<'_>)) -> Result<!, Error> {
         loop {
             self.catch_up(&mut on_change).await?;
         }

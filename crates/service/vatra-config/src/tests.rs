@@ -530,7 +530,7 @@ fn invalid_tls_files_are_reported_without_failing_load() {
         fs::write(dir.join(format!("{name}.pem")), generated.cert.pem()).unwrap();
         fs::write(
             dir.join(format!("{name}.key")),
-            generated.key_pair.serialize_pem(),
+            generated.signing_key.serialize_pem(),
         )
         .unwrap();
     };

@@ -304,7 +304,8 @@ fn read(file: File, boot: [u8; BOOT_BYTES], has_aborted: bool) -> io::Result<Cra
         unattributed_crashes: *unattributed_crashes,
         ..CrashMarkerFile::default()
     };
-    for suspect in rest.chunks_exact(SUSPECT_BYTES).take(SUSPECTS_MAX) {
+    let (suspects, _) = rest.as_chunks::<SUSPECT_BYTES>();
+    for suspect in suspects.iter().take(SUSPECTS_MAX) {
         let (entry, crashes) = suspect.split_at(HASH_BYTES);
         crash_marker.suspects.insert(
             EntryHash(entry.try_into().expect("hash should be 32 bytes")),

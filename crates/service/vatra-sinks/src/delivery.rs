@@ -6,7 +6,6 @@ mod policy;
 mod repair;
 mod run;
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -169,7 +168,7 @@ impl Sink {
         self,
         subscription: Subscription,
         progress: &watch::Sender<Progress>,
-    ) -> Result<Infallible, SinkStopReason> {
+    ) -> Result<!, SinkStopReason> {
         Run::new(self, subscription, progress).deliver().await
     }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use vatra_protocol::text::floor_char_boundary;
 use vatra_protocol::{Position, RecordId, WallMs};
 use vatra_schema::brief::{Brief, brief, marking};
 use vatra_schema::enums::Tlp;
@@ -239,7 +238,7 @@ fn shrink(data: &mut Map<String, Value>, bytes_max: usize) {
 fn truncate(text: &mut String, excess_bytes: usize) {
     // Remove at most half, because another field may then be the largest.
     let wanted = text.len().saturating_sub(excess_bytes + TEXT_BYTES_MIN);
-    let length = floor_char_boundary(text, wanted.max(text.len() / 2));
+    let length = text.floor_char_boundary(wanted.max(text.len() / 2));
 
     text.truncate(length);
     text.push('…');

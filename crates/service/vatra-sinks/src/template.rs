@@ -3,6 +3,7 @@
 
 use std::io;
 
+use minijinja::value::Serde;
 use minijinja::{Environment, ErrorKind, UndefinedBehavior};
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -149,7 +150,7 @@ impl Template {
         let mut body = Body(Vec::new());
         let template = self.environment.get_template(NAME);
         template
-            .and_then(|it| it.render_captured_to(&context, &mut body).map(drop))
+            .and_then(|it| it.render_captured_to(Serde(&context), &mut body).map(drop))
             .map_err(|error| match error.kind() {
                 ErrorKind::WriteFailure => format!("yields more than {BODY_BYTES_MAX} bytes"),
                 kind => format!("fails in line {}: {kind}", error.line().unwrap_or(1)),

@@ -108,7 +108,7 @@ fn format_table(
 ) -> String {
     let mut table = Table::new();
     table
-        .load_preset(presets::NOTHING)
+        .load_style(presets::NOTHING)
         .set_content_arrangement(arrangement)
         .force_no_tty()
         .set_width(COLUMNS_MAX)

@@ -1,7 +1,5 @@
 //! Bundles whose exporter is no longer admitted, as an archive and as a thief's forgery.
 
-use std::convert::Infallible;
-
 use vatra_bundle::{BundleItem, BundleReader, BundleWriter, ChainFinder, Chains, ReadError};
 use vatra_protocol::charter::{
     Charter, CharterEpoch, Cutoff, MemberCutoff, MemberRole, PinnedEntry, PinnedRange, Revocation,
@@ -77,7 +75,7 @@ fn chains(
 
     let Ok(chains) = finder.finish(|_, _, hash| {
         let entry = stored.iter().find(|entry| entry.header.hash() == hash);
-        Ok::<_, Infallible>(entry.map(|entry| entry.header.prev))
+        Ok::<_, !>(entry.map(|entry| entry.header.prev))
     });
     Ok(chains)
 }

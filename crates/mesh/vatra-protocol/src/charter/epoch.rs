@@ -302,7 +302,7 @@ impl CharterEpoch {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1024);
         let mut e = Encoder::new(&mut bytes);
-        let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
+        let written: Result<_, minicbor::encode::Error<!>> = (|| {
             let has_maps = !self.erasures.is_empty() || !self.extensions.is_empty();
             let has_quota = self.quota != Quota::DEFAULT || has_maps;
             let has_grace = self.grace_seconds.is_some() || has_quota;
@@ -809,7 +809,7 @@ impl SignedEpoch {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.body.len() + 128);
         let mut e = Encoder::new(&mut bytes);
-        let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
+        let written: Result<_, minicbor::encode::Error<!>> = (|| {
             e.array(2)?
                 .bytes(&self.body)?
                 .array(self.signatures.len() as u64)?;

@@ -131,7 +131,7 @@ impl OwnRevocation {
 fn signed_bytes(founding: [u8; 32], member: MemberCode, revocation: &Revocation) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut e = Encoder::new(&mut bytes);
-    let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
+    let written: Result<_, minicbor::encode::Error<!>> = (|| {
         e.array(3)?.bytes(&founding)?.str(member.as_str())?;
         revocation.encode(&mut e)
     })();

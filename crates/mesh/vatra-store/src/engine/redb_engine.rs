@@ -288,7 +288,7 @@ impl EngineSnapshot for RedbSnapshot {
         }
 
         self.run(space, |table| {
-            let mut rows = table.range::<&[u8]>((bound(range.from), bound(range.to)))?;
+            let mut rows = table.range((bound(range.from), bound(range.to)))?;
             loop {
                 let row = match direction {
                     Direction::Forward => rows.next(),
@@ -397,7 +397,7 @@ fn inverse(batch: &Batch, before: &[Option<Vec<u8>>]) -> Batch {
 }
 
 fn open_overlay(builder: &redb::Builder, file: &Path) -> Result<Database, redb::DatabaseError> {
-    builder.create_with_backend(Overlay::new(FileBackend::new(File::open(file)?)?)?)
+    builder.create_with_backend(Overlay::new(FileBackend::new(File::open(file)?))?)
 }
 
 fn classify(error: impl Into<redb::Error>) -> EngineError {

@@ -372,7 +372,7 @@ impl Multiplexer {
         })
     }
 
-    fn poll_streams(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<std::convert::Infallible>> {
+    fn poll_streams(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<!>> {
         loop {
             if self.opening.is_none()
                 && let Poll::Ready(request) = self.requests.poll_recv(cx)

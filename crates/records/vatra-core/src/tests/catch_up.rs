@@ -1,7 +1,5 @@
 //! Responses to catch-up requests: completeness, byte budgets and priority (guarantees P3, P8 and P9).
 
-use std::convert::Infallible;
-
 use vatra_protocol::wire::WantClasses;
 
 use super::*;
@@ -26,7 +24,7 @@ fn fetch(classes: WantClasses, budget: u32) -> Received {
     let mut send = |_: &mut Packer, frame| {
         if is_congested {
             is_congested = false;
-            return Ok::<_, Infallible>(false);
+            return Ok::<_, !>(false);
         }
 
         match frame {

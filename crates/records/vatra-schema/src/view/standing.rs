@@ -40,7 +40,7 @@ impl View {
         } else {
             OwnerStatus::Removed
         };
-        let status = Some(status).filter(|_| !current.is_full_member(owner));
+        let status = (!current.is_full_member(owner)).then_some(status);
         match self {
             View::Alert(alert) if alert.status == AlertStatus::Active => {
                 if charter.is_orphaned(owner, term, &alert.writers) {

@@ -139,7 +139,7 @@ mod tests {
         for before in [0, WINDOW_BYTES - 5, WINDOW_BYTES - 20, 3 * WINDOW_BYTES] {
             let mut scanner = GroupScanner::default();
             scanner.push(format!("{}{key}", " ".repeat(before)).as_bytes());
-            scanner.push(&[b' '].repeat(2 * WINDOW_BYTES));
+            scanner.push(&b" ".repeat(2 * WINDOW_BYTES));
             scanner.push(br#""message": "\"groupKey\": \"other\"""#);
             assert!(scanner.window.len() < WINDOW_BYTES);
 

@@ -110,7 +110,7 @@ pub(crate) async fn import(mut call: Call, _: ImportBundle) -> Handled<Lines<Bun
 
     let lines = stream::unfold(lines, async |mut lines| {
         let line: Bytes = lines.recv().await?;
-        Some((Ok::<_, std::convert::Infallible>(line), lines))
+        Some((Ok::<_, !>(line), lines))
     });
     Ok(Reply::encoded(NDJSON, Body::from_stream(lines)))
 }

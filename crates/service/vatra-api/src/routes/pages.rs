@@ -3,8 +3,6 @@
 //! A page is read from the store in chunks, each after the client has consumed the previous one, so an unread page
 //! holds only one chunk in memory. A page ends at its item limit or its size limit, whichever is reached first.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -82,7 +80,7 @@ pub(crate) fn page_reply<T>(
         let is_complete = writer.is_complete();
         Some((text, (!is_complete).then_some(writer)))
     });
-    let chunks = stream::iter([first]).chain(rest).map(Ok::<_, Infallible>);
+    let chunks = stream::iter([first]).chain(rest).map(Ok::<_, !>);
     Ok(Reply::encoded(JSON, Body::from_stream(chunks)))
 }
 

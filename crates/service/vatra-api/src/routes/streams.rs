@@ -1,6 +1,5 @@
 //! Event stream handlers, which serve a subscription as server-sent events or NDJSON.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -104,7 +103,7 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
     };
     let chunks = stream::unfold(writer, async |mut writer| {
         let chunk = writer.next_chunk().await?;
-        Some((Ok::<_, Infallible>(chunk), writer))
+        Some((Ok::<_, !>(chunk), writer))
     });
     let chunks = chunks
         .take_until(changed)

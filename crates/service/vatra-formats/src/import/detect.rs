@@ -73,7 +73,7 @@ pub fn detect_for_import(
 
 /// Fails if `text`, which is to be read as a list or a table, is a document in a JSON format.
 pub(super) fn refuse_json(text: &str) -> Result<(), ImportProblem> {
-    let head = &text[..vatra_protocol::text::floor_char_boundary(text, DETECT_HEAD_BYTES)];
+    let head = &text[..text.floor_char_boundary(DETECT_HEAD_BYTES)];
     let outline = Outline::scan(head.trim_ascii_start().as_bytes());
     let Some(format) = outline.as_ref().and_then(detect_json) else {
         return Ok(());

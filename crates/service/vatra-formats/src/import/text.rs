@@ -81,7 +81,7 @@ pub(crate) fn truncate(mut text: String, bytes_max: usize) -> String {
     }
 
     let mark = format!("\n{TRUNCATION_MARKER}");
-    let end = text::floor_char_boundary(&text, bytes_max.saturating_sub(mark.len()));
+    let end = text.floor_char_boundary(bytes_max.saturating_sub(mark.len()));
     text.truncate(end);
     text.push_str(&mark);
     text

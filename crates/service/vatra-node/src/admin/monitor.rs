@@ -65,7 +65,7 @@ impl Admin {
     }
 
     pub(crate) async fn publish_findings(self: &Arc<Self>) {
-        let findings = match self.check().await {
+        let findings = match self.check().await.map_err(|failure| *failure) {
             Ok(report) => report.diagnosis.findings,
             Err(failure) => match self.outdated_report(failure.clone()) {
                 Ok(report) => report.diagnosis.findings,
@@ -91,10 +91,10 @@ impl Admin {
 
         self.check()
             .await
-            .or_else(|failure| self.outdated_report(failure))
+            .or_else(|failure| self.outdated_report(*failure))
     }
 
-    async fn check(self: &Arc<Self>) -> Result<Report, Finding> {
+    async fn check(self: &Arc<Self>) -> Result<Report, Box<Finding>> {
         let evaluate = async {
             let (replica, store) = self
                 .context
@@ -119,7 +119,7 @@ impl Admin {
             Ok(Err(error)) => error,
             Err(_) => format!("no result within {} s", CHECK_TIMEOUT.as_secs()),
         };
-        Err(health::failed_check(&self.driver.disk, &error))
+        Err(Box::new(health::failed_check(&self.driver.disk, &error)))
     }
 
     /// Returns the last successful check, with the `failure` of the current one as its first finding.

@@ -1,6 +1,5 @@
 //! The task of a pager: it follows the attention list, and keeps the state of its pages in the sink's report.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -107,7 +106,7 @@ impl PagerTask {
         Ok((pager, self.sink.filter()?))
     }
 
-    async fn page(&self, mut pager: Pager, filter: Filter) -> Infallible {
+    async fn page(&self, mut pager: Pager, filter: Filter) -> ! {
         let SelectedSink {
             context,
             name,
@@ -193,7 +192,7 @@ impl PagerTask {
 
             if turn.is_displaced() && !pager.has_open_pages() {
                 drop((test, tests));
-                return std::future::pending().await;
+                std::future::pending::<!>().await;
             }
 
             report.failing = report.failing.or(read_failure.clone());

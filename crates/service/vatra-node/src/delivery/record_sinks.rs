@@ -1,6 +1,5 @@
 //! The task of a sink for the events of records: it follows the stream, and checkpoints its progress.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -194,7 +193,7 @@ impl Run<'_> {
     }
 
     /// Saves the progress whenever the site's state lacks some of it.
-    async fn keep_saved(&self, checkpoints: &mut Checkpoints) -> Infallible {
+    async fn keep_saved(&self, checkpoints: &mut Checkpoints) -> ! {
         let sink = &self.task.sink;
         let mut progress = self.progress.subscribe();
         loop {
@@ -204,7 +203,7 @@ impl Run<'_> {
 
             // The scheduler is about to stop a sink that has left its generation.
             let Some(known) = sink.current() else {
-                return std::future::pending().await;
+                std::future::pending::<!>().await;
             };
             let Some(reason) = checkpoints.decide(&self.observe(), &known, Instant::now()) else {
                 continue;

@@ -5,7 +5,6 @@
 //! The changes beyond that are sent again whenever another run of the sink may have ended.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -171,9 +170,9 @@ impl Repairs {
     /// Makes a repair [due](Self::take_due) whenever a sink that people read needs one. Does nothing for other sinks.
     ///
     /// Repetitions annoy people, so there is one repair for each disturbance, once every sibling is back.
-    pub(super) async fn schedule_for_people(&self) -> Infallible {
+    pub(super) async fn schedule_for_people(&self) -> ! {
         if !is_for_people(&self.sink.config) {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
 
         let mut schedule = RepairSchedule::default();

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{Failure, ImportCounts, NoticeKind, SourceProblem};
-use vatra_protocol::text::floor_char_boundary;
 use vatra_protocol::{RecordId, WallMs};
 use vatra_site::Subscription;
 use vatra_sources::PollError;
@@ -51,7 +50,7 @@ pub(super) struct Report {
 
 /// Returns untrusted `text` as one line of at most `bytes_max` bytes that needs no escapes in JSON.
 fn plain_line(text: &str, bytes_max: usize) -> String {
-    let kept = &text[..floor_char_boundary(text, bytes_max)];
+    let kept = &text[..text.floor_char_boundary(bytes_max)];
     let plain = |character: char| match character {
         '"' => '\'',
         _ if character == '\\' || character.is_control() => ' ',

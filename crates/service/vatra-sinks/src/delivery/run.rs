@@ -3,7 +3,6 @@
 mod retries;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -69,7 +68,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    pub(super) async fn deliver(mut self) -> Result<Infallible, SinkStopReason> {
+    pub(super) async fn deliver(mut self) -> Result<!, SinkStopReason> {
         loop {
             let is_for_people = self.sink.is_for_people;
             let may_repair = !is_for_people || people::may_begin_repair(&self.subscription);

@@ -1,7 +1,6 @@
 //! Offline summary of a bundle's contents.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io::Read;
 
 use serde_json::{Value, json};
@@ -81,7 +80,7 @@ impl Summary {
 
         if let Some(finder) = finder {
             // There is no store, so only the entries in the file can form a chain.
-            let Ok(chains) = finder.finish(|_, _, _| Ok::<_, Infallible>(None));
+            let Ok(chains) = finder.finish(|_, _, _| Ok::<_, !>(None));
             summary.excluded = Some(Excluded {
                 entries: chains.excluded_count(),
                 fork_proofs: reader.ignored_fork_proofs(),

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
+use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::crypto::aws_lc_rs::{self, kx_group};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use rustls::server::Acceptor;
@@ -23,7 +23,7 @@ fn assert_unreachable(home: &Path, line: &str) {
 /// Test certificate authority.
 struct Authority {
     certificate: Certificate,
-    key: KeyPair,
+    issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
@@ -37,7 +37,7 @@ impl Authority {
             certificate: params
                 .self_signed(&key)
                 .expect("failed to sign certificate"),
-            key,
+            issuer: Issuer::new(params, key),
         }
     }
 
@@ -46,7 +46,7 @@ impl Authority {
         let key = KeyPair::generate().expect("failed to generate key");
         let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("valid host name");
         let certificate = params
-            .signed_by(&key, &self.certificate, &self.key)
+            .signed_by(&key, &self.issuer)
             .expect("failed to sign certificate")
             .pem();
 
@@ -220,7 +220,7 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
     assert!(fail(home, &by_address).contains("subjectAltName"));
 
     fs::write(home.join("node.pem"), other_ca.certificate.pem()).unwrap();
-    fs::write(home.join("node.key"), other_ca.key.serialize_pem()).unwrap();
+    fs::write(home.join("node.key"), other_ca.issuer.key().serialize_pem()).unwrap();
     succeed(home, "node reload --dir lab/ua-1");
     assert!(fail(home, &command("--ca stranger.pem")).contains("CA:FALSE"));
 

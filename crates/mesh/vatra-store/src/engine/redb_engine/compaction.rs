@@ -87,7 +87,7 @@ impl RedbEngine {
 
         let copy = Database::builder()
             .set_cache_size(self.cache_bytes)
-            .create_with_backend(FileBackend::new(file).map_err(classify)?)
+            .create_with_backend(FileBackend::new(file))
             .map_err(classify)?;
         create_missing_tables(&copy)?;
         Ok(copy)

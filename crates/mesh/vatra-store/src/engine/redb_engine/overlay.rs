@@ -9,7 +9,7 @@ use std::fmt;
 use std::io;
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 /// Size in bytes of an overlay block, equal to redb's page size.
 const BLOCK_BYTES: usize = 4096;
@@ -71,7 +71,7 @@ impl<B: StorageBackend> Overlay<B> {
     }
 
     /// Reads from the base file, and fills the bytes past `base_len` with zeros.
-    fn read_base(&self, base_len: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read_base(&self, base_len: u64, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let available = usize::try_from(base_len.saturating_sub(offset))
             .unwrap_or(usize::MAX)
             .min(out.len());
@@ -104,17 +104,17 @@ fn split_by_block(
 }
 
 impl<B: StorageBackend> StorageBackend for Overlay<B> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.open_state()?.len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let state = self.open_state()?;
         if offset
             .checked_add(out.len() as u64)
             .is_none_or(|end| end > state.len)
         {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
 
         // Skip the disk if the overlay covers the range, so that the read succeeds even if the disk fails reads.
@@ -133,7 +133,7 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut state = self.state_mut();
         if len < state.len {
             let kept = len.div_ceil(BLOCK_BYTES as u64);
@@ -153,11 +153,11 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut state = self.state_mut();
         let base_len = state.base_len;
         for (number, within, range) in split_by_block(offset, data.len()) {
@@ -178,7 +178,7 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         let mut state = self.state_mut();
         state.is_closed = true;
         state.blocks.clear();

@@ -96,33 +96,33 @@ fn write_at(image: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 }
 
 impl redb::StorageBackend for FaultDisk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         Ok(self.state().visible.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         let offset = usize::try_from(offset).unwrap();
         let state = self.state();
         if state.reads_fail {
-            return Err(io::Error::other("simulated read failure"));
+            return Err(io::Error::other("simulated read failure").into());
         }
 
         let bytes = state
             .visible
             .get(offset..offset + out.len())
-            .ok_or(io::ErrorKind::UnexpectedEof)?;
+            .ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?;
         out.copy_from_slice(bytes);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         let mut state = self.state();
         state.change()?;
         state.visible.resize(usize::try_from(len).unwrap(), 0);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         let mut state = self.state();
         state.change()?;
         state.durable = state.visible.clone();
@@ -130,7 +130,7 @@ impl redb::StorageBackend for FaultDisk {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         let offset = usize::try_from(offset).unwrap();
         let mut state = self.state();
         state.change()?;
@@ -139,7 +139,7 @@ impl redb::StorageBackend for FaultDisk {
             .capacity
             .is_some_and(|capacity| offset + data.len() > capacity)
         {
-            return Err(io::ErrorKind::StorageFull.into());
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
 
         write_at(&mut state.visible, offset, data);

@@ -3,7 +3,6 @@
 //! A client may read only after it has sent everything, so the queue is long. It is bounded by the client's memory
 //! share.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
@@ -32,7 +31,7 @@ pub(super) struct ResultSender {
 pub(super) fn result_queue(
     memory: Arc<Pool>,
     caller: Caller,
-) -> (ResultSender, impl Stream<Item = Result<Bytes, Infallible>>) {
+) -> (ResultSender, impl Stream<Item = Result<Bytes, !>>) {
     let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
     let stream = unfold(receiver, async |mut receiver| {
         let chunk: Bytes = receiver.recv().await?;
@@ -100,7 +99,7 @@ mod tests {
 
     const MIB: usize = 1024 * 1024;
 
-    fn queue(mib: usize) -> (ResultSender, impl Stream<Item = Result<Bytes, Infallible>>) {
+    fn queue(mib: usize) -> (ResultSender, impl Stream<Item = Result<Bytes, !>>) {
         result_queue(
             Pool::new("bytes", mib * MIB),
             Caller::new("a", Role::Contributor, Tlp::Clear),

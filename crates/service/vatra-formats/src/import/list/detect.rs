@@ -96,7 +96,7 @@ pub(super) fn has_header(text: &str, options: &FileOptions) -> bool {
 
 /// Returns the first table among the first lines of `text`.
 fn first_table(text: &str, options: &FileOptions) -> Option<Section<Column>> {
-    let head = &text[..vatra_protocol::text::floor_char_boundary(text, DETECT_HEAD_BYTES)];
+    let head = &text[..text.floor_char_boundary(DETECT_HEAD_BYTES)];
 
     // The head can end within a quoted cell.
     let table = Table::from_text(head, options)

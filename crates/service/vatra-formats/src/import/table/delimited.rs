@@ -11,7 +11,7 @@ use crate::import::file::FileOptions;
 use crate::import::lines::{is_comment, with_line_feeds};
 
 /// The delimiters. Of two that fit equally well, the later one wins.
-const DELIMITERS: [u8; 4] = [b'|', b',', b';', b'\t'];
+const DELIMITERS: [u8; 4] = *b"|,;\t";
 /// Maximum number of leading bytes from which the delimiter is chosen.
 const SAMPLE_BYTES_MAX: usize = 256 * 1024;
 /// Size of the parser's buffer, which is filled again after each comment and empty line.
@@ -40,7 +40,7 @@ fn declared_delimiter(line: &str) -> Option<u8> {
 
 /// Returns the delimiter that gives the header the most known headings, and then the most cells.
 fn choose_delimiter<M: Meaning>(text: &str, options: &FileOptions) -> u8 {
-    let sample = &text[..vatra_protocol::text::floor_char_boundary(text, SAMPLE_BYTES_MAX)];
+    let sample = &text[..text.floor_char_boundary(SAMPLE_BYTES_MAX)];
     let finder = Finder::<M>::new(options);
 
     let fit = |delimiter: u8| {
