@@ -40,11 +40,11 @@ pub fn find() -> anyhow::Result<PathBuf> {
     )
 }
 
-/// Returns the Cargo profile directory of an executable. Test executables are in its `deps` subdirectory.
+/// Returns the Cargo profile directory of an executable. Test executables are in its subdirectory `build/PACKAGE/HASH/out`.
 fn profile_dir(program: &Path) -> Option<&Path> {
     let dir = program.parent()?;
-    if dir.ends_with("deps") {
-        dir.parent()
+    if dir.ends_with("out") {
+        dir.ancestors().nth(4)
     } else {
         Some(dir)
     }
@@ -61,7 +61,10 @@ mod tests {
 
     #[test]
     fn tests_and_binaries_share_profile_dir() {
-        for program in ["/t/debug/deps/cuts-0a1b", "/t/debug/vatra-chaos"] {
+        for program in [
+            "/t/debug/build/chaos-tests/0a1b/out/lab-0a1b",
+            "/t/debug/vatra-chaos",
+        ] {
             assert_eq!(profile_dir(Path::new(program)), Some(Path::new("/t/debug")));
         }
         assert!(is_release(Path::new("/t/release/vatra")));
