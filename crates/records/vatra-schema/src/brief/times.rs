@@ -99,7 +99,8 @@ impl Times {
         }
 
         let is_other_expiry = match (told.expires, self.expires) {
-            (None, _) => false,
+            (None, None) => false,
+            (None, Some(expires)) => lapsed_at.is_some_and(|lapse| expires > lapse.max(now)),
             (Some(_), None) => true,
             (Some(told), Some(expires)) => {
                 // The stored form has whole minutes.
@@ -248,6 +249,7 @@ mod tests {
             (times(600, 900), times(2040, 2340), None, &[Onset, Expiry]),
             (times(600, 900), open_ended, None, &[Expiry]),
             (open_ended, times(600, 900), None, &[]),
+            (open_ended, times(600, 900), Some(-10), &[Expiry]),
             (times(-999, -900), times(-999, -10), None, &[]),
             // The expiry that was told has passed, but the warning was reissued in time.
             (times(-90, -10), times(-90, 60), None, &[]),

@@ -31,7 +31,10 @@ pub(super) fn with_times(
 
 fn item(subject: &Subject<'_>) -> Option<AttentionItem> {
     let alert = subject.alert;
-    let told = subject.knowledge.times?;
+    let told = subject
+        .knowledge
+        .times
+        .or_else(|| times_when_read(subject))?;
     let current = Times::of(alert);
 
     // Most alerts keep their times, so their history need not be read.
@@ -56,6 +59,38 @@ fn item(subject: &Subject<'_>) -> Option<AttentionItem> {
         DiffSpan::Added(period(current)),
     ];
     Some(item)
+}
+
+/// Returns the times that the alert had when we last read it, or that we have written since.
+///
+/// A response records no times for an alert that has none, and version 0.4.0 has not recorded any.
+fn times_when_read(subject: &Subject<'_>) -> Option<Times> {
+    let Subject {
+        alert,
+        knowledge,
+        history,
+        ..
+    } = subject;
+
+    // Most alerts have no times, or have not been edited since, so their history need not be read.
+    let is_unedited = knowledge
+        .version
+        .as_ref()
+        .is_some_and(|it| it.version == alert.version_tag());
+    if knowledge.state.is_none() || is_unedited || Times::of(alert) == Times::default() {
+        return None;
+    }
+
+    let read = history.last_by(subject.own, &["acknowledged", "cleared:read"])?;
+    let time_of = |field| {
+        let mut writes = history.changes(field, None).into_iter();
+        let known = writes.rfind(|write| write.order <= read.order || !subject.is_news(write))?;
+        known.text.as_deref()?.parse().ok().map(WallMs)
+    };
+    Some(Times {
+        onset: time_of("onset"),
+        expires: time_of("expires"),
+    })
 }
 
 /// Returns the last expiry that had passed before it was changed.

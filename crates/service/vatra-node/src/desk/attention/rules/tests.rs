@@ -429,6 +429,23 @@ fn changed_times_are_listed_quietly_and_leave_other_keys_alone() {
         );
     }
 
+    let tomorrow = "2027-01-05T09:00:00Z";
+    let added = Times {
+        onset: WallMs::parse(tomorrow),
+        expires: None,
+    };
+    check(
+        &[Edit(json!({"onset": null, "expires": null})), Acknowledge],
+        &[
+            (&[until("20:00")], ""),
+            (
+                &[Edit(json!({"onset": tomorrow}))],
+                &format!("times={} Times changed", added.to_cleared().1),
+            ),
+            (&[Edit(json!({"onset": tomorrow})), Clear], ""),
+        ],
+    );
+
     let alarm = Merge(json!({"external_id": "alertmanager:1"}));
     check(&[alarm, Acknowledge], &[(&[until("20:00")], "")]);
     check(&[AcknowledgeWithoutState], &[(&[until("20:00")], "")]);
