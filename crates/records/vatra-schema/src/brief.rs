@@ -66,6 +66,9 @@ pub struct Brief {
     /// guessed text, and is not zero. It does not leave the node.
     #[serde(skip)]
     pub orders_tag: u16,
+    /// Whether people may have been told of the alert with other content. It does not leave the node.
+    #[serde(skip)]
+    pub is_revised: bool,
 }
 
 /// One way in which an alert differs from the state that a person knew.
@@ -140,6 +143,7 @@ pub fn brief(alert: &AlertView, known: Option<&Known>) -> Brief {
         cancel_disputed: alert.cancel_disputed,
         changed: known.map_or(Vec::new(), |known| known.differences(alert)),
         orders_tag: orders_tag(alert),
+        is_revised: alert.revision > 0 || !alert.conflicts.is_empty() || alert.cancel_disputed,
     }
 }
 

@@ -143,7 +143,7 @@ impl Pager {
         let config = &self.composer.config;
         let wants_all = config.attention.as_ref().is_some_and(|policy| policy.all);
         for item in &mut desk.items {
-            self.schedule.continue_after_cancellation(item);
+            self.schedule.keep_urgent(item);
             item.escalates &= !desk.is_observer;
         }
         if !desk.is_partial && !desk.is_catching_up {

@@ -1,6 +1,6 @@
 //! The IDs and versions of pages. They derive from the items alone, so every node and every version has the same.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{RecordId, Sha256};
@@ -25,10 +25,13 @@ pub(super) fn subjects_of<'a>(items: impl Iterator<Item = &'a AttentionItem>) ->
         .collect()
 }
 
-/// Returns `item` as it paged before its alert was cancelled, if it announces such an alert.
-pub(super) fn before_cancellation(item: &AttentionItem) -> Option<AttentionItem> {
+/// Returns `item` as it may have paged earlier, if it can lose its urgency although nobody has reacted.
+///
+/// That applies to an alert that is cancelled before its acknowledgement, and to the removal of one whose severity was
+/// lowered, because a restart forgets the earlier versions of an erased alert.
+pub(super) fn as_urgent(item: &AttentionItem) -> Option<AttentionItem> {
     let is_cancelled = item.kind == AttentionKind::New && item.status == AlertStatus::Cancelled;
-    is_cancelled.then(|| AttentionItem {
+    (is_cancelled || item.kind == AttentionKind::Removed).then(|| AttentionItem {
         urgent: true,
         escalates: true,
         ..item.clone()
@@ -86,7 +89,42 @@ pub(super) fn version_of(item: &AttentionItem) -> u16 {
     } else {
         &item.key
     };
-    let digest = Sha256::digest(item_id(item) + key);
+    short_hash(&(item_id(item) + key))
+}
+
+/// Returns an ID and a version for each content that `item` asks to pass on by telephone. Its own key does not cover them.
+///
+/// That one more member lacks the same content is no news.
+pub(super) fn versions_of_calls(item: &AttentionItem) -> BTreeMap<String, u16> {
+    let mut versions = BTreeMap::new();
+    for call in &item.calls {
+        if call.urgent == item.urgent
+            && let Some(alert) = call.alert
+        {
+            let (_, content) = call.key.split_once('=').unwrap_or_default();
+            let id = format!("call {alert} {content}");
+            versions.insert(hash(&id), short_hash(&id));
+        }
+    }
+
+    // Without this, a page that has had no call would have the version that 0.4.0 saves for any calls.
+    if item.kind == AttentionKind::Isolated {
+        versions.insert("calls".to_owned(), 1);
+    }
+    versions
+}
+
+/// Returns whether the page of `item` may have been sent with other content before.
+pub(super) fn may_have_earlier_version(item: &AttentionItem) -> bool {
+    let is_revised = item.brief.as_ref().is_some_and(|brief| brief.is_revised);
+    match item.kind {
+        AttentionKind::New => is_revised || item.status.is_terminal(),
+        kind => kind == AttentionKind::Changed,
+    }
+}
+
+fn short_hash(text: &str) -> u16 {
+    let digest = Sha256::digest(text);
     u16::from_be_bytes([digest[0], digest[1]])
 }
 

@@ -1,7 +1,8 @@
 //! The keys by which a receiver tells urgent news from a repetition.
 //!
-//! A receiver such as PagerDuty keeps one incident for each key, and rings only when it opens one. The first key of a page
-//! is its ID. Later ones derive from the version of its items, so a sibling that sends the same news uses the same key.
+//! A receiver such as PagerDuty keeps one incident for each key, and rings only when it opens one. The first version of an alert
+//! has the ID of its page as its key. Other keys derive from the version of its items, so a sibling that sends the
+//! same news uses the same key.
 
 use serde::{Deserialize, Serialize};
 

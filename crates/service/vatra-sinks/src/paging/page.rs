@@ -9,7 +9,10 @@ use vatra_protocol::{RecordId, WallMs};
 use vatra_schema::brief::Brief;
 
 use super::closing::PagedItem;
-use super::identity::{item_id, reference_of, shared_page_id, subjects_of, version_of};
+use super::identity::{
+    item_id, may_have_earlier_version, reference_of, shared_page_id, subjects_of, version_of,
+    versions_of_calls,
+};
 use super::notice::{Action, Notice};
 use super::notification::NotificationKeys;
 use super::recipients::{BACKUP, BOTH, Officer, PRIMARY};
@@ -160,9 +163,21 @@ impl Page {
         let is_news = notice.has_news && notice.is_urgent();
         let is_first = self.sent.is_none() && self.pending.is_none();
         let is_retry = self.pending == Some(notice.version);
-        let needs_key = is_news && !is_first && !is_retry;
+
+        // A sibling, or this node before a restore, may have sent an earlier version without our knowledge.
+        let revised = notice
+            .item
+            .as_ref()
+            .filter(|item| may_have_earlier_version(item));
+        let needs_key = is_news && !is_retry && (!is_first || revised.is_some());
         if needs_key {
             self.keys.renew(notice.version);
+        }
+
+        // No change is sent under the ID of its page, so that key needs no end.
+        let is_change = revised.is_some_and(|item| item.kind == AttentionKind::Changed);
+        if is_first && is_change && !self.was_attempted() {
+            self.keys.forget_replaced();
         }
         if is_news {
             self.pending = Some(notice.version);
@@ -274,10 +289,18 @@ impl Page {
             .map(|item| (item_id(item), version_of(item)))
             .collect();
 
-        // The keys that version 0.3.0 has stored do not cover a dispute, and an upgrade must not repeat its open pages.
+        // The versions that 0.4.0 has saved do not cover calls, and an upgrade must not repeat its open pages.
+        let is_sent_without_calls =
+            self.is_inherited() && self.sent.is_some_and(|(_, sent)| sent == self.version());
+        self.items
+            .extend(items.iter().flat_map(|item| versions_of_calls(item)));
+
+        // Likewise, the keys that version 0.3.0 has stored do not cover a dispute.
         let is_disputed =
             |item: &&AttentionItem| item.brief.as_ref().is_some_and(Brief::is_disputed);
-        if self.is_inherited() && self.orders_tag.is_none() && items.iter().any(is_disputed) {
+        let is_sent_without_dispute =
+            self.is_inherited() && self.orders_tag.is_none() && items.iter().any(is_disputed);
+        if is_sent_without_calls || is_sent_without_dispute {
             self.sent = self.sent.map(|(level, _)| (level, self.version()));
         }
 

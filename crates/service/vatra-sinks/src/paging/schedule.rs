@@ -10,9 +10,7 @@ use vatra_api_types::{AttentionItem, AttentionKind};
 use vatra_protocol::{RecordId, WallMs};
 
 use super::closing::{PagedItem, Told};
-use super::identity::{
-    before_cancellation, item_id, item_of_page, shared_page_id, subjects_of, version_of,
-};
+use super::identity::{as_urgent, item_id, item_of_page, shared_page_id, subjects_of, version_of};
 use super::notice::{Action, Notice};
 use super::page::{Page, UPDATE_INTERVAL_MS};
 use super::recipients::{Officer, Recipient};
@@ -56,7 +54,7 @@ impl OpenPages {
                 || self.inherited.contains(&shared_page_id(item))
         };
 
-        is_open(item) || before_cancellation(item).is_some_and(|item| is_open(&item))
+        is_open(item) || as_urgent(item).is_some_and(|item| is_open(&item))
     }
 
     /// Omits the pages that a sibling or an earlier process opened.
@@ -242,10 +240,10 @@ impl Schedule {
             .map(|(_, notice)| notice)
     }
 
-    /// Keeps `item` urgent if it announces an alert that was cancelled while its page was open. The officer may have
-    /// acted on the page without acknowledging it.
-    pub(super) fn continue_after_cancellation(&self, item: &mut AttentionItem) {
-        let Some(paging) = before_cancellation(item) else {
+    /// Keeps `item` [urgent](as_urgent) while its page is open. The officer may have acted on the page without
+    /// acknowledging it.
+    pub(super) fn keep_urgent(&self, item: &mut AttentionItem) {
+        let Some(paging) = as_urgent(item) else {
             return;
         };
 

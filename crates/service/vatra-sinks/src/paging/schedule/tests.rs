@@ -273,7 +273,7 @@ fn displaced_pager_closes_a_page_whose_attempt_may_have_arrived() {
     // The successor keeps escalating until somebody has seen the cancellation.
     item.status = AlertStatus::Cancelled;
     item.urgent = false;
-    schedule.continue_after_cancellation(&mut item);
+    schedule.keep_urgent(&mut item);
     assert_eq!(events(&mut schedule, &[item], 30, true), [""; 0]);
 
     assert_eq!(
@@ -655,6 +655,90 @@ fn sibling_gives_the_same_news_the_same_key() {
     assert_ne!(second, first);
     assert_eq!(next_key(&mut sibling, &news, 3), second);
     assert_eq!(next_key(&mut after_failover(&schedule), &news, 61), second);
+}
+
+#[test]
+fn node_without_the_saved_state_rings_only_for_another_version() {
+    let cancelled = AttentionItem {
+        status: AlertStatus::Cancelled,
+        ..item(1, "PL", "b")
+    };
+    for [earlier, later] in [
+        [item(1, "PL", "a"), cancelled],
+        [new_instruction(1, "a"), new_instruction(1, "b")],
+    ] {
+        let [earlier, later] = [[earlier], [later]];
+        let fresh = || Schedule::new(60 * MINUTE, BTreeMap::new());
+        let mut schedule = fresh();
+        let first = next_key(&mut schedule, &earlier, 1);
+        assert_eq!(next_key(&mut fresh(), &earlier, 2), first);
+
+        let second = next_key(&mut fresh(), &later, 3);
+        assert_ne!(second, first);
+        assert_eq!(next_key(&mut schedule, &later, 4), second);
+    }
+}
+
+#[test]
+fn isolation_rings_for_each_alert_that_needs_a_call() {
+    let isolation = |calls: &[(u8, &str)]| {
+        let call = |&(number, member): &(u8, &str)| AttentionItem {
+            kind: AttentionKind::Undelivered,
+            key: format!("undelivered:{member}=a"),
+            ..item(number, "UA", "a")
+        };
+        [AttentionItem {
+            alert: None,
+            kind: AttentionKind::Isolated,
+            key: "isolated=".to_owned(),
+            calls: calls.iter().map(call).collect(),
+            ..item(1, "UA", "a")
+        }]
+    };
+
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let mut keys = BTreeSet::new();
+    for (minute, calls, rings) in [
+        (1, &[][..], true),
+        (2, &[(1, "LT")], true),
+        (3, &[(1, "LT"), (1, "PL")], false),
+        (4, &[(1, "LT"), (2, "LT")], true),
+        (5, &[(2, "LT")], false),
+    ] {
+        let items = isolation(calls);
+        let key = next_key(&mut schedule, &items, minute);
+        assert_eq!(key.is_some_and(|key| keys.insert(key)), rings, "{calls:?}");
+
+        schedule = after_failover(&schedule);
+        if !calls.is_empty() {
+            assert_eq!(next_key(&mut schedule, &items, minute), None);
+        }
+    }
+
+    // This is what version 0.4.0 has saved.
+    let items = isolation(&[(1, "LT")]);
+    let mut page = Page::new(String::new(), MINUTE);
+    page.sent = Some((0, version_of(&items[0])));
+    let mut upgraded = Schedule::new(60 * MINUTE, [(item_id(&items[0]), page)].into());
+    assert_eq!(next_key(&mut upgraded, &items, 2), None);
+}
+
+#[test]
+fn removal_that_has_paged_stays_urgent_after_a_restart() {
+    let mut removal = [AttentionItem {
+        kind: AttentionKind::Removed,
+        key: "removed:a=1".to_owned(),
+        ..item(1, "UA", "a")
+    }];
+    let mut schedule = Schedule::new(60 * MINUTE, BTreeMap::new());
+    let unpaged = after_failover(&schedule);
+    events(&mut schedule, &removal, 1, true);
+
+    removal[0].set_urgent(false);
+    unpaged.keep_urgent(&mut removal[0]);
+    assert!(!removal[0].urgent);
+    after_failover(&schedule).keep_urgent(&mut removal[0]);
+    assert!(removal[0].urgent);
 }
 
 #[test]
