@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 use vatra_protocol::WallMs;
 
+use crate::clocks::set_clock;
 use crate::outputs::run_script;
 use crate::search::with;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert};
@@ -733,4 +734,141 @@ fn false_positive_affects_only_what_its_author_may_read() -> Result<()> {
         .json(Method::PUT, &format!("/api/v1/alerts/{id}/response"), &undo)?
         .expect_status(422)?;
     Ok(())
+}
+
+/// Publishes an alert whose only indicator, `a`, has `value`, and returns its ID.
+fn publish_value(client: &Client, tlp: &str, value: &str) -> Result<String> {
+    let indicators = json!({"indicators": [{"iid": "a", "value": value}]});
+    Ok(client.publish(&with(alert("Mistake", tlp), indicators))?.id)
+}
+
+/// Sets our sighting `s` of the indicator `a` of the alert `id`, as soon as that alert has arrived.
+fn sight(lab: &Lab, client: &Client, id: &str, kind: &str) -> Result<()> {
+    lab.wait_until(SECONDS_MAX, "the alert", || client.alert(id).map(|_| true))?;
+    let sighting = json!({"id": "s", "of": "a", "kind": kind});
+    client.respond(id, &json!({"sightings": [sighting]}))?;
+    Ok(())
+}
+
+fn false_positives(client: &Client) -> Result<Vec<Value>> {
+    let list = client.read("/api/v1/false-positives")?;
+    Ok(elements(&list["items"]).cloned().collect())
+}
+
+#[test]
+fn false_positive_outlives_its_alert_until_it_is_withdrawn() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let [ua, lt] = [UA, LT].map(|node| lab.client(node));
+    let all = "203.0.113.1 203.0.113.2 203.0.113.3 203.0.113.4 203.0.113.5";
+    ua.publish(&listing("green", all))?;
+
+    let open = publish_value(ua, "green", "203.0.113.1")?;
+    let sealed = publish_value(ua, "amber", "203.0.113.2")?;
+    let undone = publish_value(ua, "green", "203.0.113.3")?;
+    let repeated = publish_value(ua, "green", "203.0.113.4")?;
+    let remaining = publish_value(ua, "green", "203.0.113.5")?;
+    for id in [&open, &sealed, &undone, &repeated, &remaining] {
+        sight(&lab, lt, id, "false-positive")?;
+    }
+    sight(&lab, lt, &undone, "seen")?;
+    sight(&lab, lt, &repeated, "seen")?;
+    sight(&lab, lt, &repeated, "false-positive")?;
+
+    let marker = publish_value(ua, "green", "203.0.113.9")?;
+    wait_for_list(&lab, lt, "203.0.113.3 203.0.113.9")?;
+    for id in [&open, &sealed, &undone, &repeated, &marker] {
+        lab.run(UA, &format!("erase {id} --reason Duplicate"))?;
+    }
+    wait_for_list(&lab, lt, "203.0.113.3")?;
+
+    lab.node_mut(LT).kill()?;
+    lab.start(LT)?;
+    let lt = lab.client(LT);
+    let firewall = subscriber(&lab, LT, "--name firewall --tlp green")?;
+    wait_for_list(&lab, &firewall, "203.0.113.3")?;
+    assert_eq!(false_positives(lt)?.len(), 4);
+    assert_eq!(false_positives(&firewall)?.len(), 3);
+    assert!(!lt.get("/api/v1/duty")?.text.contains("203.0.113.1"));
+
+    for value in ["203.0.113[.]2", "203.0.113.5"] {
+        lab.run(LT, &format!("false-positive withdraw {value}"))?;
+    }
+    wait_for_list(&lab, &firewall, "203.0.113.2 203.0.113.3 203.0.113.5")?;
+
+    let listed = lab.run(LT, "false-positive list")?.stdout;
+    assert!(listed.contains("203.0.113.1") && !listed.contains("203.0.113.5"));
+    let again = json!({"value": "203.0.113.5"});
+    lt.post("/api/v1/false-positives/withdraw", &again)?
+        .expect_status(404)?;
+    Ok(())
+}
+
+#[test]
+fn note_of_a_false_positive_follows_its_label_and_cannot_be_forged_or_edited() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let ua = lab.client(UA);
+    let intern = lab.token(UA, "--name intern --role contributor --tlp amber")?;
+    ua.publish(&listing("red", "203.0.113.1 203.0.113.2"))?;
+    let id = publish_value(ua, "amber", "203.0.113.1")?;
+    sight(&lab, ua, &id, "false-positive")?;
+
+    let note = text(&false_positives(&intern)?[0], "note");
+    let path = format!("/api/v1/alerts/{note}");
+    intern
+        .post(&format!("{path}/cancel"), &json!({}))?
+        .expect_status(409)?;
+    intern
+        .json(Method::PATCH, &path, &json!({"body": "x"}))?
+        .expect_status(409)?;
+    let value = json!({"value": "203.0.113.1"});
+    intern
+        .post("/api/v1/false-positives/withdraw", &value)?
+        .expect_status(403)?;
+
+    let body = text(&intern.alert(&note)?, "body");
+    let body = body.replace("113.1", "113.2").replace(&id, &"0".repeat(32));
+    let forged = json!({"kind": "note", "class": "bulk", "audience": ["UA"], "body": body});
+    intern.publish(&with(alert("False positive", "amber"), forged))?;
+    wait_for_list(&lab, ua, "203.0.113.2")?;
+
+    ua.update(&id, &json!({"tlp": "red"}))?;
+    assert!(false_positives(&intern)?.is_empty());
+    lab.wait_until(SECONDS_MAX, "the label of the note", || {
+        Ok(intern.get(&path)?.status == 404)
+    })?;
+    Ok(())
+}
+
+#[test]
+fn undated_indicator_ages_from_its_own_last_edit() -> Result<()> {
+    let mut lab = Lab::first_running(&["UA", "LT"])?;
+    let mut alerts = Vec::new();
+    for (tlp, external_id) in [("green", None), ("amber", None), ("green", Some("import"))] {
+        // The hashes push the address into a part.
+        let hash =
+            |number: u32| json!({"iid": format!("a{number}"), "value": format!("{number:032x}")});
+        let mut indicators = Vec::from_iter((1..if tlp == "amber" { 400 } else { 2 }).map(hash));
+        indicators.push(json!({"iid": "z", "value": "203.0.113.1"}));
+
+        let fields = json!({"indicators": indicators, "external_id": external_id});
+        alerts.push(lab.client(UA).publish(&with(alert("Old", tlp), fields))?.id);
+    }
+
+    for clock in ["+60d", "+91d"] {
+        lab.node_mut(UA).stop()?;
+        if !set_clock(lab.node_mut(UA), clock) {
+            return Ok(());
+        }
+        lab.start(UA)?;
+
+        if clock == "+60d" {
+            for (number, id) in (2..).zip(&alerts) {
+                let add = json!([{"value": format!("203.0.113.{number}")}]);
+                let patch = json!({"title": "New", "indicators": {"add": add}});
+                lab.client(UA).update(id, &patch)?;
+            }
+        }
+    }
+
+    wait_for_list(&lab, lab.client(UA), "203.0.113.2 203.0.113.3 203.0.113.4")
 }

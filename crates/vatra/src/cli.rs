@@ -17,6 +17,7 @@ mod doctor;
 mod duty;
 mod erase;
 mod exercise;
+mod false_positive;
 mod fields;
 mod file_options;
 mod fsck;
@@ -81,6 +82,9 @@ enum Command {
     Alert(alert::AlertCommand),
     /// Search alerts by text, or look up indicator values.
     Search(alert::SearchArgs),
+    /// List or withdraw the reports that keep values off this member's blocklists.
+    #[command(subcommand)]
+    FalsePositive(false_positive::FalsePositiveCommand),
     /// List the audiences whose sealed records this node can read.
     #[command(subcommand)]
     Audience(audience::AudienceCommand),
@@ -241,6 +245,9 @@ fn run(cli: Cli, default_dir: Option<PathBuf>) -> anyhow::Result<ExitCode> {
     let exit: Exit = match command {
         Command::Alert(command) => alert::run(command, &target, &mut out)?,
         Command::Search(args) => alert::search(&args, &target, &mut out)?,
+        Command::FalsePositive(command) => {
+            false_positive::run(command, &target.connect()?, &mut out)?
+        }
         Command::Contact(command) => contact::run(command, &target, &mut out)?,
         Command::Audience(command) => audience::run(&command, &target, &mut out)?,
         Command::Duty(args) => duty::run(&args, &target, &mut out)?,

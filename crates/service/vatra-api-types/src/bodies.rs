@@ -51,6 +51,7 @@ json_bodies! {
     required ReaddressRequest => parse, {"audience": ["@all"], "reason": "It spreads"};
     required CutRequest => CutRequest::from_json, {"members": ["LT"], "seconds": 600, "reason": "Exercise"};
     required QuarantineBody => parse, {"origin": "LT", "reason": "Flood of false alerts"};
+    required FalsePositiveBody => parse, {"value": "hospital.example"};
     required LoginBody => parse, {"code": "0123456789abcdef0123456789abcdef"};
     required SsoCallback => parse, {"code": "SplxlOBeZQQYbYS6WxSbIA", "state": "af0ifjsldkj"};
     required RevokeTokenBody => parse, {"name": "sso:olena"};

@@ -155,6 +155,13 @@ routes! {
     /// Extract indicators from free text, without storing anything
     POST "/api/v1/indicators/extract" READ ExtractIndicators { body: ExtractBody } -> ExtractionResult => indicators::extract;
 
+    /// List the values that this member has reported as false positives, including those whose alerts are gone
+    GET "/api/v1/false-positives" READ ListFalsePositives {} -> FalsePositives => indicators::list_false_positives;
+
+    /// Withdraw this member's reports of a value, and list them
+    POST "/api/v1/false-positives/withdraw" WRITE WithdrawFalsePositive { body: FalsePositiveBody }
+        -> FalsePositives => indicators::withdraw_false_positive;
+
     /// List the contacts of all members
     GET "/api/v1/contacts" READ ListContacts { query: ListParameters } -> PageResponse<Stored<ContactView>> => contacts::list;
 

@@ -9,6 +9,7 @@ mod audiences;
 mod contacts;
 mod erasures;
 mod exercises;
+mod false_positives;
 mod item_audiences;
 mod labels;
 pub mod probes;

@@ -23,7 +23,15 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Trials and drills", &["lab", "verify", "exercise", "link"]),
     (
         "Integrations",
-        &["tail", "subscription", "sink", "source", "inbox", "token"],
+        &[
+            "tail",
+            "subscription",
+            "sink",
+            "source",
+            "inbox",
+            "false-positive",
+            "token",
+        ],
     ),
     (
         "Data protection",

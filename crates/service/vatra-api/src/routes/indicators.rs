@@ -1,9 +1,11 @@
-//! Handlers for the lookup and extraction of indicators.
+//! Handlers for the lookup and extraction of indicators, and for false positives.
 
 use vatra_api_types::limits::{EXTRACT_BYTES_MAX, LOOKUP_VALUES_MAX};
-use vatra_api_types::routes::{ExtractIndicators, LookUpIndicators};
+use vatra_api_types::routes::{
+    ExtractIndicators, ListFalsePositives, LookUpIndicators, WithdrawFalsePositive,
+};
 use vatra_api_types::{
-    ExtractedIndicator, ExtractionResult, LookupResult, Problem, RejectedIndicator,
+    ExtractedIndicator, ExtractionResult, FalsePositives, LookupResult, Problem, RejectedIndicator,
 };
 use vatra_formats::export::blocklist::Policy;
 use vatra_formats::import::Markings;
@@ -70,6 +72,25 @@ pub(crate) async fn extract(
     let policy = call.reader().blocklist_policy();
     let result = blocking(move || Ok(preview(&body.text, &policy))).await?;
     Ok(Reply::json(&result))
+}
+
+pub(crate) async fn list_false_positives(
+    call: Call,
+    _: ListFalsePositives,
+) -> Handled<FalsePositives> {
+    let items = call.reader().false_positives().await?;
+    Ok(Reply::json(&FalsePositives { items }))
+}
+
+pub(crate) async fn withdraw_false_positive(
+    call: Call,
+    WithdrawFalsePositive { body }: WithdrawFalsePositive,
+) -> Handled<FalsePositives> {
+    let records = call.node().records();
+    let items = records
+        .withdraw_false_positive(&call.caller, &body.value)
+        .await?;
+    Ok(Reply::json(&FalsePositives { items }))
 }
 
 /// Extracts the values of `text`, with a warning for each one that is restricted, is probably context, or that `policy`

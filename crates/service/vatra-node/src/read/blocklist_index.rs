@@ -16,20 +16,27 @@ use parking_lot::Mutex;
 use url::{Host, Url};
 use vatra_config::ProxySetting;
 use vatra_config::warninglists::Warninglists;
-use vatra_formats::export::blocklist::{Format, Policy, Readership, Segment, Selection, ValueSet};
+use vatra_formats::export::blocklist::{
+    Exemption, Format, Policy, Readership, Segment, Selection, ValueSet, WriteTimes,
+};
 use vatra_formats::origin::federation_id;
 use vatra_projection::listing::ListRow;
+use vatra_projection::views::Views;
 use vatra_protocol::{Position, WallMs};
 use vatra_runtime::caller::Caller;
 use vatra_runtime::threads::driver::UnscopedRecords;
 use vatra_schema::RecordKind;
 use vatra_schema::observable::{Observable, ValueType};
-use vatra_schema::view::{ItemTag, Recency, View};
+use vatra_schema::view::{AlertView, ItemTag, Recency, View};
+use vatra_store::Snapshot;
 use vatra_transport::DialAddress;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::false_positives::FalsePositiveIndex;
+use super::resolved_hosts::{ResolvedHosts, system_lookup};
 use super::visibility::Realm;
 use super::visible_records::VisibleRecords;
+use super::write_times::write_times;
 use crate::context::Context;
 use crate::sink_trust::SinkSummary;
 
@@ -43,7 +50,7 @@ const CLOCK_STEP_MS: u64 = 60_000;
 /// The two groups into which the alerts are divided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Age {
-    /// Every alert that may list an address, a network, a name or a URL, or that has a false-positive report.
+    /// Every alert that may list an address, a network, a name or a URL.
     Current,
     /// The others. They matter only to decisions about hashes, and to the reasons why their own values are excluded.
     Old,
@@ -53,6 +60,8 @@ pub(crate) struct BlocklistIndex {
     context: Arc<Context>,
     unscoped: Arc<UnscopedRecords>,
     warninglists: Mutex<Warninglists>,
+    pub(super) false_positives: Mutex<FalsePositiveIndex>,
+    hosts: Arc<ResolvedHosts>,
     state: Mutex<State>,
     is_updating_in_background: AtomicBool,
 }
@@ -62,12 +71,14 @@ struct State {
     policy: Arc<Policy>,
     segments: BTreeMap<u64, Arc<Segment>>,
     fingerprints: BTreeMap<u64, u64>,
+    false_positives: Arc<[Exemption]>,
+    resolved_addresses: Vec<Exemption>,
     /// The number of changes of the listing that the segments reflect, and the age up to which they do.
     listing_changes: Option<(u64, Age)>,
     /// The [`Policy::horizon`] by which the alerts were divided.
     horizon: Option<WallMs>,
     updated_at: WallMs,
-    /// Increases whenever a segment or the policy changes.
+    /// Increases whenever a segment, an exemption or the policy changes.
     generation: u64,
     /// The selections of this generation, by their readers and the age that they reach.
     selections: BTreeMap<(Readership, Age), Arc<Selection>>,
@@ -88,6 +99,8 @@ impl BlocklistIndex {
         }
 
         BlocklistIndex {
+            false_positives: Mutex::new(FalsePositiveIndex::new(context.member)),
+            hosts: Arc::default(),
             context,
             unscoped,
             warninglists: Mutex::new(warninglists),
@@ -145,6 +158,11 @@ impl BlocklistIndex {
             services: self.service_hosts(),
             warninglists: self.warninglists.lock().lists.clone(),
         }
+    }
+
+    /// Resolves the names that the policy exempts, unless that was done recently.
+    pub(super) async fn resolve_hosts(&self) {
+        self.hosts.refresh(&self.policy(), system_lookup).await;
     }
 
     /// Returns the hosts of the site's sinks and sources, of their proxies, and of the identity provider.
@@ -247,12 +265,29 @@ impl BlocklistIndex {
             return Ok(None);
         }
 
+        let Some(mut false_positives) = self.false_positives.try_lock_until(deadline) else {
+            return Ok(None);
+        };
+        false_positives.refresh(&records)?;
+        state.set_exemptions(false_positives.exemptions(), self.hosts.exemptions());
+        drop(false_positives);
+
         let selection = state.selection(readership, oldest);
         Ok(Some((state.generation, selection)))
     }
 }
 
 impl State {
+    fn set_exemptions(&mut self, false_positives: Arc<[Exemption]>, addresses: Vec<Exemption>) {
+        if self.false_positives != false_positives || self.resolved_addresses != addresses {
+            self.generation += 1;
+            self.selections.clear();
+        }
+
+        self.false_positives = false_positives;
+        self.resolved_addresses = addresses;
+    }
+
     fn selection(&mut self, readership: Readership, oldest: Age) -> Arc<Selection> {
         let key = (readership, oldest);
         let selection = self.selections.entry(key).or_insert_with(|| {
@@ -260,7 +295,8 @@ impl State {
             segments.retain(|number, _| Age::of_segment(*number) <= oldest);
 
             let policy = self.policy.clone();
-            Arc::new(Selection::new(policy, &segments, readership))
+            let exemptions = self.resolved_addresses.iter().chain(&*self.false_positives);
+            Arc::new(Selection::new(policy, &segments, exemptions, readership))
         });
         selection.clone()
     }
@@ -366,8 +402,8 @@ impl State {
         for row in rows {
             let version = version_of(row);
             if !builder.keep(row.record, version) {
-                match records.views.whole_view(&*records.snapshot()?, row.record) {
-                    Ok(Some(View::Alert(alert))) => builder.add(&alert, version),
+                match load(records.views, &*records.snapshot()?, row) {
+                    Ok(Some((alert, written))) => builder.add(&alert, version, &written),
                     Err(error) if error.is_io() => return Err(error.into()),
                     // The node's status reports corruption. The fingerprint now differs, so the next update tries again.
                     _ => continue,
@@ -424,12 +460,7 @@ impl Ages {
     }
 
     fn of(&self, row: &ListRow) -> Age {
-        // Only a false-positive report outlasts the end of its alert.
         let own = row.summary.contents.recency;
-        if row.summary.status.is_terminal() && own.is_bounded() {
-            return Age::Old;
-        }
-
         let parts = self.parts.get(&ItemTag::of_parts(row.record));
         let recency = own.with_parts(parts.copied().unwrap_or_default());
         match self.horizon {
@@ -437,6 +468,24 @@ impl Ages {
             _ => Age::Current,
         }
     }
+}
+
+/// Loads the alert of `row` with its parts, and the times from which its undated indicators age.
+fn load(
+    views: &Views,
+    snapshot: &Snapshot,
+    row: &ListRow,
+) -> vatra_projection::Result<Option<(Box<AlertView>, WriteTimes)>> {
+    let Some(View::Alert(alert)) = views.whole_view(snapshot, row.record)? else {
+        return Ok(None);
+    };
+
+    let written = if row.latest == row.created {
+        WriteTimes::new()
+    } else {
+        write_times(views, snapshot, &alert)?
+    };
+    Ok(Some((alert, written)))
 }
 
 fn host_of(url: &str) -> Option<Observable> {
@@ -456,17 +505,14 @@ pub(super) fn segment_of(row: &ListRow, age: Age) -> u64 {
     row.created.0 / Segment::ALERTS_MAX * 2 + age as u64
 }
 
-/// Returns whether the alert of `row` can have a value to list, or a false-positive report, which outlasts its end.
+/// Returns whether the alert of `row` can have a value to list.
 ///
-/// A record that the list of alerts omits has neither, because nobody could find the reason for its effect.
+/// A record that the list of alerts omits has none, because nobody could find the reason for its effect.
 pub(super) fn is_indexed(row: &ListRow) -> bool {
     let summary = &row.summary;
     let has_values =
         summary.contents.has_indicators && !summary.status.is_terminal() && !summary.is_expired;
-    summary.record_kind == RecordKind::Alert
-        && !row.is_hidden
-        && !summary.is_note()
-        && (has_values || summary.contents.has_responses)
+    summary.record_kind == RecordKind::Alert && !row.is_hidden && !summary.is_note() && has_values
 }
 
 fn version_of(row: &ListRow) -> u64 {

@@ -67,6 +67,8 @@ impl RecordReader {
             self.caller.check_insider("the list of excluded values")?;
         }
 
+        self.catalog.blocklists.resolve_hosts().await;
+
         let oldest = Age::needed_by(format);
         let catalog = self.catalog.clone();
         let selected = self
@@ -254,11 +256,9 @@ impl<'a> LookupLists<'a> {
                 return Ok(None);
             };
 
-            // An old alert can add only a reason, and a blocked value has none. An ended alert has no decisions.
+            // An old alert can add only a reason, and a blocked value has none.
             let has_old_decisions = |row: &ListRow| {
-                is_indexed(row)
-                    && !row.summary.status.is_terminal()
-                    && !current.has_alert(segment_of(row, Age::Current), row.record)
+                is_indexed(row) && !current.has_alert(segment_of(row, Age::Current), row.record)
             };
             let blocking = blocking(&current, value, matches);
             if blocking.blocked || !matches.iter().any(|(_, row)| has_old_decisions(row)) {

@@ -40,6 +40,9 @@ impl Records {
         if_match: IfMatch,
     ) -> Result<WriteResult, ServiceError> {
         self.check_exercise_control(caller, id).await?;
+        if patch.sole_label().is_none() {
+            self.check_not_false_positive(caller, id).await?;
+        }
 
         let tlp = patch.tlp.as_new().copied();
         let op = LocalOp::PatchAlert {
@@ -97,11 +100,20 @@ impl Records {
         self.name_false_positives(caller, id, &mut response.sightings)
             .await?;
 
+        let changes_reports = response
+            .sightings
+            .iter()
+            .any(|it| is_report(it) || it.replaces.is_some());
         let op = LocalOp::Respond {
             record: id,
             draft: Box::new(response),
         };
-        self.submit(caller, op, if_match).await
+        let written = self.submit(caller, op, if_match).await?;
+
+        if changes_reports {
+            self.note_false_positives(id).await;
+        }
+        Ok(written)
     }
 
     /// Acknowledges `alerts` in their order, and returns one result for each. An alert fails with `Stale` unless its
@@ -142,7 +154,6 @@ impl Records {
         id: RecordId,
         sightings: &mut [Sighting],
     ) -> Result<(), ServiceError> {
-        let is_report = |sighting: &Sighting| sighting.kind == Some(SightingKind::FalsePositive);
         let mut indicators = Vec::new();
         if sightings.iter().any(is_report) {
             let reader = self.catalog.reader(caller);
@@ -205,6 +216,7 @@ impl Records {
 
         patch.check()?;
         self.check_exercise_control(caller, id).await?;
+        self.check_not_false_positive(caller, id).await?;
 
         let op = LocalOp::PatchAlert {
             record: id,
@@ -212,4 +224,8 @@ impl Records {
         };
         self.submit(caller, op, if_match).await
     }
+}
+
+fn is_report(sighting: &Sighting) -> bool {
+    sighting.kind == Some(SightingKind::FalsePositive)
 }

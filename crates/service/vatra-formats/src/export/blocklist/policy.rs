@@ -1,6 +1,6 @@
 //! The decision whether the values of an indicator are blocked. Lists, previews, lookups and import summaries share it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -17,6 +17,9 @@ use crate::indicators::hazards::{hazard, is_page, url_hazard};
 use crate::indicators::{observables, pattern};
 
 const DAY_MS: u64 = 86_400_000;
+
+/// The times at which undated indicators were written, by their IDs. Any other ages from the last edit of its alert.
+pub type WriteTimes = BTreeMap<String, WallMs>;
 
 /// What an operator configures. A limit of 0 is no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -165,9 +168,18 @@ impl Policy {
         alert: &'a AlertView,
         now: WallMs,
     ) -> impl Fn(&Indicator) -> Vec<Decision> + 'a {
+        let decide = self.dated_decider(alert, now);
+        move |indicator| decide(indicator, AlertDates::of(alert))
+    }
+
+    /// Like [`Policy::decider`], for indicators that each age by their own dates.
+    pub(super) fn dated_decider<'a>(
+        &'a self,
+        alert: &'a AlertView,
+        now: WallMs,
+    ) -> impl Fn(&Indicator, AlertDates) -> Vec<Decision> + 'a {
         let members = self.settings.members.as_ref();
         let is_enforced = members.is_none_or(|members| members.contains(&alert.owner));
-        let dates = AlertDates::of(alert);
 
         let mut reports = Reports::default();
         for (member, response) in &alert.responses {
@@ -178,7 +190,7 @@ impl Policy {
             }
         }
 
-        move |indicator| {
+        move |indicator, dates| {
             let period = alert.actionable_period(indicator, alert.exercise.is_some());
             let period = period.filter(|period| now < period.end);
 

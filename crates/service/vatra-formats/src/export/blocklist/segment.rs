@@ -7,10 +7,9 @@ use std::ops::{Range, RangeInclusive};
 use vatra_protocol::{Class, MemberCode, RecordId, WallMs};
 use vatra_schema::alert_elements::Indicator;
 use vatra_schema::enums::Tlp;
-use vatra_schema::observable::Observable;
 use vatra_schema::view::{AlertDates, AlertView};
 
-use super::{Policy, Reason, key};
+use super::{Policy, Reason, WriteTimes, key};
 
 const NEVER: WallMs = WallMs(u64::MAX);
 
@@ -22,8 +21,6 @@ pub struct Segment {
     pub(super) entries: Vec<Entry>,
     keys: Vec<u8>,
     reasons: Vec<Reason>,
-    /// What this member has reported as false positives, each with the index of its source.
-    pub(super) false_positives: Vec<(u16, FalsePositive)>,
     /// The sum of the listed entries in each budget of each member, including duplicates.
     pub(super) usage: BTreeMap<(Budget, MemberCode), Usage>,
     expires: Option<WallMs>,
@@ -43,14 +40,6 @@ pub(super) struct Source {
     version: u64,
     /// The earliest time at which one of its decisions changes.
     expires: WallMs,
-}
-
-/// A value that this member has reported as a false positive.
-#[derive(Clone, Debug)]
-pub(super) struct FalsePositive {
-    pub(super) key: Vec<u8>,
-    /// The strictest label of the alerts that the report affects.
-    pub(super) clearance: Tlp,
 }
 
 /// One value of one alert.
@@ -220,20 +209,24 @@ impl SegmentBuilder<'_> {
     ///
     /// # Panics
     /// Panics if the segment already has [`Segment::ALERTS_MAX`] alerts.
-    pub fn add(&mut self, alert: &AlertView, version: u64) {
-        let decide = self.policy.decider(alert, self.now);
-        let dates = AlertDates::of(alert);
+    pub fn add(&mut self, alert: &AlertView, version: u64, written: &WriteTimes) {
+        let decide = self.policy.dated_decider(alert, self.now);
         let mut decisions = Vec::new();
         for indicator in &alert.indicators {
+            let mut dates = AlertDates::of(alert);
+            if let Some(at) = written.get(&indicator.iid) {
+                dates.modified = dates.modified.min(*at);
+            }
+
             let since = dates.start_of_life(indicator);
             let seen = sighting_time(alert, indicator);
-            for decision in decide(indicator) {
-                let written = indicator.value.as_deref().or(indicator.pattern.as_deref());
+            for decision in decide(indicator, dates) {
+                let text = indicator.value.as_deref().or(indicator.pattern.as_deref());
                 let key = match (&decision.value, &decision.reason) {
                     (_, Some(Reason::Context | Reason::UnsupportedType)) => None,
                     (_, Some(Reason::Ended)) if alert.status.is_terminal() => None,
                     (Some(value), _) => key::encode(value),
-                    (None, _) => written.map(key::encode_invalid),
+                    (None, _) => text.map(key::encode_invalid),
                 };
                 let until = decision.until.unwrap_or(NEVER);
                 decisions.extend(key.map(|key| (key, decision.reason, since..until, seen)));
@@ -266,23 +259,6 @@ impl SegmentBuilder<'_> {
             };
             self.next.push_entry(&key, entry);
         }
-
-        let Some(response) = self
-            .policy
-            .member
-            .and_then(|member| alert.responses.get(&member))
-        else {
-            return;
-        };
-        for report in response.false_positives() {
-            let clearance = report.clearance.unwrap_or(alert.tlp);
-            for text in &report.values {
-                if let Some(key) = Observable::detect(text).and_then(|value| key::encode(&value)) {
-                    let reported = FalsePositive { key, clearance };
-                    self.next.false_positives.push((source, reported));
-                }
-            }
-        }
     }
 
     /// Returns the segment with the alerts that were kept or added.
@@ -297,11 +273,6 @@ impl SegmentBuilder<'_> {
         for entry in &previous.entries {
             if let Some(source) = kept[usize::from(entry.source)] {
                 next.push_entry(previous.key(entry), Entry { source, ..*entry });
-            }
-        }
-        for (source, reported) in &previous.false_positives {
-            if let Some(source) = kept[usize::from(*source)] {
-                next.false_positives.push((source, reported.clone()));
             }
         }
 
@@ -380,7 +351,7 @@ impl Usage {
 
 /// Returns the best estimate of when the value of `indicator` was seen.
 ///
-/// Unlike the start of its life, this does not move with each edit, which a consumer would take for a new sighting.
+/// Unlike the start of its life, this does not move with each import, which a consumer would take for a new sighting.
 fn sighting_time(alert: &AlertView, indicator: &Indicator) -> WallMs {
     let dates = AlertDates::of(alert);
     if let Some(seen) = indicator.last_seen.or(indicator.first_seen) {

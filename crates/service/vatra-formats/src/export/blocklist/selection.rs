@@ -1,4 +1,4 @@
-//! The entries that one clearance sees, and the rules that span alerts: budgets and this member's false positives.
+//! The entries that one clearance sees, and the rules that span alerts: budgets and exemptions.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -10,9 +10,10 @@ use vatra_protocol::{Class, MemberCode, RecordId, WallMs};
 use vatra_schema::enums::Tlp;
 use vatra_schema::observable::Observable;
 
+use super::exemption::Exemptions;
 use super::segment::{Budget, Segment, Source, Usage};
 use super::value_set::with_containers;
-use super::{Decision, Policy, Reason, key};
+use super::{Decision, Exemption, Policy, Reason, key};
 
 /// What decides which alerts a client's blocklists are made from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,11 +48,7 @@ pub struct Selection {
     /// The number of each segment, in ascending order.
     numbers: Vec<u64>,
     pub(super) readership: Readership,
-    /// The reported keys in order, each with the highest clearance among its reporters.
-    ///
-    /// A report counts even if its own alert is above the clearance, because the firewall usually has a lower clearance
-    /// than the desk.
-    false_positives: Vec<(Vec<u8>, Tlp)>,
+    exemptions: Exemptions,
     /// An upper bound of what each member needs of each budget.
     usage: BTreeMap<(Budget, MemberCode), Usage>,
     /// The result of each budget, computed on first use. An old feed always has too many hashes, and ranking them must
@@ -113,22 +110,14 @@ enum Precedence {
 impl Selection {
     /// Selects from numbered `segments`. Does not visit their entries.
     #[must_use]
-    pub fn new(
+    pub fn new<'a>(
         policy: Arc<Policy>,
         segments: &BTreeMap<u64, Arc<Segment>>,
+        exemptions: impl IntoIterator<Item = &'a Exemption>,
         readership: Readership,
     ) -> Selection {
-        let mut false_positives = BTreeMap::new();
         let mut usage = BTreeMap::<(Budget, MemberCode), Usage>::new();
         for segment in segments.values() {
-            for (source, reported) in &segment.false_positives {
-                if segment.sources[usize::from(*source)].is_exercise == readership.is_exercise {
-                    let highest = false_positives
-                        .entry(reported.key.clone())
-                        .or_insert(Tlp::Clear);
-                    *highest = reported.clearance.max(*highest);
-                }
-            }
             for (account, more) in &segment.usage {
                 let sum = usage.entry(*account).or_default();
                 *sum = sum.plus(*more);
@@ -140,7 +129,7 @@ impl Selection {
             segments: segments.values().cloned().collect(),
             numbers: segments.keys().copied().collect(),
             readership,
-            false_positives: false_positives.into_iter().collect(),
+            exemptions: Exemptions::new(exemptions, readership.is_exercise),
             usage,
             network: OnceLock::new(),
             hashes: OnceLock::new(),
@@ -229,19 +218,7 @@ impl Selection {
             return Some(reason);
         }
 
-        self.is_reported(item).then_some(&Reason::FalsePositive)
-    }
-
-    /// Returns whether someone who may read the alert of `item` has reported its value, or a part of it.
-    fn is_reported(&self, item: &Item<'_>) -> bool {
-        let first = self
-            .false_positives
-            .partition_point(|(key, _)| key.as_slice() < item.key);
-
-        self.false_positives[first..]
-            .iter()
-            .take_while(|(key, _)| key::covers(item.key, key))
-            .any(|(_, clearance)| item.source.tlp <= *clearance)
+        self.exemptions.reason(item.key, item.source.tlp)
     }
 
     /// Returns the entries of each segment whose keys start with one of `tags`.

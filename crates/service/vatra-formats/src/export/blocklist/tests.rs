@@ -77,7 +77,7 @@ fn index(policy: &Policy, alerts: &[AlertView], now: WallMs) -> BTreeMap<u64, Ar
     let mut segments = BTreeMap::new();
     for (number, alert) in (0..).zip(alerts) {
         let mut builder = empty.successor(policy, now);
-        builder.add(alert, 0);
+        builder.add(alert, 0, &WriteTimes::new());
         segments.insert(number, Arc::new(builder.finish()));
     }
     segments
@@ -93,6 +93,7 @@ fn write(
     let selection = Arc::new(Selection::new(
         Arc::new(policy),
         segments,
+        [],
         Readership::with_clearance(Tlp::Red),
     ));
     let mut file = File::new(selection, format, now, |_| Ok::<_, ()>(true)).unwrap();
@@ -478,6 +479,7 @@ fn hashes_are_ranked_only_for_those_who_ask_about_them() {
         Arc::new(Selection::new(
             Arc::new(policy),
             &segments,
+            [],
             Readership::with_clearance(Tlp::Red),
         ))
     };
@@ -566,7 +568,7 @@ proptest! {
             let mut builder = segment.successor(&policy, NOW);
             for (alert, version) in alerts.values() {
                 if !builder.keep(alert.id, *version) {
-                    builder.add(alert, *version);
+                    builder.add(alert, *version, &WriteTimes::new());
                 }
             }
             segment = builder.finish();
@@ -663,4 +665,27 @@ fn intelmq_event_is_dated_by_its_sighting() {
         assert_eq!(event["time.source"], json!(days_ago(days)));
         assert!(etags.insert(list.etag_hash));
     }
+}
+
+#[test]
+fn resolved_address_unblocks_itself_and_its_networks_under_any_label() {
+    let listed = ["198.51.100.0/24", "198.51.100.7", "198.51.100.8"];
+    let mut alert = alert(1, json!(typed("ip", &listed)));
+    alert.tlp = Tlp::Red;
+    let exemption = Exemption::Address {
+        address: "198.51.100.7".parse().unwrap(),
+        reason: Reason::SiteService,
+    };
+
+    let policy = Policy::default();
+    let segments = index(&policy, std::slice::from_ref(&alert), NOW);
+    let readership = Readership::with_clearance(Tlp::Red);
+    let selection = Selection::new(Arc::new(policy), &segments, [&exemption], readership);
+
+    let reasons = listed.map(|value| {
+        let value = ValueSet::parse_entry(value).unwrap();
+        selection.decision(0, alert.id, &value).unwrap().reason
+    });
+    let exempt = Some(Reason::SiteService);
+    assert_eq!(reasons, [exempt.clone(), exempt, None]);
 }

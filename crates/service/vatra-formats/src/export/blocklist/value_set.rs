@@ -58,7 +58,7 @@ impl ValueSet {
     }
 
     /// Returns the domain names.
-    pub(super) fn names(&self) -> impl Iterator<Item = String> {
+    pub fn names(&self) -> impl Iterator<Item = String> {
         let keys = self.keys.iter().filter(|key| key[0] == key::DOMAIN);
         keys.map(|key| key::Text(key).to_string())
     }

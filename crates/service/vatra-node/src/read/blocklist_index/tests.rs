@@ -173,6 +173,10 @@ fn select(
             .update(records, policy.clone(), oldest, deadline)
             .unwrap()
     );
+
+    let mut false_positives = FalsePositiveIndex::new(member(LT));
+    false_positives.refresh(records).unwrap();
+    state.set_exemptions(false_positives.exemptions(), Vec::new());
     state.selection(Readership::with_clearance(Tlp::Red), oldest)
 }
 
@@ -185,13 +189,19 @@ fn select_all(history: &History, policy: &Policy, now: WallMs) -> Arc<Selection>
     let mut builder = empty.successor(policy, now);
     for id in history.titles.keys() {
         let view = views.whole_view(&snapshot, *id).unwrap().unwrap();
-        builder.add(view.as_alert().unwrap(), 0);
+        builder.add(view.as_alert().unwrap(), 0, &WriteTimes::new());
     }
 
+    let reported = Exemption::FalsePositive {
+        value: Observable::detect("203.0.113.2").unwrap(),
+        clearance: Tlp::Green,
+        is_exercise: false,
+    };
     let segments = BTreeMap::from([(0, Arc::new(builder.finish()))]);
     Arc::new(Selection::new(
         Arc::new(policy.clone()),
         &segments,
+        [&reported],
         Readership::with_clearance(Tlp::Red),
     ))
 }
