@@ -201,18 +201,129 @@ fn consumers_follow_any_sequence_of_versions() -> Result<()> {
     Ok(())
 }
 
+/// Returns the indicator of the alert `id` that has the value of each of `numbers`.
+fn indicators(lab: &Lab, id: &str, numbers: Range<u64>) -> Result<Vec<Value>> {
+    let values = BTreeSet::from_iter(numbers.map(|number| host("list", number)));
+    let path = format!("/api/v1/alerts/{id}/indicators?limit=1000");
+    let page = lab.client(0).read(&path)?;
+    let found = elements(&page["items"]).filter(|it| values.contains(&text(it, "value")));
+    Ok(found.cloned().collect())
+}
+
+/// Removes the values 0 to 19 from the alert `id`, makes the next ten context, and reports ten more as false positives.
+fn unblock_forty_values(lab: &Lab, id: &str) -> Result<()> {
+    let remove = Value::from_iter(indicators(lab, id, 0..20)?.iter().map(|it| text(it, "iid")));
+    let mut add = indicators(lab, id, 20..30)?;
+    for indicator in &mut add {
+        indicator["to_ids"] = json!(false);
+    }
+    let patch = json!({"indicators": {"add": add, "remove": remove}});
+    lab.client(0).update(id, &patch)?;
+
+    let report = |it: &Value| json!({"id": it["iid"], "of": it["iid"], "kind": "false-positive"});
+    let reports = Value::from_iter(indicators(lab, id, 30..40)?.iter().map(report));
+    lab.client(0).respond(id, &json!({"sightings": reports}))?;
+    Ok(())
+}
+
+/// Waits until `node` blocks exactly the list's values `numbers`, and those in `others`.
+fn wait_for_values(lab: &Lab, node: usize, numbers: Range<u64>, others: &[&str]) -> Result<()> {
+    let mut expected = BTreeSet::from_iter(numbers.map(|number| host("list", number)));
+    expected.extend(others.iter().map(|&it| it.to_owned()));
+
+    lab.wait_until(SECONDS_MAX, "the blocklist", || {
+        let list = lab.client(node).get("/feeds/indicators/domain.txt")?.text;
+        let names = list.lines().filter(|line| !line.starts_with('#'));
+        let names = BTreeSet::from_iter(names.map(str::to_owned));
+        let wrong = Vec::from_iter(names.symmetric_difference(&expected).take(20));
+        ensure!(wrong.is_empty(), "it is wrong about {wrong:?}");
+        Ok(true)
+    })?;
+    Ok(())
+}
+
 #[test]
-fn divided_list_names_lost_edits_and_is_reviewed_when_truncated() -> Result<()> {
-    let lab = Lab::first_running(&["UA", "LT"])?;
+fn renewed_list_keeps_the_edits_when_its_predecessor_is_gone() -> Result<()> {
+    for options in ["", "--to LT --tlp amber --unlabelled-tlp amber"] {
+        let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+        let server = Server::start()?;
+        serve_list(&server, 0..50);
+
+        let options = if options.is_empty() {
+            "--unlabelled-tlp clear"
+        } else {
+            options
+        };
+        let url = format!("{}/list", server.url);
+        add(&lab, "document", &url, options)?;
+        let old = text(&lab.client(0).alerts("")?[0], "id");
+        unblock_forty_values(&lab, &old)?;
+        let addition = json!({"indicators": {"add": [{"value": "added.example"}]}});
+        lab.client(0).update(&old, &addition)?;
+
+        lab.run(
+            0,
+            &format!("source add document feed-2 --url {url} {options}"),
+        )?;
+        poll(&lab, 0, "feed-2")?;
+        lab.run(0, "source remove feed")?;
+        lab.run(0, &format!("erase {old} --reason Renewed"))?;
+        wait_for_values(&lab, 1, 40..50, &["added.example"])?;
+
+        serve_list(&server, 0..60);
+        poll(&lab, 0, "feed-2")?;
+        wait_for_values(&lab, 1, 40..60, &["added.example"])?;
+        assert_eq!(elements(&status(&lab, 0)?["problems"]).count(), 0);
+
+        // No version of the new alert has listed a removed value.
+        let new = text(&lab.client(0).alerts("status=active")?[0], "id");
+        let history = lab
+            .client(0)
+            .get(&format!("/api/v1/alerts/{new}/history"))?
+            .text;
+        assert!(history.contains(&host("list", 40)) && !history.contains(&host("list", 0)));
+    }
+    Ok(())
+}
+
+#[test]
+fn list_for_more_readers_inherits_removals_but_no_text() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let server = Server::start()?;
+    serve_list(&server, 0..50);
+    add_list(&lab, &server, "--to UA")?;
+
+    let old = text(&lab.client(0).alerts("")?[0], "id");
+    unblock_forty_values(&lab, &old)?;
+    let mut add = indicators(&lab, &old, 40..41)?;
+    add[0]["comment"] = json!("internal");
+    add.push(json!({"value": "internal.example"}));
+    lab.client(0)
+        .update(&old, &json!({"indicators": {"add": add}}))?;
+
+    let url = format!("{}/list", server.url);
+    lab.run(
+        0,
+        &format!("source add document open --url {url} --unlabelled-tlp clear"),
+    )?;
+    poll(&lab, 0, "open")?;
+    wait_for_values(&lab, 1, 40..50, &[])?;
+
+    let new = text(&lab.client(1).alerts("")?[0], "id");
+    assert!(!lab.client(1).alert(&new)?.to_string().contains("internal"));
+    Ok(())
+}
+
+#[test]
+fn divided_list_keeps_its_edits_and_is_reviewed_when_truncated() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let server = Server::start()?;
     serve_list(&server, 0..40);
     add_list(&lab, &server, "")?;
 
     let id = text(&lab.client(0).alerts("")?[0], "id");
-    let alert = lab.client(0).alert(&id)?;
-    let iids = Vec::from_iter(elements(&alert["indicators"]).map(|it| &it["iid"]));
-    lab.client(0)
-        .update(&id, &json!({"indicators": {"remove": iids}}))?;
+    unblock_forty_values(&lab, &id)?;
+    lab.client(0).update(&id, &json!({"tlp": "green"}))?;
 
     serve_list(&server, 0..100);
     poll(&lab, 0, "feed")?;
@@ -220,11 +331,9 @@ fn divided_list_names_lost_edits_and_is_reviewed_when_truncated() -> Result<()> 
 
     serve_list(&server, 0..16_001);
     poll(&lab, 0, "feed")?;
-    let problems = status(&lab, 0)?["problems"].to_string();
-    assert!(
-        problems.contains("repeat the edits") && problems.contains(&id),
-        "{problems}"
-    );
+    wait_for_values(&lab, 1, 40..16_001, &[])?;
+    let shards = lab.client(0).alerts("")?;
+    assert!(shards.iter().all(|shard| shard["tlp"] == "green"));
 
     serve_list(&server, 40..4_040);
     poll(&lab, 0, "feed")?;

@@ -84,4 +84,6 @@ pub mod testing;
 pub mod usage;
 pub mod views;
 
+pub use vatra_record::{IndicatorMerge, LocalEdits};
+
 pub use self::error::{ProjectionError, Result};

@@ -125,3 +125,18 @@ pub fn is_loose(external_id: &str) -> bool {
 pub fn is_list(external_id: &str) -> bool {
     external_id.starts_with("list:")
 }
+
+/// Returns the external ID of the list in the file or source `name`.
+#[must_use]
+pub fn list_id(name: &str) -> String {
+    format!("list:{}", name.replace(' ', "%20"))
+}
+
+/// Returns the external ID of one shard of the list `id`.
+#[must_use]
+pub fn shard_id(id: &str, index: usize) -> String {
+    match index {
+        0 => id.to_owned(),
+        _ => format!("{id}#{}", index + 1),
+    }
+}

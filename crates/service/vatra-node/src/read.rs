@@ -25,6 +25,7 @@ mod imported_alerts;
 mod indicators;
 mod keywords;
 mod large_imports;
+mod list_edits;
 mod lists;
 mod query;
 mod reader;
@@ -46,6 +47,7 @@ pub use self::events::{EventStream, StreamOptions};
 pub(crate) use self::false_positives::{Decision, Report, Upkeep};
 pub(crate) use self::imported_alerts::{ImportScope, Occurrences};
 pub(crate) use self::large_imports::ListShard;
+pub(crate) use self::list_edits::EditedShard;
 pub(crate) use self::lists::PageItem;
 #[cfg(test)]
 pub(crate) use self::lists::tests::with_records;

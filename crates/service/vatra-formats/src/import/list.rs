@@ -21,7 +21,7 @@ use vatra_schema::fields::INDICATORS_TOTAL_MAX;
 pub(super) use self::detect::{confirm, detect};
 pub use self::markings::Markings;
 use super::Converted;
-use crate::identity::fingerprint;
+use crate::identity::{fingerprint, list_id, shard_id};
 use crate::import::builder::{DraftBuilder, comment};
 use crate::import::detect::refuse_json;
 use crate::import::label::{self, Label};
@@ -61,11 +61,11 @@ pub(super) fn read(
     )
     .text;
     let id = if name.is_empty() {
-        hex::encode(&Sha256::digest(text.as_deref().map_or(bytes, str::as_bytes))[..16])
+        let hash = Sha256::digest(text.as_deref().map_or(bytes, str::as_bytes));
+        list_id(&hex::encode(&hash[..16]))
     } else {
-        name.replace(' ', "%20")
+        list_id(&name)
     };
-    let id = format!("list:{id}");
 
     let list = List {
         name: &name,
@@ -332,14 +332,6 @@ impl List<'_> {
         }
 
         builder
-    }
-}
-
-/// Returns the external ID of one shard of the list `id`.
-fn shard_id(id: &str, index: usize) -> String {
-    match index {
-        0 => id.to_owned(),
-        _ => format!("{id}#{}", index + 1),
     }
 }
 

@@ -70,7 +70,8 @@ impl Consumer for Intake<'_> {
             }
         }
 
-        self.inspect_list(&mut items, &mut import, document.is_repeat)
+        let inherited = self
+            .inspect_list(&mut items, &mut import, document.is_repeat)
             .await?;
         let result = import.run(items).await;
 
@@ -82,6 +83,7 @@ impl Consumer for Intake<'_> {
         }
         self.record(&document.name, &import.report);
         result.map_err(store_error)?;
+        self.repeat_edits(inherited).await?;
 
         if !import.unmatched.is_empty() {
             let waiting = self

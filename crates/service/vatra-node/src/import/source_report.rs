@@ -44,6 +44,9 @@ pub(super) struct Report {
     pub(super) problems: Vec<SourceProblem>,
     /// Whether the source is a list whose alerts will soon be slow or full.
     pub(super) needs_renewal: bool,
+    /// For a list, the other sources that had its URL before its first successful poll. It inherits their edits.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) continues: Vec<String>,
     /// For a list with review, the alert that ages first. Polls refresh it only while it has the source's version.
     pub(super) oldest_release: Option<RecordId>,
 }

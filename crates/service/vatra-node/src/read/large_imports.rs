@@ -4,13 +4,12 @@
 use std::collections::BTreeMap;
 
 use vatra_api_types::ServiceError;
-use vatra_formats::identity::RELISTED_SUFFIX;
 use vatra_formats::import::exceeds_indicator_limit;
-use vatra_protocol::limits::{EXTERNAL_ID_BYTES_MAX, SECTION_HISTORY_MAX, SECTION_WARNING_PERCENT};
+use vatra_protocol::limits::{SECTION_HISTORY_MAX, SECTION_WARNING_PERCENT};
 use vatra_protocol::{Audience, MemberCode, RecordId, WallMs};
 use vatra_schema::RecordKind;
+use vatra_schema::enums::Tlp;
 use vatra_schema::fields::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX};
-use vatra_schema::foreign::alert_id;
 use vatra_schema::view::{ItemTag, View};
 
 use super::imported_alerts::is_imported;
@@ -28,6 +27,7 @@ const FULL_ALERT_PARTS_MIN: usize = (INDICATORS_TOTAL_MAX - INDICATORS_FIRST) / 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ListShard {
     pub(crate) alert: RecordId,
+    pub(crate) tlp: Tlp,
     pub(crate) values: usize,
     core_history: usize,
     parts_history: usize,
@@ -67,24 +67,6 @@ impl RecordReader {
             }
 
             Ok(shards)
-        })
-        .await
-    }
-
-    /// Counts those of the indicators `iids` that people have edited or removed in the alert `id`.
-    pub(crate) async fn count_local_edits(
-        &self,
-        id: RecordId,
-        iids: Vec<String>,
-    ) -> Result<usize, ServiceError> {
-        self.read_unaudited(move |records| {
-            let snapshot = records.snapshot()?;
-            let Some(View::Alert(alert)) = records.views.view(&snapshot, id)? else {
-                return Ok(0);
-            };
-
-            let edits = records.views.local_edits(&snapshot, &alert)?;
-            Ok(iids.iter().filter(|iid| edits.contains(iid)).count())
         })
         .await
     }
@@ -141,26 +123,17 @@ impl VisibleRecords<'_> {
         })
     }
 
-    /// Returns the active alert of `item`, which gets another ID each time that it returns to its source.
     fn active_alert(
         &self,
         member: MemberCode,
         item: &str,
         audience: Option<&Audience>,
     ) -> Option<RecordId> {
-        let mut external_id = item.to_owned();
-        while external_id.len() <= EXTERNAL_ID_BYTES_MAX {
-            let id = alert_id(member, &external_id, vec![member], audience.cloned());
-            if self
-                .row(id)
+        let mut alerts = self.alerts_of(member, item, audience).into_iter();
+        alerts.find(|id| {
+            self.row(*id)
                 .is_some_and(|row| !row.summary.status.is_terminal())
-            {
-                return Some(id);
-            }
-            external_id.push_str(RELISTED_SUFFIX);
-        }
-
-        None
+        })
     }
 
     fn list_shard(&self, id: RecordId) -> anyhow::Result<Option<ListShard>> {
@@ -186,6 +159,7 @@ impl VisibleRecords<'_> {
 
         Ok(Some(ListShard {
             alert: id,
+            tlp: alert.tlp,
             values: alert.indicators_total as usize,
             core_history: history_of(id)?,
             parts_history,
@@ -203,6 +177,7 @@ mod tests {
         let needs_renewal = |core_history, parts_history, parts| {
             let shard = ListShard {
                 alert: RecordId([0; 16]),
+                tlp: Tlp::Clear,
                 values: 1_400,
                 core_history,
                 parts_history,

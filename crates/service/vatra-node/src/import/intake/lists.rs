@@ -1,37 +1,52 @@
 //! The safeguards of a polled list, whose shards arrive together (ADR 0123).
 
+mod edits;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{ImportItem, ImportReport, ItemContent, NoticeKind};
 use vatra_formats::identity::{fingerprint, is_list};
-use vatra_protocol::RecordId;
+use vatra_protocol::{Audience, RecordId};
 use vatra_runtime::clock::wall;
 use vatra_schema::draft::AlertDraft;
 use vatra_sources::PollError;
 
+use self::edits::{Ancestry, Inheritance};
 use super::{Intake, store_error};
 use crate::import::pipeline::Import;
 use crate::read::{ImportScope, ListShard};
+use crate::sink_trust::source_name;
 
 /// Number of values that a list can lose without a review, even if they are more than half of it.
 const ABSENT_VALUES_MAX: usize = 10;
+/// Maximum number of sources whose edits a list inherits.
+const CONTINUED_SOURCES_MAX: usize = 4;
+
+/// The edits that the alerts of a list must inherit once it has been imported.
+#[derive(Default)]
+pub(super) struct InheritedEdits {
+    by_item: BTreeMap<String, Inheritance>,
+    /// The audiences that those alerts can have.
+    audiences: Vec<Option<Audience>>,
+}
 
 impl Intake<'_> {
-    /// Compares a list with its alerts before it is imported. Does nothing if `items` are not a list.
+    /// Compares a list with its alerts before it is imported, and leaves out the values whose edits it inherits. Does
+    /// nothing if `items` are not a list.
     pub(super) async fn inspect_list(
         &mut self,
         items: &mut [ImportItem],
         import: &mut Import<'_>,
         is_repeat: bool,
-    ) -> Result<(), PollError> {
+    ) -> Result<InheritedEdits, PollError> {
         let mut drafts = BTreeMap::new();
-        for item in items.iter().filter(|item| is_list(&item.external_id)) {
-            if let ItemContent::Alert(draft) = &item.content {
-                drafts.insert(item.external_id.clone(), &**draft);
+        for item in items.iter_mut().filter(|item| is_list(&item.external_id)) {
+            if let ItemContent::Alert(draft) = &mut item.content {
+                drafts.insert(item.external_id.clone(), &mut **draft);
             }
         }
         if drafts.is_empty() {
-            return Ok(());
+            return Ok(InheritedEdits::default());
         }
 
         let audiences = self
@@ -39,30 +54,30 @@ impl Intake<'_> {
             .records
             .item_audiences(self.caller, self.config.audience.as_deref(), import.keep)
             .map_err(PollError::temporary)?;
-        let candidates = audiences.candidates().map(Option::<&_>::cloned).collect();
+        let audiences = Vec::from_iter(audiences.candidates().map(Option::<&_>::cloned));
 
         let reader = self.sources.catalog.fully_cleared_reader();
         let shards = reader
-            .list_shards(drafts.keys().cloned().collect(), candidates)
+            .list_shards(drafts.keys().cloned().collect(), audiences.clone())
             .await
             .map_err(store_error)?;
-
         self.report.needs_renewal = shards.values().any(ListShard::needs_renewal);
-        self.report_lost_edits(&drafts, &shards).await?;
+
+        let after: usize = drafts.values().map(|draft| draft.indicators.len()).sum();
+        let inherited = self.withhold_edits(&mut drafts, &shards, audiences).await?;
 
         if self.config.review {
             let items = drafts.keys().map(|id| fingerprint(id)).collect();
             self.report.oldest_release = self.oldest_release(items).await?;
-            return Ok(());
+            return Ok(inherited);
         }
 
         // A truncated download looks like a list that has lost most of its values.
         let before: usize = shards.values().map(|shard| shard.values).sum();
-        let after: usize = drafts.values().map(|draft| draft.indicators.len()).sum();
         let lost = before.saturating_sub(after);
         let needs_review = lost > before / 2 && (after == 0 || lost > ABSENT_VALUES_MAX);
         if !needs_review {
-            return Ok(());
+            return Ok(inherited);
         }
 
         let problem = format!(
@@ -82,6 +97,30 @@ impl Intake<'_> {
             }
         }
 
+        Ok(inherited)
+    }
+
+    /// Writes the `inherited` edits to the alerts that exist. Those that wait for review get them with a later version.
+    pub(super) async fn repeat_edits(&self, inherited: InheritedEdits) -> Result<(), PollError> {
+        let InheritedEdits { by_item, audiences } = inherited;
+        if by_item.is_empty() {
+            return Ok(());
+        }
+
+        let reader = self.sources.catalog.fully_cleared_reader();
+        let shards = reader
+            .list_shards(by_item.keys().cloned().collect(), audiences)
+            .await
+            .map_err(store_error)?;
+
+        for (item, inheritance) in by_item {
+            if let Some(shard) = shards.get(&item) {
+                inheritance
+                    .write(&self.sources.records, self.caller, shard.alert)
+                    .await
+                    .map_err(store_error)?;
+            }
+        }
         Ok(())
     }
 
@@ -99,40 +138,67 @@ impl Intake<'_> {
         Ok(oldest.map(|alert| alert.id))
     }
 
-    /// Reports the edits of people that do not follow their values into new shards.
-    async fn report_lost_edits(
+    /// Adapts `drafts` to what people have done in the alerts that their values come from.
+    async fn withhold_edits(
         &mut self,
-        drafts: &BTreeMap<String, &AlertDraft>,
+        drafts: &mut BTreeMap<String, &mut AlertDraft>,
         shards: &BTreeMap<String, ListShard>,
-    ) -> Result<(), PollError> {
-        let new_shards = drafts.iter().filter(|(id, _)| !shards.contains_key(*id));
-        let indicators = new_shards.flat_map(|(_, draft)| &draft.indicators);
-        let moved = Vec::from_iter(indicators.map(|indicator| indicator.iid.clone()));
-        if moved.is_empty() {
-            return Ok(());
-        }
-
-        let reader = self.sources.catalog.fully_cleared_reader();
-        for ListShard { alert, .. } in shards.values() {
-            let count = reader
-                .count_local_edits(*alert, moved.clone())
-                .await
-                .map_err(store_error)?;
-            if count == 0 {
-                continue;
+        audiences: Vec<Option<Audience>>,
+    ) -> Result<InheritedEdits, PollError> {
+        // The values of a new shard must not get a lower label than the one that a person has given them.
+        if let Some(label) = shards.values().map(|shard| shard.tlp).max() {
+            for (item, draft) in drafts.iter_mut() {
+                if !shards.contains_key(item) {
+                    draft.tlp = draft.tlp.max(label);
+                }
             }
-
-            // Under the ID of its item, the problem would be cleared by the next version of the list.
-            let name = format!("edits of {alert}");
-            let problem = format!(
-                "the list has grown, and {count} value(s) that people had removed or edited move to a new alert without \
-                 those edits; find them with `vatra alert show {alert} --history`, and repeat the edits"
-            );
-            self.report
-                .add_problem(NoticeKind::Undecided, &name, &problem, wall());
         }
 
-        Ok(())
+        // The earlier source is removed soon, so its name must be remembered.
+        if self.report.last_success.is_none() {
+            self.report.continues = self.sources_with_same_document();
+        }
+
+        let mut sources = self.report.continues.clone();
+        sources.push(self.name().to_owned());
+        let reader = self.sources.catalog.fully_cleared_reader();
+        let edited = reader.edited_shards(sources).await.map_err(store_error)?;
+        if edited.is_empty() {
+            return Ok(InheritedEdits::default());
+        }
+
+        let ancestry = Ancestry {
+            current: shards,
+            edited: &edited,
+            audiences: &audiences,
+        };
+        let by_item = ancestry.withhold_edits(drafts);
+        Ok(InheritedEdits { by_item, audiences })
+    }
+
+    /// Returns the names of the site's other sources that read the same document as this one.
+    fn sources_with_same_document(&self) -> Vec<String> {
+        let others = self.sources.context.site().read(|state| {
+            let all = state.subscriptions.keys();
+            Vec::from_iter(all.filter(|key| *key != self.key).cloned())
+        });
+
+        let mut names = Vec::new();
+        for key in &others {
+            let connectors = &self.sources.connectors;
+            let (Some(name), Ok(other)) = (source_name(key), connectors.find(key)) else {
+                continue;
+            };
+
+            let inspection = connectors.inspect(key, &other);
+            let config = inspection.opened.as_ref().and_then(|it| it.source());
+            if config.is_some_and(|it| it.url == self.config.url && it.sheet == self.config.sheet) {
+                names.push(name.to_owned());
+            }
+        }
+
+        names.truncate(CONTINUED_SOURCES_MAX);
+        names
     }
 }
 
