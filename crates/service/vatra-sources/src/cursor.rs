@@ -30,6 +30,8 @@ pub struct Cursor {
     pub inventory: String,
     /// For TAXII, the server's time of the last imported object.
     pub(crate) added_after: Option<String>,
+    /// The time up to which the listed documents have had their turn to be read again, or 0.
+    pub(crate) reread_to: WallMs,
 }
 
 /// The version and the items of each document that a source lists. It holds only fingerprints.
@@ -45,6 +47,9 @@ pub struct Inventory {
     ///
     /// It deliberately has no default. An inventory of version 0.1.0 is therefore rebuilt, which repairs large alerts.
     pub(crate) refreshed_at: WallMs,
+    /// The entries on the first page of a CAP feed, as of the last poll that has imported everything.
+    #[serde(default)]
+    pub(crate) first_page: BTreeSet<u64>,
 }
 
 /// What one imported alert contributes to a rebuilt [`Inventory`].
@@ -89,6 +94,17 @@ pub(crate) struct Known {
     pub(crate) attempts: u32,
     /// Number of those attempts in which the document was missing or malformed.
     pub(crate) permanent_errors: u8,
+    /// The download from which `items` were imported, unless the document was skipped or recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) content: Option<Content>,
+}
+
+/// What recognises a download that has not changed, whatever its index says.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Content {
+    /// The fingerprint of its bytes.
+    pub(crate) hash: u64,
+    pub(crate) validator: Option<Validator>,
 }
 
 /// The document from which an alert was imported, as the alert records it.
@@ -120,13 +136,20 @@ impl Mark {
 
 impl Inventory {
     /// Replaces what is known of the document `link`.
-    pub(crate) fn record(&mut self, link: u64, version: u64, items: BTreeMap<u64, u64>) {
+    pub(crate) fn record(
+        &mut self,
+        link: u64,
+        version: u64,
+        items: BTreeMap<u64, u64>,
+        content: Option<Content>,
+    ) {
         let known = self.documents.entry(link).or_default();
         self.departed
             .extend(known.items.keys().filter(|item| !items.contains_key(item)));
         *known = Known {
             version,
             items,
+            content,
             ..Known::default()
         };
     }

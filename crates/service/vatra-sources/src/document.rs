@@ -10,6 +10,7 @@ use vatra_formats::{
     Format, ImportDefaults, Imported, ImportedItem, ItemLocation, ProblemCause, import,
 };
 
+use crate::cursor::Content;
 use crate::error::PollError;
 
 /// The sources of a process parse one document at a time, so that together they never occupy more than one CPU.
@@ -34,6 +35,8 @@ pub struct Document {
     pub(crate) is_complete: bool,
     /// The size of the download.
     pub(crate) size_bytes: usize,
+    /// Identifies the download.
+    pub(crate) content: Content,
 }
 
 impl Document {
@@ -88,6 +91,10 @@ impl Document {
                 versions,
                 is_complete,
                 size_bytes: bytes.len(),
+                content: Content {
+                    hash: fingerprint(&bytes.escape_ascii().to_string()),
+                    validator: None,
+                },
             })
         })
         .await

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use url::Url;
 use vatra_api_types::{SourceConfig, SourceKind};
 use vatra_formats::identity::fingerprint;
-use vatra_formats::import::cap::feed_links;
+use vatra_formats::import::cap::FeedLink;
 use vatra_formats::import::timestamps;
 use vatra_protocol::WallMs;
 use vatra_schema::enums::Tlp;
@@ -44,7 +44,7 @@ pub(crate) struct Entry {
 impl Entry {
     fn new(base: &Arc<Url>, link: String, time: Option<WallMs>, version: &str) -> Entry {
         Entry {
-            id: fingerprint(&format!("{} {link}", base.path())),
+            id: document_id(base, &link),
             version: fingerprint(version),
             time,
             is_draft: false,
@@ -119,7 +119,7 @@ fn unix_time(json: &str) -> Option<WallMs> {
     timestamps::parse(json.trim_matches('"'))
 }
 
-/// Returns the entries of an index, in the order in which it lists them.
+/// Returns the entries of an index other than a CAP feed, in the order in which it lists them.
 pub(crate) fn entries(config: &SourceConfig, index: &Response) -> Result<Vec<Entry>, PollError> {
     let text = index.text();
     let bytes = text.as_bytes();
@@ -132,8 +132,9 @@ pub(crate) fn entries(config: &SourceConfig, index: &Response) -> Result<Vec<Ent
             rolie_entries(&base, bytes)
         }
         SourceKind::Csaf => change_list_entries(&base, bytes),
-        SourceKind::Cap => cap_feed_entries(&base, &index.body),
-        SourceKind::Taxii | SourceKind::Kev | SourceKind::Document => Ok(Vec::new()),
+        SourceKind::Cap | SourceKind::Taxii | SourceKind::Kev | SourceKind::Document => {
+            Ok(Vec::new())
+        }
     }
 }
 
@@ -240,12 +241,23 @@ fn change_list_entries(base: &Arc<Url>, bytes: &[u8]) -> Result<Vec<Entry>, Poll
     Ok(entries)
 }
 
-fn cap_feed_entries(base: &Arc<Url>, bytes: &[u8]) -> Result<Vec<Entry>, PollError> {
-    let links = feed_links(bytes).map_err(PollError::permanent)?;
-    let entries = links
-        .into_iter()
-        .map(|link| Entry::dated(base, link.url, link.updated.as_deref()));
-    Ok(entries.collect())
+/// Returns the entries for the `links` on the `page` of a CAP feed that starts at `feed`.
+pub(crate) fn cap_feed_entries(feed: &Url, page: &Url, links: Vec<FeedLink>) -> Vec<Entry> {
+    let base = Arc::new(page.clone());
+    let mut entries = Vec::new();
+    for link in links {
+        // A message keeps its ID when it moves to another page.
+        let id = document_id(feed, &link.url);
+        entries.push(Entry {
+            id,
+            ..Entry::dated(&base, link.url, link.updated.as_deref())
+        });
+    }
+    entries
+}
+
+fn document_id(index: &Url, link: &str) -> u64 {
+    fingerprint(&format!("{} {link}", index.path()))
 }
 
 /// Returns the indexes that a `provider-metadata.json` names (CSAF 2.0, section 7.1.7) and that the source may read.

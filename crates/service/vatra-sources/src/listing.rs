@@ -1,5 +1,7 @@
 //! The list of the documents that a source has now, from its indexes or from a MISP search.
 
+mod pages;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
@@ -33,8 +35,10 @@ pub(crate) struct Listing {
     pub(crate) entries: Vec<Entry>,
     /// The IDs of `entries`.
     pub(crate) ids: BTreeSet<u64>,
-    /// The response at the source's own URL, if it has items itself.
-    pub(crate) inline: Option<Vec<u8>>,
+    /// The response at the source's own URL if it can have items itself, and the further pages that have some.
+    pub(crate) inline: Vec<Vec<u8>>,
+    /// See [`Inventory::first_page`].
+    pub(crate) first_page: BTreeSet<u64>,
     pub(crate) validators: BTreeMap<u64, Validator>,
     /// Whether the listing may omit items that are still valid.
     pub(crate) is_rolling: bool,
@@ -98,7 +102,7 @@ impl Source {
         while !queue.is_empty() {
             let mut unchanged = Vec::new();
             for (url, validator) in queue {
-                match self.read_index(url, validator, listing).await {
+                match self.read_index(url, validator, inventory, listing).await {
                     Ok(true) => {}
                     Ok(false) => unchanged.push((url, None)),
                     Err(error) => {
@@ -130,6 +134,7 @@ impl Source {
         &mut self,
         url: &Url,
         validator: Option<&Validator>,
+        inventory: &Inventory,
         listing: &mut Listing,
     ) -> Result<bool, PollError> {
         let options = Options {
@@ -148,11 +153,8 @@ impl Source {
         }
         match self.config.kind {
             _ if response.has_no_content => self.list_nothing(listing),
-            SourceKind::Kev | SourceKind::Document => listing.inline = Some(response.body),
-            SourceKind::Cap => {
-                listing.inline = Some(response.body.clone());
-                self.add_entries(response, listing).await?;
-            }
+            SourceKind::Kev | SourceKind::Document => listing.inline.push(response.body),
+            SourceKind::Cap => self.read_cap_feed(response, inventory, listing).await?,
             _ => {
                 self.add_entries(response, listing).await?;
             }
@@ -167,7 +169,7 @@ impl Source {
             (SourceKind::Cap, _) | (_, Some(DocumentFormat::Cap)) => listing.is_rolling = true,
             // The alert of a list stays, so that the loss of all its values is reviewed.
             (_, Some(DocumentFormat::List | DocumentFormat::Csv)) => {
-                listing.inline = Some(b"# empty".to_vec())
+                listing.inline.push(b"# empty".to_vec());
             }
             _ => {}
         }
@@ -305,30 +307,37 @@ impl Source {
             let is_paged = config.kind == SourceKind::Csaf && index::has_next_page(&index);
             Ok((index::entries(&config, &index)?, is_paged))
         };
-        let (mut entries, is_paged) = parse_blocking(parse)
+        let (entries, is_paged) = parse_blocking(parse)
             .await
             .map_err(|error| error.about("index"))?;
         listing.is_rolling |= is_paged;
 
+        listing.add(entries)
+    }
+}
+
+impl Listing {
+    /// Adds those of `entries` that the listing lacks, and returns the IDs of all.
+    fn add(&mut self, mut entries: Vec<Entry>) -> Result<Vec<u64>, PollError> {
         // Of several entries for one document, the latest counts.
         entries.sort_by_key(|entry| std::cmp::Reverse(entry.time));
         let ids = entries.iter().map(|entry| entry.id).collect();
         for entry in entries {
-            if listing.entries.len() == ENTRIES_MAX {
+            if self.entries.len() == ENTRIES_MAX {
                 return Err(PollError::permanent(format!(
                     "lists more than {ENTRIES_MAX} documents"
                 )));
             }
-            if listing.link_bytes > LINK_BYTES_MAX {
+            if self.link_bytes > LINK_BYTES_MAX {
                 return Err(PollError::permanent(format!(
                     "its links exceed {} MiB",
                     LINK_BYTES_MAX >> 20
                 )));
             }
 
-            if listing.ids.insert(entry.id) {
-                listing.link_bytes += entry.link.len();
-                listing.entries.push(entry);
+            if self.ids.insert(entry.id) {
+                self.link_bytes += entry.link.len();
+                self.entries.push(entry);
             }
         }
 

@@ -1,5 +1,7 @@
 //! One poll of a source: comparison of its listing with the inventory.
 
+mod rereading;
+
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,10 +15,11 @@ use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
 use vatra_protocol::{FieldError, WallMs};
 use vatra_schema::enums::Tlp;
 
+use self::rereading::Round;
 use crate::cursor::{Cursor, Inventory, Mark, RecoveredItem};
 use crate::document::Document;
 use crate::error::PollError;
-use crate::fetch::{Fetcher, Options, join};
+use crate::fetch::{Fetcher, Options, Response, join};
 use crate::format::{file_options, importer_for};
 use crate::index::Entry;
 use crate::listing::Listing;
@@ -36,7 +39,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 const BATCH_TIME_MAX: Duration = Duration::from_secs(19);
 /// Size in bytes from which a batch of such messages is applied at once.
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// The ID of the document at the source's own URL.
+/// The ID of the document at the source's own URL. The further pages of a feed have the following ones.
 const INLINE: u64 = 0;
 
 /// The recipient of what a poll downloads.
@@ -188,24 +191,41 @@ impl Source {
             Arc::make_mut(&mut self.defaults).known_shards = Vec::from_iter(inventory.items());
         }
 
+        // The inventory has no links, so only the indexes lead to the documents that are due.
+        let round = Round::begin(cursor, inventory, now);
+        if round.is_some() {
+            inventory.validators.clear();
+        }
+
         let Some(mut listing) = self.list(inventory).await? else {
             return Ok(());
         };
         inventory.validators.clear();
 
-        if let Some(bytes) = listing.inline.take() {
+        for (id, bytes) in (INLINE..).zip(std::mem::take(&mut listing.inline)) {
             let format = importer_for(&self.config, &bytes, &self.defaults.file)?;
             listing.is_rolling |= format == Format::Cap;
-            listing.ids.insert(INLINE);
-            self.import_inline(bytes, format, inventory, consumer, now)
+            listing.ids.insert(id);
+            self.import_inline(id, bytes, format, inventory, consumer, now)
                 .await?;
         }
 
         if listing.failure.is_none() {
             inventory.retain(&listing.ids);
         }
-        self.import_entries(&listing, cursor, inventory, consumer)
-            .await?;
+
+        let turns = round.map(|round| round.turns(&listing, cursor.epoch, inventory));
+        let imported = self
+            .import_entries(&listing, cursor, inventory, consumer)
+            .await;
+
+        // One document that keeps failing must not hide the corrections of the others.
+        if let Some(turns) = turns
+            && imported.as_ref().err().is_none_or(|error| error.is_partial)
+        {
+            self.reread(turns, cursor, inventory, consumer).await?;
+        }
+        imported?;
         if let Some(error) = listing.failure {
             return Err(error.partial());
         }
@@ -224,6 +244,7 @@ impl Source {
         }
 
         inventory.validators = listing.validators;
+        inventory.first_page = listing.first_page;
         Ok(())
     }
 
@@ -248,9 +269,10 @@ impl Source {
         )) >> 44
     }
 
-    /// Imports the items of the document at the source's own URL.
+    /// Imports the items of the document at the source's own URL, or of the further page `id`.
     async fn import_inline(
         &self,
+        id: u64,
         bytes: Vec<u8>,
         format: Format,
         inventory: &mut Inventory,
@@ -278,7 +300,7 @@ impl Source {
         let batch = self.batch();
         let inline = |document| Download {
             document,
-            id: INLINE,
+            id,
             version: 0,
         };
         if !self.is_list() {
@@ -286,7 +308,7 @@ impl Source {
         }
 
         // A refused item has no version, and is reported again.
-        let known = inventory.documents.get(&INLINE);
+        let known = inventory.documents.get(&id);
         document.is_repeat = known.is_some_and(|known| known.items == document.versions)
             && document.versions.values().all(|version| *version != 0);
         if document.is_repeat && !inventory.needs_refresh(now) {
@@ -385,7 +407,7 @@ impl Source {
             if known.permanent_errors >= ATTEMPTS_MAX {
                 consumer.skip(entry.name(), &error.reason);
                 let items = known.items.clone();
-                inventory.record(entry.id, version, items);
+                inventory.record(entry.id, version, items, None);
                 continue;
             }
 
@@ -404,16 +426,29 @@ impl Source {
     }
 
     async fn read_entry(&mut self, entry: &Entry) -> Result<Document, PollError> {
-        let response = if self.config.kind == SourceKind::Misp {
-            self.fetch_event(&entry.link).await?
-        } else {
-            let url = join(&entry.base, &entry.link)?;
-            self.fetcher.fetch(url, Options::default()).await?
-        };
+        let response = self.fetch_entry(entry, Options::default()).await?;
+        self.parse_entry(entry, response).await
+    }
 
+    async fn fetch_entry(
+        &mut self,
+        entry: &Entry,
+        options: Options<'_>,
+    ) -> Result<Response, PollError> {
+        if self.config.kind == SourceKind::Misp {
+            return self.fetch_event(&entry.link).await;
+        }
+
+        let url = join(&entry.base, &entry.link)?;
+        self.fetcher.fetch(url, options).await
+    }
+
+    async fn parse_entry(&self, entry: &Entry, response: Response) -> Result<Document, PollError> {
+        let validator = response.validator();
         let format = importer_for(&self.config, &response.body, &self.defaults.file)?;
         let mut document =
             Document::parse(entry.name(), response.body, format, &self.defaults).await?;
+        document.content.validator = validator;
 
         // Only the listing can say that the item of a listed document is gone.
         document.is_complete &= !document.items.is_empty();
@@ -513,8 +548,9 @@ impl Batch {
             }
         }
 
+        let content = document.content.clone();
         consumer.apply(document).await?;
-        inventory.record(id, version, items);
+        inventory.record(id, version, items, Some(content));
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ use roxmltree::Node;
 use vatra_protocol::WallMs;
 use vatra_schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 
-pub use self::feed::{FeedLink, feed_links};
+pub use self::feed::{FeedLink, FeedPage, feed_page};
 pub(super) use self::fitting::fit_areas;
 pub use self::lineage::{Lineage, Role};
 pub use self::xml::XML_BYTES_MAX;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use serde_json::json;
-use vatra_formats::import::cap::{FeedLink, Lineage, XML_BYTES_MAX, feed_links};
+use vatra_formats::import::cap::{FeedLink, Lineage, XML_BYTES_MAX, feed_page};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
 use vatra_protocol::Class;
 use vatra_schema::draft::AlertDraft;
@@ -303,17 +303,17 @@ fn invalid_documents_are_rejected_with_line_and_column() {
 
 #[test]
 fn index_lists_the_messages_that_it_does_not_contain() {
-    let links = feed_links(INDEX).unwrap();
+    let links = feed_page(INDEX).unwrap().links;
     assert_eq!(links.len(), 2);
     assert_eq!(
         links[0].updated.as_deref(),
         Some("Mon, 03 Mar 2025 09:50:00 GMT")
     );
-    assert!(links[0].url.ends_with("1042") && feed_links(EMBEDDED).unwrap().is_empty());
+    assert!(links[0].url.ends_with("1042") && feed_page(EMBEDDED).unwrap().links.is_empty());
 
     let atom = br#"<feed><entry><link href="/page"/><link type="application/cap+xml" href="/1.xml"/></entry></feed>"#;
     assert_eq!(
-        feed_links(atom),
+        feed_page(atom).map(|page| page.links),
         Ok(vec![FeedLink {
             url: "/1.xml".to_owned(),
             updated: None
@@ -323,7 +323,7 @@ fn index_lists_the_messages_that_it_does_not_contain() {
         skipped(atom, Format::Cap, &ImportDefaults::default()),
         [("link to a CAP message".to_owned(), 1)]
     );
-    assert!(feed_links(ALL_CLEAR).unwrap().is_empty());
+    assert!(feed_page(ALL_CLEAR).unwrap().links.is_empty());
 }
 
 proptest! {

@@ -1,5 +1,7 @@
 //! Repeated polls of a list, against a server on a local socket.
 
+mod feeds;
+
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
