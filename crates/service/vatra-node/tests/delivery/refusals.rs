@@ -93,6 +93,11 @@ fn failing_edit_holds_back_no_urgent_event() {
 }
 
 #[test]
+fn failing_event_does_not_hold_back_the_end_of_its_record() {
+    check("creation gets", 1);
+}
+
+#[test]
 fn receiver_that_rejects_everything_is_not_flooded() {
     check("Status(403) for 200 alerts", 1);
 }

@@ -18,7 +18,8 @@ use vatra_stream::{EventType, PastEvent};
 
 use super::DEAD_LETTERS_MAX;
 use super::policy::{
-    Answer, FailurePolicy, REJECTIONS_MAX, Schedule, Standing, Urgency, age, redelivery_delay,
+    Answer, ENDING_DELAY, FailurePolicy, REJECTIONS_MAX, Schedule, Standing, Urgency, age,
+    redelivery_delay,
 };
 use crate::keys::Key;
 use crate::message::{Message, is_edit};
@@ -65,6 +66,8 @@ pub(super) struct Waiting {
     change: Option<Key>,
     /// The type of the event, if it is an edit.
     edit: Option<EventType>,
+    /// Whether the event cancels, resolves or withdraws its record.
+    is_ending: bool,
     /// The number of its rejections. For an edit, it includes other failures.
     failure_count: u32,
 }
@@ -254,6 +257,7 @@ impl Letter {
                 position: Some(event.position),
                 change: change_of(event),
                 edit: Some(event.event_type).filter(|it| is_edit(*it)),
+                is_ending: is_ending(event.event_type),
                 ..Waiting::default()
             });
         }
@@ -285,6 +289,7 @@ impl Letter {
             repaired_at: message.repaired_at,
             change: message.position.and(message.change_key()),
             edit: message.change().filter(|it| is_edit(*it)),
+            is_ending: message.is_withdrawal() || message.change().is_some_and(is_ending),
             failure_count: 0,
         });
     }
@@ -349,6 +354,15 @@ impl Letter {
     ) -> Option<&Waiting> {
         let mut later = self.events.iter();
         let failed = later.find(|it| it.position == position)?;
+
+        // A receiver that acts on a warning needs its end more than any event before that, whatever the failure is.
+        if answer == Answer::Failed
+            && !failed.is_ending
+            && age(&self.failure, wall()) >= ENDING_DELAY
+            && let Some(ending) = later.clone().find(|it| it.is_ending)
+        {
+            return Some(ending);
+        }
 
         // While nothing is accepted, all letters share one probe, so the edits of a series would take minutes to fail four
         // times each. They count together.
@@ -417,6 +431,14 @@ impl Waiting {
     fn holds_back(&self) -> bool {
         self.position.is_some() && self.served.is_empty()
     }
+}
+
+fn is_ending(change: EventType) -> bool {
+    change.is_retraction()
+        || matches!(
+            change,
+            EventType::AlertCancelled | EventType::AlertResolved | EventType::ContactRemoved
+        )
 }
 
 fn urgency_of(message: &Message) -> Urgency {

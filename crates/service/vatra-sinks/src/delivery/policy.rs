@@ -20,6 +20,9 @@ pub(super) const REJECTIONS_MAX: u32 = 4;
 const OFFER_TIME_MAX: Duration = Duration::from_secs(10);
 /// Time after that in which one failure is enough. Retrying each of a series would delay the events behind it.
 const SERIES_GAP_MAX: Duration = Duration::from_secs(10);
+/// Time for which a record must have failed before its ending may pass any earlier event. Most outages are shorter, and
+/// so cost no event.
+pub(super) const ENDING_DELAY: Duration = Duration::from_secs(120);
 /// Number of failures in a row after which requests are paced.
 const UNPACED_FAILURES_MAX: u32 = 10;
 /// Time from the start of one paced request to that of the next.

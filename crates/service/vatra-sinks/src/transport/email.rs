@@ -22,8 +22,13 @@ use crate::report::{Failure, Report, failure_of};
 use crate::transport::connect::Endpoint;
 use crate::transport::{OnServed, SendError};
 
-/// Time after which a mailbox that the relay keeps deferring counts as rejected, if others get their mail.
-const DEFERRAL_MAX: Duration = Duration::from_secs(3_600);
+/// Time after which a mailbox that the relay keeps deferring counts as rejected, if others get their mail (RFC 5321,
+/// section 4.5.4.1).
+const DEFERRAL_MAX: Duration = Duration::from_secs(5 * 86_400);
+/// The same for a page, and for any mail once [`DEFERRED_MAILS_MAX`] are waiting.
+const SHORT_DEFERRAL_MAX: Duration = Duration::from_secs(3_600);
+/// Number of mails that may wait for one mailbox beyond that. Each parks its record, and a sink stops at ten times as many.
+const DEFERRED_MAILS_MAX: u32 = 1_000;
 /// Time from its first failure after which a page that some recipients have counts as delivered. It cannot escalate before that.
 const PAGE_DEFERRAL_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of [`Email::unfinished_pages`].
@@ -51,6 +56,8 @@ struct Addressees<'a> {
     only: Option<&'a str>,
     /// The mailboxes whose rejection is a failure, even if others accept the mail.
     on_call: &'a [String],
+    /// Whether the mail is a page, which must not keep waiting for a mailbox that stays full.
+    is_page: bool,
 }
 
 /// A mail that was given up for one mailbox.
@@ -61,30 +68,48 @@ struct Dropped {
 
 /// Tells a mailbox that stays full from a relay that defers everybody.
 #[derive(Default)]
-struct Deferrals {
-    /// The first deferral of each mailbox since its last mail.
-    since: BTreeMap<String, Instant>,
-    /// The mailboxes that count as rejected until they accept a mail.
-    abandoned: BTreeSet<String>,
+struct Deferrals(BTreeMap<String, Deferral>);
+
+/// The mails that others have accepted since the last one that a mailbox has.
+struct Deferral {
+    first_at: Instant,
+    last_at: Instant,
+    mail_count: u32,
 }
 
 impl Deferrals {
     /// Records the mailboxes that have `accepted` and `deferred` one attempt.
     fn record(&mut self, accepted: &[String], deferred: &[String], now: Instant) {
         for mailbox in accepted {
-            self.since.remove(mailbox);
-            self.abandoned.remove(mailbox);
+            self.0.remove(mailbox);
         }
         if accepted.is_empty() {
             return;
         }
 
         for mailbox in deferred {
-            let since = self.since.entry(mailbox.clone()).or_insert(now);
-            if now - *since >= DEFERRAL_MAX {
-                self.abandoned.insert(mailbox.clone());
-            }
+            let deferral = self.0.entry(mailbox.clone()).or_insert(Deferral {
+                first_at: now,
+                last_at: now,
+                mail_count: 0,
+            });
+            deferral.last_at = now;
+            deferral.mail_count = deferral.mail_count.saturating_add(1);
         }
+    }
+
+    /// Returns whether `mailbox` counts as rejected for a mail to `addressees`. That lasts until it accepts a mail.
+    fn is_abandoned(&self, mailbox: &str, addressees: Addressees<'_>) -> bool {
+        let Some(deferral) = self.0.get(mailbox) else {
+            return false;
+        };
+
+        let time_max = if addressees.is_page || deferral.mail_count > DEFERRED_MAILS_MAX {
+            SHORT_DEFERRAL_MAX
+        } else {
+            DEFERRAL_MAX
+        };
+        deferral.last_at - deferral.first_at >= time_max
     }
 }
 
@@ -155,6 +180,7 @@ impl Email {
         let addressees = Addressees {
             only: page.field("address"),
             on_call: &page.mailboxes_on_call,
+            is_page: true,
         };
         let result = self
             .send_copies(&mail, addressees, &mut served, &|_| Ok(()))
@@ -270,7 +296,7 @@ impl Email {
             }
 
             let is_rejected = matches!(error, SendError::Rejected(_));
-            if is_served && (is_rejected || self.deferrals.abandoned.contains(&to)) {
+            if is_served && (is_rejected || self.deferrals.is_abandoned(&to, addressees)) {
                 self.give_up(&to, &error);
                 served.insert(to);
             } else if !is_rejected || result.is_ok() {
@@ -419,13 +445,35 @@ mod tests {
         deferrals.record(&desk, &full, start);
         deferrals.record(&desk, &full, start + DEFERRAL_MAX / 2);
         deferrals.record(&[], &full, start + DEFERRAL_MAX);
-        assert!(deferrals.abandoned.is_empty());
+        assert!(!deferrals.is_abandoned("full", Addressees::default()));
 
         deferrals.record(&desk, &full, start + DEFERRAL_MAX);
-        assert!(deferrals.abandoned.contains("full"));
+        assert!(deferrals.is_abandoned("full", Addressees::default()));
 
         deferrals.record(&full, &[], start + DEFERRAL_MAX);
         deferrals.record(&desk, &full, start + DEFERRAL_MAX);
-        assert!(deferrals.abandoned.is_empty());
+        assert!(!deferrals.is_abandoned("full", Addressees::default()));
+    }
+
+    #[test]
+    fn mail_waits_beyond_an_hour_unless_it_is_a_page_or_too_many_wait() {
+        let start = Instant::now();
+        let full = ["full".to_owned()];
+        let desk = ["desk".to_owned()];
+        let page = Addressees {
+            is_page: true,
+            ..Addressees::default()
+        };
+
+        let mut deferrals = Deferrals::default();
+        deferrals.record(&desk, &full, start);
+        for _ in 1..DEFERRED_MAILS_MAX {
+            deferrals.record(&desk, &full, start + SHORT_DEFERRAL_MAX);
+        }
+        assert!(!deferrals.is_abandoned("full", Addressees::default()));
+        assert!(deferrals.is_abandoned("full", page));
+
+        deferrals.record(&desk, &full, start + SHORT_DEFERRAL_MAX);
+        assert!(deferrals.is_abandoned("full", Addressees::default()));
     }
 }

@@ -22,6 +22,7 @@ pub(super) fn all(site_size: usize) -> Vec<History> {
     let mut histories = Vec::new();
     histories.extend(failing_alerts());
     histories.extend(failing_edits());
+    histories.extend(failing_creations());
     histories.extend(rejected_alerts());
     histories.extend(outages());
     histories.extend(long_outages());
@@ -86,6 +87,26 @@ fn failing_alerts() -> Vec<History> {
             .with(minor("bad", 1))
             .limits([(Missing, 1)]),
     ]);
+    histories
+}
+
+/// A quiet receiver fails on every creation, so that nothing shows whether it is down.
+fn failing_creations() -> Vec<History> {
+    let mut histories = Vec::new();
+    for answer in [Timeout, Status(404)] {
+        for ending in ["cancelled", "resolved"] {
+            let script: Script = Box::new(move |request| match request.kind.as_str() {
+                "created" => answer,
+                _ => Answer::OK,
+            });
+            let name = format!("creation gets {answer:?}, and is {ending}");
+            let history = History::new(name, script, 300)
+                .with(minor("watched", 1))
+                .with(at(10.0, series(minor("watched", 1), [ending])))
+                .limits([(Watched, 200)]);
+            histories.push(history);
+        }
+    }
     histories
 }
 
