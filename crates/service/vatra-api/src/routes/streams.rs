@@ -68,10 +68,12 @@ async fn follow<T>(call: Call, query: StreamParameters, framing: Framing) -> Han
 
     let mut changed = std::future::pending().boxed();
     if let Some(name) = query.name {
+        let conditions = query.filters.0.iter();
+        let conditions = Vec::from_iter(conditions.map(|(name, value)| format!("{name}={value}")));
         let opened = call
             .node()
             .subscriptions()
-            .open(&call.caller, name.checked()?, start)
+            .open(&call.caller, name.checked()?, start, &conditions)
             .await?;
 
         start = opened.start;

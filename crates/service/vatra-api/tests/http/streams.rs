@@ -348,3 +348,41 @@ fn shutdown_closes_streams() {
     server.stop();
     assert!(events.next().is_none());
 }
+
+#[test]
+fn events_that_a_filter_in_the_url_has_hidden_reach_the_next_connection_without_it() {
+    let server = Server::start(&TestConfig::default());
+    let client = server.admin();
+    let publish = |title: &str, sector: &str| {
+        let mut draft = crate::client::alert(title);
+        draft["sectors"] = json!([sector]);
+        assert_eq!(client.json("POST", "/api/v1/alerts", &draft).status, 201);
+    };
+    let consume = |filter: &str, count: usize| {
+        let mut stream =
+            client.follow(&format!("/api/v1/stream?name=siem&from=start{filter}"), &[]);
+        let events = Vec::from_iter((0..count).map(|_| stream.next_record()));
+
+        let body = json!({"cursor": events[count - 1]["cursor"]});
+        let response = client.json("POST", "/api/v1/subscriptions/siem/acknowledge", &body);
+        assert_eq!(response.status, 200);
+        titles_of(&events)
+    };
+
+    publish("Processed", "energy");
+    assert_eq!(consume("", 1), ["Processed"]);
+
+    publish("Hidden", "energy");
+    publish("First", "water");
+    assert_eq!(consume("&sector=water", 1), ["First"]);
+
+    // A program that keeps its filter gets nothing twice.
+    publish("Second", "water");
+    assert_eq!(consume("&sector=water", 1), ["Second"]);
+
+    publish("Last", "energy");
+    assert_eq!(consume("", 4), ["Hidden", "First", "Second", "Last"]);
+
+    publish("Later", "energy");
+    assert_eq!(consume("", 1), ["Later"]);
+}

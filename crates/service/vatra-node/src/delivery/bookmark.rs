@@ -4,6 +4,8 @@
 //! what the next node needs to continue (ADR 0124). Version 0.1.0 drops that member whenever it saves progress, but copies
 //! it into a new generation, even for a replay. The member therefore names its generation.
 
+use std::collections::BTreeSet;
+
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -53,6 +55,20 @@ pub(super) struct Handover {
     /// See [`Report::encode_first_changes`]. Version 0.2.0 drops this member whenever it changes the dead letters.
     #[serde(skip_serializing_if = "String::is_empty")]
     first_changes: String,
+    /// The events that a subscriber has acknowledged without receiving them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hidden: Option<HiddenEvents>,
+}
+
+/// The events that filters in the URL have hidden from connections whose acknowledgements cover them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct HiddenEvents {
+    /// The fingerprints of the conditions.
+    conditions: BTreeSet<u64>,
+    /// The progress before the first such acknowledgement.
+    after: StreamPosition,
+    /// The [`Handover::expired_to`] of that progress.
+    expired_to: Option<WallMs>,
 }
 
 /// The messages of a record sink that any node has sent. This node keeps it while the job moves between nodes.
@@ -173,6 +189,35 @@ impl Bookmark {
             first_changes: std::mem::take(&mut self.handover.first_changes),
             ..Handover::default()
         };
+    }
+
+    /// Notes that the progress since `before` covers the events that `conditions` have hidden.
+    pub(super) fn record_hidden(&mut self, conditions: &BTreeSet<u64>, before: &Bookmark) {
+        if conditions.is_empty() {
+            return;
+        }
+
+        let hidden = self.handover.hidden.get_or_insert_with(|| HiddenEvents {
+            conditions: BTreeSet::new(),
+            after: before.place.clone(),
+            expired_to: before.handover.expired_to,
+        });
+        hidden.conditions.extend(conditions);
+    }
+
+    /// Returns to the first hidden event, if a connection with `conditions` may need one. Returns whether it has.
+    pub(super) fn return_to_hidden(&mut self, conditions: &BTreeSet<u64>) -> bool {
+        let is_revealed = |hidden: &mut HiddenEvents| !hidden.conditions.is_subset(conditions);
+        let Some(hidden) = self.handover.hidden.take_if(is_revealed) else {
+            return false;
+        };
+
+        self.place = StreamPosition {
+            at: self.place.at,
+            ..hidden.after
+        };
+        self.handover.expired_to = hidden.expired_to;
+        true
     }
 
     /// Returns the start of a stream that follows the portable cursor.

@@ -3,6 +3,7 @@
 //! A task gets a [`ProgressWriter`] for its own [`kind`] of consumer, so it cannot replace its state with that of another
 //! kind. Operators' commands change the progress together with the generation, through [`Connectors::update`].
 
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -150,14 +151,32 @@ impl ProgressStore {
 
 impl ProgressWriter<kind::Subscriber> {
     /// Adds the positions `done` of this store to the progress, while the stream ends at `end`.
+    ///
+    /// `hidden_by` has the fingerprints of the conditions that only the acknowledging connection has.
     pub(super) fn acknowledge(
         &self,
         done: PositionSet,
         end: StreamPoint,
+        hidden_by: &BTreeSet<u64>,
     ) -> Result<(), ServiceError> {
-        self.advance(Some(done), end, |_, _, bookmark| {
+        self.advance(Some(done), end, |known, _, bookmark| {
             bookmark.set_state(State::Subscriber);
+            bookmark.record_hidden(hidden_by, &Bookmark::of(known));
         })
+    }
+
+    /// Returns to the events that were hidden from earlier connections, if one with `conditions` may need them.
+    pub(super) fn return_to_hidden(&self, conditions: &BTreeSet<u64>) -> Result<(), ServiceError> {
+        let mut cursors = self.store.cursors.lock();
+        let mut subscription = self.store.connectors.find(&self.name)?;
+
+        let mut bookmark = Bookmark::of(&subscription);
+        if bookmark.return_to_hidden(conditions) {
+            cursors.forget(&self.name);
+            bookmark.save_in(&mut subscription);
+            self.record_move(&subscription);
+        }
+        Ok(())
     }
 
     /// Replaces the progress with that of `moved`, whose consumer has come from another node, and tells the siblings.

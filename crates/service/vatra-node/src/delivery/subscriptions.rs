@@ -1,6 +1,6 @@
 //! Named subscriptions: their settings, and the cursors from which consumers resume.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use vatra_api_types::{
     NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest, TestPage,
 };
 use vatra_core::StreamPoint;
+use vatra_formats::identity::fingerprint;
 use vatra_protocol::WallMs;
 use vatra_runtime::audit::AuditEvent;
 use vatra_runtime::caller::Caller;
@@ -70,6 +71,8 @@ struct Connection {
     /// The generation in which it has opened the subscription.
     generation: u64,
     receipts: Receipts,
+    /// The fingerprints of its conditions that the subscription does not store.
+    hidden_by: BTreeSet<u64>,
 }
 
 /// An action on a named subscription.
@@ -257,11 +260,15 @@ impl Subscriptions {
     }
 
     /// Opens a subscription for consumption. An unknown name creates a subscription that begins at `start`.
+    ///
+    /// `conditions` narrow the stored filter for this connection. The events that they hide are delivered to the next
+    /// connection that lacks one of them.
     pub async fn open(
         &self,
         caller: &Caller,
         name: String,
         start: Start,
+        conditions: &[String],
     ) -> Result<OpenedSubscription, ServiceError> {
         let subscription = self.find_or_subscribe(caller, &name, &start).await?;
         let settings = check_owner(caller, &name, &subscription)?;
@@ -275,6 +282,22 @@ impl Subscriptions {
             return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
                 .with_remedy(format!("run `vatra subscription resume {name}`")));
         }
+
+        let stored = fingerprints(&settings.filter);
+        let hidden_by = &fingerprints(conditions) - &stored;
+        let writer = self
+            .progress
+            .writer::<kind::Subscriber>(&name, subscription.version.generation);
+        writer.return_to_hidden(&(&stored | &hidden_by))?;
+
+        // A change of the settings since their check ends the stream at once, because its generation is over.
+        let current = self.connectors.find(&name)?;
+        let is_same_generation = current.version.generation == subscription.version.generation;
+        let subscription = if is_same_generation {
+            current
+        } else {
+            subscription
+        };
 
         let site = self.context.site().clone();
         let subscription = self.record_arrival(&name, subscription, &start).await?;
@@ -293,6 +316,7 @@ impl Subscriptions {
             connections.push(Connection {
                 generation,
                 receipts: receipts.clone(),
+                hidden_by,
             });
             receipts
         };
@@ -794,11 +818,13 @@ impl Subscriptions {
 
         let acknowledged = self.opened.lock().get(name).and_then(|connections| {
             let tag = cursor.tag?;
-            let acknowledge =
-                |it: &Connection| Some((it.generation, it.receipts.acknowledge(tag).ok()?));
+            let acknowledge = |it: &Connection| {
+                let done = it.receipts.acknowledge(tag).ok()?;
+                Some((it.generation, done, it.hidden_by.clone()))
+            };
             connections.iter().find_map(acknowledge)
         });
-        let Some((generation, mut done)) = acknowledged else {
+        let Some((generation, mut done, hidden_by)) = acknowledged else {
             return Err(cursor_error(CursorError::UnknownTag));
         };
 
@@ -810,11 +836,15 @@ impl Subscriptions {
         if saved.is_none_or(|saved| saved.done != done) {
             let end = self.context.stream_point().await?;
             let writer = self.progress.writer::<kind::Subscriber>(name, generation);
-            writer.acknowledge(done, end)?;
+            writer.acknowledge(done, end, &hidden_by)?;
         }
 
         Ok(self.describe(name, &self.connectors.find(name)?))
     }
+}
+
+fn fingerprints(conditions: &[String]) -> BTreeSet<u64> {
+    conditions.iter().map(|it| fingerprint(it)).collect()
 }
 
 fn unreadable_error(name: &str) -> ServiceError {

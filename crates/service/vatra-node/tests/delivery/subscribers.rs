@@ -57,7 +57,7 @@ impl Connection {
         let start = cursor.map_or(Start::Now, |it| Start::After(ResumePoint::Cursor(it)));
         let opened = node
             .subscriptions()
-            .open(&admin(), NAME.to_owned(), start)
+            .open(&admin(), NAME.to_owned(), start, &[])
             .await
             .ok()?;
 
